@@ -27,7 +27,8 @@
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |
 //! | the event loops | [`cores::data_core`], [`cores::bus`] |
-//! | a write's path to the AOF and replicas | [`data::plane::replication`], [`cores::commit`], [`node::aof`], [`replication`] |
+//! | a write's path to the AOF and replicas | [`data::plane::replication`], [`replication::commit`], [`cores::commit`], [`node::aof`] |
+//! | a replica's path from the socket to the stores | [`cores::stream`], [`replication::apply_queue`], [`replication::upstream`] |
 //! | gossip, failover, slot ownership | [`cluster`] |
 //! | startup; CONFIG, SAVE, slot migration | [`node::boot`]; [`node::controller`] |
 //! | directives; metrics and the status page | [`node::config::table`]; [`node::http`] |
@@ -36,9 +37,9 @@
 //! # Invariants
 //!
 //! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
-//!   texts, the script permit, the queue of log batches and the allocator.
+//!   texts, the script permit, the commit log and the allocator.
 //! - A command that needs another core suspends its client, not its core. A core blocks only on that shared state, on the
-//!   preceding ordered flush of the [`mesh`], and on its own `write` to the AOF.
+//!   preceding ordered flush of the [`mesh`], and on a small write to an AOF that has been prompt.
 //! - Each client gets its replies in order.
 //! - Queues are bounded, and backpressure ends at the client's socket.
 //! - Background work runs in bounded steps. Snapshots do not fork.

@@ -31,9 +31,45 @@ pub fn checksum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)
 }
 
+/// Returns the checksum of two concatenated strings, given their checksums and the `length` of the second.
+pub fn concatenate(first: u64, second: u64, length: usize) -> u64 {
+    // This CRC starts at zero and has no final XOR, so appending a byte multiplies it by x^8.
+    let powers = POWERS.iter().enumerate().filter(|(bit, _)| length >> bit & 1 == 1);
+    powers.fold(first, |sum, (_, power)| multiply(sum, *power)) ^ second
+}
+
+/// x^(8 * 2^n) modulo the CRC's polynomial.
+const POWERS: [u64; usize::BITS as usize] = {
+    let (mut powers, mut n) = ([1 << (63 - 8); _], 1);
+    while n < powers.len() {
+        powers[n] = multiply(powers[n - 1], powers[n - 1]);
+        n += 1;
+    }
+    powers
+};
+
+/// Multiplies two polynomials modulo the CRC's. The highest bit is the coefficient of x^0.
+const fn multiply(mut one: u64, mut other: u64) -> u64 {
+    let mut product = 0;
+    while one != 0 {
+        product ^= other * (one >> 63);
+        (one, other) = (one << 1, (other >> 1) ^ (CRC_64_REDIS.poly.reverse_bits() * (other & 1)));
+    }
+    product
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn checksums_of_parts_combine_to_that_of_the_whole() {
+        let bytes: Vec<u8> = (0..200_000_u32).map(|number| (number % 251) as u8).collect();
+        for split in [0, 1, 777, 65_536, 199_999, 200_000] {
+            let (first, second) = bytes.split_at(split);
+            assert_eq!(concatenate(checksum(first), checksum(second), second.len()), checksum(&bytes), "{split}");
+        }
+    }
 
     #[test]
     fn it_is_the_one_redis_computes() {

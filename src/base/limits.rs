@@ -129,11 +129,20 @@ pub const APPLY_NS: u64 = 300_000;
 /// Bytes of one core's part at which a window of the replication stream or the AOF ends.
 pub const APPLY_WINDOW: usize = 60 * 1024;
 
-/// Bytes of a block of the replication backlog, which is freed as a whole. Also the minimum of `repl-backlog-size`.
+/// Arguments in a frame from which a data core routes it, instead of the thread that reads it.
+pub const ROUTED_BY_CORES: usize = 1024;
+
+/// Bytes from which logged commands are shared between the backlog, the AOF and the replicas, instead of being copied.
+pub const SHARED_FROM: usize = 1024;
+
+/// Bytes up to which a data core writes a commit to an idle replica or AOF itself.
+pub const INLINE_COMMIT: usize = 32 * 1024;
+
+/// Bytes of a block of small commands in the replication backlog. Also the minimum of `repl-backlog-size`.
 pub const BACKLOG_BLOCK: usize = 16 * 1024;
 
 /// Bytes of its primary's stream, not handed to the cores yet, from which a replica does not read on.
-pub const LINK_INPUT: usize = 1024 * 1024;
+pub const LINK_INPUT: usize = 2 * 1024 * 1024;
 
 /// Bytes that a replica still reads of its primary when it is promoted: more than the sockets of both sides hold.
 pub const LAST_WORDS: usize = 64 * 1024 * 1024;
@@ -167,10 +176,10 @@ pub const AOF_READ_BATCH: usize = 64 * 1024;
 pub const LOAD_PIECE: usize = 1 << 20;
 
 /// Pieces of a primary's snapshot that may wait for the loader thread.
-pub const LOAD_QUEUE: usize = 64;
+pub const LOAD_QUEUE: usize = 32;
 
-/// Bytes read at once from a connection of replication.
-pub const STREAM_READ: usize = 128 * 1024;
+/// Bytes read at once from a busy replication connection. An eighth of it is read from others.
+pub const STREAM_READ: usize = 512 * 1024;
 
 /// Messages that find no room in the queue of another thread, from which a core takes no more writes.
 pub const MAX_UNSENT: usize = 256;

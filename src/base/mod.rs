@@ -14,6 +14,7 @@ pub mod hash;
 pub mod heap;
 pub mod ids;
 pub mod limits;
+pub mod lock;
 pub mod notify;
 pub mod number;
 pub mod pages;

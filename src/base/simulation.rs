@@ -97,8 +97,11 @@ thresholds! {
     ApplyNs: APPLY_NS >= 1,
     /// At the minimum, a window has about one command.
     ApplyWindow: APPLY_WINDOW >= 128,
+    RoutedByCores: ROUTED_BY_CORES >= 1,
+    SharedFrom: SHARED_FROM >= 1,
+    InlineCommit: INLINE_COMMIT >= 1,
     /// It bounds throughput.
-    StreamRead: STREAM_READ >= 64,
+    StreamRead: STREAM_READ >= 512,
     /// Also the backlog size if `repl-backlog-size` is at its minimum.
     BacklogBlock: BACKLOG_BLOCK >= 64,
     /// It bounds throughput.
@@ -171,10 +174,18 @@ rare_paths! {
     InputPaused,
     /// A client waits because other cores owe it too many replies.
     OwedRepliesFull,
-    /// A core committed another core's log batch.
-    CommitForOtherCore,
-    /// A log batch bypassed group commit and went to the bus core.
-    BatchViaBusCore,
+    /// A core finished interleaving a round before an earlier one was finished.
+    CommitOutOfOrder,
+    /// A commit was too large for a data core to write.
+    CommitDelegated,
+    /// A data core wrote to the AOF.
+    AofWrittenByDataCore,
+    /// A replica's socket was full, so that replies stopped waiting for it.
+    ReplicaSocketFull,
+    /// A data core routed a frame of a stream.
+    FrameRoutedByCore,
+    /// Several replicated commands shared one lock of all shards.
+    LockedWindowShared,
     /// Writes are held because the AOF is behind.
     AofBackpressure,
     /// An AOF write waits for an fsync in progress.

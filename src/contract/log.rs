@@ -6,12 +6,15 @@
 
 use crate::base::ids::{CoreId, Db};
 
+/// Starts the AOF annotation that records a replication offset.
+pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
+
 /// What one core logged in one turn.
 #[derive(Debug, Default)]
 pub struct LogBatch {
     /// Whose it is.
     pub core: CoreId,
-    /// Its place among the batches of that core, counted from 1; 0: the merge has made it of parts of others.
+    /// Its place among the batches of that core, counted from 1.
     pub number: u64,
     /// Whether its node copied another: then it is for the node's own disk only, and replicas have it from elsewhere.
     pub of_replica: bool,
@@ -23,28 +26,6 @@ pub struct LogBatch {
     pub bytes: Vec<u8>,
     /// What `bytes` are, in order.
     pub parts: Vec<LogPart>,
-}
-
-impl LogBatch {
-    /// Returns how many snapshots have their point in time here.
-    pub fn cuts(&self) -> usize {
-        self.parts.iter().filter(|part| matches!(part, LogPart::Cut(_))).count()
-    }
-
-    /// Passes the commands for `audience` to `append`, with a SELECT wherever the `selected` database changes.
-    pub fn encode(&self, audience: Audience, selected: &mut Option<Db>, mut append: impl FnMut(&[u8])) {
-        let mut start = 0;
-        for part in &self.parts {
-            let LogPart::Commands { db, to, end } = *part else { continue };
-            if to == Audience::All || to == audience {
-                if selected.replace(db) != Some(db) {
-                    append(&select(db));
-                }
-                append(&self.bytes[start..end]);
-            }
-            start = end;
-        }
-    }
 }
 
 /// A place in the log of a core: behind the batch with this number.
@@ -82,11 +63,11 @@ pub enum LogPart {
     },
     /// The point in time of the snapshot with this number: all before it is in the snapshot, nothing behind it is.
     Cut(u64),
-    /// The parts behind this one have this place. For the merge.
+    /// The parts behind this one have this place. For the sequencer.
     At(Place),
-    /// The core begins a share of the round with this stamp. For the merge.
+    /// The core begins a share of the round with this stamp. For the sequencer.
     Begin(Share, u64),
-    /// It has logged all of that share. For the merge.
+    /// It has logged all of that share. For the sequencer.
     End(Share),
 }
 

@@ -10,6 +10,8 @@ pub mod snapshot_kind {
     pub const FOR_VALKEY: u64 = 1 << 60;
     /// All of these bits.
     pub const ALL: u64 = NO_DATA | NO_FUNCTIONS | FOR_VALKEY;
+    /// The data cores compute the checksum of each part. This does not change the contents.
+    pub const CHECKSUMMED: u64 = 1 << 57;
 }
 
 /// Numbers of snapshots and of pieces to execute have this bit that are of slots on their way between nodes.

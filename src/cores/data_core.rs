@@ -19,6 +19,7 @@ use crate::mesh::Endpoint;
 use crate::ring::{Completion, Ring, SendBuffer, Socket, Wait};
 use crate::tls::Identity;
 use bumpalo::Bump;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
@@ -57,8 +58,12 @@ pub struct DataCore {
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
-    /// Whether batches may be waiting for this core to commit them.
-    may_lead: bool,
+    /// The position in the commit log and the number of each batch that is not committed yet.
+    uncommitted: VecDeque<(u64, u64)>,
+    /// Lets the commit log wake this core.
+    waker: Arc<Waker>,
+    /// How many reads and forwarded batches this turn has handled.
+    inputs: usize,
     next_tick_ns: u64,
     /// When the last turn's work was done.
     idle_since: u64,
@@ -91,7 +96,9 @@ pub struct Parts {
     pub rings: Vec<RawFd>,
     /// Wakes the bus core.
     pub bus_waker: Waker,
-    /// Receives wakeups from the bus core.
+    /// Wakes this core.
+    pub waker: Waker,
+    /// Receives wakeups from threads other than data cores.
     pub wake_socket: WakeSocket,
     /// The maximum number of sockets.
     pub sockets: u32,
@@ -126,7 +133,9 @@ impl DataCore {
             has_round: false,
             reply_gate: ReplyGate::default(),
             group_commit: parts.group_commit,
-            may_lead: false,
+            uncommitted: VecDeque::new(),
+            waker: Arc::new(parts.waker),
+            inputs: 0,
             next_tick_ns: 0,
             idle_since: u64::MAX,
             logged_by: u64::MAX,
@@ -158,7 +167,7 @@ impl DataCore {
         // This system call costs about 0.5 µs, so make it only for the latency monitor.
         let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
         self.policy.activity.at(started, clock::thread_cpu_ns);
-        self.logged_by = u64::MAX;
+        (self.logged_by, self.inputs) = (u64::MAX, 0);
         self.plane.now.mono_ns = started;
         self.plane.now.unix_ms = clock::unix_us() / 1000;
         if started.saturating_sub(self.idle_since) > limits::STOP_NS {
@@ -243,6 +252,7 @@ impl DataCore {
         match completion {
             Completion::Received(socket, buffer, length) => {
                 self.policy.activity.saw(socket.slot);
+                self.inputs += 1;
                 if self.secure.has(socket) {
                     self.received_secure(socket, &buffer, length);
                 } else {
@@ -327,10 +337,10 @@ impl DataCore {
             };
             self.plane.set_stamp(self.port.stamp());
             let from = ThreadId::at(peer);
+            self.inputs += usize::from(matches!(message, Message::Hop(_)));
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
                 Message::Hop(_) | Message::HopDone(_) => self.policy.activity.had_long_batch(),
-                Message::Notice(Notice::Logged(_) | Notice::LeadCommit) => {}
                 _ if from != ThreadId::BUS => self.policy.activity.was_asked(),
                 _ => {}
             }
@@ -349,8 +359,6 @@ impl DataCore {
                 }
                 Message::Listen(share) => self.acceptor.replace(share),
                 Message::Notice(Notice::Stop) => self.stopping = true,
-                Message::Notice(Notice::Logged(number)) => self.reply_gate.logged(number),
-                Message::Notice(Notice::LeadCommit) => self.may_lead = true,
                 Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
                 Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
                 Message::Notice(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
@@ -439,18 +447,32 @@ impl DataCore {
         if self.has_round {
             self.port.order_next_flush();
         }
-        let is_lazy = self.backlog.iter().all(|(to, message)| *to != bus || matches!(message, Message::Applied(_)));
+        // The bus core needs to hear of applied windows only when a whole group is done.
+        let (mut groups, mut is_lazy) = (SmallVec::<[_; 4]>::new(), true);
+        for (_, message) in self.backlog.iter_mut().filter(|(to, _)| *to == bus) {
+            match message {
+                Message::Applied(batch) => groups.push(batch.group.take()),
+                _ => is_lazy = false,
+            }
+        }
         let fits = self.port.push_all(&mut self.backlog);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         RarePath::MeshOverflow.reached_if(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
-        self.port.flush_lazily(is_lazy.then(|| bus.into()), |peer| {
+        self.port.flush_except(is_lazy.then(|| bus.into()), |peer| {
             match rings.get(usize::from(ThreadId::at(peer).0)) {
                 Some(target) => ring.wake(*target),
                 None => waker.ring(),
             }
         });
+        // A full queue may hold only messages that woke nobody.
+        let is_due = groups
+            .into_iter()
+            .fold(!fits, |is_due, group| is_due | group.is_none_or(|it| Arc::into_inner(it).is_some()));
+        if is_due && self.port.needs_lazy_wakeup(bus.into()) {
+            self.bus_waker.ring();
+        }
         self.plane.hold_writes(self.backlog.len() > Threshold::MaxUnsent.get());
     }
 }

@@ -8,4 +8,6 @@ pub mod commit;
 pub mod data_core;
 pub mod log_barrier;
 pub mod sockets;
+pub mod stream;
+pub mod unpinned;
 pub mod wake;

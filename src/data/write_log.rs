@@ -10,7 +10,7 @@ use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
 /// The most memory that an empty batch starts with, for its commands and for its parts.
-const RESERVED_BYTES: usize = 16 * 1024;
+const RESERVED_BYTES: usize = 256 * 1024;
 
 /// A message that a transaction or script publishes: it leaves with what the same one has logged.
 pub struct Publication {
@@ -83,6 +83,8 @@ pub struct Log {
     last: Place,
     /// The last place that is named in `text`.
     named: Option<Place>,
+    /// The capacity with which `text` started.
+    reserved: usize,
 }
 
 impl Log {
@@ -103,6 +105,7 @@ impl Log {
             given: None,
             last: Place::default(),
             named: None,
+            reserved: 0,
         }
     }
 
@@ -289,9 +292,10 @@ impl Log {
         if !self.text.parts.is_empty() {
             self.seen[self.core.index()] = self.sent;
         }
-        // The next batch is likely to be as large.
-        let bytes = Vec::with_capacity(self.text.bytes.len().min(RESERVED_BYTES).next_power_of_two());
-        let parts = Vec::with_capacity(self.text.parts.len().min(RESERVED_BYTES / size_of::<LogPart>()));
+        // The next batch is likely to be as large as a recent one.
+        self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).min(RESERVED_BYTES);
+        let bytes = Vec::with_capacity(self.reserved);
+        let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).min(RESERVED_BYTES / size_of::<LogPart>()));
         let Text { bytes, parts } = std::mem::replace(&mut self.text, Text { bytes, parts });
         let (core, number, after) = (self.core, self.sent, std::mem::take(&mut self.after));
         Some(Box::new(LogBatch { core, number, of_replica: self.of_replica, made_ns, after, bytes, parts }))

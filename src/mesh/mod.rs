@@ -44,7 +44,7 @@
 //!
 //! Invariants:
 //! - This is the only module with atomics and shared memory. What crosses it is moved, never shared, but for the figures
-//!   of [`shared_stats`], on which nobody waits.
+//!   of [`shared_stats`], on which nobody waits, and for a [`watermark`].
 //! - Nothing waits here: a full queue gives the message back, an empty one gives `None`. Sleeping and
 //!   waking are system calls and the caller's; the mesh only says when they are needed. The one exception is an ordered
 //!   flush, which waits until its predecessor is published.
@@ -56,6 +56,7 @@ pub mod parker;
 pub mod queue;
 pub mod shared_stats;
 mod sync;
+pub mod watermark;
 
 use crate::mesh::parker::{Parker, Published, Unparker};
 use queue::{Receiver, Sender};
@@ -300,11 +301,17 @@ impl<T: Send> Endpoint<T> {
     /// `wake` must end that peer's sleep in the kernel, also if that sleep is only about to begin. With
     /// nothing staged this costs no fence.
     pub fn flush(&mut self, wake: impl FnMut(usize)) {
-        self.flush_lazily(None, wake);
+        self.flush_except(None, wake);
     }
 
-    /// Like [`flush`](Endpoint::flush), but does not wake the peer `lazy` while it [polls](Endpoint::set_polling).
-    pub fn flush_lazily(&mut self, lazy: Option<usize>, mut wake: impl FnMut(usize)) {
+    /// Returns whether the caller must wake `peer` for what has been published, because it sleeps and does not [poll](Self::set_polling).
+    pub fn needs_lazy_wakeup(&self, peer: usize) -> bool {
+        let (unparker, published) = (&self.unparkers[peer], Published::now());
+        !unparker.is_polling(&published) && unparker.wake_needed(&published)
+    }
+
+    /// Like [`flush`](Endpoint::flush), but leaves it to the caller when to wake the peer `silent`.
+    pub fn flush_except(&mut self, silent: Option<usize>, mut wake: impl FnMut(usize)) {
         self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
         if let Some(predecessor) = self.predecessor {
             // Acquire: pairs with the store below.
@@ -323,8 +330,7 @@ impl<T: Send> Endpoint<T> {
         }
         let published = Published::now();
         for peer in self.staged.drain(..) {
-            let unparker = &self.unparkers[peer];
-            if !(lazy == Some(peer) && unparker.is_polling(&published)) && unparker.wake_needed(&published) {
+            if silent != Some(peer) && self.unparkers[peer].wake_needed(&published) {
                 wake(peer);
             }
         }

@@ -20,6 +20,8 @@ use crate::contract::topology::Topology;
 use crate::cores::bus::driver;
 use crate::cores::bus::driver::Signal;
 use crate::cores::clock;
+use crate::cores::commit::GroupCommit;
+use crate::cores::unpinned;
 use crate::cores::wake::{self, Waker};
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
@@ -128,12 +130,12 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let hasher = KeyHasher::new(config.hash_seed().unwrap_or_else(|| random.next_u64()));
     let registry = registry(&config);
     let settings = Arc::new(config.settings());
-    let log = Directory::open(controller::log_names(&config))?;
+    let directory = Directory::open(controller::log_names(&config))?;
 
     let options = plane_options(&config, owners.clone(), hasher, &mut random);
     let (signals, heap) = (process.signals()?, options.common.heap.clone());
     let (bus_cpu, (threads, started)) = (pinning.bus, mpsc::channel());
-    let (group_commit, may_fall_back) = (Arc::default(), config.choice("io-backend") == "auto");
+    let (group_commit, may_fall_back) = (GroupCommit::new(bus_waker.try_clone()?), allows_epoll(&config));
     let template = CoreTemplate {
         group_commit: Arc::clone(&group_commit),
         options,
@@ -154,7 +156,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
 
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
-    let aof_writer = LogWriter::start(log, bus_waker.try_clone()?)?;
+    let aof_writer = LogWriter::start(directory, group_commit.clone())?;
     let gives_back = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
@@ -220,9 +222,14 @@ fn registry(config: &Config) -> &'static Registry {
 }
 
 fn pin_bus_core(cpu: usize) {
+    unpinned::remember_cpus();
     if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
         log::warn!("The bus core can't be pinned to CPU {cpu}: not permitted. Running unpinned.");
     }
+}
+
+fn allows_epoll(config: &Config) -> bool {
+    config.choice("io-backend") == "auto"
 }
 
 fn preferred_backend(config: &Config) -> Backend {

@@ -11,10 +11,12 @@
 use super::folder;
 use crate::base::simulation::Threshold;
 use crate::contract::settings::Settings;
+use crate::cores::unpinned;
 use crate::cores::wake::Waker;
 use crate::data::load::{Loaded, Loader, Plan, leniency};
 use crate::data::rdb::check::Check;
 use crate::node::snapshot_file::microseconds;
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
@@ -46,9 +48,9 @@ pub enum Event {
 
 /// The bus core's end.
 pub struct SnapshotLoader {
-    bytes: Option<SyncSender<Vec<u8>>>,
+    bytes: Option<SyncSender<Bytes>>,
     /// What found the channel full.
-    waiting: VecDeque<Vec<u8>>,
+    waiting: VecDeque<Bytes>,
     ended: bool,
     /// The file that it is kept in.
     unfinished: Option<PathBuf>,
@@ -68,12 +70,12 @@ impl SnapshotLoader {
         spool: Option<Spool>,
         waker: Waker,
     ) -> io::Result<SnapshotLoader> {
-        let (bytes, incoming) = sync_channel::<Vec<u8>>(Threshold::LoadQueue.get());
+        let (bytes, incoming) = sync_channel::<Bytes>(Threshold::LoadQueue.get());
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
         let wanted = Arc::new(());
         let kept = spool.map(|spool| Kept::create(spool, Arc::downgrade(&wanted))).transpose()?;
-        std::thread::Builder::new().name("loader".into()).spawn(move || {
+        unpinned::spawn("loader", move || {
             let mut incoming = incoming.iter().enumerate().map(|(count, bytes)| {
                 if count % (Threshold::LoadQueue.get() / 2) == 0 {
                     waker.ring();
@@ -103,8 +105,8 @@ impl SnapshotLoader {
     }
 
     /// Loads these bytes.
-    pub fn push(&mut self, bytes: Vec<u8>) {
-        self.waiting.push_back(bytes);
+    pub fn push(&mut self, bytes: impl Into<Bytes>) {
+        self.waiting.push_back(bytes.into());
         self.hand_over();
     }
 
@@ -161,7 +163,7 @@ impl SnapshotLoader {
 
 /// Loads what comes; each key takes `delay` µs longer than it needs.
 fn load(
-    pieces: impl Iterator<Item = io::Result<Vec<u8>>>,
+    pieces: impl Iterator<Item = io::Result<Bytes>>,
     mut loader: Loader,
     delay: i64,
 ) -> Result<Box<Loaded>, String> {
@@ -197,7 +199,7 @@ impl Kept {
     /// from then on the disk has the new data, before that the old. Returns whether it has the name, too.
     fn load(
         mut self,
-        incoming: &mut impl Iterator<Item = Vec<u8>>,
+        incoming: &mut impl Iterator<Item = Bytes>,
         (loader, delay): (Loader, i64),
         check: Check,
         tell: &impl Fn(Event),
@@ -209,7 +211,7 @@ impl Kept {
         let file = &mut self.file;
         let read = std::iter::from_fn(|| {
             let mut piece = vec![0; Threshold::LoadPiece.get()];
-            file.read(&mut piece).map(|length| (length > 0).then(|| piece[..length].to_vec())).transpose()
+            file.read(&mut piece).map(|length| (length > 0).then(|| Bytes::from(piece).slice(..length))).transpose()
         });
         let loaded = load(read, loader, delay)?;
         self.wanted.upgrade().ok_or_else(unwanted)?;
@@ -220,7 +222,7 @@ impl Kept {
         Ok((loaded, saved))
     }
 
-    fn keep(&mut self, incoming: &mut impl Iterator<Item = Vec<u8>>, mut check: Check) -> Result<(), String> {
+    fn keep(&mut self, incoming: &mut impl Iterator<Item = Bytes>, mut check: Check) -> Result<(), String> {
         let failed = |error: io::Error| format!("cannot write the snapshot to disk: {error}");
         let mut unsynced = 0;
         loop {

@@ -12,8 +12,8 @@ use std::sync::LazyLock;
 /// Descriptors of the bus core and the background threads: listeners, wakers, the AOF and replication links.
 pub const RESERVED: u64 = 64;
 
-/// Descriptors of a data core: its ring (two with epoll), acceptor, wake socket, two wakers and CPU claim.
-const PER_CORE: u64 = 7;
+/// Descriptors of a data core: its ring (two with epoll), acceptor, wake socket, three wakers and CPU claim.
+const PER_CORE: u64 = 8;
 /// The HTTP endpoint's connections, and those of its workers to the node.
 const HTTP: u64 = 160;
 /// Requested in addition if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.

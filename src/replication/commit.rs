@@ -1,123 +1,513 @@
-//! The state that the write path needs, detached so that a data core can advance it (`cores/commit.rs`).
+//! The commit log: puts the data cores' batches in one order, assigns their offsets, and tracks how far they are committed.
+//!
+//! ```text
+//! submit -> sequencer -> job (no lock) -> offsets -> backlog -> a writer per replica -> committed
+//!                                                 -> the AOF's writer                 ->
+//! ```
+//!
+//! All threads share it under one mutex, so its methods do no I/O and share payloads instead of copying them. They leave the rest as
+//! [`Work`], which [`cores::commit`](crate::cores::commit) does after unlocking.
+//!
+//! A *position* is a number of batches, in the order of their submission. A position is *sequenced* once its commands have offsets,
+//! and *committed* once the AOF and the sockets of all replicas that keep up have taken them.
+//!
+//! Invariants:
+//! - A batch is submitted after its causes, because a core submits before it publishes messages or replies.
+//! - Nothing gets an offset beyond a snapshot's cut until the bus core has handled that.
 
-use super::merge::Merge;
+mod acks;
+pub mod disk;
+mod followers;
+
+use super::LinkId;
 use super::offset_timeline::OffsetTimeline;
-use super::sequencer::Sequencer;
+use super::sequencer::assembly::{Assembly, ExportFilter};
+use super::sequencer::batch::Prepared;
+use super::sequencer::{Piece, Sequencer};
 use super::stream::Stream;
-use super::{LinkId, Replication};
 use crate::base::ids::Db;
-use crate::base::simulation::Threshold;
-use crate::contract::log::{Audience, LogBatch};
-use std::mem::take;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::contract::log::{Audience, Share, select};
+use acks::AckRequests;
+pub use acks::ConfirmRequest;
+use bytes::Bytes;
+use disk::DiskFeed;
+use followers::Followers;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
 
-/// Orders batches, appends them to the replication stream, and feeds the replicas that have caught up. `S` is a socket.
-pub struct DetachedLog<S> {
-    merge: Merge,
-    sequencer: Sequencer,
-    stream: Stream,
-    selected: Option<Db>,
-    moments: OffsetTimeline,
-    replicas: Vec<CaughtUp<S>>,
-    /// The offset up to which the replicas were offered the stream.
-    offered: u64,
-    backlog_size: u64,
-    /// The lowest offset that any other replica needs.
-    needed: u64,
+/// The handle by which threads share the log.
+pub type SharedLog = Arc<Mutex<CommitLog>>;
+
+/// How much of a sink's I/O the calling thread may do itself. The sink's own thread does the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effort {
+    /// None.
+    Delegate,
+    /// One send that cannot block.
+    Send,
+    /// Also one write to a file.
+    Write,
+    /// Also an fsync.
+    Sync,
 }
 
-struct CaughtUp<S> {
-    link: LinkId,
-    socket: S,
+/// A destination of the log, with its own thread.
+pub trait Sink: Send + Sync {
+    /// Makes sure that what is pending gets written. The log must not be locked.
+    fn drive(&self, effort: Effort);
+}
+
+/// Sequenced commands that have to be interleaved.
+pub struct Job {
+    assembly: Assembly,
+    filter: Option<ExportFilter>,
+}
+
+impl Job {
+    /// Returns the result for [`CommitLog::finish`].
+    pub fn run(&self) -> VecDeque<Piece> {
+        self.assembly.run(self.filter.as_ref())
+    }
+}
+
+/// What a thread has to do after unlocking the log.
+#[derive(Default)]
+pub struct Work {
+    /// Jobs to run.
+    pub jobs: SmallVec<[Arc<Job>; 1]>,
+    /// Sinks to drive, with the bytes that wait for each.
+    pub sinks: SmallVec<[(Arc<dyn Sink>, usize); 3]>,
+}
+
+/// What other threads have to be told.
+pub struct Progress {
+    /// The committed position, if it has advanced.
+    pub committed: Option<u64>,
+    /// Whether the bus core has something to do.
+    pub wakes_bus: bool,
+}
+
+/// A position, and the stream offset and AOF append that commit it.
+struct Mark {
+    position: u64,
     offset: u64,
+    append: u64,
 }
 
-impl<S> DetachedLog<S> {
-    /// Takes a batch that has no cut, and calls `ordered` for each batch that has its place now.
-    pub fn push(&mut self, batch: Box<LogBatch>, mut ordered: impl FnMut(&LogBatch)) {
-        debug_assert_eq!(batch.cuts(), 0, "the bus core starts snapshots");
-        self.merge.push(batch);
-        while let Some(batch) = self.merge.next() {
-            self.sequencer.push(batch);
+/// See the module's header.
+#[derive(Default)]
+pub struct CommitLog {
+    /// The number of each core's last batch.
+    received: Vec<u64>,
+    sequencer: Sequencer,
+    /// The jobs in their order, with the results that have not got offsets yet.
+    jobs: VecDeque<(Arc<Job>, Option<VecDeque<Piece>>)>,
+    unclaimed: SmallVec<[Arc<Job>; 1]>,
+    sequenced: u64,
+    /// The snapshot at whose cut the log has stopped, and whether the bus core knows.
+    cut: Option<(u64, bool)>,
+    stream: Stream,
+    /// The database that is selected at the end of the stream.
+    selected: Option<Db>,
+    timeline: OffsetTimeline,
+    /// Whether the stream is a copy of a primary's.
+    is_copy: bool,
+    backlog_size: u64,
+    /// The offset from which the stream is kept for replicas that may reconnect.
+    reserved: Option<u64>,
+    /// The last result of [`announced_offset`](Self::announced_offset).
+    announced: u64,
+    followers: Followers,
+    acks: AckRequests,
+    disk: DiskFeed,
+    filter: Option<ExportFilter>,
+    /// The filter's output, and its size.
+    exported: Vec<(Db, Option<Vec<u8>>)>,
+    exported_bytes: usize,
+    uncommitted: VecDeque<Mark>,
+    /// The position that the bus core waits for.
+    awaited: Option<u64>,
+    wakes_bus: bool,
+}
+
+/// Ordering.
+impl CommitLog {
+    /// Takes a data core's batch.
+    pub fn submit(&mut self, batch: Prepared) {
+        let core = batch.core().index();
+        self.received.resize(self.received.len().max(core + 1), 0);
+        self.received[core] = batch.mark.number;
+        debug_assert!(
+            batch.after.iter().all(|mark| self.received.get(mark.core.index()) >= Some(&mark.number)),
+            "a batch follows its causes"
+        );
+        if self.jobs.is_empty() && self.filter.is_none() && self.sequencer.bypass(&batch) {
+            batch.for_each_piece(|piece| self.place(piece));
+            self.sequenced += 1;
+            return self.end_step();
         }
-        while let Some(batch) = self.sequencer.pop() {
-            if self.stream.is_active() && !batch.of_replica {
-                batch.encode(Audience::Replicas, &mut self.selected, |bytes| self.stream.append(bytes));
-                if batch.number > 0 {
-                    self.moments.record(batch.made_ns, self.stream.end());
+        self.sequencer.push(batch);
+        self.queue_job();
+    }
+
+    /// Returns the position of the last batch.
+    pub fn position(&self) -> u64 {
+        self.sequencer.taken()
+    }
+
+    /// Returns the position up to which all commands have offsets, and are queued for the AOF.
+    pub fn sequenced(&self) -> u64 {
+        self.sequenced
+    }
+
+    /// Makes the log wait for a round that the bus core sends now, when the mesh's clock shows `stamp`.
+    pub fn expect(&mut self, share: Share, stamp: u64) {
+        self.sequencer.expect(share, stamp);
+    }
+
+    /// Gives up on rounds that take too long. The time is in milliseconds.
+    pub fn tick(&mut self, now: u64) {
+        self.sequencer.tick(now);
+        self.queue_job();
+    }
+
+    /// Sequences every batch up to the next cut, whatever is missing. It repeats jobs instead of waiting for the cores that have them.
+    pub fn drain(&mut self) {
+        self.sequencer.give_up();
+        self.queue_job();
+        self.unclaimed.clear();
+        self.jobs.iter_mut().for_each(|(job, pieces)| _ = pieces.get_or_insert_with(|| job.run()));
+        self.advance();
+    }
+
+    /// Takes the result of a job.
+    pub fn finish(&mut self, job: &Arc<Job>, pieces: VecDeque<Piece>) {
+        if let Some(index) = self.jobs.iter().position(|(queued, _)| Arc::ptr_eq(queued, job)) {
+            RarePath::CommitOutOfOrder.reached_if(index > 0);
+            self.jobs[index].1.get_or_insert(pieces);
+            self.advance();
+        }
+    }
+
+    /// Returns, once, the snapshot at whose cut the log has stopped.
+    pub fn take_cut(&mut self) -> Option<u64> {
+        let (number, is_known) = self.cut.as_mut()?;
+        (!std::mem::replace(is_known, true)).then_some(*number)
+    }
+
+    /// Continues after a cut.
+    pub fn resume(&mut self) {
+        self.cut = None;
+        self.advance();
+    }
+
+    fn queue_job(&mut self) {
+        if let Some(assembly) = self.sequencer.pop() {
+            let job = Arc::new(Job { assembly, filter: self.filter.clone() });
+            self.unclaimed.push(job.clone());
+            self.jobs.push_back((job, None));
+        }
+    }
+
+    /// Gives offsets to the results of the first jobs.
+    fn advance(&mut self) {
+        while self.cut.is_none()
+            && let Some((job, Some(pieces))) = self.jobs.front_mut()
+        {
+            match pieces.pop_front() {
+                Some(piece) => self.place(piece),
+                None => {
+                    self.sequenced += job.assembly.batches();
+                    self.jobs.pop_front();
                 }
             }
-            ordered(&batch);
+        }
+        self.end_step();
+    }
+
+    fn place(&mut self, piece: Piece) {
+        match piece {
+            Piece::Commands { db, to, of_replica, bytes } => {
+                if !of_replica && to != Audience::Disk {
+                    self.append_on(db, &bytes);
+                }
+                if to != Audience::Replicas {
+                    self.disk.add(db, bytes);
+                }
+            }
+            Piece::Exported(db, commands) if self.filter.is_some() => {
+                let was_small = self.exported_bytes < Threshold::LinkOutput.get();
+                self.exported_bytes += commands.as_ref().map_or(0, Vec::len);
+                self.wakes_bus |= commands.is_none() || was_small && self.exported_bytes >= Threshold::LinkOutput.get();
+                self.exported.push((db, commands));
+            }
+            Piece::Cut(number) => (self.cut, self.wakes_bus) = (Some((number, false)), true),
+            Piece::BatchEnd(made_ns) if self.stream.is_active() => self.timeline.record(made_ns, self.stream.end()),
+            Piece::Exported(..) | Piece::BatchEnd(_) => {}
         }
     }
 
-    /// Offers the new part of the stream to each socket; `send` returns how much it took. Returns false if a socket was full.
-    /// That replica is left to the bus core.
-    pub fn feed(&mut self, mut send: impl FnMut(&S, &[u8]) -> usize) -> bool {
+    /// Queues the AOF's append, and records what commits the sequenced position.
+    fn end_step(&mut self) {
+        let (position, offset) = (self.sequenced, self.stream.end());
+        let append = self.disk.flush((!self.is_copy).then_some(offset));
+        match self.uncommitted.back_mut() {
+            Some(last) if last.position == position => {}
+            Some(last) if (last.offset, last.append) == (offset, append) => last.position = position,
+            _ => self.uncommitted.push_back(Mark { position, offset, append }),
+        }
+        self.sequence_requests();
+        self.trim();
+    }
+}
+
+/// Work for after unlocking.
+impl CommitLog {
+    /// Returns the jobs and the sinks that no other thread has claimed.
+    pub fn take_work(&mut self) -> Work {
+        let replicas = self.followers.take_due(self.stream.end(), self.acks.is_due() && self.cut.is_none());
+        Work { sinks: replicas.chain(self.disk.take_due()).collect(), jobs: std::mem::take(&mut self.unclaimed) }
+    }
+
+    /// Returns what has changed for other threads since the last call.
+    pub fn take_progress(&mut self) -> Progress {
+        let (sent, written, mut committed) = (self.followers.committed(), self.disk.written(), None);
+        while let Some(mark) = self.uncommitted.pop_front_if(|mark| mark.offset <= sent && mark.append <= written) {
+            committed = Some(mark.position);
+        }
+        let is_reached = self.awaited.take_if(|position| *position <= self.sequenced).is_some();
+        Progress {
+            committed,
+            wakes_bus: std::mem::take(&mut self.wakes_bus) || is_reached || self.has_unreported_miss(),
+        }
+    }
+
+    /// Wakes the bus core once `position` is sequenced.
+    pub fn wake_bus_at(&mut self, position: Option<u64>) {
+        self.awaited = position;
+    }
+}
+
+/// The stream.
+impl CommitLog {
+    /// Returns the stream.
+    pub fn stream(&self) -> &Stream {
+        &self.stream
+    }
+
+    /// Returns the database that is selected at the end of a primary's stream.
+    pub fn selected(&self) -> Option<Db> {
+        self.selected
+    }
+
+    /// Makes the next command in the stream select its database.
+    pub fn forget_db(&mut self) {
+        self.selected = None;
+    }
+
+    /// Starts keeping a backlog.
+    pub fn activate(&mut self) {
+        self.stream.activate();
+    }
+
+    /// Frees the backlog, and forgets the replicas.
+    pub fn deactivate(&mut self) {
+        self.restart(self.stream.end());
+        self.stream.deactivate();
+        self.selected = None;
+    }
+
+    /// Continues at `offset` with an empty backlog, and forgets the replicas.
+    pub fn restart(&mut self, offset: u64) {
+        self.stream.restart(offset);
+        self.followers.clear();
+        self.acks.reset();
+        self.uncommitted.iter_mut().for_each(|mark| mark.offset = 0);
+        self.announced = offset;
+    }
+
+    /// Sets whether the stream is a copy of a primary's, to which this node adds nothing of its own.
+    pub fn set_copy(&mut self, is_copy: bool) {
+        self.acks.reset();
+        if std::mem::replace(&mut self.is_copy, is_copy) && !is_copy {
+            (self.timeline, self.selected) = (OffsetTimeline::from(self.stream.end()), None);
+        }
+    }
+
+    /// Appends commands on a database to a primary's stream.
+    pub fn append_on(&mut self, db: Db, commands: &Bytes) {
+        if self.stream.is_active() {
+            if self.selected.replace(db) != Some(db) {
+                self.stream.append(&select(db));
+            }
+            self.stream.share(commands);
+        }
+    }
+
+    /// Appends bytes that need no database: a PING, or a part of the primary's stream.
+    pub fn append(&mut self, bytes: &Bytes) {
+        self.stream.share(bytes);
+        self.trim();
+    }
+
+    /// Keeps `size` bytes, and those from offset `reserved` on, in addition to what the replicas need.
+    pub fn set_backlog(&mut self, size: u64, reserved: Option<u64>) {
+        (self.backlog_size, self.reserved) = (size, reserved);
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        self.stream.trim(self.backlog_size, self.followers.needed().min(self.reserved.unwrap_or(u64::MAX)));
+    }
+
+    /// Returns the offset after all batches that were made by `time_ns`.
+    pub fn offset_at(&self, time_ns: u64) -> u64 {
+        self.timeline.offset_at(time_ns)
+    }
+
+    /// Returns a monotonic offset for other nodes. Unless it `is_exact`, it counts only what is in the sockets of the replicas that
+    /// keep up, so that they reach it even if this process dies now.
+    pub fn announced_offset(&mut self, is_exact: bool) -> u64 {
+        let limit = if is_exact || self.is_copy { u64::MAX } else { self.followers.sent() };
+        self.announced = self.announced.max(self.stream.end().min(limit));
+        self.announced
+    }
+
+    /// Panics if the state is inconsistent.
+    pub fn check_invariants(&self) {
+        self.stream.check_invariants();
+        assert!(
+            self.followers.is_empty() || self.stream.has(self.followers.needed()),
+            "a replica is outside the backlog"
+        );
+        let queued: u64 = self.jobs.iter().map(|(job, _)| job.assembly.batches()).sum();
+        assert!(!self.sequencer.is_empty() || self.sequenced + queued == self.position(), "a batch was lost");
+        assert!(self.cut.is_none() || !self.jobs.is_empty(), "later batches could bypass a cut");
+    }
+}
+
+/// Replicas.
+impl CommitLog {
+    /// Keeps the stream from `offset` on for a replica. Returns false if the backlog lacks that.
+    pub fn add_replica(&mut self, link: LinkId, offset: u64) -> bool {
+        self.stream.has(offset).then(|| self.followers.add(link, offset)).is_some()
+    }
+
+    /// Lets `sink` send the stream to a replica.
+    pub fn attach(&mut self, link: LinkId, sink: Arc<dyn Sink>) {
         let end = self.stream.end();
-        let mut took_all = true;
-        while self.offered < end && self.replicas.iter().any(|replica| replica.offset == self.offered) {
-            let bytes = self.stream.read(self.offered, Threshold::SentAtOnce.get());
-            for replica in self.replicas.iter_mut().filter(|replica| replica.offset == self.offered) {
-                let taken = send(&replica.socket, &bytes);
-                replica.offset += taken as u64;
-                took_all &= taken == bytes.len();
-            }
-            self.offered += bytes.len() as u64;
+        self.followers.get_mut(link).into_iter().for_each(|follower| follower.attach(sink.clone(), end));
+    }
+
+    /// Forgets a replica.
+    pub fn remove_replica(&mut self, link: LinkId, was_online: bool) {
+        self.followers.remove(link, was_online, self.stream.end());
+    }
+
+    /// Returns the bytes of the stream that a replica's socket has not accepted, if the stream is kept for it.
+    pub fn unsent(&self, link: LinkId) -> Option<u64> {
+        self.followers.get(link).map(|follower| follower.unsent(self.stream.end()))
+    }
+
+    /// Returns the offset up to which a replica's writer has taken the stream, if that is kept for it.
+    pub fn taken(&self, link: LinkId) -> Option<u64> {
+        self.followers.get(link).map(|follower| follower.taken)
+    }
+
+    /// Adds up to `most` more bytes for a replica to `out`. If there are none, its sink is driven again when there are.
+    pub fn pull(&mut self, link: LinkId, most: usize, out: &mut VecDeque<Bytes>) {
+        let Some(follower) = self.followers.get_mut(link).filter(|follower| follower.has_sink()) else { return };
+        if self.acks.is_due() && self.cut.is_none() {
+            self.acks.ask(&mut self.stream);
         }
-        let needed = self.replicas.iter().map(|replica| replica.offset).fold(self.needed, u64::min);
-        self.stream.trim(self.backlog_size, needed);
-        took_all
+        let count = self.stream.read(follower.taken, most, out);
+        follower.taken += count as u64;
+        follower.is_idle = count == 0;
+    }
+
+    /// Records that a replica's socket has accepted all that was pulled. Returns whether there is more.
+    pub fn mark_sent(&mut self, link: LinkId) -> bool {
+        let Some(follower) = self.followers.get_mut(link) else { return false };
+        follower.caught_up(self.stream.end());
+        let has_more = follower.taken < self.stream.end() || self.acks.is_due();
+        follower.is_idle = !has_more;
+        self.trim();
+        has_more
+    }
+
+    /// Records that a replica's socket is full or broken.
+    pub fn mark_blocked(&mut self, link: LinkId) {
+        if let Some(follower) = self.followers.get_mut(link) {
+            follower.block();
+            self.wakes_bus = true;
+        }
+    }
+
+    /// Returns the highest offset at which a full or closed socket has cut an online replica's stream short.
+    pub fn interrupted_at(&self, is_online: impl Fn(LinkId) -> bool) -> Option<u64> {
+        self.followers.interrupted_at(self.stream.end(), is_online)
+    }
+
+    /// Returns whether replies wait for the bus core to report that a disconnected replica misses writes.
+    pub fn has_unreported_miss(&self) -> bool {
+        self.followers.has_unreported_miss(self.stream.end())
+    }
+
+    /// Releases those replies.
+    pub fn mark_reported(&mut self) {
+        self.followers.mark_reported();
+    }
+
+    /// Asks the replicas for acknowledgements now.
+    pub fn ask_for_acks(&mut self) {
+        debug_assert!(!self.is_copy);
+        self.acks.ask(&mut self.stream);
+    }
+
+    /// Takes a request that covers all batches so far. The replicas are asked if its policy needs them.
+    pub fn confirm(&mut self, request: ConfirmRequest) {
+        self.acks.push(self.position(), request);
+        self.sequence_requests();
+    }
+
+    fn sequence_requests(&mut self) {
+        let is_asked = !self.is_copy && !self.followers.is_empty();
+        self.wakes_bus |= self.acks.advance(self.sequenced, self.stream.end(), is_asked);
+    }
+
+    /// Returns the requests whose batches are sequenced, with the offset by which a replica has those.
+    pub fn take_requests(&mut self) -> Vec<(ConfirmRequest, u64)> {
+        self.acks.take_sequenced()
     }
 }
 
-impl Replication {
-    /// Detaches the write path, unless the node is in a transition, or `socket_of` has none for a replica. Nothing
-    /// else may be called before [`attach_log`](Self::attach_log).
-    pub fn detach_log<S>(&mut self, socket_of: impl Fn(LinkId) -> Option<S>) -> Option<DetachedLog<S>> {
-        let is_steady = self.upstream.as_ref().is_none_or(|upstream| upstream.is_up())
-            && !self.is_leaving()
-            && self.failover.is_none()
-            && self.is_settled()
-            && self.unordered_cuts == 0;
-        if !is_steady || !self.node_state.log || self.logs_for_slots || !self.actions.is_empty() {
-            return None;
-        }
-        // The bus core must see the first write that a disconnected replica misses.
-        if self.stream.is_active() && self.disconnected_at == Some(self.stream.end()) {
-            return None;
-        }
-        let (offset, mut needed, mut replicas) = (self.stream.end(), self.kept_for_reconnects(), Vec::new());
-        for replica in &self.replicas {
-            match replica.has_caught_up(offset) {
-                true => replicas.push(CaughtUp { link: replica.link, socket: socket_of(replica.link)?, offset }),
-                false => needed = needed.min(replica.needs().unwrap_or(u64::MAX)),
-            }
-        }
-        Some(DetachedLog {
-            merge: take(&mut self.merge),
-            sequencer: take(&mut self.sequencer),
-            stream: take(&mut self.stream),
-            selected: self.selected,
-            moments: take(&mut self.moments),
-            replicas,
-            offered: offset,
-            backlog_size: self.options.backlog_size,
-            needed,
-        })
+/// The AOF and slot exports.
+impl CommitLog {
+    /// Returns the end of the AOF.
+    pub fn disk(&mut self) -> &mut DiskFeed {
+        &mut self.disk
     }
 
-    /// Takes the write path back.
-    pub fn attach_log<S>(&mut self, log: DetachedLog<S>) {
-        assert!(self.is_log_detached() && self.stream.end() == 0, "nothing was appended meanwhile");
-        (self.merge, self.sequencer, self.stream) = (log.merge, log.sequencer, log.stream);
-        (self.selected, self.moments) = (log.selected, log.moments);
-        for CaughtUp { link, offset, .. } in log.replicas {
-            self.replicas.iter_mut().find(|replica| replica.link == link).expect("it was not removed").was_sent(offset);
-        }
-        self.feed_replicas();
+    /// Sets whether the AOF records a primary's offset after each append. If so, records the current one.
+    pub fn record_offsets(&mut self, is_wanted: bool) {
+        self.disk.set_offsets(is_wanted);
+        self.disk.flush((!self.is_copy).then_some(self.stream.end()));
     }
 
-    pub(super) fn is_log_detached(&self) -> bool {
-        self.merge.cores() == 0
+    /// Starts or stops collecting the commands for a slot export.
+    pub fn set_export(&mut self, filter: Option<ExportFilter>) {
+        self.filter = filter;
+        self.take_exported();
+    }
+
+    /// Returns the output of the export's filter since the last call.
+    pub fn take_exported(&mut self) -> Vec<(Db, Option<Vec<u8>>)> {
+        self.exported_bytes = 0;
+        std::mem::take(&mut self.exported)
     }
 }
+
+#[cfg(test)]
+pub(super) mod tests;

@@ -112,7 +112,7 @@ impl Replication {
     /// Records a write that was not applied. Must be called before [`applied`](Self::applied) for its window.
     pub fn write_lost(&mut self, cause: Cause) {
         if self.is_replica() {
-            self.divergence.record(cause, 1, self.stream.end(), self.now);
+            self.divergence.record(cause, 1, self.offset(), self.now);
         }
     }
 

@@ -121,7 +121,7 @@ impl Replication {
 
     /// Hands over if the replica has all there is, or the time is up. `held`: whether nothing is written any more.
     pub fn advance_failover(&mut self, held: bool) {
-        let (end, now) = (self.stream.end(), self.now);
+        let (end, now) = (self.offset(), self.now);
         let Some(failover) = self.failover.as_mut().filter(|failover| !failover.handing_over) else { return };
         let late = failover.deadline.is_some_and(|deadline| now >= deadline);
         if late && !failover.force {

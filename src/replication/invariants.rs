@@ -3,17 +3,14 @@
 use super::Replication;
 
 impl Replication {
-    /// Panics if the state is inconsistent. Must be called between events, with the log attached.
+    /// Panics if the state is inconsistent. Must be called between events.
     pub fn check_invariants(&self) {
-        assert!(!self.is_log_detached());
-        self.stream.check_invariants();
+        self.log().check_invariants();
         self.check_replicas();
         self.upstream.iter().for_each(|upstream| upstream.check_invariants());
         assert_eq!(self.node_state.replica, self.is_replica(), "the data cores have the wrong role");
         let feeds_stream = !self.is_replica() && self.is_logging() && !self.disk.loading;
         assert!(self.node_state.log || !feeds_stream && !self.disk.logs, "the data cores do not log their writes");
         assert!(!self.log_changes || !self.is_settled(), "the log was not drained after a change");
-        let has_unordered = !self.merge.is_empty() || self.sequencer.taken() > self.sequencer.released();
-        assert!(self.unordered_cuts == 0 || has_unordered, "a snapshot's cut was lost");
     }
 }

@@ -3,13 +3,13 @@
 //! Owned by the bus core. Sans-I/O: it is told what came over which link, what the data cores did and what time it is
 //! (milliseconds of a clock that never goes back), and leaves [`Action`]s.
 //!
-//! To read: `replication_ids` and `stream` (what replicas go on from), `merge` and [`sequencer`] (one order out of many cores), [`primary`]
-//! (the replicas and their snapshots; [`offset_timeline`] for WAIT), [`stream_splitter`] and [`upstream`] (the other side),
-//! [`report`] (INFO, ROLE).
+//! To read: [`commit`] (one order out of many cores, shared with them), `replication_ids` and [`stream`] (what replicas continue
+//! from), [`primary`] (the replicas and their snapshots; [`offset_timeline`] for WAIT), [`upstream`] (the other side), [`report`]
+//! (INFO, ROLE).
 //!
 //! ```text
-//! primary:  cores' logs -> merge -> stream -> replicas            snapshot: a cut in the logs of all cores at once
-//! replica:  primary -> splitter -> windows -> cores -> done -> stream -> its own replicas
+//! primary:  cores' batches -> commit log -> writers -> replicas      snapshot: a cut in the commit log
+//! replica:  primary -> framer -> router -> apply queue -> cores -> done -> stream -> its own replicas
 //! ```
 //!
 //! Invariants:
@@ -20,36 +20,38 @@
 //! - What a replica does not take is bounded by `client-output-buffer-limit`, what the cores do not take by
 //!   [`limits::PIECES_UNDER_WAY`].
 
+pub mod apply_queue;
 pub mod commit;
 pub mod divergence;
 pub mod failover;
+pub mod framer;
 mod invariants;
-pub mod merge;
 pub mod offset_timeline;
 pub mod options;
+pub mod pacing;
 pub mod primary;
 pub mod replication_ids;
 pub mod report;
+pub mod router;
 pub mod sequencer;
 pub mod stream;
-pub mod stream_splitter;
 pub mod upstream;
 
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
-use crate::contract::log::{Audience, LogBatch, LogPart, Share, select};
+use crate::base::lock::lock;
 use crate::contract::node_state::{Disk, NodeState, PausedClients};
-use crate::replication::offset_timeline::OffsetTimeline;
 use crate::replication::replication_ids::ReplicationIds;
-use crate::replication::stream_splitter::{Target, Window};
+use apply_queue::{Framing, RouteTask};
+use bytes::Bytes;
+use commit::{CommitLog, SharedLog};
 use divergence::Divergence;
 use failover::Failover;
-use merge::Merge;
 use options::Options;
 use primary::{FileCut, Replica, ReplicaCommandError, Snapshot, Waiter};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use sequencer::Sequencer;
-use stream::Stream;
+use router::{Router, Window};
+use std::sync::{Arc, MutexGuard};
 use upstream::Upstream;
 
 /// A connection to another node.
@@ -72,11 +74,13 @@ pub enum Action {
     /// Connect to this address, and call it so.
     Connect(LinkId, String, u16),
     /// Send this; what has left is told by [`Replication::sent`].
-    Send(LinkId, Vec<u8>),
-    /// Send this part of the kept snapshot.
-    SendKept(LinkId, u64, usize),
-    /// Keep a part of the snapshot, for replicas that must be told its length first.
-    Keep(Vec<u8>),
+    Send(LinkId, Bytes),
+    /// Send the replication stream after that.
+    Follow(LinkId),
+    /// Read this part of the kept snapshot, then call [`Replication::kept_read`].
+    ReadKept(LinkId, u64, usize),
+    /// Keep a part of the snapshot, for replicas that must be told its length first. Then call [`Replication::kept`].
+    Keep(Bytes),
     /// Forget what was kept.
     ForgetKept,
     /// Close it.
@@ -85,8 +89,12 @@ pub enum Action {
     HearOut(LinkId),
     /// Stop reading from it, or go on.
     Pause(LinkId, bool),
-    /// Wait this long before the next read from it.
-    DelayRead(LinkId, std::time::Duration),
+    /// Pass its input to [`Replication::frame_received`] from now on, starting on this database with these bytes.
+    StartFraming(LinkId, Framing, Db, Vec<Bytes>),
+    /// Change its framing.
+    Reframe(LinkId, Framing),
+    /// Run this on any data core, then call [`Replication::routed`].
+    Route(RouteTask),
     /// Apply [`Options::stall_timeout`] to it.
     SetStallTimeout(LinkId, Option<u64>),
     /// Delete all keys, and go on with the snapshot that was kept, if one was.
@@ -99,7 +107,7 @@ pub enum Action {
     /// Count the keys there are, and call [`Replication::counted`].
     CountKeys,
     /// Load this.
-    Load(Vec<u8>),
+    Load(Bytes),
     /// That was all: put it in the place of the data, then call [`Replication::loaded`].
     EndLoad,
     /// No more will come: forget what was loaded.
@@ -120,8 +128,8 @@ pub enum Action {
     WaitedForDisks(u64, bool, usize),
     /// Call [`Replication::stream_on_disk`] when the append-only log has the stream up to this offset on the disk.
     SyncLog(u64),
-    /// This is next in the one order of all cores: for the append-only log, and for who wants to know of a cut.
-    Record(Box<LogBatch>),
+    /// The commit log has stopped at the cut of the snapshot with this number. Call [`Replication::resume_log`] next.
+    AtCut(u64),
 }
 
 /// One node's part in replication.
@@ -129,16 +137,10 @@ pub struct Replication {
     /// The directives.
     options: Options,
     history: ReplicationIds,
-    stream: Stream,
-    merge: Merge,
-    sequencer: Sequencer,
-    /// How many cuts wait in the merge or the sequencer.
-    unordered_cuts: usize,
+    /// Data cores append to a primary's stream at any time.
+    log: SharedLog,
     /// Whether the data cores are being told to log in another way: all that they have logged before must leave then.
     log_changes: bool,
-    moments: OffsetTimeline,
-    /// The database that is selected at the end of the stream; none: a SELECT must come first.
-    selected: Option<Db>,
     replicas: Vec<Replica>,
     snapshot: Option<Snapshot>,
     file_cut: FileCut,
@@ -148,8 +150,6 @@ pub struct Replication {
     logs_for_slots: bool,
     snapshots: u64,
     waiters: Vec<Waiter>,
-    /// Where in the stream replicas were last asked how far they are.
-    asked: std::ops::Range<u64>,
     /// Whether this replica tells its primary that it would take what it has into a failover.
     pub is_heir: bool,
     upstream: Option<Upstream>,
@@ -163,8 +163,6 @@ pub struct Replication {
     links: u64,
     /// The offset from which disconnected replicas would continue, and until when it is kept.
     resume: Option<(u64, u64)>,
-    /// The offset at which an online replica last disconnected.
-    disconnected_at: Option<u64>,
     /// Since when there is no replica.
     alone_since: u64,
     /// What this node's own disk means for the data cores.
@@ -178,7 +176,7 @@ pub struct Replication {
     pub counters: Counters,
     actions: Vec<Action>,
     header: fn(&SnapshotFacts, bool) -> Vec<u8>,
-    target: TargetOf,
+    router: Arc<Router>,
     /// Whether the data cores are halted, and get nothing to execute.
     halted: bool,
     /// Whether their data is on its way to the disk and back: what they executed meanwhile would be lost.
@@ -187,9 +185,6 @@ pub struct Replication {
     clients_paused: bool,
     replica_command_error: JudgeReplicaCommand,
 }
-
-/// Who executes a command.
-pub type TargetOf = Box<dyn Fn(&[&[u8]]) -> Target>;
 
 /// What is to be said of a command that came from a replica; nothing: it gets no reply.
 pub type JudgeReplicaCommand = Box<dyn Fn(&[&[u8]]) -> Option<ReplicaCommandError>>;
@@ -226,27 +221,22 @@ impl Counters {
 }
 
 impl Replication {
-    /// A primary without replicas, with `cores` data cores, that serves nobody yet: [`set_disk`](Self::set_disk) ends that,
-    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` writes the start of a snapshot, for Valkey or for others, `target`
-    /// knows who executes a command.
+    /// A primary without replicas, that serves nobody yet: [`set_disk`](Self::set_disk) ends that,
+    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` writes the start of a snapshot, for Valkey or for others.
     pub fn new(
         options: Options,
-        cores: usize,
+        log: SharedLog,
         random: Xoshiro256PlusPlus,
         header: fn(&SnapshotFacts, bool) -> Vec<u8>,
-        target: TargetOf,
+        router: Router,
         replica_command_error: JudgeReplicaCommand,
     ) -> Replication {
+        lock(&log).set_backlog(options.backlog_size, None);
         Replication {
             options,
             history: ReplicationIds::new(random),
-            stream: Stream::default(),
-            merge: Merge::new(cores),
-            sequencer: Sequencer::default(),
-            unordered_cuts: 0,
+            log,
             log_changes: false,
-            moments: OffsetTimeline::default(),
-            selected: None,
             replicas: Vec::new(),
             snapshot: None,
             file_cut: FileCut::None,
@@ -254,7 +244,6 @@ impl Replication {
             logs_for_slots: false,
             snapshots: 0,
             waiters: Vec::new(),
-            asked: 0..0,
             is_heir: false,
             upstream: None,
             first_upstream: None,
@@ -264,7 +253,6 @@ impl Replication {
             states_unconfirmed: 0,
             links: 0,
             resume: None,
-            disconnected_at: None,
             alone_since: 0,
             loads_since: None,
             disk: NodeState::of_start().disk,
@@ -274,7 +262,7 @@ impl Replication {
             counters: Counters::default(),
             actions: Vec::new(),
             header,
-            target,
+            router: Arc::new(router),
             halted: false,
             reloading: false,
             clients_paused: false,
@@ -284,8 +272,16 @@ impl Replication {
 
     /// Returns what is to be done.
     pub fn take_actions(&mut self) -> Vec<Action> {
-        debug_assert!(!self.is_log_detached());
         std::mem::take(&mut self.actions)
+    }
+
+    /// Locks the commit log. The guard must be dropped before any other method is called.
+    pub fn log(&self) -> MutexGuard<'_, CommitLog> {
+        lock(&self.log)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.log().stream().is_active()
     }
 
     /// Directives changed.
@@ -293,12 +289,13 @@ impl Replication {
         if std::mem::replace(&mut self.options, options).stall_timeout != self.options.stall_timeout {
             self.apply_stall_timeout();
         }
+        self.reframe();
         self.trim();
         self.stand();
     }
 
     fn is_logging(&self) -> bool {
-        self.stream.is_active() || self.logs_for_slots
+        self.has_backlog() || self.logs_for_slots
     }
 
     /// Has the cores log what they change, or not, for slots that move to another node.
@@ -339,7 +336,7 @@ impl Replication {
 
     /// The replication offset.
     pub fn offset(&self) -> u64 {
-        self.stream.end()
+        self.log().stream().end()
     }
 
     /// DEBUG CHANGE-REPL-ID: nobody can go on from here any more.
@@ -353,85 +350,34 @@ impl Replication {
         LinkId(self.links)
     }
 
-    /// A data core logged something.
-    pub fn logged(&mut self, batch: Box<LogBatch>) {
-        self.unordered_cuts += batch.cuts();
-        self.merge.push(batch);
-        while let Some(batch) = self.merge.next() {
-            self.sequencer.push(batch);
-        }
-        self.pass_log_on();
-    }
-
-    /// Returns the number of the last batch received from each core.
-    pub fn received_batches(&self) -> Vec<u64> {
-        self.merge.received()
-    }
-
-    /// Returns the sequencer, to see how far it is.
-    pub fn sequencer(&self) -> &Sequencer {
-        &self.sequencer
-    }
-
     /// Returns whether this node's own log wants the order of the primary's stream, if several cores execute that.
     pub fn logs_stream(&self) -> bool {
-        self.node_state.log && self.merge.cores() > 1
+        self.node_state.log && self.router.cores() > 1
     }
 
-    /// Has the log wait for a window of the primary's stream that is sent to the cores now, when the mesh's clock shows `stamp`.
-    pub fn expect_window(&mut self, share: Share, stamp: u64) {
-        self.sequencer.expect(share, stamp);
-    }
-
-    /// Passes on all that the cores have logged, whatever is missing of it.
+    /// Sequences all that the cores have logged, whatever is missing of it.
     pub fn drain_log(&mut self) {
-        self.sequencer.give_up();
-        self.pass_log_on();
+        self.log().drain();
+        self.poll_log();
     }
 
-    /// Gives what has its place in the one order to the stream and to the owner.
-    fn pass_log_on(&mut self) {
-        while let Some(batch) = self.sequencer.pop() {
-            let mut start = 0;
-            for part in &batch.parts {
-                match *part {
-                    LogPart::Commands { db, to, end } => {
-                        if !batch.of_replica && to != Audience::Disk {
-                            self.append_on(db, &batch.bytes[start..end]);
-                        }
-                        start = end;
-                    }
-                    LogPart::Cut(number) => {
-                        self.unordered_cuts -= 1;
-                        self.cut_made(number);
-                    }
-                    LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
-                }
-            }
-            if batch.number > 0 && !batch.of_replica && self.stream.is_active() {
-                self.moments.record(batch.made_ns, self.stream.end());
-            }
-            self.actions.push(Action::Record(batch));
-        }
-        self.feed_replicas();
+    /// Handles the cut at which the commit log has stopped, if it has.
+    pub fn poll_log(&mut self) {
+        let Some(number) = self.log().take_cut() else { return };
+        self.cut_made(number);
+        self.actions.push(Action::AtCut(number));
     }
 
-    /// Adds commands on a database to a primary's stream.
-    fn append_on(&mut self, db: Db, commands: &[u8]) {
-        if !self.stream.is_active() {
-            return;
-        }
-        if self.selected != Some(db) {
-            self.selected = Some(db);
-            self.stream.append(&select(db));
-        }
-        self.stream.append(commands);
+    /// Lets the commit log continue after [`Action::AtCut`].
+    pub fn resume_log(&mut self) {
+        self.log().resume();
+        self.poll_log();
     }
 
-    /// Lets go of what no replica needs and the backlog is too small for.
+    /// Tells the commit log how much of the stream to keep, besides what replicas still need.
     fn trim(&mut self) {
-        let needed = self.replicas.iter().filter_map(Replica::needs).min().unwrap_or(u64::MAX);
-        self.stream.trim(self.options.backlog_size, needed.min(self.kept_for_reconnects()));
+        let reserved = self.kept_for_reconnects();
+        self.log().set_backlog(self.options.backlog_size, reserved);
     }
 
     /// This node's own disk means this for the data cores from now on.
@@ -524,8 +470,9 @@ impl Replication {
             self.tend_replicas();
             self.tend_upstream();
         }
-        self.sequencer.tick(now);
-        self.pass_log_on();
+        self.log().tick(now);
+        self.poll_log();
+        self.feed_replicas();
         self.end_waits();
         self.limit_output();
         self.stand();
@@ -533,11 +480,12 @@ impl Replication {
     }
 
     /// Bytes came over a link.
-    pub fn received(&mut self, link: LinkId, bytes: &[u8]) {
+    pub fn received(&mut self, link: LinkId, bytes: impl Into<Bytes>) {
+        let bytes = bytes.into();
         if self.upstream.as_ref().is_some_and(|upstream| upstream.is_link(link)) {
             self.upstream_received(bytes);
         } else if self.replicas.iter().any(|replica| replica.link == link) {
-            self.replica_received(link, bytes);
+            self.replica_received(link, &bytes);
         }
         self.stand();
     }

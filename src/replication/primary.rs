@@ -14,9 +14,11 @@ mod wait;
 
 use super::{Action, LinkId, Replication};
 use crate::base::limits;
+use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::replica_info::ReplicaInfo;
 use crate::resp::parse::{self, Limits, ParseState, Parsed};
+use bytes::Bytes;
 pub use snapshot::{FileCut, Snapshot};
 pub use wait::{DiskWait, OwnDisk, Waiter};
 
@@ -45,8 +47,6 @@ pub struct Replica {
     pub link: LinkId,
     who: ReplicaInfo,
     state: State,
-    /// The place in the stream of the next byte to send to it.
-    place: u64,
     /// The offset it has acknowledged.
     acked: u64,
     /// The offset up to which it has the stream on its disk, if it has a log.
@@ -55,8 +55,10 @@ pub struct Replica {
     last_ack: Option<Ack>,
     /// When it was last heard.
     heard_at: u64,
-    /// Bytes that its socket has not taken yet.
+    /// Bytes of replies and of the snapshot that its socket has not taken yet.
     in_flight: usize,
+    /// Those of them that are still being read from the kept snapshot.
+    unread: usize,
     /// When it last took some of what it asked for, or asked.
     took_at: u64,
     over_soft_since: Option<u64>,
@@ -65,18 +67,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// The first byte of the stream it has not got, if it will want it.
-    pub fn needs(&self) -> Option<u64> {
-        (!matches!(self.state, State::Waiting | State::Done) && !self.who.snapshot_only).then_some(self.place)
-    }
-
-    /// Returns whether its socket has taken the whole stream, which ends at `end`.
-    pub(super) fn has_caught_up(&self, end: u64) -> bool {
-        self.state == State::Online && self.place == end && self.in_flight == 0
-    }
-
-    pub(super) fn was_sent(&mut self, offset: u64) {
-        self.place = offset;
+    /// Returns whether the commit log has to keep the stream for it.
+    fn needs_stream(&self) -> bool {
+        !matches!(self.state, State::Waiting | State::Done) && !self.who.snapshot_only
     }
 
     pub(super) fn taken(&mut self, count: usize, now: u64) {
@@ -143,12 +136,12 @@ impl Replication {
             link,
             who,
             state: State::Waiting,
-            place: 0,
             acked: 0,
             on_disk: 0,
             last_ack: None,
             heard_at: self.now,
             in_flight: 0,
+            unread: 0,
             took_at: self.now,
             over_soft_since: None,
             input: Vec::new(),
@@ -156,12 +149,11 @@ impl Replication {
         };
         log::info!("Replica {} asks for synchronization", replica.name());
         match from {
-            Some((id, next)) if self.continues(id, next) => {
+            Some((id, next)) if self.continues(link, id, next) => {
                 replica.state = State::Online;
-                replica.place = (next - 1) as u64;
                 RarePath::PartialResync.reached();
                 self.counters.partial_ok += 1;
-                let missing = self.stream.end() - replica.place;
+                let missing = self.offset() - (next - 1) as u64;
                 log::info!(
                     "Partial resynchronization request from {} accepted. Sending {missing} bytes of backlog starting \
                      from offset {next}.",
@@ -170,17 +162,18 @@ impl Replication {
                 let id = if replica.who.psync2 { format!(" {}", self.history.id) } else { String::new() };
                 self.replicas.push(replica);
                 self.send(link, format!("+CONTINUE{id}\r\n").into_bytes());
+                self.actions.push(Action::Follow(link));
             }
             _ => {
                 self.counters.partial_err += u64::from(from.is_some_and(|(id, _)| id.first() != Some(&b'?')));
                 self.counters.full += 1;
                 self.replicas.push(replica);
-                if !self.stream.is_active() {
+                if !self.has_backlog() {
                     if self.upstream.is_none() {
                         self.history.renew();
                         log::info!("Replication backlog created, my new replication ID is '{}'", self.history.id);
                     }
-                    self.stream.activate();
+                    self.log().activate();
                 }
             }
         }
@@ -200,8 +193,8 @@ impl Replication {
         lost.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
     }
 
-    /// Returns whether a replica can go on from the byte `next` (from 1) of history `id`.
-    fn continues(&self, id: &[u8], next: i64) -> bool {
+    /// Returns whether a replica can continue from byte `next` (from 1) of history `id`. If so, the stream is kept for it.
+    fn continues(&self, link: LinkId, id: &[u8], next: i64) -> bool {
         if id.first() == Some(&b'?') {
             return false;
         }
@@ -216,7 +209,7 @@ impl Replication {
             );
             return false;
         }
-        let there = next > 0 && self.stream.has((next - 1) as u64);
+        let there = next > 0 && self.log().add_replica(link, (next - 1) as u64);
         if !there {
             RarePath::PartialResyncLacksBacklog.reached();
             log::info!("Unable to partial resync with a replica for lack of backlog (Replica request was: {next}).");
@@ -228,37 +221,29 @@ impl Replication {
         if let Some(replica) = self.replicas.iter_mut().find(|replica| replica.link == link) {
             replica.in_flight += bytes.len();
         }
-        self.actions.push(Action::Send(link, bytes));
+        self.actions.push(Action::Send(link, bytes.into()));
     }
 
-    /// Sends replicas what they have not got of the stream, as far as their sockets take it.
+    /// Sends replicas the kept snapshot, as far as their sockets take it.
     pub(super) fn feed_replicas(&mut self) {
         self.close_misplaced();
-        let end = self.stream.end();
         let mut more_online = false;
         for replica in &mut self.replicas {
-            while replica.state == State::Online
-                && replica.place < end
-                && replica.in_flight < Threshold::LinkOutput.get()
-            {
-                let bytes = self.stream.copy(replica.place, Threshold::LinkOutput.get());
-                replica.place += bytes.len() as u64;
-                replica.in_flight += bytes.len();
-                self.actions.push(Action::Send(replica.link, bytes));
-            }
             if let (State::Sending(sent), Some(snapshot)) = (&mut replica.state, &self.snapshot) {
                 while *sent < snapshot.kept && replica.in_flight < Threshold::LinkOutput.get() {
                     let count = (snapshot.kept - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
-                    self.actions.push(Action::SendKept(replica.link, *sent, count));
+                    self.actions.push(Action::ReadKept(replica.link, *sent, count));
                     *sent += count as u64;
                     replica.in_flight += count;
+                    replica.unread += count;
                 }
-                if *sent == snapshot.kept {
+                if *sent == snapshot.kept && replica.unread == 0 {
                     // The stream follows on its heels: the length tells where it begins.
                     replica.state = if replica.who.snapshot_only { State::Done } else { State::Online };
                     more_online |= replica.is_online();
                     replica.heard_at = self.now;
-                    replica.acked = replica.place;
+                    replica.acked = lock(&self.log).taken(replica.link).unwrap_or(0);
+                    self.actions.extend(replica.is_online().then_some(Action::Follow(replica.link)));
                     log::info!("Synchronization with replica {} succeeded", replica.name());
                 }
             }
@@ -275,8 +260,7 @@ impl Replication {
     /// Closes replicas whose place is not in the stream: nothing could be sent to them, ever. They come again, and get all
     /// data.
     fn close_misplaced(&mut self) {
-        let stream = &self.stream;
-        let is_misplaced = |replica: &&Replica| replica.needs().is_some_and(|place| !stream.has(place));
+        let is_misplaced = |replica: &&Replica| replica.needs_stream() && self.log().taken(replica.link).is_none();
         let links: Vec<LinkId> = self.replicas.iter().filter(is_misplaced).map(|replica| replica.link).collect();
         links.into_iter().for_each(|link| self.close_replica(link, "its offset is outside the replication stream"));
     }
@@ -314,6 +298,7 @@ impl Replication {
                         replica.heard_at = self.now;
                         if replica.state == State::Settling {
                             replica.state = State::Online;
+                            self.actions.push(Action::Follow(link));
                             log::info!("Synchronization with replica {} succeeded", replica.name());
                         }
                     }
@@ -357,9 +342,7 @@ impl Replication {
         let Some(at) = self.replicas.iter().position(|replica| replica.link == link) else { return };
         let replica = self.replicas.remove(at);
         self.await_reconnect(&replica);
-        if replica.is_online() {
-            self.disconnected_at = Some(self.stream.end());
-        }
+        self.log().remove_replica(link, replica.is_online());
         log::info!("Connection with replica {} lost: {reason}", replica.name());
         if self.replicas.is_empty() {
             self.alone_since = self.now;
@@ -391,7 +374,7 @@ impl Replication {
             let quiet = self.replicas.is_empty() || self.failover.is_some() || self.pinged_at == 0;
             self.pinged_at = now;
             if streaming && !quiet {
-                self.stream.append(b"*1\r\n$4\r\nPING\r\n");
+                self.log().append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
             }
         }
         let mut late = Vec::new();
@@ -399,7 +382,7 @@ impl Replication {
             match replica.state {
                 State::Waiting | State::Kept => {
                     replica.in_flight += 1;
-                    self.actions.push(Action::Send(replica.link, b"\n".to_vec()));
+                    self.actions.push(Action::Send(replica.link, "\n".into()));
                 }
                 State::Receiving | State::Sending(_) if replica.in_flight > 0 && now > replica.took_at + timeout => {
                     late.push((replica.link, "full sync"));
@@ -415,13 +398,12 @@ impl Replication {
             log::warn!("Disconnecting timedout replica ({reason}): {}", name.unwrap_or_default());
             self.close_replica(link, "timeout");
         }
-        let unused = streaming && self.replicas.is_empty() && self.stream.is_active();
+        let unused = streaming && self.replicas.is_empty() && self.has_backlog();
         let ttl = self.options.backlog_ttl;
         if unused && ttl > 0 && now > self.alone_since + ttl {
             log::info!("Replication backlog freed after {} seconds without connected replicas.", ttl / 1000);
             self.history.renew();
-            self.stream.deactivate();
-            self.selected = None;
+            self.log().deactivate();
         }
         self.feed_replicas();
     }
@@ -433,10 +415,10 @@ impl Replication {
 
     /// Closes replicas that let too much of the stream wait.
     pub(super) fn limit_output(&mut self) {
-        let (limit, end, now) = (self.options.output_limit, self.stream.end(), self.now);
+        let (limit, now) = (self.options.output_limit, self.now);
         let mut over = Vec::new();
         for replica in &mut self.replicas {
-            let waits = replica.needs().map_or(0, |place| end.saturating_sub(place)) + replica.in_flight as u64;
+            let waits = lock(&self.log).unsent(replica.link).unwrap_or(0) + replica.in_flight as u64;
             let over_soft = limit.soft > 0 && waits > limit.soft;
             let since = *replica.over_soft_since.get_or_insert(now);
             if !over_soft {
@@ -456,7 +438,7 @@ impl Replication {
         for (index, replica) in self.replicas.iter().enumerate() {
             let (link, state) = (replica.link, replica.state);
             assert!(self.replicas[..index].iter().all(|other| other.link != link), "{link:?} is listed twice");
-            assert!(replica.needs().is_none_or(|place| self.stream.has(place)), "{link:?} is outside the backlog");
+            assert!(!replica.needs_stream() || self.log().taken(link).is_some(), "{link:?} is outside the backlog");
             let has_snapshot = match state {
                 State::Receiving | State::Kept => self.snapshot.as_ref().is_some_and(Snapshot::is_in_progress),
                 State::Sending(sent) => self.snapshot.as_ref().is_some_and(|snapshot| sent <= snapshot.kept),
@@ -473,14 +455,13 @@ impl Replication {
 
     /// Returns the highest offset at which a full or closed socket has cut a replica's stream short.
     pub fn interrupted_at(&self) -> Option<u64> {
-        let online = self.replicas.iter().filter(|replica| replica.is_online());
-        let sent = online.map(|replica| replica.place.saturating_sub(replica.in_flight as u64));
-        sent.chain(self.disconnected_at).filter(|offset| *offset < self.stream.end()).max()
+        self.log()
+            .interrupted_at(|link| self.replicas.iter().any(|replica| replica.link == link && replica.is_online()))
     }
 
     /// Replicas that have not acknowledged all of the stream.
     pub fn lagging_replicas(&self) -> usize {
-        let end = self.stream.end();
+        let end = self.offset();
         self.replicas.iter().filter(|replica| replica.is_online() && replica.acked < end).count()
     }
 
@@ -492,7 +473,7 @@ impl Replication {
 
     /// Returns the bytes of the stream in memory: all, the backlog's share, and what is held for replicas.
     pub fn memory(&self) -> [u64; 3] {
-        let kept = self.stream.kept();
+        let kept = self.log().stream().kept();
         let backlog = kept.min(self.options.backlog_size);
         let in_flight: u64 = self.replicas.iter().map(|replica| replica.in_flight as u64).sum();
         [kept, backlog, if self.replicas.is_empty() { 0 } else { in_flight.max(kept - backlog) }]

@@ -14,7 +14,10 @@ impl Replication {
     pub fn info(&self) -> String {
         let mut out = String::new();
         let mut field = |name: &str, value: &dyn std::fmt::Display| _ = write!(out, "{name}:{value}\r\n");
-        let offset = self.stream.end();
+        let (offset, active, start) = {
+            let log = self.log();
+            (log.stream().end(), log.stream().is_active(), log.stream().start())
+        };
         match self.upstream().or(self.first_upstream.as_ref()) {
             None => field("role", &"master"),
             Some(upstream) => self.info_upstream(upstream, &mut field),
@@ -35,18 +38,17 @@ impl Replication {
         field("master_replid2", &self.history.former);
         field("master_repl_offset", &offset);
         field("second_repl_offset", &self.history.second_offset);
-        let active = self.stream.is_active();
         field("repl_backlog_active", &u8::from(active));
         field("repl_backlog_size", &self.options.backlog_size);
-        field("repl_backlog_first_byte_offset", &if active { self.stream.start() + 1 } else { 0 });
-        field("repl_backlog_histlen", &self.stream.kept());
+        field("repl_backlog_first_byte_offset", &if active { start + 1 } else { 0 });
+        field("repl_backlog_histlen", &(offset - start));
         field("replica_diverged", &u8::from(self.divergence.is_diverged()));
         field("replica_apply_errors", &self.divergence.errors());
         out
     }
 
     fn info_upstream(&self, upstream: &Upstream, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
-        let offset = self.stream.end();
+        let offset = self.offset();
         let heard = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };
         field("role", &"slave");
         field("master_host", &escape::field(upstream.host(), INFO_SEPARATORS));
@@ -84,13 +86,13 @@ impl Replication {
                 reply.bulk(upstream.host().as_bytes());
                 reply.int(i64::from(upstream.port()));
                 reply.bulk(upstream.state_name().as_bytes());
-                reply.int(if upstream.is_up() { self.stream.end() as i64 } else { -1 });
+                reply.int(if upstream.is_up() { self.offset() as i64 } else { -1 });
             }
             None => {
                 let online = || self.replicas.iter().filter(|replica| replica.is_online());
                 reply.array(3);
                 reply.bulk(b"master");
-                reply.int(self.stream.end() as i64);
+                reply.int(self.offset() as i64);
                 reply.array(online().count());
                 for replica in online() {
                     reply.array(3);

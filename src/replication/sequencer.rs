@@ -19,14 +19,41 @@
 //! **Limits.** A round is given up, and its shares leave as they come, after [`limits::SEQUENCER_WAIT_MS`], beyond
 //! [`limits::SEQUENCER_BYTES`], and when the node changes its role or closes its log.
 
-mod output;
+pub mod assembly;
+pub mod batch;
 
+use crate::base::ids::Db;
 use crate::base::limits;
-use crate::contract::log::{LogBatch, LogPart, Place, Share};
-use output::Output;
+use crate::contract::log::{Audience, Place, Share};
+use assembly::{Assembly, Group};
+use batch::{Content, Prepared, Run, Step};
+use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-/// See the module's header.
+/// A part of the log in its final order.
+#[derive(Debug)]
+pub enum Piece {
+    /// Whole commands.
+    Commands {
+        /// Their database.
+        db: Db,
+        /// Who gets them.
+        to: Audience,
+        /// Whether a replica logged them for its own AOF.
+        of_replica: bool,
+        /// The commands in RESP.
+        bytes: Bytes,
+    },
+    /// The result of the [`ExportFilter`](assembly::ExportFilter) for the preceding commands.
+    Exported(Db, Option<Vec<u8>>),
+    /// The point in time of the snapshot with this number.
+    Cut(u64),
+    /// A primary's batch, made at this monotonic time in nanoseconds, is complete.
+    BatchEnd(u64),
+}
+
+/// Decides the order of runs of commands. An [`Assembly`] then sorts the commands of each stamp.
 #[derive(Default)]
 pub struct Sequencer {
     /// Batches that have not left, in the order in which they came.
@@ -35,8 +62,8 @@ pub struct Sequencer {
     released: u64,
     /// Their bytes.
     bytes: usize,
-    /// Their parts that have not left, by the stamps of their places.
-    parts: BTreeMap<u64, Vec<Part>>,
+    /// Their runs that have not left, by stamp.
+    runs: BTreeMap<u64, Runs>,
     rounds: BTreeMap<Share, Round>,
     /// For each core, the shares that it has begun and not ended.
     begun: Vec<Vec<Share>>,
@@ -44,31 +71,17 @@ pub struct Sequencer {
     tangles: Vec<(u64, u64)>,
     /// The time in ms.
     now: u64,
-    output: Output,
+    output: Assembly,
 }
 
 struct Held {
-    batch: Box<LogBatch>,
-    /// How many of its parts have not left.
+    content: Arc<Content>,
+    /// How many of its runs have not left.
     waiting: usize,
     came_at: u64,
 }
 
-/// A part of a batch that is held.
-struct Part {
-    order: u64,
-    /// How many batches came before its own.
-    batch: u64,
-    /// Where its bytes begin.
-    start: usize,
-    part: LogPart,
-}
-
-impl Part {
-    fn size(&self) -> usize {
-        if let LogPart::Commands { end, .. } = self.part { end - self.start } else { 0 }
-    }
-}
+type Runs = Vec<(Arc<Content>, Run)>;
 
 /// A round of which shares are missing.
 struct Round {
@@ -110,9 +123,9 @@ impl Sequencer {
         self.released + self.batches.len() as u64
     }
 
-    /// Returns how many of those have left, with all before them.
-    pub fn released(&self) -> u64 {
-        self.released
+    /// Returns whether no batch waits.
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
     }
 
     /// Has everything from `stamp` on wait for a round that is sent off now.
@@ -120,22 +133,42 @@ impl Sequencer {
         self.rounds.insert(share, Round::new(share, stamp));
     }
 
+    /// Counts a batch as released if nothing has to be reordered, and returns whether so. Otherwise it must be pushed.
+    pub fn bypass(&mut self, batch: &Prepared) -> bool {
+        let bypasses = self.batches.is_empty() && self.rounds.is_empty() && batch.is_plain();
+        self.released += u64::from(bypasses);
+        bypasses
+    }
+
     /// Takes a batch, all of whose causes it has taken.
-    pub fn push(&mut self, batch: Box<LogBatch>) {
-        let has_shares = || batch.parts.iter().any(|part| matches!(part, LogPart::Begin(..) | LogPart::End(_)));
-        if self.batches.is_empty() && self.rounds.is_empty() && !has_shares() {
-            self.released += 1;
-            return self.output.pass(batch);
+    pub fn push(&mut self, batch: Prepared) {
+        let (core, number) = (batch.core().index(), self.taken());
+        let (content, mut waiting) = (Arc::new(batch.content), 0);
+        self.begun.resize_with(self.begun.len().max(core + 1), Vec::new);
+        for step in batch.steps {
+            match step {
+                Step::Begin(share, stamp) => {
+                    self.rounds.entry(share).or_insert_with(|| Round::new(share, stamp)).note_stamp(stamp);
+                    self.begun[core].push(share);
+                }
+                Step::End(share) => self.end_share(core, share),
+                Step::Run(run) => {
+                    for share in &self.begun[core] {
+                        self.rounds.get_mut(share).into_iter().for_each(|round| round.note_place(run.place));
+                    }
+                    waiting += 1;
+                    self.runs.entry(run.place.stamp).or_default().push((content.clone(), Run { batch: number, ..run }));
+                }
+            }
         }
-        let waiting = self.sort_in(&batch);
-        self.bytes += batch.bytes.len();
-        self.batches.push_back(Held { batch, waiting, came_at: self.now });
+        self.bytes += content.bytes.len();
+        self.batches.push_back(Held { content, waiting, came_at: self.now });
         if self.bytes > limits::SEQUENCER_BYTES { self.give_up() } else { self.release() }
     }
 
-    /// Returns what is next in the one order. A batch whose parts have left in others follows these, empty, under its number.
-    pub fn pop(&mut self) -> Option<Box<LogBatch>> {
-        self.output.pop()
+    /// Returns what has been released since the last call.
+    pub fn pop(&mut self) -> Option<Assembly> {
+        (!self.output.groups.is_empty() || !self.output.completed.is_empty()).then(|| std::mem::take(&mut self.output))
     }
 
     /// Notes the time in ms, and gives up what has taken too long.
@@ -159,51 +192,6 @@ impl Sequencer {
     pub fn give_up(&mut self) {
         self.rounds.values_mut().for_each(|round| round.holds_from = None);
         self.release();
-    }
-
-    /// Files the parts of the next batch under their places. Returns how many there are.
-    fn sort_in(&mut self, batch: &LogBatch) -> usize {
-        let (core, number) = (batch.core.index(), self.taken());
-        self.begun.resize_with(self.begun.len().max(core + 1), Vec::new);
-        let (mut place, mut start, mut count) = (Place::behind(0), 0, 0);
-        // Consecutive parts usually share a stamp and their rounds, so look those up once per run.
-        let (mut run, mut noted) = (None::<(u64, &mut Vec<Part>)>, None);
-        for (index, part) in batch.parts.iter().copied().enumerate() {
-            match part {
-                LogPart::At(next) => place = next,
-                LogPart::Begin(share, stamp) => {
-                    self.rounds.entry(share).or_insert_with(|| Round::new(share, stamp)).note_stamp(stamp);
-                    self.begun[core].push(share);
-                    noted = None;
-                }
-                LogPart::End(share) => {
-                    run = None;
-                    self.end_share(core, share);
-                }
-                LogPart::Commands { .. } | LogPart::Cut(_) => {
-                    let class = (place.stamp, place == Place::behind(place.stamp));
-                    if noted.replace(class) != Some(class) {
-                        for share in &self.begun[core] {
-                            self.rounds.get_mut(share).into_iter().for_each(|round| round.note_place(place));
-                        }
-                    }
-                    let parts = match run {
-                        Some((stamp, parts)) if stamp == place.stamp => parts,
-                        _ => self
-                            .parts
-                            .entry(place.stamp)
-                            .or_insert_with(|| Vec::with_capacity((batch.parts.len() - index).min(64))),
-                    };
-                    parts.push(Part { order: place.order, batch: number, start, part });
-                    run = Some((place.stamp, parts));
-                    count += 1;
-                    if let LogPart::Commands { end, .. } = part {
-                        start = end;
-                    }
-                }
-            }
-        }
-        count
     }
 
     fn end_share(&mut self, core: usize, share: Share) {
@@ -234,27 +222,20 @@ impl Sequencer {
             self.release_before(last + 1, true);
         }
         self.release_before(self.tangles.first().map_or(limit, |(first, _)| limit.min(*first)), false);
-        while let Some(Held { mut batch, .. }) = self.batches.pop_front_if(|held| held.waiting == 0) {
+        while let Some(held) = self.batches.pop_front_if(|held| held.waiting == 0) {
             self.released += 1;
-            self.bytes -= std::mem::take(&mut batch.bytes).len();
-            batch.parts.clear();
-            self.output.pass(batch);
+            self.bytes -= held.content.bytes.len();
+            self.output.completed.push(held.content);
         }
     }
 
-    /// Lets the parts before this stamp leave, each for itself or all as one transaction.
-    fn release_before(&mut self, stamp: u64, as_one: bool) {
-        while let Some(first) = self.parts.first_entry().filter(|first| *first.key() < stamp) {
-            let mut parts = first.remove();
-            parts.sort_by_key(|part| part.order);
-            self.output.reserve(parts.iter().map(Part::size).sum());
-            for Part { batch, start, part, .. } in parts {
-                let held = &mut self.batches[(batch - self.released) as usize];
-                held.waiting -= 1;
-                self.output.copy(&held.batch, start, part, as_one);
-            }
+    /// Releases the runs before this stamp, separately or as one transaction.
+    fn release_before(&mut self, stamp: u64, in_transaction: bool) {
+        while let Some(first) = self.runs.first_entry().filter(|first| *first.key() < stamp) {
+            let runs = first.remove();
+            runs.iter().for_each(|(_, run)| self.batches[(run.batch - self.released) as usize].waiting -= 1);
+            self.output.groups.push(Group { runs, in_transaction });
         }
-        self.output.end_transaction();
     }
 }
 

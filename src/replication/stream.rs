@@ -1,22 +1,27 @@
-//! The stream of this node: its length is the replication offset, and its end is kept for replicas, those that lag and
-//! those that come back (the backlog).
+//! The replication stream: its length is the replication offset, and its end is kept as the backlog.
 //!
-//! Invariant: a byte's place counts from 0, so `end` is both the offset and the place of the next byte. (PSYNC counts
-//! bytes from 1.)
+//! It shares large buffers with the AOF and the replicas' writers instead of copying them. Small ones are packed into blocks,
+//! because their overhead would exceed their size.
+//!
+//! Offsets count from 0, so `end` is also the offset of the next byte. PSYNC counts from 1.
 
 use crate::base::simulation::Threshold;
-use std::borrow::Cow;
+use bytes::Bytes;
 use std::collections::VecDeque;
 
-#[inline(always)]
-fn block_size() -> usize {
-    Threshold::BacklogBlock.get()
-}
+/// The longest remainder of a trimmed buffer that is copied, so that the buffer can be freed.
+const MAX_REMAINDER: usize = 2 << 20;
 
-/// See the module's header.
+/// The most buffers in one vectored write (`IOV_MAX`).
+pub const MAX_CHUNKS: usize = 1024;
+
+/// The end of the stream.
 #[derive(Default)]
 pub struct Stream {
-    blocks: VecDeque<Vec<u8>>,
+    /// Each with the offset of its first byte. The first may begin before `start`.
+    chunks: VecDeque<(u64, Bytes)>,
+    /// The last bytes, which follow the chunks.
+    block: Vec<u8>,
     start: u64,
     end: u64,
     /// Whether anything is kept.
@@ -24,17 +29,17 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The replication offset.
+    /// Returns the replication offset.
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// The place of the first byte that is kept.
+    /// Returns the offset of the first byte that is kept.
     pub fn start(&self) -> u64 {
         self.start
     }
 
-    /// Bytes that are kept.
+    /// Returns the number of bytes that are kept.
     pub fn kept(&self) -> u64 {
         self.end - self.start
     }
@@ -46,115 +51,146 @@ impl Stream {
 
     /// Keeps what is appended from now on.
     pub fn activate(&mut self) {
-        if !self.active {
-            self.active = true;
-            self.start = self.end;
-        }
+        self.active = true;
     }
 
-    /// Lets go what is kept, and keeps no more.
+    /// Frees the backlog, and keeps nothing more.
     pub fn deactivate(&mut self) {
         *self = Stream { end: self.end, start: self.end, ..Stream::default() };
     }
 
-    /// Goes on at place `end`, with nothing kept.
+    /// Continues at offset `end`, with an empty backlog.
     pub fn restart(&mut self, end: u64) {
         *self = Stream { start: end, end, active: self.active, ..Stream::default() };
     }
 
-    /// Adds bytes.
-    pub fn append(&mut self, mut bytes: &[u8]) {
-        self.end += bytes.len() as u64;
+    /// Appends a copy of `bytes`.
+    pub fn append(&mut self, bytes: &[u8]) {
         if !self.active {
-            self.start = self.end;
-            return;
+            return self.restart(self.end + bytes.len() as u64);
         }
-        while !bytes.is_empty() {
-            if self.blocks.back().is_none_or(|block| block.len() == block_size()) {
-                self.blocks.push_back(Vec::with_capacity(block_size()));
-            }
-            let Some(block) = self.blocks.back_mut() else { return };
-            let (now, later) = bytes.split_at(bytes.len().min(block_size() - block.len()));
-            block.extend_from_slice(now);
-            bytes = later;
+        if self.block.len() + bytes.len() > Threshold::BacklogBlock.get() {
+            self.seal_block();
+        }
+        self.block.extend_from_slice(bytes);
+        self.end += bytes.len() as u64;
+    }
+
+    /// Appends `bytes`, without copying them unless they are small.
+    pub fn share(&mut self, bytes: &Bytes) {
+        if !self.active || bytes.len() < Threshold::SharedFrom.get() {
+            return self.append(bytes);
+        }
+        self.seal_block();
+        self.chunks.push_back((self.end, bytes.clone()));
+        self.end += bytes.len() as u64;
+    }
+
+    fn seal_block(&mut self) {
+        if !self.block.is_empty() {
+            self.chunks.push_back((self.block_start(), Bytes::copy_from_slice(&self.block)));
+            self.block.clear();
         }
     }
 
-    /// Lets go of whole blocks, but keeps `size` bytes and all from place `needed` on.
+    fn block_start(&self) -> u64 {
+        self.end - self.block.len() as u64
+    }
+
+    /// Frees all but the last `size` bytes and those from offset `needed` on.
     pub fn trim(&mut self, size: u64, needed: u64) {
-        let keep_from = self.end.saturating_sub(size).min(needed);
-        while let Some(block) = self.blocks.front() {
-            if self.blocks.len() == 1 || self.start + block.len() as u64 > keep_from {
+        self.start = self.end.saturating_sub(size).min(needed).max(self.start);
+        while let Some((offset, chunk)) = self.chunks.front_mut() {
+            let remainder = (*offset + chunk.len() as u64).saturating_sub(self.start) as usize;
+            if remainder > 0 {
+                if remainder <= MAX_REMAINDER && chunk.len() > 4 * MAX_REMAINDER {
+                    (*offset, *chunk) = (self.start, Bytes::copy_from_slice(&chunk[chunk.len() - remainder..]));
+                }
                 return;
             }
-            self.start += block.len() as u64;
-            self.blocks.pop_front();
+            self.chunks.pop_front();
         }
     }
 
-    /// Panics unless the blocks hold exactly the bytes from `start` to `end`.
+    /// Panics unless the chunks and the block cover the bytes from `start` to `end`.
     pub(super) fn check_invariants(&self) {
-        let bytes = self.blocks.back().map_or(0, |last| (self.blocks.len() - 1) * block_size() + last.len());
-        assert_eq!(bytes as u64, self.kept(), "the backlog does not match its offsets");
-        assert!(self.active || bytes == 0, "an inactive stream keeps bytes");
+        let first = self.chunks.front().map_or(self.block_start(), |(offset, _)| *offset);
+        let last = self.chunks.back().map_or(first, |(offset, chunk)| offset + chunk.len() as u64);
+        assert!(first <= self.start && last == self.block_start(), "the backlog does not match its offsets");
+        assert!(self.active || first == self.end, "an inactive stream keeps bytes");
     }
 
-    /// Returns whether the bytes from `place` on are there.
-    pub fn has(&self, place: u64) -> bool {
-        self.active && (self.start..=self.end).contains(&place)
+    /// Returns whether the bytes from `offset` on are kept.
+    pub fn has(&self, offset: u64) -> bool {
+        self.active && (self.start..=self.end).contains(&offset)
     }
 
-    /// Like [`copy`](Self::copy), but borrows bytes that are contiguous.
-    pub fn read(&self, place: u64, most: usize) -> Cow<'_, [u8]> {
-        let (at, count) = ((place - self.start) as usize, most.min((self.end - place) as usize));
-        let contiguous = self
-            .blocks
-            .get(at / block_size())
-            .and_then(|block| block.get(at % block_size()..at % block_size() + count));
-        contiguous.map_or_else(|| self.copy(place, most).into(), Cow::Borrowed)
-    }
-
-    /// At most `most` bytes from `place` on, which is kept.
-    pub fn copy(&self, place: u64, most: usize) -> Vec<u8> {
-        let at = (place - self.start) as usize;
-        let mut bytes = Vec::with_capacity(most.min((self.end - place) as usize));
-        // All blocks but the last are full.
-        let mut from = at % block_size();
-        for block in self.blocks.iter().skip(at / block_size()) {
-            let to = block.len().min(from.saturating_add(most - bytes.len()));
-            bytes.extend_from_slice(&block[from..to]);
-            if bytes.len() == most {
-                break;
-            }
-            from = 0;
+    /// Adds up to `most` bytes from `offset` on to `out`. Returns their number.
+    pub fn read(&self, offset: u64, most: usize, out: &mut VecDeque<Bytes>) -> usize {
+        debug_assert!(self.has(offset));
+        let (mut at, end) = (offset, self.end.min(offset.saturating_add(most as u64)));
+        let first = self.chunks.partition_point(|(start, chunk)| start + chunk.len() as u64 <= offset);
+        for (start, chunk) in self.chunks.range(first..).take(MAX_CHUNKS).take_while(|(start, _)| *start < end) {
+            let to = chunk.len().min((end - start) as usize);
+            out.push_back(chunk.slice((at - start) as usize..to));
+            at = start + to as u64;
         }
-        bytes
+        if (self.block_start()..end).contains(&at) {
+            let start = self.block_start();
+            out.push_back(Bytes::copy_from_slice(&self.block[(at - start) as usize..(end - start) as usize]));
+            at = end;
+        }
+        (at - offset) as usize
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::limits::BACKLOG_BLOCK as BLOCK;
+
+    fn read(stream: &Stream, offset: u64, most: usize) -> Vec<u8> {
+        let mut out = VecDeque::new();
+        let count = stream.read(offset, most, &mut out);
+        let bytes: Vec<u8> = out.into_iter().flatten().collect();
+        assert_eq!(bytes.len(), count);
+        bytes
+    }
 
     #[test]
-    fn what_is_kept_can_be_read_from_any_place() {
+    fn the_backlog_can_be_read_from_any_offset() {
         let mut stream = Stream::default();
         stream.append(b"before");
         assert!(!stream.has(6) && stream.end() == 6);
         stream.activate();
-        let bytes: Vec<u8> = (0..300_000_u32).map(|number| number as u8).collect();
-        bytes.chunks(777).for_each(|part| stream.append(part));
-        assert_eq!(stream.read(6, 400_000), bytes);
-        assert_eq!(*stream.read(100_006, 3), bytes[100_000..100_003]);
+        let bytes: Bytes = (0..300_000_u32).map(|number| (number % 251) as u8).collect();
+        let (mut rest, mut sizes) = (bytes.clone(), [777, 5000, 1, 900].into_iter().cycle());
+        while !rest.is_empty() {
+            stream.share(&rest.split_to(sizes.next().unwrap().min(rest.len())));
+        }
+        stream.append(b"end");
+        assert_eq!(read(&stream, 6, 300_000), bytes);
+        for at in (0..299_000).step_by(613) {
+            assert_eq!(read(&stream, 6 + at as u64, 1000), bytes[at..at + 1000]);
+        }
         stream.trim(100_000, u64::MAX);
-        assert!(!stream.has(6) && stream.has(200_006) && stream.kept() < 100_000 + 2 * BLOCK as u64);
-        assert_eq!(stream.copy(250_006, usize::MAX), bytes[250_000..]);
+        assert!(!stream.has(200_008) && stream.has(200_009));
         stream.trim(0, 250_006);
-        assert!(stream.has(250_006));
+        stream.check_invariants();
+        assert_eq!(read(&stream, 250_006, usize::MAX), [&bytes[250_000..], b"end"].concat());
         stream.restart(7);
-        assert!(stream.has(7) && stream.copy(7, 1).is_empty());
+        assert!(stream.has(7) && read(&stream, 7, 1).is_empty());
         stream.deactivate();
         assert!(!stream.has(7) && stream.end() == 7);
+    }
+
+    #[test]
+    fn a_large_value_is_shared_and_freed_when_the_backlog_keeps_only_its_end() {
+        let (mut stream, value) = (Stream::default(), Bytes::from(vec![b'x'; 20 << 20]));
+        stream.activate();
+        stream.share(&value);
+        assert!(!value.is_unique());
+        stream.trim(1 << 20, u64::MAX);
+        assert!(value.is_unique());
+        assert_eq!(read(&stream, 19 << 20, usize::MAX), value[..1 << 20]);
     }
 }

@@ -6,9 +6,18 @@ mod reconnect;
 mod refusal;
 
 use super::*;
+use crate::contract::log::{Audience, LogBatch, LogPart};
 use crate::contract::replica_info::ReplicaInfo;
+use apply_queue::QueuedFrame;
+use commit::tests::TestSink;
+use framer::Framer;
 use rand_xoshiro::rand_core::SeedableRng;
-use std::collections::HashMap;
+use router::Target;
+use sequencer::batch::Prepared;
+use std::collections::{HashMap, VecDeque};
+
+const FIRST_SNAPSHOT: u64 = 1 | crate::contract::replica_info::snapshot_kind::CHECKSUMMED;
+const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";
 
 fn primary(sync_delay: u64) -> Replication {
     let options = Options {
@@ -36,11 +45,43 @@ fn primary(sync_delay: u64) -> Replication {
         output_limit: crate::contract::settings::Settings::default().output_limit_replica,
     };
     let random = Xoshiro256PlusPlus::seed_from_u64(1);
-    let target = Box::new(|_: &[&[u8]]| Target::Core(CoreId(0)));
-    let mut replication = Replication::new(options, 1, random, |_, _| Vec::new(), target, Box::new(|_| None));
+    let router = Router::new(1, Box::new(|_| Target::Core(CoreId(0))));
+    let mut replication =
+        Replication::new(options, Arc::default(), random, |_, _| Vec::new(), router, Box::new(|_| None));
     replication.set_disk(Disk::default());
     carry_out(&mut replication);
     replication
+}
+
+/// Commits a batch, as a data core would.
+fn submit(replication: &mut Replication, batch: LogBatch) {
+    replication.log().submit(Prepared::new(batch));
+    replication.drain_log();
+}
+
+fn submit_cut(replication: &mut Replication, number: u64) {
+    submit(replication, LogBatch { parts: vec![LogPart::Cut(number)], ..LogBatch::default() });
+}
+
+fn submit_write(replication: &mut Replication, made_ns: u64) {
+    let parts = vec![LogPart::Commands { db: Db(0), to: Audience::All, end: SET.len() }];
+    submit(replication, LogBatch { made_ns, bytes: SET.to_vec(), parts, ..LogBatch::default() });
+}
+
+/// Returns the stream that a replica has not been sent yet, as its writer would.
+fn pull(replication: &Replication, link: LinkId) -> Vec<u8> {
+    let (mut log, mut chunks) = (replication.log(), VecDeque::new());
+    log.pull(link, usize::MAX, &mut chunks);
+    log.mark_sent(link);
+    chunks.into_iter().flatten().collect()
+}
+
+/// Passes a part of the primary's stream to a replica, as its reader would.
+fn frame(replica: &mut Replication, link: LinkId, framer: &mut Framer, bytes: &[u8]) {
+    framer.input().extend_from_slice(bytes);
+    if let Some(frame) = framer.next_frame() {
+        replica.frame_received(link, QueuedFrame::new(frame, &replica.router.clone()));
+    }
 }
 
 /// Does what needs no other party: whether a snapshot began.
@@ -55,6 +96,7 @@ fn carry_out(replication: &mut Replication) -> bool {
             match action {
                 Action::Stand(_) => replication.stood(),
                 Action::Send(link, bytes) => replication.sent(link, bytes.len()),
+                Action::Follow(link) => replication.log().attach(link, Arc::new(TestSink::default())),
                 Action::Cut(_) => began = true,
                 _ => {}
             }
@@ -84,8 +126,13 @@ fn data_cores_are_told_of_a_replica_as_soon_as_it_counts_as_online() {
         let who = ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() };
         replication.synchronise(link, who, None, &[]);
         assert!(carry_out(&mut replication));
-        replication.cut_made(1);
-        replication.snapshot_part(1, CoreId(0), Vec::new(), true);
+        replication.cut_made(FIRST_SNAPSHOT);
+        replication.snapshot_part(FIRST_SNAPSHOT, CoreId(0), Vec::new(), 0, true);
+        for action in replication.take_actions() {
+            if let Action::ReadKept(link, _, count) = action {
+                replication.kept_read(link, vec![0; count].into());
+            }
+        }
         assert!(replication.info().contains("state=online"), "diskless: {diskless}");
         assert!(replication.is_followed() && replication.node_state.good_replicas == 1, "diskless: {diskless}");
     }
@@ -129,6 +176,7 @@ struct World {
     nodes: Vec<Replication>,
     /// For each end of a connection the other one; none: it has not said PSYNC yet.
     links: HashMap<(usize, LinkId), Option<(usize, LinkId)>>,
+    framers: HashMap<(usize, LinkId), Framer>,
     held: Vec<bool>,
     kept: Vec<Vec<u8>>,
     loads: Result<Db, String>,
@@ -139,7 +187,8 @@ impl World {
     fn new(nodes: usize) -> World {
         let nodes: Vec<Replication> = (0..nodes).map(|number| node(number as u64)).collect();
         let (held, kept) = (vec![false; nodes.len()], vec![Vec::new(); nodes.len()]);
-        let mut world = World { nodes, links: HashMap::new(), held, kept, loads: Ok(Db(0)), now: 0 };
+        let mut world =
+            World { nodes, links: HashMap::new(), framers: HashMap::new(), held, kept, loads: Ok(Db(0)), now: 0 };
         world.pass(0);
         world
     }
@@ -164,7 +213,14 @@ impl World {
         }) {
             actions.into_iter().for_each(|action| self.carry_out(node, action));
         }
-        self.nodes.iter().for_each(Replication::check_invariants);
+        let mut streams = self.links.keys().map(|&(node, link)| (node, link, pull(&self.nodes[node], link)));
+        match streams.find(|(.., bytes)| !bytes.is_empty()) {
+            Some((node, link, bytes)) => {
+                self.deliver(node, link, &bytes);
+                self.settle();
+            }
+            None => self.nodes.iter().for_each(Replication::check_invariants),
+        }
     }
 
     fn carry_out(&mut self, node: usize, action: Action) {
@@ -179,12 +235,21 @@ impl World {
                 replication.sent(link, bytes.len());
                 self.deliver(node, link, &bytes);
             }
-            Action::Keep(bytes) => self.kept[node].extend(bytes),
+            Action::Follow(link) => replication.log().attach(link, Arc::new(TestSink::default())),
+            Action::StartFraming(link, _, db, first) => frame(
+                replication,
+                link,
+                self.framers.entry((node, link)).insert_entry(Framer::new(db)).get_mut(),
+                &first.concat(),
+            ),
+            Action::AtCut(_) => replication.resume_log(),
+            Action::Keep(bytes) => {
+                replication.kept(bytes.len());
+                self.kept[node].extend(bytes);
+            }
             Action::ForgetKept => self.kept[node].clear(),
-            Action::SendKept(link, from, count) => {
-                let bytes = self.kept[node][from as usize..][..count].to_vec();
-                replication.sent(link, count);
-                self.deliver(node, link, &bytes);
+            Action::ReadKept(link, from, count) => {
+                replication.kept_read(link, self.kept[node][from as usize..][..count].to_vec().into())
             }
             Action::HearOut(link) => {
                 self.carry_out(node, Action::Close(link));
@@ -197,19 +262,8 @@ impl World {
                 }
             }
             Action::Cut(number) => {
-                let parts = vec![LogPart::Cut(number)];
-                let sent = replication.merge.done(CoreId(0)) + 1;
-                let batch = LogBatch {
-                    core: CoreId(0),
-                    number: sent,
-                    of_replica: false,
-                    made_ns: 0,
-                    after: Vec::new(),
-                    bytes: Vec::new(),
-                    parts,
-                };
-                replication.logged(Box::new(batch));
-                replication.snapshot_part(number, CoreId(0), b"keys".to_vec(), true);
+                submit_cut(replication, number);
+                replication.snapshot_part(number, CoreId(0), b"keys".to_vec(), 0, true);
             }
             Action::EndLoad => replication.loaded(self.loads.clone().map(|db| upstream::LoadedSnapshot {
                 db,
@@ -227,7 +281,10 @@ impl World {
     /// Bytes arrive: at the data core that shakes hands, or at the other side.
     fn deliver(&mut self, node: usize, link: LinkId, bytes: &[u8]) {
         match self.links.get(&(node, link)) {
-            Some(Some((other, there))) => self.nodes[*other].received(*there, bytes),
+            Some(Some((other, there))) => match self.framers.get_mut(&(*other, *there)) {
+                Some(framer) => frame(&mut self.nodes[*other], *there, framer, bytes),
+                None => self.nodes[*other].received(*there, bytes.to_vec()),
+            },
             Some(None) => self.shake_hands(node, link, bytes),
             None => {}
         }
@@ -237,7 +294,7 @@ impl World {
         let text = String::from_utf8_lossy(bytes).into_owned();
         let words: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
         match words.as_slice() {
-            ["PING"] => self.nodes[node].received(link, b"+PONG\r\n"),
+            ["PING"] => self.nodes[node].received(link, "+PONG\r\n"),
             ["PSYNC", id, next, ..] => {
                 let other = usize::from(self.nodes[node].upstream().map_or(0, Upstream::port));
                 if words.contains(&"FAILOVER") {
@@ -246,7 +303,7 @@ impl World {
                     self.settle();
                 }
                 if self.nodes[other].refusal().is_some() {
-                    return self.nodes[node].received(link, b"-NOMASTERLINK\r\n");
+                    return self.nodes[node].received(link, "-NOMASTERLINK\r\n");
                 }
                 let there = self.nodes[other].new_link();
                 self.links.insert((node, link), Some((other, there)));
@@ -260,7 +317,7 @@ impl World {
                 };
                 self.nodes[other].synchronise(there, who, Some((id.as_bytes(), next.parse().unwrap())), &[]);
             }
-            _ => self.nodes[node].received(link, b"+OK\r\n"),
+            _ => self.nodes[node].received(link, "+OK\r\n"),
         }
     }
 
@@ -272,8 +329,7 @@ impl World {
 
     /// A client of that node writes.
     fn write(&mut self, node: usize) {
-        self.nodes[node].append_on(Db(0), b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n");
-        self.nodes[node].feed_replicas();
+        submit_write(&mut self.nodes[node], 0);
         self.settle();
     }
 
@@ -353,19 +409,12 @@ fn a_node_that_starts_with_a_snapshot_goes_on_in_its_stream() {
     let facts = |node: &mut Replication| {
         node.cut_for_file(1 << 63);
         node.take_actions();
-        node.logged(Box::new(LogBatch {
-            core: CoreId(0),
-            number: node.merge.done(CoreId(0)) + 1,
-            of_replica: false,
-            made_ns: 0,
-            after: Vec::new(),
-            bytes: Vec::new(),
-            parts: vec![LogPart::Cut(1 << 63)],
-        }));
+        submit_cut(node, 1 << 63);
         let told = node.take_actions().into_iter().find_map(|action| match action {
             Action::FileCut(_, facts) => Some(facts),
             _ => None,
         });
+        node.resume_log();
         told.flatten().expect("a stream")
     };
     // The primary starts again: its replica goes on, and deletes what died meanwhile.
@@ -380,7 +429,8 @@ fn a_node_that_starts_with_a_snapshot_goes_on_in_its_stream() {
     assert_eq!(world.syncs(0), [0, 1, 0]);
     // So does a replica that starts again.
     let place = facts(&mut world.nodes[1]);
-    world.nodes[1] = node(8);
+    (world.nodes[1], world.framers) = (node(8), HashMap::new());
+    world.links.clear();
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.nodes[1].resume(place, true, &[]);
     world.pass(3000);
@@ -405,7 +455,7 @@ fn finish_handshake(replica: &mut Replication, psync: &str) -> LinkId {
     }
     let link = link.expect("a link");
     for line in ["+PONG\r\n", "+OK\r\n+OK\r\n", psync] {
-        replica.received(link, line.as_bytes());
+        replica.received(link, line.as_bytes().to_vec());
     }
     link
 }
@@ -422,11 +472,11 @@ fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_pri
         let mut replica = node(1);
         let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
         assert!(replica.upstream().expect("a primary").is_up());
-        let command = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";
+        let (command, framer) = (SET, &mut Framer::default());
         let count = 2 * limits::PIECES_UNDER_WAY as u64;
-        (0..count).for_each(|_| replica.received(link, command));
+        (0..count).for_each(|_| frame(&mut replica, link, framer, command));
         // The beginning of one more.
-        replica.received(link, &command[..9]);
+        frame(&mut replica, link, framer, &command[..9]);
         let mut under_way = windows(&mut replica);
         assert_eq!(under_way.len(), limits::PIECES_UNDER_WAY);
         if breaks {
@@ -438,7 +488,7 @@ fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_pri
         if !breaks {
             // What lay in the link's socket is still heard.
             assert!(replica.take_actions().iter().any(|action| matches!(action, Action::HearOut(end) if *end == link)));
-            replica.received(link, &command[9..]);
+            frame(&mut replica, link, framer, &command[9..]);
             under_way.extend(windows(&mut replica));
             rest += 1;
         }
@@ -462,8 +512,8 @@ fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_pri
 fn a_replica_connects_again_when_it_has_executed_what_came_and_asks_for_what_is_behind_that() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
-    let command = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";
-    (0..20).for_each(|_| replica.received(link, command));
+    let (command, framer) = (SET, &mut Framer::default());
+    (0..20).for_each(|_| frame(&mut replica, link, framer, command));
     replica.closed(link, "a test");
     let mut under_way = windows(&mut replica);
     while let Some(window) = under_way.pop() {
@@ -499,13 +549,7 @@ fn a_node_that_starts_as_a_replica_without_a_snapshot_has_nothing_to_go_on_from(
 fn a_client_waits_for_what_was_written_before_its_last_answer_and_for_no_more() {
     let mut world = World::new(2);
     world.follow(1, 0);
-    let write = |world: &mut World, made_ns: u64| {
-        let bytes = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n".to_vec();
-        let parts = vec![LogPart::Commands { db: Db(0), to: Audience::All, end: bytes.len() }];
-        let number = world.nodes[0].merge.done(CoreId(0)) + 1;
-        let batch = LogBatch { core: CoreId(0), number, of_replica: false, made_ns, after: Vec::new(), bytes, parts };
-        world.nodes[0].logged(Box::new(batch));
-    };
+    let write = |world: &mut World, made_ns: u64| submit_write(&mut world.nodes[0], made_ns);
     let waited = |node: &mut Replication| {
         let mut actions = node.take_actions().into_iter();
         actions.find_map(|action| if let Action::Waited(_, count) = action { Some(count) } else { None })
@@ -531,13 +575,12 @@ fn a_replica_whose_place_is_not_in_the_stream_is_closed_to_come_again() {
     let link = replication.new_link();
     replication.synchronise(link, ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() }, None, &[]);
     carry_out(&mut replication);
-    replication.cut_made(1);
-    replication.snapshot_part(1, CoreId(0), Vec::new(), true);
-    replication.received(link, b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n");
+    replication.cut_made(FIRST_SNAPSHOT);
+    replication.snapshot_part(FIRST_SNAPSHOT, CoreId(0), Vec::new(), 0, true);
+    replication.received(link, "*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n");
     carry_out(&mut replication);
     assert_eq!(replication.replicas().len(), 1);
     replication.resume(SnapshotFacts { db: 0, id: "a".repeat(40), offset: 33_050, diverged: false }, false, &[]);
-    replication.append_on(Db(0), b"x");
     replication.feed_replicas();
     assert!(replication.take_actions().iter().any(|action| matches!(action, Action::Close(closed) if *closed == link)));
     assert!(replication.replicas().is_empty());

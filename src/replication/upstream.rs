@@ -14,15 +14,14 @@ mod executing;
 mod following;
 mod handshake;
 mod identity;
-mod pacing;
 
 use super::divergence::Cause;
 use super::options::Load;
 use super::{Action, LinkId, Replication};
 use crate::base::ids::Db;
-use crate::replication::stream_splitter::{StreamSplitter, Window};
+use crate::replication::apply_queue::ApplyQueue;
+use bytes::Bytes;
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// Bytes of the mark at the end of a snapshot of unknown length.
 const END_MARK: usize = 40;
@@ -101,7 +100,7 @@ enum Kept {
 /// A part of the stream that the cores are executing.
 struct UnderWay {
     number: u64,
-    bytes: Arc<Vec<u8>>,
+    bytes: Bytes,
     wants_ack: bool,
     together: bool,
     done: bool,
@@ -143,15 +142,15 @@ pub struct Upstream {
     kept: Kept,
     /// How many keys there are, if that matters and is known.
     keys: Option<u64>,
+    /// An incomplete line of the handshake.
     input: Vec<u8>,
+    /// The stream that has come before it can be applied.
+    early: Vec<Bytes>,
     /// Where the stream goes on after the snapshot, under which name.
     target: Option<(String, u64)>,
-    splitter: StreamSplitter,
-    pacing: pacing::Pacing,
+    queue: ApplyQueue,
     /// The database selected behind all that was handed to the cores.
     db: Db,
-    /// A window that waits until all before it is done, or for the end of CLIENT PAUSE.
-    next: Option<Window>,
     under_way: VecDeque<UnderWay>,
     windows: u64,
     /// Whether the cores get no more for now, because of a snapshot.
@@ -215,7 +214,7 @@ impl Upstream {
 
     /// Returns whether all whole commands that came are executed.
     fn is_drained(&self) -> bool {
-        self.link.is_none() && self.under_way.is_empty() && self.next.is_none() && self.splitter.is_exhausted()
+        self.link.is_none() && self.under_way.is_empty() && self.queue.is_empty()
     }
 
     /// The word of ROLE for its state.
@@ -255,8 +254,7 @@ impl Upstream {
 
     /// Bytes of the stream that came but are not executed yet.
     pub fn unexecuted(&self) -> usize {
-        let next = self.next.as_ref().map_or(0, |window| window.stream.len());
-        self.splitter.waiting() + next + self.under_way.iter().map(|window| window.bytes.len()).sum::<usize>()
+        self.queue.waiting() + self.under_way.iter().map(|window| window.bytes.len()).sum::<usize>()
     }
 
     pub(super) fn is_link(&self, link: LinkId) -> bool {
@@ -296,11 +294,10 @@ impl Upstream {
             kept: Kept::No,
             keys: None,
             input: Vec::new(),
+            early: Vec::new(),
             target: None,
-            splitter: StreamSplitter::default(),
-            pacing: pacing::Pacing::default(),
+            queue: ApplyQueue::default(),
             db: Db(0),
-            next: None,
             under_way: VecDeque::new(),
             windows: 0,
             held: false,
@@ -328,7 +325,10 @@ impl Replication {
 
     /// Returns the offset up to which the data is complete. Incomplete data ranks above none, which has offset 0.
     pub fn offset_of_data(&self) -> u64 {
-        let end = if self.has_data() { self.stream.end() } else { 0 };
+        if !self.is_replica() {
+            return self.log().announced_offset(false);
+        }
+        let end = if self.has_data() { self.offset() } else { 0 };
         self.divergence.complete_offset(end).max(1).min(end)
     }
 
@@ -353,8 +353,7 @@ impl Replication {
         upstream.retry_at = now + 1000;
         upstream.paused = false;
         upstream.input.clear();
-        // What is left is a part of a command, which comes again.
-        upstream.splitter = StreamSplitter::new(upstream.db);
+        upstream.early.clear();
         self.actions.push(Action::Connect(link, upstream.host.clone(), upstream.port));
     }
 
@@ -404,19 +403,12 @@ impl Replication {
                 let Some(upstream) = &mut self.upstream else { return };
                 self.history.id = id;
                 self.history.forget_former();
-                self.stream.restart(offset);
-                self.stream.activate();
-                upstream.splitter = StreamSplitter::new(db);
-                upstream.db = db;
-                upstream.next = None;
+                (upstream.queue, upstream.db) = (ApplyQueue::default(), db);
                 upstream.emptied = false;
-                let rest = std::mem::take(&mut upstream.input);
-                upstream.splitter.push(&rest);
                 let has_link = upstream.link.is_some();
+                self.log().restart(offset);
                 self.up();
-                if has_link {
-                    self.dispatch()
-                } else {
+                if !has_link {
                     self.upstream_lost("the link closed while the snapshot was loading")
                 }
             }
@@ -487,6 +479,7 @@ impl Replication {
         upstream.target = None;
         upstream.down_since.get_or_insert(now);
         upstream.input.clear();
+        upstream.early.clear();
         self.stand();
         self.dispatch();
         self.leave_upstream();
@@ -516,7 +509,7 @@ impl Replication {
         if matches!(upstream.state, State::Loading) {
             // It takes its time: the primary is to know that this node is still there.
             let link = upstream.link;
-            self.actions.extend(link.map(|link| Action::Send(link, b"\n".to_vec())));
+            self.actions.extend(link.map(|link| Action::Send(link, "\n".into())));
         }
         self.acknowledge();
     }

@@ -1,4 +1,4 @@
-//! The transport shared by cluster bus links and replication streams: a socket, optional TLS and an output queue.
+//! The transport of a cluster bus link: a socket, optional TLS and an output queue.
 
 use super::runtime::Connection;
 use super::send_queue::SendQueue;

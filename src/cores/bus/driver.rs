@@ -14,11 +14,15 @@ use crate::cores::bus::replica_links::{StreamCommand, Streams};
 use crate::cores::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
 use crate::cores::bus::{replica_links, short_wait};
 use crate::cores::clock;
-use crate::cores::commit::{GroupCommit, WritePath};
+use crate::cores::commit::GroupCommit;
+use crate::cores::stream::reader::Input;
 use crate::cores::wake::{WakeSocket, Waker};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::mesh::{self, Endpoint};
+use crate::replication::apply_queue::QueuedFrame;
+use crate::replication::commit::Effort;
 use crate::{replication, ring};
+use bytes::Bytes;
 use futures_lite::AsyncReadExt;
 use futures_lite::future::yield_now;
 use std::cell::RefCell;
@@ -55,17 +59,9 @@ impl Outgoing {
         self.links.push((self.messages.len(), command));
     }
 
-    /// Queues bytes for a replication connection. Small writes are coalesced with the previous one.
-    pub fn send_stream(&mut self, link: replication::LinkId, bytes: Vec<u8>) {
-        const MAX_COALESCED: usize = 4096;
-        let mut sends = self.streams.iter_mut().rev().map_while(|command| match command {
-            StreamCommand::Send(to, earlier) if bytes.len() <= MAX_COALESCED => Some((*to, earlier)),
-            _ => None,
-        });
-        match sends.find(|(to, _)| *to == link) {
-            Some((_, earlier)) => earlier.extend(bytes),
-            None => self.streams.push(StreamCommand::Send(link, bytes)),
-        }
+    /// Queues bytes for a replication connection.
+    pub fn send_stream(&mut self, link: replication::LinkId, bytes: impl Into<Bytes>) {
+        self.streams.push(StreamCommand::Send(link, bytes.into()));
     }
 
     /// Queues a one-way message for a data core.
@@ -85,9 +81,6 @@ pub enum Signal {
     Reload,
 }
 
-/// Returns the socket of a replica, if a data core may send on it.
-pub type SocketOf<'a> = &'a dyn Fn(replication::LinkId) -> Option<Arc<socket2::Socket>>;
-
 /// The event handler of the bus core.
 pub trait ControlPlane {
     /// Handles a message from a data core.
@@ -102,12 +95,10 @@ pub trait ControlPlane {
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
-    /// Runs after every event, once the replicas' sockets have accepted what they can, and before packets are sent.
+    /// Runs after every event, once short messages to replicas are sent, and before packets are.
     fn streams_flushed(&mut self, _outgoing: &mut Outgoing) {}
-    /// Releases the write path after an event, if the data cores may run it.
-    fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath>;
-    /// Takes the write path back before the next event.
-    fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing);
+    /// Returns whether something waits for the data cores to apply a part of a stream, besides the replication offset.
+    fn awaits_applies(&self) -> bool;
     /// Handles a new cluster bus link between `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
     /// Handles a link that closed or failed to connect.
@@ -121,7 +112,9 @@ pub trait ControlPlane {
     /// Handles an established outgoing replication connection.
     fn stream_opened(&mut self, link: replication::LinkId, outgoing: &mut Outgoing);
     /// Handles input on a replication connection.
-    fn stream_received(&mut self, link: replication::LinkId, bytes: &[u8], outgoing: &mut Outgoing);
+    fn stream_received(&mut self, link: replication::LinkId, bytes: Bytes, outgoing: &mut Outgoing);
+    /// Handles commands from a connection that delivers frames.
+    fn stream_frame(&mut self, link: replication::LinkId, frame: QueuedFrame, outgoing: &mut Outgoing);
     /// Handles the completed write of `count` bytes to a replication connection.
     fn stream_sent(&mut self, link: replication::LinkId, count: usize, outgoing: &mut Outgoing);
     /// Handles a closed replication connection.
@@ -188,6 +181,7 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
                 controller: resources.controller,
+                streams: Streams::new(resources.group_commit.clone()),
                 group_commit: resources.group_commit,
                 port: resources.port,
                 wakers: resources.wakers,
@@ -195,7 +189,6 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
                 outgoing: Outgoing::default(),
                 backlog: VecDeque::new(),
                 links: Links::new(resources.links),
-                streams: Streams::default(),
                 alarm: None,
                 me: Handle(me.clone()),
             })
@@ -275,41 +268,24 @@ impl Handle {
     fn dispatch(&self, work: impl FnOnce(&mut Bus)) {
         if let Some(bus) = self.0.upgrade() {
             let mut bus = bus.borrow_mut();
-            bus.reclaim();
             work(&mut bus);
             bus.send();
+            bus.poll_streams_soon();
         }
     }
 }
 
 impl replica_links::Listener for Handle {
-    fn read_delayed(&self, is_delayed: bool) {
-        let Some(bus) = self.0.upgrade() else { return };
-        let mut bus = bus.borrow_mut();
-        bus.port.set_polling(is_delayed);
-        if !is_delayed && bus.port.has_messages() && (!bus.work() || bus.controller.is_over()) {
-            bus.own_waker.ring();
-        }
-    }
-
     fn stream_opened(&self, link: replication::LinkId) {
         self.dispatch(|bus| bus.controller.stream_opened(link, &mut bus.outgoing));
     }
 
-    fn stream_received(&self, link: replication::LinkId, bytes: &[u8]) {
+    fn stream_received(&self, link: replication::LinkId, bytes: Bytes) {
         self.dispatch(|bus| bus.controller.stream_received(link, bytes, &mut bus.outgoing));
     }
 
-    fn stream_sent(&self, link: replication::LinkId, count: usize) {
-        self.dispatch(|bus| bus.controller.stream_sent(link, count, &mut bus.outgoing));
-    }
-
     fn stream_ended(&self, link: replication::LinkId, reason: &str) {
-        self.dispatch(|bus| {
-            if bus.streams.close(link) {
-                bus.controller.stream_ended(link, reason, &mut bus.outgoing);
-            }
-        });
+        self.dispatch(|bus| bus.end_stream(link, reason));
     }
 }
 
@@ -339,57 +315,58 @@ impl links::Listener for Handle {
 }
 
 impl Bus {
-    /// Processes a batch of messages. Returns whether the thread may park.
+    /// Processes the streams' input and a batch of messages. Returns whether the thread may park.
     fn work(&mut self) -> bool {
+        self.poll_streams();
         self.port.look();
-        self.reclaim();
         for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else { break };
-            if matches!(message, Message::Log(_)) {
-                self.group_commit.received();
-            }
             self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
         }
         self.controller.woken(&mut self.outgoing);
         self.send();
-        self.backlog.is_empty() && self.port.prepare_park()
+        // A reader that delays its next read wakes this thread afterwards, so the data cores need not.
+        self.port.set_polling(self.streams.is_delaying() && !self.controller.awaits_applies());
+        self.backlog.is_empty() && !self.streams.has_input() && self.port.prepare_park()
     }
 
-    /// Starts an event: catches up with the writes so far.
-    fn reclaim(&mut self) {
-        let (path, batches) = self.group_commit.reclaim();
-        if let Some(path) = path {
-            self.controller.reclaimed(path, &mut self.outgoing);
-        }
-        if !batches.is_empty() {
-            for batch in batches {
-                self.controller.message(batch.core.into(), Message::Log(batch), &mut self.outgoing);
+    /// Passes on what the streams' threads have done. This must start an event, when no stream command is pending.
+    fn poll_streams(&mut self) {
+        debug_assert!(self.outgoing.streams.is_empty());
+        for (link, input) in self.streams.take_input() {
+            match input {
+                Input::Bytes(bytes) => self.controller.stream_received(link, bytes, &mut self.outgoing),
+                Input::Frame(frame) => self.controller.stream_frame(link, frame, &mut self.outgoing),
+                Input::End(reason) => self.end_stream(link, &reason),
             }
-            self.controller.woken(&mut self.outgoing);
+        }
+        for (link, count) in self.streams.take_sent() {
+            self.controller.stream_sent(link, count, &mut self.outgoing);
         }
     }
 
-    /// Ends an event: lets the data cores commit their writes, or has them sent here.
-    fn delegate(&mut self) {
-        match self.controller.delegate(&|link| self.streams.idle_socket(link)) {
-            Some(path) => {
-                if let Some(core) = self.group_commit.delegate(path) {
-                    self.send_messages([(core.into(), Message::Notice(Notice::LeadCommit))].into_iter());
-                }
-            }
-            None if self.group_commit.close() => self.own_waker.ring(),
-            None => {}
+    fn poll_streams_soon(&self) {
+        if self.streams.has_input() {
+            self.own_waker.ring();
+        }
+    }
+
+    fn end_stream(&mut self, link: replication::LinkId, reason: &str) {
+        if self.streams.close(link) {
+            self.controller.stream_ended(link, reason, &mut self.outgoing);
         }
     }
 
     fn tick(&mut self) {
-        self.reclaim();
+        // Timeouts must not overlook input that has arrived.
+        self.poll_streams();
         for link in self.links.close_overfull() {
             self.controller.overfull(link, &mut self.outgoing);
         }
         let loads: Vec<(LinkId, usize)> = self.links.loads().collect();
         self.controller.tick(&loads, &mut self.outgoing);
         self.send();
+        self.poll_streams_soon();
     }
 
     fn send(&mut self) {
@@ -399,10 +376,13 @@ impl Bus {
             self.wakers.push(waker);
         }
         self.send_streams();
+        let has_miss = self.group_commit.commit(Effort::Send, |log| log.has_unreported_miss());
         self.controller.streams_flushed(&mut self.outgoing);
         self.send_streams();
         self.send_in_order();
-        self.delegate();
+        if has_miss {
+            self.group_commit.update(|log| log.mark_reported());
+        }
         if !self.backlog.is_empty() {
             // A full queue does not signal free capacity, so the mesh task must poll.
             self.own_waker.ring();
@@ -447,9 +427,10 @@ impl Bus {
     fn send_streams(&mut self) {
         while !self.outgoing.streams.is_empty() {
             for command in std::mem::take(&mut self.outgoing.streams) {
-                if let Some((link, sent)) = self.streams.execute(command, &self.me) {
-                    self.controller.stream_sent(link, sent, &mut self.outgoing);
-                }
+                self.streams.execute(command, &self.me);
+            }
+            for (link, sent) in self.streams.flush() {
+                self.controller.stream_sent(link, sent, &mut self.outgoing);
             }
         }
     }
@@ -470,7 +451,6 @@ impl Bus {
     }
 
     fn stop_all(&mut self) {
-        self.reclaim();
         self.links.close_all();
         self.streams.close_all();
         for core in 0..self.wakers.len() as u16 {

@@ -125,6 +125,15 @@ impl ListenSocket {
     }
 }
 
+impl Connection {
+    /// Closes this descriptor, so that input for a duplicate of it no longer wakes the bus core.
+    pub fn deregister(self) {
+        if IS_GLOMMIO.get() {
+            short_wait::unwatch(&self);
+        }
+    }
+}
+
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {

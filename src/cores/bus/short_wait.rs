@@ -1,6 +1,6 @@
 //! A short `epoll_wait` before the bus core parks in glommio.
 //!
-//! With an AOF or replicas, nearly every iteration of a data core wakes the bus core. Parking in glommio takes several
+//! On a replica, or with an `ack-policy`, nearly every iteration of a data core wakes the bus core. Parking in glommio takes several
 //! system calls, including a `membarrier` that interrupts every core. A readable socket ends the short wait immediately;
 //! timers and blocked writers are delayed by at most twice [`MAX_WAIT`].
 
@@ -22,6 +22,11 @@ pub(super) fn watch(socket: impl AsFd) {
     let name = epoll::EventData::new_u64(socket.as_fd().as_raw_fd() as u64);
     // If that fails, the input is as late as a timer.
     let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::add(all, socket, name, epoll::EventFlags::IN)));
+}
+
+/// Removes a socket that outlives this descriptor.
+pub(super) fn unwatch(socket: impl AsFd) {
+    let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::delete(all, socket)));
 }
 
 /// Waits for input, unless glommio was last `polled` too long ago. Returns whether only `wanted` is readable.

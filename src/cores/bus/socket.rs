@@ -14,11 +14,6 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-/// Writes without blocking, and returns the byte count. Errors surface in the task that writes the rest.
-pub(super) fn send_at_once(socket: impl AsFd, bytes: &[u8]) -> usize {
-    try_send(socket, bytes).unwrap_or(0)
-}
-
 fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     if bytes.len() > Threshold::SentAtOnce.get() {
         return Ok(0);

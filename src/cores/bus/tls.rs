@@ -15,12 +15,13 @@ use std::io;
 pub(crate) struct Tls(Option<Result<RefCell<Session>, Error>>);
 
 impl Tls {
-    pub fn is_on(&self) -> bool {
-        self.0.is_some()
-    }
-
     pub fn new(session: Option<Result<Session, Error>>) -> Tls {
         Tls(session.map(|session| session.map(RefCell::new)))
+    }
+
+    /// Returns the session, for another thread.
+    pub fn into_session(self) -> Option<Session> {
+        self.0?.ok().map(RefCell::into_inner)
     }
 
     /// Performs the handshake with a timeout. Returns the plaintext that arrived with it.
@@ -28,8 +29,6 @@ impl Tls {
         match &self.0 {
             None => Ok(Vec::new()),
             Some(Err(error)) => Err(io::Error::other(error.to_string())),
-            // An adopted replica connection has completed its handshake already.
-            Some(Ok(session)) if !session.borrow().is_handshaking() => Ok(Vec::new()),
             Some(Ok(session)) => timeout(limits::HANDSHAKE, negotiate(session, stream)).await,
         }
     }

@@ -1,40 +1,48 @@
 //! A data core's part in [group commit](crate::cores::commit).
 
 use super::DataCore;
-use crate::base::simulation::RarePath;
-use crate::contract::log::LogMark;
 use crate::data::plane::message::{Message, Notice};
+use crate::replication::commit::{ConfirmRequest, Effort};
+use crate::replication::sequencer::batch::Prepared;
+use smallvec::SmallVec;
 
 impl DataCore {
-    /// Queues this turn's log batches, and leads a commit if one is due.
+    /// Submits this turn's log batches and confirmation requests, and tells the reply gate which batches are committed.
     pub(super) fn commit(&mut self) {
-        let messages = self.plane.outbox.queue();
-        let mut from = 0;
-        while let Some(found) = messages[from..].iter().position(|(_, message)| matches!(message, Message::Log(_))) {
-            from += found;
-            let (bus, Message::Log(batch)) = messages.remove(from) else { unreachable!("it was just found") };
-            match self.group_commit.submit(batch) {
-                Some(batch) => {
-                    messages.insert(from, (bus, Message::Log(batch)));
-                    from += 1;
+        let (core, made_ms) = (self.plane.core(), self.plane.now.mono_ns / 1_000_000);
+        let (mut batches, mut requests, mut number) = (SmallVec::<[Prepared; 1]>::new(), Vec::new(), None);
+        let is_for_log = |message: &Message| matches!(message, Message::Log(_) | Message::Notice(Notice::Confirm(..)));
+        for (_, message) in self.plane.outbox.queue().extract_if(.., |(_, message)| is_for_log(message)) {
+            match message {
+                Message::Log(batch) => {
+                    number = Some(batch.number);
+                    batches.push(Prepared::new(*batch));
                 }
-                None => self.may_lead = true,
+                Message::Notice(Notice::Confirm(ticket, policy)) => {
+                    requests.push(ConfirmRequest { core, ticket, policy, made_ms })
+                }
+                _ => unreachable!("it has just matched"),
             }
         }
-        if !std::mem::take(&mut self.may_lead) {
-            return;
+        if number.is_some() || !requests.is_empty() {
+            // An fsync here is only for a lone client: it would delay any other work.
+            let is_alone = self.inputs == 1 && self.completions.is_empty() && self.uncommitted.is_empty();
+            let position = self.group_commit.commit(if is_alone { Effort::Sync } else { Effort::Write }, |log| {
+                batches.into_iter().for_each(|batch| log.submit(batch));
+                requests.into_iter().for_each(|request| log.confirm(request));
+                log.position()
+            });
+            self.uncommitted.extend(number.map(|number| (position, number)));
         }
-        let committed = self.group_commit.lead();
-        for LogMark { core, number } in committed.marks {
-            RarePath::CommitForOtherCore.reached_if(core != self.plane.core());
-            match core == self.plane.core() {
-                true => self.reply_gate.logged(number),
-                false => self.backlog.push_back((core.into(), Message::Notice(Notice::Logged(number)))),
-            }
+        while let Some((_, number)) = self.uncommitted.pop_front_if(|(at, _)| *at <= self.group_commit.committed()) {
+            self.reply_gate.logged(number);
         }
-        self.backlog.extend(committed.next_leader.map(|core| (core.into(), Message::Notice(Notice::LeadCommit))));
-        if committed.wakes_bus {
-            self.bus_waker.ring();
-        }
+    }
+
+    /// Returns the next position whose commit releases replies.
+    pub(super) fn awaited_position(&self) -> Option<u64> {
+        let &(first, _) = self.uncommitted.front()?;
+        let has_replies = self.reply_gate.oldest_ns().is_some() || !self.plane.output.replies.segments.is_empty();
+        (has_replies && self.plane.awaited_batch() > 0).then_some(first)
     }
 }

@@ -41,13 +41,16 @@ impl DataCore {
                 timer.min(Duration::from_micros(deadline.saturating_mul(1000).saturating_sub(clock::unix_us()).max(1)));
         }
         let (spin_ns, wait) = self.policy.decide(&self.outstanding(), &self.plane.settings, now, timer);
+        let awaited = self.awaited_position();
         while spin_ns > 0 && clock::monotonic_ns() < now + spin_ns {
-            if self.port.has_messages() {
+            if self.port.has_messages() || awaited.is_some_and(|position| position <= self.group_commit.committed()) {
                 return Wait::Poll;
             }
             std::hint::spin_loop();
         }
-        if matches!(wait, Wait::Poll) || !self.port.prepare_park() { Wait::Poll } else { wait }
+        let will_be_woken = |position| self.group_commit.wake_at(position, &self.waker);
+        let sleeps = !matches!(wait, Wait::Poll) && awaited.is_none_or(will_be_woken) && self.port.prepare_park();
+        if sleeps { wait } else { Wait::Poll }
     }
 
     fn outstanding(&self) -> Outstanding {

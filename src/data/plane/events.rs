@@ -62,6 +62,10 @@ impl Plane {
                 self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
             }
             Message::Notice(notice) => self.handle_notice(notice),
+            Message::Route(task) => {
+                task();
+                self.outbox.notify(from, Notice::Routed);
+            }
             Message::Apply(batch) => self.apply(from, batch),
             Message::Resolved(number, addresses) => {
                 _ = self.drive_migrations(bump, |migrations, now| migrations.resolved(number, addresses, now))
@@ -127,8 +131,8 @@ impl Plane {
             | Notice::LogBarrier(_)
             | Notice::Written(_)
             | Notice::WasStopped(_) => {}
-            Notice::Logged(_) | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
-            Notice::Stop | Notice::LeadCommit | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
+            Notice::Routed | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
+            Notice::Stop | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
             Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::Clients(_) => {}
         }
     }

@@ -1,5 +1,5 @@
 //! Reads the append-only log beside the bus core's thread and the data cores: its base into new stores, what changed
-//! since then as windows of a stream, which the cores execute as they execute a primary's.
+//! since then as frames of a stream, which the cores execute as they execute a primary's.
 //!
 //! The channel is bounded, so what is read is never far ahead of what is executed.
 
@@ -15,7 +15,9 @@ use crate::data::load::{Loaded, Loader, Plan};
 use crate::data::plane::registry::Registry;
 use crate::data::rdb::write;
 use crate::node::snapshot_file::load_from;
-use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
+use crate::replication::apply_queue::QueuedFrame;
+use crate::replication::framer::Framer;
+use crate::replication::router::Router;
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -33,7 +35,7 @@ pub enum Event {
     /// The base, or stores without keys.
     Base(Box<Loaded>),
     /// Something to execute.
-    Window(Window),
+    Frame(QueuedFrame),
     /// So many bytes were read.
     Progress(u64),
     /// The commands so far reach at least this replication offset.
@@ -45,9 +47,6 @@ pub enum Event {
     /// It can't be loaded, for this reason.
     Failed(String),
 }
-
-/// Says who executes a command.
-pub type TargetOf = Box<dyn Fn(&[&[u8]]) -> Target + Send>;
 
 /// What the thread needs to know.
 pub struct Request {
@@ -64,7 +63,7 @@ pub struct Request {
     /// The commands there are.
     pub registry: &'static Registry,
     /// Who executes a command.
-    pub target: TargetOf,
+    pub router: Arc<Router>,
 }
 
 /// The bus core's end.
@@ -246,7 +245,7 @@ impl LogFile<'_> {
     }
 
     fn commands(&mut self, scan: &mut Scan<BufReader<File>>) -> Result<(), Fault> {
-        let (registry, target) = (self.request.registry, &self.request.target);
+        let registry = self.request.registry;
         let (skips, passed) = (self.request.settings.rdb_skip_unsupported_keys, Cell::new(0));
         let passes = |_: Foreign| {
             passed.set(passed.get() + u64::from(skips));
@@ -254,20 +253,22 @@ impl LogFile<'_> {
         };
         let knows =
             |words: &[&[u8]]| registry.find_logged(words).is_some() || Foreign::of(words[0]).is_some_and(passes);
-        let (mut splitter, mut bytes) = (StreamSplitter::new(Db(0)), Vec::new());
+        let (mut framer, mut bytes, mut unframed) = (Framer::new(Db(0)), Vec::new(), 0);
         loop {
             let more = scan.next(&mut bytes, knows);
-            if more.is_err() {
-                // What came of the last unit does not count; those before it do.
-                bytes.clear();
+            // After an error, what came of the last unit does not count.
+            if more.is_ok() {
+                framer.input().extend_from_slice(&bytes);
+                unframed += bytes.len();
             }
-            let over = !matches!(more, Ok(true));
-            splitter.push(&bytes);
             bytes.clear();
-            if over || splitter.waiting() > Threshold::AofReadBatch.get() {
-                // What the scan lets through is a stream.
-                while let Some(window) = splitter.next(target).map_err(|_| Fault::Format)? {
-                    self.tell.event(Event::Window(window));
+            let over = !matches!(more, Ok(true));
+            if over || unframed > Threshold::AofReadBatch.get() {
+                unframed = 0;
+                match framer.next_frame() {
+                    Some(frame) if frame.error.is_some() => return Err(Fault::Format),
+                    Some(frame) => self.tell.event(Event::Frame(QueuedFrame::new(frame, &self.request.router))),
+                    None => {}
                 }
                 self.tell.event(Event::Progress(self.before + scan.valid()));
                 if over {

@@ -14,7 +14,7 @@ const LONGEST_LINE: u64 = 1024;
 const LONGEST_ARGUMENT: u64 = 1 << 40;
 
 /// Begins the annotation that gives the replication offset of the commands before it. Redis skips unknown annotations.
-pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
+pub use crate::contract::log::OFFSET_ANNOTATION;
 
 /// Why there is no next unit.
 #[derive(Debug)]

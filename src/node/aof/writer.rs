@@ -5,7 +5,7 @@
 //! most: writing would wait for the sync. A write that fails is tried again; what comes meanwhile waits as well, and the
 //! node refuses writes. With `appendfsync always` there is no way on after a failure: the program ends.
 //!
-//! While that thread is idle, the data core that leads a commit appends directly (`shared`).
+//! Appends come from the commit log. While that thread is idle, a data core writes a small one itself (`shared`).
 //!
 //! A log whose folder is to be another one moves with a rewrite. Until the new one has its base, both get what changes: so
 //! there is a whole log at any time (`moving`).
@@ -17,19 +17,24 @@ mod shared;
 mod thread;
 
 use super::directory::{Directory, Names, Outcome};
-use crate::contract::log::LogMark;
+use crate::base::lock::lock;
 use crate::contract::settings::Fsync;
-use crate::cores::commit::AofAppender;
-use crate::cores::wake::Waker;
+use crate::cores::commit::GroupCommit;
+use crate::replication::commit::SharedLog;
+use crate::replication::commit::disk::DiskSink;
+use bytes::Bytes;
 use shared::Shared;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use thread::Thread;
+
+/// The sync ticket that nobody waits for.
+pub const UNANSWERED: u64 = u64::MAX - 1;
 
 /// What the thread is to do.
 pub enum Task {
@@ -39,8 +44,8 @@ pub enum Task {
     Persist,
     /// Open the log at the node's start; if it is empty, its base says so in these bytes (true: a snapshot).
     Start(bool, Vec<u8>),
-    /// Write this; these places in the cores' logs are then in it.
-    Append(Vec<u8>, Vec<LogMark>),
+    /// Write these bytes, which complete the commit log's appends up to this number.
+    Append(Vec<Bytes>, u64),
     /// Bring this file to the disk, with its name: a start needs it to understand what comes next.
     Keep(PathBuf),
     /// Answer when all before it is written.
@@ -61,8 +66,8 @@ pub enum Task {
     Close,
     /// Sleep so long before each write, for tests.
     Sleep(Duration),
-    /// Do this, if anything. Tell when all so far is on the disk, by this number; and at once whether it is already.
-    Sync(Option<Box<Task>>, u64),
+    /// Report under this ticket whether everything so far is on the disk and, if not, when it is.
+    Sync(u64),
     /// A sync came to this; whoever has these numbers waited for it.
     Synced(io::Result<()>, Vec<u64>),
     /// End.
@@ -85,8 +90,8 @@ pub enum Incr {
 pub enum Event {
     /// The log is open, with these sizes; or it can't be had.
     Started(Outcome<Sizes>),
-    /// Replies that waited for these places may leave.
-    Taken(Vec<LogMark>, Sizes),
+    /// The appends up to this number could not be written. Their replies leave once the data cores refuse further writes.
+    Unwritten(u64),
     /// Writing fails, for this reason; none: no longer.
     Failing(Option<String>),
     /// The disk has lost something of the log: only a rewrite brings it back.
@@ -101,8 +106,6 @@ pub enum Event {
     Synced(Vec<u64>, bool),
     /// The file is closed.
     Closed,
-    /// How large the log is.
-    Sizes(Sizes),
 }
 
 /// How large the log is.
@@ -124,19 +127,21 @@ pub struct Sizes {
 pub struct LogWriter {
     shared: Arc<Shared>,
     events: Receiver<Event>,
+    sizes: Arc<Mutex<Sizes>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl LogWriter {
-    /// A writer of the log in `directory`, which rings `waker` when there are events.
+    /// Starts the writer of the AOF in `directory`. It reports appends to `commit`, and wakes the bus core for events.
     ///
     /// # Errors
     /// When there is no thread to be had.
-    pub fn start(directory: Directory, waker: Waker) -> io::Result<LogWriter> {
-        let (tasks, incoming) = channel();
+    pub fn start(directory: Directory, commit: Arc<GroupCommit>) -> io::Result<LogWriter> {
+        let sizes = Arc::<Mutex<Sizes>>::default();
         let (outgoing, events) = channel();
         let (files, to_sync) = channel::<(Arc<File>, Vec<u64>)>();
-        let shared = Arc::new(Shared::new(Thread::new(directory, files, outgoing, waker), tasks));
+        let shared =
+            Arc::new(Shared::new(Thread::new(directory, files, outgoing, sizes.clone(), commit.clone()), commit));
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
         std::thread::Builder::new().name("aof-sync".into()).spawn(move || {
             for (file, tickets) in to_sync {
@@ -145,8 +150,8 @@ impl LogWriter {
                 shared.give(Task::Synced(result, tickets));
             }
         })?;
-        let thread = std::thread::Builder::new().name("aof".into()).spawn(move || worker.run(&incoming))?;
-        Ok(LogWriter { shared, events, thread: Some(thread) })
+        let thread = std::thread::Builder::new().name("aof".into()).spawn(move || worker.run())?;
+        Ok(LogWriter { shared, events, sizes, thread: Some(thread) })
     }
 
     /// Has something done.
@@ -154,8 +159,13 @@ impl LogWriter {
         self.shared.give(task);
     }
 
-    /// Returns the end of the file, for data cores.
-    pub fn appender(&self) -> Arc<dyn AofAppender> {
+    /// Returns the commit log that feeds it.
+    pub fn log(&self) -> SharedLog {
+        self.shared.log()
+    }
+
+    /// Returns the handle for the commit log.
+    pub fn sink(&self) -> Arc<dyn DiskSink> {
         self.shared.clone()
     }
 
@@ -164,14 +174,14 @@ impl LogWriter {
         self.shared.queued_bytes()
     }
 
-    /// Returns how many bytes are not in the file yet, including those of a blocked write.
-    pub fn unwritten_bytes(&self) -> usize {
-        self.shared.unwritten_bytes()
+    /// Returns whether so much is unwritten that writes have to wait. The bus core is woken when that changes.
+    pub fn is_behind(&self) -> bool {
+        self.shared.is_behind()
     }
 
-    /// Returns the current sizes, unless the file is in use.
-    pub fn sizes(&self) -> Option<Sizes> {
-        self.shared.sizes()
+    /// Returns the sizes after the last write or event.
+    pub fn sizes(&self) -> Sizes {
+        *lock(&self.sizes)
     }
 
     /// Returns what has happened, if there is something new.

@@ -1,4 +1,4 @@
-//! Connects the AOF to the sequencer, snapshots and replication.
+//! Connects the AOF to the commit log, snapshots and replication.
 //!
 //! ```text
 //! Off -- appendonly yes --> Waiting (writes after the cut go to a temporary file) -- first rewrite --> On
@@ -7,47 +7,20 @@
 
 pub(super) mod state;
 
-use super::{Controller, Phase, Requester, seconds};
-use crate::contract::log::{Audience, LogBatch, LogMark, LogPart};
+use super::{Controller, Phase, Requester, Then, seconds};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::query::{Answer, BusCommand};
+use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::node::aof::writer::Event;
 use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
-    /// Passes the next sequenced batch to the AOF and the current slot export.
-    pub(crate) fn record(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
-        let stamps = self.config.flag("aof-timestamp-enabled");
-        let mut start = 0;
-        for entry in &batch.parts {
-            match *entry {
-                LogPart::Commands { db, to, end } => {
-                    if to != Audience::Replicas {
-                        self.aof.append(db, &batch.bytes[start..end], stamps);
-                    }
-                    start = end;
-                }
-                LogPart::Cut(number) if self.migrations.slots_of_snapshot(number).is_some() => {}
-                LogPart::Cut(number) => self.on_cut(number, outgoing),
-                LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
-            }
-        }
-        self.record_for_export(batch, outgoing);
-        if self.aof.end_batch(LogMark { core: batch.core, number: batch.number }) && self.replication.is_followed() {
-            // This is sent after the output to the replicas.
-            outgoing.notify(batch.core.into(), Notice::Logged(batch.number));
-        }
-    }
-
     /// Records a primary's offset in the AOF, if its shard confirms writes. After a restart, that shows whether a replica has
-    /// confirmed writes that the AOF lacks. Every sequenced batch must have been recorded.
+    /// confirmed writes that the AOF lacks.
     pub(crate) fn annotate_aof(&mut self) {
         let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
-        if is_strict && !self.replication.is_replica() && !self.loading.is_loading() {
-            self.aof.annotate(self.replication.offset());
-        }
+        let is_wanted = is_strict && !self.replication.is_replica() && !self.loading.is_loading();
+        self.replication.log().record_offsets(is_wanted);
     }
 
     pub(crate) fn reconfigure_aof(&mut self, outgoing: &mut Outgoing) {
@@ -79,7 +52,6 @@ impl Controller {
         }
         self.aof.enable();
         self.publish_disk_state(outgoing);
-        self.aof.acknowledge_all(outgoing);
         self.begin_scheduled(outgoing);
     }
 
@@ -88,7 +60,13 @@ impl Controller {
         self.waits.on_aof_off(&mut self.replication, outgoing);
         self.cancel_rewrite(outgoing);
         self.publish_disk_state(outgoing);
-        self.aof.acknowledge_all(outgoing);
+    }
+
+    /// Writes everything that the cores have logged, and closes the AOF for shutdown.
+    pub(super) fn close_aof(&mut self, outgoing: &mut Outgoing) {
+        self.with_replication(outgoing, |replication| replication.drain_log());
+        self.annotate_aof();
+        self.aof.close();
     }
 
     /// Restarts the AOF after the dataset was replaced.
@@ -99,12 +77,12 @@ impl Controller {
         }
     }
 
-    /// Submits the buffer to the AOF writer, and routes the writer's events.
+    /// Routes the AOF writer's events.
     pub(crate) fn poll_aof(&mut self, outgoing: &mut Outgoing) {
-        self.aof.submit();
-        while let Some(event) = self.aof.poll(&self.config, &self.cores, outgoing) {
+        while let Some(event) = self.aof.poll(&self.config) {
             match event {
                 Event::Failing(_) => self.publish_disk_state(outgoing),
+                Event::Unwritten(number) => self.cores.ask_all(&Query::Barrier, Then::Unwritten(number), outgoing),
                 Event::Started(Ok(_)) => self.reconcile_slots(outgoing),
                 Event::Started(Err(error)) => self.fatal(&error),
                 Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
@@ -115,7 +93,7 @@ impl Controller {
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
                 Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
                 Event::Closed => self.exit_now(),
-                Event::Taken(..) | Event::Sizes(_) | Event::Damaged | Event::Flushed | Event::Rewritten(_) => {}
+                Event::Damaged | Event::Flushed | Event::Rewritten(_) => {}
             }
         }
         self.aof.update_backpressure(&self.cores, outgoing);

@@ -75,6 +75,7 @@ impl Controller {
             false => self.replication.interrupted_at(),
         };
         if interrupted_at.is_some_and(|offset| cluster.must_report_beyond(offset)) {
+            self.replication.log().announced_offset(true);
             self.with_cluster(outgoing, |cluster| cluster.report_offset(now()));
         }
     }

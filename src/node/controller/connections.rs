@@ -4,7 +4,7 @@ use super::now;
 use crate::base::escape;
 use crate::base::ids::{ClientId, CoreId, Db};
 use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
+use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::data::acl::{User, Users};
 use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
 use crate::data::plane::message::replication::ReplicaHandoff;
@@ -104,9 +104,9 @@ impl Connection {
 }
 
 /// Makes a connection that a data core has handed over the stream `link`.
-pub fn adopt(handoff: &mut ReplicaHandoff, link: LinkId, nodelay: bool, outgoing: &mut Outgoing) {
+pub fn adopt(handoff: &mut ReplicaHandoff, link: LinkId, direction: Direction, nodelay: bool, outgoing: &mut Outgoing) {
     let session = handoff.tls.take().and_then(|tls| tls.downcast().ok());
-    outgoing.streams.extend(handoff.fd.take().map(|fd| StreamCommand::Adopt(link, fd, nodelay, session)));
+    outgoing.streams.extend(handoff.fd.take().map(|fd| StreamCommand::Adopt(link, direction, fd, nodelay, session)));
 }
 
 /// Sends an error and closes the connection.

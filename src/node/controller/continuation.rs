@@ -43,6 +43,8 @@ pub(crate) enum Then {
     WaitForDisks(u64, DiskWait),
     /// Fsync the AOF, which has the primary's stream up to this offset.
     SyncLog(u64),
+    /// The cores refuse writes, so the replies of the AOF's failed appends up to this number may leave.
+    Unwritten(u64),
     /// Check the save points; the sum is the change count.
     SavePoint,
     /// Cut this snapshot; the sum is the change count.
@@ -105,6 +107,7 @@ impl Controller {
             }
             Then::WaitForDisks(ticket, wait) => self.await_local_sync(ticket, wait, outgoing),
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
+            Then::Unwritten(number) => self.replication.log().disk().mark_written(number),
             Then::SavePoint => {
                 if !self.is_snapshotting() && self.rdb.reached_save_point(&self.config, sum, seconds()) {
                     self.begin_save(Purpose::Background, outgoing);
@@ -127,6 +130,7 @@ impl Controller {
             Then::Loaded => self.on_loaded(sum),
             Then::Import(number, step) => self.import_step(number, step, sum, outgoing),
             Then::Export(number, step) => {
+                self.take_exported(outgoing);
                 self.with_export(outgoing, |export, _, outgoing| export.resume(number, step, sum, outgoing))
             }
             Then::Arrived(link) => {
@@ -139,11 +143,7 @@ impl Controller {
                 self.advance_imports(outgoing);
             }
             Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
-            Then::CloseAof => {
-                self.with_replication(outgoing, |replication| replication.drain_log());
-                self.annotate_aof();
-                self.aof.close();
-            }
+            Then::CloseAof => self.close_aof(outgoing),
             Then::Scraped(to, mut metrics) => {
                 metrics.answers.extend(answers);
                 _ = to.send(metrics);
@@ -153,7 +153,8 @@ impl Controller {
     }
 
     pub(super) fn on_answer(&mut self, core: ThreadId, id: QueryId, answer: Answer, outgoing: &mut Outgoing) {
-        match self.cores.record(id, (core, answer), self.replication.sequencer().taken(), outgoing) {
+        let position = self.replication.log().position();
+        match self.cores.record(id, (core, answer), position, outgoing) {
             BarrierStatus::Waiting => {}
             BarrierStatus::Flushed => self.poll_sequencer(outgoing),
             BarrierStatus::Complete(then, answers) => self.resume(then, answers, outgoing),
@@ -161,7 +162,7 @@ impl Controller {
     }
 
     pub(super) fn poll_sequencer(&mut self, outgoing: &mut Outgoing) {
-        let released = self.replication.sequencer().released();
+        let released = self.replication.log().sequenced();
         while let Some(then) = self.cores.pop_sequenced(released) {
             self.resume(then, Answers::new(), outgoing);
         }

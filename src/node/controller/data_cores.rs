@@ -13,7 +13,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::reassign::Step;
 use crate::data::plane::reassign::halt::Progress;
-use crate::node::controller::windows::target_by;
+use crate::node::controller::windows::router;
 
 impl Controller {
     pub(super) fn halt_if_due(&mut self, outgoing: &mut Outgoing) {
@@ -45,7 +45,6 @@ impl Controller {
                         if let Some(share) = self.listeners.shares().ok().and_then(|all| all.into_iter().nth(cores)) {
                             self.resizer.add_core(&mut halted.owners, initial_state, share, outgoing);
                             self.cores.add_core();
-                            self.aof.add_core();
                         }
                     }
                     None if self.resizer.lacks_cores(cores) => {}
@@ -58,7 +57,7 @@ impl Controller {
             log::info!("The node has {cores} data cores now");
             self.reconfigure_cluster(outgoing);
         }
-        let (cores, target) = (self.cores.count(), target_by(self.registry, self.owners.clone()));
-        self.with_replication(outgoing, |replication| replication.end_halt(cores, target));
+        let router = router(self.registry, self.owners.clone());
+        self.with_replication(outgoing, |replication| replication.end_halt(router));
     }
 }

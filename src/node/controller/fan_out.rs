@@ -14,6 +14,7 @@ use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
+use crate::replication::apply_queue::RouteTask;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,6 +49,8 @@ pub enum BarrierStatus<T> {
 /// The data cores and the open barriers, with continuations of type `T`.
 pub struct FanOut<T> {
     count: usize,
+    /// The core that got the last routing task.
+    last_router: usize,
     last_id: QueryId,
     barriers: BTreeMap<(Condition, QueryId), Barrier<T>>,
 }
@@ -60,7 +63,7 @@ impl<T> Barrier<T> {
 
 impl<T: Default> FanOut<T> {
     pub fn new(count: usize) -> Self {
-        FanOut { count, last_id: QueryId::default(), barriers: BTreeMap::new() }
+        FanOut { count, last_router: 0, last_id: QueryId::default(), barriers: BTreeMap::new() }
     }
 
     pub fn count(&self) -> usize {
@@ -75,9 +78,15 @@ impl<T: Default> FanOut<T> {
         (0..self.count as u16).map(ThreadId)
     }
 
-    /// Returns whether a barrier depends on the bus core seeing every log batch.
-    pub fn needs_log(&self) -> bool {
-        self.barriers.keys().any(|(condition, _)| *condition != Condition::StreamIdle)
+    /// Returns the first position of the commit log that a barrier waits for.
+    pub fn awaited_position(&self) -> Option<u64> {
+        if let Condition::Sequenced(position) = self.barriers.first_key_value()?.0.0 { Some(position) } else { None }
+    }
+
+    /// Has the next core in turn route a frame.
+    pub fn route(&mut self, task: RouteTask, outgoing: &mut Outgoing) {
+        self.last_router = (self.last_router + 1) % self.count;
+        outgoing.push((ThreadId(self.last_router as u16), Message::Route(Box::new(|| task.run()))));
     }
 
     /// Returns whether an open barrier has a matching continuation.
@@ -120,7 +129,7 @@ impl<T: Default> FanOut<T> {
         self.ask(Some(except), &Query::Barrier, Barrier::new(then), outgoing);
     }
 
-    /// Runs `queries` in turn, then waits until all writes so far have reached the replication stream and the AOF buffer.
+    /// Runs `queries` in turn, then waits until all writes so far have reached the replication stream and the AOF's queue.
     ///
     /// A transaction must not wait for this: the sequencer may be waiting for its shards.
     pub fn drain(&mut self, queries: &[Query], then: T, outgoing: &mut Outgoing) {

@@ -116,6 +116,7 @@ impl Controller {
     pub(crate) fn poll_load(&mut self, outgoing: &mut Outgoing) {
         while let Some(step) = self.loading.poll() {
             match step {
+                LoadStep::Route(task) => self.cores.route(task, outgoing),
                 LoadStep::Apply(number, window) => self.apply(number, window, outgoing),
                 LoadStep::Install(loaded) => {
                     self.rdb.record_load(&loaded);

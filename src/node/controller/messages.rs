@@ -11,7 +11,6 @@ impl Controller {
     pub(super) fn route(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
         match message {
             Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
-            Message::Log(batch) => self.with_replication(outgoing, |replication| replication.logged(batch)),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
             Message::Applied(batch) => {
@@ -40,6 +39,8 @@ impl Controller {
             | Message::CatchUp(..)
             | Message::RestartLock(..)
             | Message::Unlock(..)
+            | Message::Log(..)
+            | Message::Route(..)
             | Message::Apply(..)
             | Message::GlobalOp(..)
             | Message::Resolved(..)
@@ -52,7 +53,7 @@ impl Controller {
 
     fn route_notice(&mut self, from: ThreadId, notice: Notice, outgoing: &mut Outgoing) {
         match notice {
-            Notice::Confirm(ticket, policy) => self.confirm(from, ticket, policy, outgoing),
+            Notice::Routed => self.routed(outgoing),
             Notice::Load(samples) => self.resizer.balancer().add(&samples),
             Notice::FlushedAll => self.on_flushall(outgoing),
             Notice::ResetChangeCount(owed) => self.rdb.reset_changes(from, owed, outgoing),
@@ -88,9 +89,8 @@ impl Controller {
             | Notice::BusyScript(..)
             | Notice::Script(..)
             | Notice::ScriptReach(..)
-            | Notice::Logged(..)
-            | Notice::LeadCommit
             | Notice::CaughtUpAt(..)
+            | Notice::Confirm(..)
             | Notice::Confirmed(..)
             | Notice::Unconfirmed(..)
             | Notice::Written(..)

@@ -42,10 +42,9 @@ use crate::cluster::now::Now;
 use crate::cluster::stats::MessageKind;
 use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
-use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal, SocketOf};
+use crate::cores::bus::driver::{ControlPlane, Outgoing, Signal};
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
-use crate::cores::commit::WritePath;
 use crate::cores::wake::Waker;
 use crate::data::acl::Users;
 use crate::data::key::KeyHasher;
@@ -62,7 +61,8 @@ use crate::node::controller::connections::Connections;
 use crate::node::controller::fan_out::FanOut;
 use crate::node::controller::loading::state::{LoadState, Phase, Reload};
 use crate::node::controller::rdb::state::{RdbState, snapshot_path};
-use crate::node::controller::replication::full_sync::{FullSync, SpooledSnapshot};
+use crate::node::controller::replication::full_sync::FullSync;
+use crate::node::controller::replication::spool::Spool;
 use crate::node::controller::requester::Requester;
 use crate::node::controller::shutdown::state::Shutdown;
 use crate::node::controller::windows::InFlightWindows;
@@ -71,11 +71,13 @@ use crate::node::listeners::Listeners;
 use crate::node::log::LogDrain;
 use crate::node::resolver::Resolver;
 use crate::node::title::Title;
+use crate::replication::apply_queue::QueuedFrame;
 use crate::replication::{LinkId as StreamId, Replication};
 use crate::resp::Error;
 use crate::slot::owner::OwnerMap;
 use crate::tls::Identity;
 use acl::user_lines;
+use bytes::Bytes;
 use chunks::ChunkQueue;
 use continuation::Then;
 use data_cores::CoreResizer;
@@ -132,7 +134,7 @@ pub struct Controller {
     replication: Replication,
     role: Role,
     waits: Waits,
-    spooled: SpooledSnapshot,
+    spool: Option<Spool>,
     windows: InFlightWindows,
     full_sync: FullSync,
     connections: Connections,
@@ -175,10 +177,11 @@ impl Controller {
         log_drain: LogDrain,
         title: Title,
     ) -> Self {
-        let cores = owners.cores().count();
+        let (cores, router) = (owners.cores().count(), windows::router(resources.registry, owners.clone()));
+        let log = resources.aof_writer.log();
         Controller {
             broadcasts: Default::default(),
-            replication: replication::create(&config, owners.clone(), resources.registry, resources.random),
+            replication: replication::create(&config, router, log.clone(), resources.registry, resources.random),
             // A missing AOF is created by the same path that loads one. The loader also reports an inaccessible file.
             loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).try_exists().unwrap_or(true)),
             config,
@@ -189,12 +192,12 @@ impl Controller {
             waker: resources.waker,
             role: Role::default(),
             waits: Waits::default(),
-            spooled: SpooledSnapshot::default(),
+            spool: None,
             windows: InFlightWindows::default(),
             full_sync: FullSync::default(),
             connections: Connections::default(),
             rdb: RdbState::new(),
-            aof: AofState::new(resources.aof_writer, cores),
+            aof: AofState::new(resources.aof_writer, log),
             resolver: resources.resolver,
             http: resources.http,
             migrations: SlotMigrations::default(),
@@ -300,7 +303,6 @@ impl Controller {
     /// Panics if the subsystems disagree. Debug builds call it on every tick.
     fn check_invariants(&self) {
         assert_eq!(self.cores.count(), self.owners.cores().count());
-        assert_eq!(self.cores.count(), self.aof.recorded().len());
         assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
         assert!(self.shutdown.is_active() || !self.pause.is_held_by(Holder::Shutdown));
         assert!(self.loading.phase() == Phase::Idle || !self.loading.is_running());
@@ -375,14 +377,16 @@ impl ControlPlane for Controller {
     }
 
     fn woken(&mut self, outgoing: &mut Outgoing) {
+        self.with_replication(outgoing, Replication::poll_log);
+        self.take_exported(outgoing);
         self.poll_sequencer(outgoing);
+        self.poll_spool(outgoing);
         self.poll_full_sync(outgoing);
         while let Some(result) = self.rdb.poll(outgoing) {
             self.end_save(result, outgoing);
         }
         self.poll_load(outgoing);
         self.annotate_aof();
-        self.request_acks(outgoing);
         self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);
         self.migrations.imports.request_pauses(self.cluster.as_ref(), outgoing);
@@ -395,6 +399,7 @@ impl ControlPlane for Controller {
             self.throttle_streams(outgoing);
         }
         self.answer_confirmations(outgoing);
+        self.replication.log().wake_bus_at(self.cores.awaited_position());
         self.resizer.note_sent(outgoing);
         self.log_drain.drain();
     }
@@ -403,21 +408,8 @@ impl ControlPlane for Controller {
         self.report_lagging_replicas(outgoing);
     }
 
-    fn delegate(&mut self, socket_of: SocketOf<'_>) -> Option<WritePath> {
-        // The write path stays here while something has to see each batch.
-        let is_busy = self.cores.needs_log() || self.shutdown.is_active() || self.loading.is_loading();
-        let needs_batches = self.resizer.has_moves() || !self.confirmer.is_idle();
-        if is_busy || needs_batches || !self.aof.may_be_delegated(&self.config) {
-            return None;
-        }
-        let log = self.replication.detach_log(socket_of)?;
-        let (aof, aof_db, ordered) = self.aof.delegate();
-        Some(WritePath { log, aof, aof_db, ordered })
-    }
-
-    fn reclaimed(&mut self, path: WritePath, outgoing: &mut Outgoing) {
-        self.aof.reclaim(path.aof_db, path.ordered);
-        self.with_replication(outgoing, |replication| replication.attach_log(path.log));
+    fn awaits_applies(&self) -> bool {
+        self.replication.has_queued_frames() || self.migrations.has_imports()
     }
 
     fn stream_opened(&mut self, link: StreamId, outgoing: &mut Outgoing) {
@@ -428,23 +420,31 @@ impl ControlPlane for Controller {
         }
     }
 
-    fn stream_received(&mut self, link: StreamId, bytes: &[u8], outgoing: &mut Outgoing) {
+    fn stream_received(&mut self, link: StreamId, bytes: Bytes, outgoing: &mut Outgoing) {
         match self.migrations.owner_of(link) {
             Some(LinkOwner::Export(export)) => {
-                export.receive(bytes);
+                export.receive(&bytes);
                 self.poll_export(link, outgoing);
             }
             Some(LinkOwner::Import(import)) => {
-                import.receive(bytes);
-                self.advance_imports(outgoing);
+                debug_assert!(bytes.is_empty(), "an import comes in frames");
+                import.receive(None);
             }
             Some(LinkOwner::Request(request)) => {
-                if let Err(reason) = request.receive(bytes, outgoing) {
+                if let Err(reason) = request.receive(&bytes, outgoing) {
                     self.stream_ended(link, &reason, outgoing);
                 }
             }
             None => self.with_replication(outgoing, |replication| replication.received(link, bytes)),
         }
+    }
+
+    fn stream_frame(&mut self, link: StreamId, frame: QueuedFrame, outgoing: &mut Outgoing) {
+        let Some(LinkOwner::Import(import)) = self.migrations.owner_of(link) else {
+            return self.with_replication(outgoing, |replication| replication.frame_received(link, frame));
+        };
+        import.receive(Some(frame));
+        self.advance_imports(outgoing);
     }
 
     fn stream_sent(&mut self, link: StreamId, count: usize, outgoing: &mut Outgoing) {

@@ -177,10 +177,12 @@ impl Controller {
     pub(crate) fn dispatch_chunks(&mut self, outgoing: &mut Outgoing) {
         while let Some(chunk) = self.chunks.next(self.config.number("rdb-key-save-delay"), now().mono_ms) {
             if chunk.number & FOR_FILE == 0 {
-                let SnapshotPart { number, core, bytes, step } = chunk;
+                let SnapshotPart { number, core, bytes, checksum, step } = chunk;
                 self.with_replication(outgoing, |replication| match step.progress {
                     Progress::Lost => replication.snapshot_lost(number),
-                    progress => replication.snapshot_part(number, core, bytes, progress == Progress::Complete),
+                    progress => {
+                        replication.snapshot_part(number, core, bytes, checksum, progress == Progress::Complete)
+                    }
                 });
             } else if self.rdb.write(chunk) == Some(Progress::Lost) {
                 self.restart_save(outgoing);

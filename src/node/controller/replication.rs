@@ -3,19 +3,19 @@
 pub(super) mod confirmations;
 pub(super) mod full_sync;
 pub(super) mod role;
+pub(super) mod spool;
 pub(super) mod waits;
 
 use super::apply_errors::Verdict;
 use super::connections::{adopt, refuse};
-use super::windows::{FROM_DISK, make_round, spread, target_by};
+use super::windows::{FROM_DISK, make_round, spread};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
 use crate::base::ids::QueryId;
 use crate::base::simulation::Threshold;
 use crate::cluster::lease::LeaseState;
-use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::{ControlPlane, Outgoing};
-use crate::cores::bus::replica_links::StreamCommand;
+use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::cores::clock;
 use crate::data::command::spec::flag;
 use crate::data::plane::message::client_filter::ClientFilter;
@@ -23,33 +23,35 @@ use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
+use crate::node::aof::writer::UNANSWERED;
 use crate::node::config::Config;
-use crate::node::controller::aof::state::{OWN_STREAM, UNANSWERED};
+use crate::node::controller::aof::state::OWN_STREAM;
 use crate::node::controller::rdb::header::header_for_replicas;
 use crate::node::controller::replication::full_sync::Replacing;
 use crate::node::loader::{Event, SnapshotLoader};
+use crate::replication::commit::SharedLog;
 use crate::replication::options::{Load, Options};
 use crate::replication::primary::{DiskWait, ReplicaCommandError};
-use crate::replication::stream_splitter::Window;
+use crate::replication::router::{Router, Window};
 use crate::replication::{Action, LinkId, Replication};
 use crate::resp::Error;
-use crate::slot::owner::OwnerMap;
 use confirmations::FOR_POLICY;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use role::{Primary, is_failover_request};
+use spool::Spool;
 use std::sync::Arc;
 
 /// Creates the replication state machine.
 pub fn create(
     config: &Config,
-    owners: OwnerMap,
+    router: Router,
+    log: SharedLog,
     registry: &'static Registry,
     random: Xoshiro256PlusPlus,
 ) -> Replication {
-    let (cores, header) = (owners.cores().count(), header_for_replicas(config.rdb_version()));
-    let target = target_by(registry, owners);
+    let header = header_for_replicas(config.rdb_version());
     let check = Box::new(|args: &[&[u8]]| replica_command_error(registry, args));
-    Replication::new(options(config), cores, random, header, target, check)
+    Replication::new(options(config), log, random, header, router, check)
 }
 
 /// Classifies a command that a replica sent on its replication connection.
@@ -183,9 +185,6 @@ impl Controller {
         match action {
             Action::Stand(node_state) => {
                 self.oom_score.apply(&self.config, self.replication.is_replica());
-                if node_state.followed && self.aof.is_off() {
-                    self.aof.acknowledge_all(outgoing);
-                }
                 self.cores.ask_all(&Query::SetState(Arc::new(node_state)), Then::StateApplied, outgoing);
             }
             Action::Cut(number) => {
@@ -202,23 +201,24 @@ impl Controller {
                 }
                 self.full_sync.set_upstream(link);
                 self.connections.add(link, None, format!("{host}:{port}"), String::new());
-                self.connect_stream(link, host, port, outgoing);
+                self.connect_stream(link, Direction::In, host, port, outgoing);
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
-            Action::SendKept(link, from, count) => self.send_spooled(link, from, count, outgoing),
-            Action::Keep(bytes) => {
-                if let Err(error) = self.spooled.append(&bytes, self.config.dir()) {
-                    log::warn!("Spooling the snapshot for a replica failed: {error}");
-                }
-            }
-            Action::ForgetKept => self.spooled = Default::default(),
+            Action::Follow(link) => outgoing.streams.push(StreamCommand::Follow(link)),
+            Action::ReadKept(link, from, count) => self.give_spool(spool::Task::Read(link, from, count)),
+            Action::Keep(bytes) => self.give_spool(spool::Task::Append(bytes)),
+            Action::ForgetKept => self.spool = None,
             Action::Close(link) => {
                 self.connections.remove(link);
                 outgoing.streams.push(StreamCommand::Close(link));
             }
             Action::HearOut(link) => outgoing.streams.push(StreamCommand::Drain(link)),
             Action::Pause(link, pause) => outgoing.streams.push(StreamCommand::Pause(link, pause)),
-            Action::DelayRead(link, delay) => outgoing.streams.push(StreamCommand::DelayRead(link, delay)),
+            Action::StartFraming(link, framing, db, first) => {
+                outgoing.streams.push(StreamCommand::StartFraming(link, framing, db, first))
+            }
+            Action::Reframe(link, framing) => outgoing.streams.push(StreamCommand::Reframe(link, framing)),
+            Action::Route(task) => self.cores.route(task, outgoing),
             Action::SetStallTimeout(link, ms) => outgoing.streams.push(StreamCommand::SetStallTimeout(link, ms)),
             Action::Empty => self.flush_for_sync(outgoing),
             Action::BeginLoad { spooled } => self.begin_load(spooled, outgoing),
@@ -238,7 +238,7 @@ impl Controller {
                 }
                 self.apply(number, window, outgoing);
             }
-            Action::Record(batch) => self.record(&batch, outgoing),
+            Action::AtCut(number) => self.pass_cut(number, outgoing),
             Action::Waited(ticket, count) if ticket & FOR_SLOTS != 0 => self.sync_import(ticket, count, outgoing),
             Action::WaitedForDisks(ticket, ..) if ticket & FOR_SLOTS != 0 => {
                 self.on_import_durable(ticket & !FOR_SLOTS, outgoing)
@@ -251,24 +251,59 @@ impl Controller {
         }
     }
 
-    /// Sends a part of the spooled snapshot. On an error, disconnects the replica, which would otherwise wait for that part.
-    fn send_spooled(&mut self, link: LinkId, from: u64, count: usize, outgoing: &mut Outgoing) {
-        match self.spooled.read(from, count) {
-            Ok(bytes) => outgoing.streams.push(StreamCommand::Send(link, bytes)),
-            Err(error) => {
-                log::warn!("Reading the spooled snapshot for a replica failed: {error}");
-                outgoing.streams.push(StreamCommand::Close(link));
-                self.connections.remove(link);
-                self.replication.closed(link, "its snapshot could not be spooled");
+    /// Starts the save or the export that a cut belongs to, and lets the commit log continue.
+    fn pass_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
+        if self.migrations.slots_of_snapshot(number).is_some() {
+            // The snapshot contains them.
+            self.replication.log().take_exported();
+            let cores = self.cores.count();
+            self.with_export(outgoing, |export, _, outgoing| Ok(export.on_cut(cores, outgoing)));
+        } else {
+            self.on_cut(number, outgoing);
+        }
+        self.replication.resume_log();
+    }
+
+    /// Continues every stream of commands after a data core has routed a frame.
+    pub(super) fn routed(&mut self, outgoing: &mut Outgoing) {
+        self.with_replication(outgoing, Replication::routed);
+        self.advance_imports(outgoing);
+        self.poll_load(outgoing);
+    }
+
+    fn give_spool(&mut self, task: spool::Task) {
+        self.spool.get_or_insert_with(|| Spool::start(self.config.dir(), &self.waker)).give(task, &self.waker);
+    }
+
+    /// Passes on what the spool has done. After an error, disconnects the replica, which would otherwise wait for that part.
+    pub(super) fn poll_spool(&mut self, outgoing: &mut Outgoing) {
+        while let Some(event) = self.spool.as_ref().and_then(Spool::event) {
+            match event {
+                spool::Event::Appended(count) => self.replication.kept(count),
+                spool::Event::Read(link, Ok(bytes)) => self.replication.kept_read(link, bytes),
+                spool::Event::Read(link, Err(error)) => {
+                    log::warn!("Reading the spooled snapshot for a replica failed: {error}");
+                    outgoing.streams.push(StreamCommand::Close(link));
+                    self.connections.remove(link);
+                    self.replication.closed(link, "its snapshot could not be spooled");
+                }
             }
+            self.run_replication(outgoing);
         }
     }
 
     /// Opens a connection for replication or slot migration.
-    pub(super) fn connect_stream(&self, link: LinkId, host: String, port: u16, outgoing: &mut Outgoing) {
+    pub(super) fn connect_stream(
+        &self,
+        link: LinkId,
+        direction: Direction,
+        host: String,
+        port: u16,
+        outgoing: &mut Outgoing,
+    ) {
         let source = String::from_utf8_lossy(self.config.text("bind-source-addr")).parse().ok();
         let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
-        outgoing.streams.push(StreamCommand::Connect(link, host, port, source, tls));
+        outgoing.streams.push(StreamCommand::Connect(link, direction, host, port, source, tls));
     }
 
     /// Closes the replication connections that match CLIENT KILL, and returns their ids.
@@ -314,7 +349,7 @@ impl Controller {
         if let Some(reason) = self.replication.refusal() {
             return refuse(handoff, reason);
         }
-        adopt(&mut handoff, link, !self.config.flag("repl-disable-tcp-nodelay"), outgoing);
+        adopt(&mut handoff, link, Direction::Out, !self.config.flag("repl-disable-tcp-nodelay"), outgoing);
         let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
         let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
@@ -322,14 +357,13 @@ impl Controller {
     }
 
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
-        let mut messages = spread(number, window, self.cores.count());
-        let replication = &mut self.replication;
-        if replication.logs_stream()
+        let (wants_ack, mut messages) = (window.wants_ack, spread(number, window));
+        if self.replication.logs_stream()
             && let Some(share) = make_round(number, &mut messages)
         {
-            replication.expect_window(share, clock::monotonic_ns());
+            self.replication.log().expect(share, clock::monotonic_ns());
         }
-        self.windows.send(number, messages, outgoing);
+        self.windows.send(number, messages, wants_ack, outgoing);
     }
 
     /// Records that a core has executed its part of `window`.
@@ -446,43 +480,38 @@ impl Controller {
         }
     }
 
-    /// Queues a data core's request to confirm replies under `policy`.
-    pub(crate) fn confirm(&mut self, core: ThreadId, ticket: u64, mut policy: AckPolicy, outgoing: &mut Outgoing) {
-        let now = now();
-        // After a power loss of the whole shard, the replicas have no offsets and copy this node's AOF.
-        policy.disk |= policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
+    /// Takes the confirmation requests whose batches are sequenced, and starts the lease renewal and the fsync that they need.
+    fn take_confirmations(&mut self, outgoing: &mut Outgoing) {
+        let requests = self.replication.log().take_requests();
+        if requests.is_empty() {
+            return;
+        }
+        let (now, timeout, mut needs_sync) = (now(), self.config.number("ack-timeout"), false);
         if self.cluster.as_mut().is_some_and(|driver| driver.cluster.want_lease(now)) {
             self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
         }
-        let (batches, timeout) = (self.replication.received_batches(), self.config.number("ack-timeout"));
-        self.confirmer.push(core, ticket, policy, batches, timeout, now.mono_ms);
+        self.annotate_aof();
+        for (mut request, offset) in requests {
+            // After a power loss of the whole shard, the replicas have no offsets and copy this node's AOF.
+            request.policy.disk |=
+                request.policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
+            needs_sync |= request.policy.disk;
+            self.confirmer.push(request, offset, timeout);
+        }
+        if needs_sync {
+            self.aof.request_sync(self.confirmer.next_sync_ticket());
+        }
     }
 
     /// Answers the confirmation requests that are satisfied or have timed out.
     pub(crate) fn answer_confirmations(&mut self, outgoing: &mut Outgoing) {
-        self.request_acks(outgoing);
+        self.take_confirmations(outgoing);
         if self.confirmer.awaits_acks() {
             let now = now();
             let lease = self.cluster.as_mut().map_or(LeaseState::Unleased, |driver| driver.cluster.lease_state(now));
             let lease = if self.replication.is_replica() { LeaseState::Lost } else { lease };
             let acks = |offset| self.replication.count_acks(offset, lease != LeaseState::Unleased);
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
-        }
-    }
-
-    /// Requests acknowledgements and an fsync for the confirmation requests whose batches are now sequenced.
-    pub(crate) fn request_acks(&mut self, outgoing: &mut Outgoing) {
-        let mut needs_sync = false;
-        while let Some(policy) = self.confirmer.next_sequenced(self.aof.recorded()) {
-            let mut offset = 0;
-            if policy.needs_replicas() {
-                self.with_replication(outgoing, |replication| offset = replication.offset_to_confirm());
-            }
-            self.confirmer.await_acks(offset);
-            needs_sync |= policy.disk;
-        }
-        if needs_sync {
-            self.aof.request_sync(self.confirmer.next_sync_ticket());
         }
     }
 }

@@ -6,11 +6,12 @@ use super::loading::state::{MergeMode, Reload, Startup};
 use super::rdb::state::Purpose;
 use super::shutdown::state::{ShutdownOptions, ShutdownStep, Stage};
 use super::*;
-use crate::base::ids::ClientId;
+use crate::base::ids::{ClientId, CoreId};
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::data::plane::message::Notice;
 use crate::replication::Action;
+use crate::replication::commit::ConfirmRequest;
 use crate::replication::divergence::Cause;
 use crate::replication::primary::DiskWait;
 use crate::resp::Proto;
@@ -50,7 +51,8 @@ fn command(line: &str) -> BusCommand {
 
 fn primary() -> Replication {
     let registry = Box::leak(Box::new(Registry::new()));
-    replication::create(&Config::default(), OwnerMap::even(1), registry, Xoshiro256PlusPlus::seed_from_u64(1))
+    let router = windows::router(registry, OwnerMap::even(1));
+    replication::create(&Config::default(), router, Arc::default(), registry, Xoshiro256PlusPlus::seed_from_u64(1))
 }
 
 #[test]
@@ -60,7 +62,7 @@ fn a_barrier_completes_with_the_last_answer() {
     let [(ThreadId(0), Message::Ask(id, _)), (ThreadId(2), _)] = outgoing.messages[..] else { panic!("wrong cores") };
     assert!(matches!(cores.record(id, (ThreadId(2), Answer::Done), 0, outgoing), BarrierStatus::Waiting));
     assert!(matches!(cores.record(id, (ThreadId(0), Answer::Done), 0, outgoing), BarrierStatus::Complete(7, _)));
-    assert!(!cores.needs_log());
+    assert_eq!(cores.awaited_position(), None);
 }
 
 #[test]
@@ -71,8 +73,9 @@ fn drains_wait_for_the_sequencer_and_complete_in_order() {
         cores.drain(&[], then, outgoing);
         answer_all(&mut cores, logged, outgoing);
     }
+    assert_eq!(cores.awaited_position(), Some(5));
     assert_eq!([4, 5, 5, 5, 6, 7].map(|at| cores.pop_sequenced(at)), [None, Some(1), Some(2), None, Some(3), None]);
-    assert!(!cores.needs_log());
+    assert_eq!(cores.awaited_position(), None);
     assert_eq!(cores.pop_stream_waiter(), Some(9));
 }
 
@@ -86,7 +89,7 @@ fn changing_a_pause_restarts_its_drain() {
     assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Drain]));
     assert!(matches!(answer_all(&mut cores, 0, outgoing)[..], [Query::Barrier]));
     assert!(matches!(cores.pop_sequenced(0), Some(Then::WritesDrained)));
-    assert!(!cores.needs_log());
+    assert_eq!(cores.awaited_position(), None);
 }
 
 #[test]
@@ -126,12 +129,10 @@ fn the_final_save_goes_first_and_outlives_an_aborted_shutdown() {
 }
 
 #[test]
-fn a_confirmation_waits_for_the_sequencer_then_for_replicas_until_its_timeout() {
+fn a_confirmation_waits_for_replicas_until_its_timeout() {
     let (mut confirmer, outgoing) = (Confirmer::default(), &mut Outgoing::default());
-    confirmer.push(ThreadId(0), 7, AckPolicy { replicas: 1, ..AckPolicy::default() }, vec![2, 3], 100, 0);
-    assert!(confirmer.next_sequenced(&[9, 2]).is_none());
-    assert!(confirmer.next_sequenced(&[2, 3]).is_some());
-    confirmer.await_acks(50);
+    let policy = AckPolicy { replicas: 1, ..AckPolicy::default() };
+    confirmer.push(ConfirmRequest { core: CoreId(0), ticket: 7, policy, made_ms: 10 }, 50, 90);
     confirmer.answer(LeaseState::Unleased, |_| (0, 0), 99, outgoing);
     assert!(outgoing.messages.is_empty());
     confirmer.answer(LeaseState::Unleased, |_| (0, 0), 100, outgoing);

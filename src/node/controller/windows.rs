@@ -7,49 +7,72 @@ use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
-use crate::replication::TargetOf;
-use crate::replication::stream_splitter::{Target, Window};
+use crate::replication::router::{Part, Router, Target, Window};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 
 /// Set in the numbers of windows that come from the AOF.
 pub(crate) const FROM_DISK: u64 = 1 << 63;
 
-/// For each window, the number of cores that have not finished it.
+/// Windows whose completion wakes the bus core only once.
+const GROUP: usize = 4;
+
+/// The windows of one stream that data cores are executing.
 #[derive(Default)]
-pub struct InFlightWindows(HashMap<u64, usize>);
+pub struct InFlightWindows {
+    /// For each window, the number of cores that have not finished it.
+    missing: HashMap<u64, usize>,
+    /// The group of the last window, and how many more may join it.
+    group: (Weak<()>, usize),
+}
 
 impl InFlightWindows {
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.missing.len()
     }
 
     pub fn contains(&self, window: u64) -> bool {
-        self.0.contains_key(&window)
+        self.missing.contains_key(&window)
     }
 
-    pub fn send(&mut self, window: u64, messages: Vec<(ThreadId, Message)>, outgoing: &mut Outgoing) {
-        self.0.extend((!messages.is_empty()).then_some((window, messages.len())));
+    /// Sends a window's messages. No later window delays the completion of one that `is_urgent`.
+    pub fn send(
+        &mut self,
+        window: u64,
+        mut messages: Vec<(ThreadId, Message)>,
+        is_urgent: bool,
+        outgoing: &mut Outgoing,
+    ) {
+        let open = self.group.0.upgrade().filter(|_| self.group.1 > 0);
+        let (group, room) = open.map_or_else(|| (Arc::new(()), GROUP), |group| (group, self.group.1));
+        self.group = (Arc::downgrade(&group), if is_urgent { 0 } else { room - 1 });
+        for (_, message) in &mut messages {
+            if let Message::Apply(batch) = message {
+                batch.group = Some(group.clone());
+            }
+        }
+        self.missing.extend((!messages.is_empty()).then_some((window, messages.len())));
         outgoing.messages.extend(messages);
     }
 
     /// Records that one core has finished `window`. Returns whether it was the last.
     pub fn complete(&mut self, window: u64) -> bool {
         debug_assert!(self.contains(window));
-        let Some(missing) = self.0.get_mut(&window) else { return false };
+        let Some(missing) = self.missing.get_mut(&window) else { return false };
         *missing -= 1;
-        *missing == 0 && self.0.remove(&window).is_some()
+        *missing == 0 && self.missing.remove(&window).is_some()
     }
 }
 
-/// Returns [`target`] bound to these slot owners.
-pub(crate) fn target_by(registry: &'static Registry, owners: OwnerMap) -> TargetOf {
-    Box::new(move |args| target(registry, &owners, args))
+/// Returns the router of replicated and loaded commands, for these slot owners.
+pub(crate) fn router(registry: &'static Registry, owners: OwnerMap) -> Router {
+    Router::new(owners.cores().count(), Box::new(move |args| target(registry, &owners, args)))
 }
 
 /// Returns the cores that execute a replicated command.
-pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
+fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Core(CoreId(0)) };
     if matches!(command.run, Run::Script) || command.spec.reaches_any_key(args) {
         // It may access undeclared keys.
@@ -60,49 +83,32 @@ pub(crate) fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> 
         return Target::Core(owners.of(Slot::of_key(args[usize::from(command.single_key)])));
     }
     let positions = if fits { command.spec.key_indexes(args) } else { Default::default() };
-    let cores: BTreeSet<CoreId> =
-        positions.into_iter().map(|position| owners.of(Slot::of_key(args[position]))).collect();
-    match (cores.len(), cores.first(), &command.run) {
-        (1, Some(core), _) => Target::Core(*core),
-        (0, ..) if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
+    let mut cores = positions.into_iter().map(|position| owners.of(Slot::of_key(args[position])));
+    match cores.next() {
+        Some(core) if cores.all(|other| other == core) => Target::Core(core),
+        None if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
         // Every core has subscribers. Database-wide commands lock all shards, to get a single log position.
-        (0, ..) if command.spec.group() == "pubsub" => Target::All,
+        None if command.spec.group() == "pubsub" => Target::All,
         _ => Target::Several,
     }
 }
 
-/// Splits a window into one message per core that it concerns.
-pub(crate) fn spread(number: u64, window: Window, cores: usize) -> Vec<(ThreadId, Message)> {
-    let fresh = || ApplyBatch { window: number, stream: window.stream.clone(), ..ApplyBatch::default() };
-    if window.together {
-        let commands = window.commands.iter().map(|command| (command.db, command.args, command.follows)).collect();
-        let batch = ApplyBatch { spans: window.spans, commands, ..fresh() };
-        return vec![(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Apply(Box::new(batch)))))];
-    }
-    let mut batches: Vec<Option<Box<ApplyBatch>>> = (0..cores).map(|_| None).collect();
-    // Slightly more than an even share, so that most batches never grow.
-    let share = |count: usize| count.min(count * 5 / 4 / cores + 16);
-    let presized = || ApplyBatch {
-        spans: Vec::with_capacity(share(window.spans.len())),
-        commands: Vec::with_capacity(share(window.commands.len())),
-        ..fresh()
-    };
-    let mut spans = window.spans.as_slice();
-    for command in &window.commands {
-        let (args, rest) = spans.split_at(command.args);
-        spans = rest;
-        let concerned = match command.target {
-            Target::Core(core) => core.index()..core.index() + 1,
-            Target::All | Target::Several => 0..cores,
-        };
-        for batch in &mut batches[concerned] {
-            let batch = batch.get_or_insert_with(|| Box::new(presized()));
-            batch.spans.extend_from_slice(args);
-            batch.commands.push((command.db, command.args, command.follows));
+/// Returns one message per core that a window concerns.
+pub(crate) fn spread(number: u64, window: Window) -> Vec<(ThreadId, Message)> {
+    let message = |(core, Part { spans, commands }): (CoreId, Part)| {
+        let batch = Box::new(ApplyBatch {
+            window: number,
+            stream: window.frame.clone(),
+            spans,
+            commands,
+            ..ApplyBatch::default()
+        });
+        match window.together {
+            true => (core.into(), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Apply(batch)))),
+            false => (core.into(), Message::Apply(batch)),
         }
-    }
-    let messages = batches.into_iter().enumerate();
-    messages.filter_map(|(core, batch)| Some((ThreadId(core as u16), Message::Apply(batch?)))).collect()
+    };
+    window.parts.into_iter().map(message).collect()
 }
 
 /// Makes the messages one round, so that this node's log keeps their order. Returns `None` for a window that locks all

@@ -10,29 +10,23 @@ const MAX_UNACKNOWLEDGED: u64 = 32 << 20;
 /// How long the stream is kept for a replica after its connection has ended.
 const RECONNECT_MS: u64 = 5000;
 
-impl Replica {
-    /// Returns the lowest offset from which it would continue. What was sent but not acknowledged is lost with a connection.
-    fn resume_offset(&self) -> Option<u64> {
-        Some(self.last_ack?.offset.max(self.needs()?.saturating_sub(MAX_UNACKNOWLEDGED)))
-    }
-}
-
 impl Replication {
+    /// Returns the lowest offset from which a replica would continue. What was sent but not acknowledged is lost with a connection.
+    fn resume_offset(&self, replica: &Replica) -> Option<u64> {
+        Some(replica.last_ack?.offset.max(self.log().taken(replica.link)?.saturating_sub(MAX_UNACKNOWLEDGED)))
+    }
+
     /// Returns the offset from which the stream is kept for reconnecting replicas, within their output buffer limit.
-    pub(in crate::replication) fn kept_for_reconnects(&self) -> u64 {
-        if self.options.stall_timeout.is_none() {
-            return u64::MAX;
-        }
-        let limit = self.options.output_limit.hard;
-        let offsets = self.replicas.iter().filter_map(Replica::resume_offset).chain(self.awaited_offset());
-        offsets
-            .filter(|offset| limit == 0 || self.stream.end().saturating_sub(*offset) <= limit)
-            .min()
-            .unwrap_or(u64::MAX)
+    pub(in crate::replication) fn kept_for_reconnects(&self) -> Option<u64> {
+        self.options.stall_timeout?;
+        let (limit, end) = (self.options.output_limit.hard, self.offset());
+        let offsets =
+            self.replicas.iter().filter_map(|replica| self.resume_offset(replica)).chain(self.awaited_offset());
+        offsets.filter(|offset| limit == 0 || end.saturating_sub(*offset) <= limit).min()
     }
 
     pub(super) fn await_reconnect(&mut self, replica: &Replica) {
-        let Some(offset) = replica.resume_offset() else { return };
+        let Some(offset) = self.resume_offset(replica) else { return };
         if self.awaited_offset().is_none_or(|awaited| offset < awaited) {
             self.resume = Some((offset, self.now + RECONNECT_MS));
         }

@@ -1,11 +1,13 @@
 //! Snapshots for replicas: their beginning, their parts on the way from the cores to the replicas, their end.
 
 use super::{Replica, State};
-use crate::base::checksum::Checksum;
+use crate::base::checksum::{checksum, concatenate};
 use crate::base::ids::CoreId;
+use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::replica_info::snapshot_kind;
-use crate::replication::{Action, Replication, SnapshotFacts};
+use crate::replication::{Action, LinkId, Replication, SnapshotFacts};
+use bytes::Bytes;
 
 /// The snapshot that is being made.
 pub struct Snapshot {
@@ -20,8 +22,10 @@ pub struct Snapshot {
     parts: Vec<CoreId>,
     /// Bytes kept.
     pub(super) kept: u64,
+    /// Those of them that are not in the file yet.
+    unwritten: usize,
     /// The checksum of all bytes so far, if there is to be one.
-    sum: Option<Checksum>,
+    sum: Option<u64>,
 }
 
 impl Snapshot {
@@ -60,20 +64,22 @@ impl Replication {
         let delayed = diskless && !enough && self.now < since + self.options.sync_delay;
         // What is being loaded is told to nobody: who has a part of it would never get the rest.
         let held = self.held || self.disk.loading;
-        if self.snapshot.is_some() || held || delayed || !self.stream.is_active() || !self.may_cut() {
+        if self.snapshot.is_some() || held || delayed || !self.has_backlog() || !self.may_cut() {
             return;
         }
         self.snapshots += 1;
+        let number = self.snapshots | kind | if self.options.checksum { snapshot_kind::CHECKSUMMED } else { 0 };
         let end_mark = self.history.random_name();
-        let cores = self.merge.cores();
+        let cores = self.router.cores();
         self.snapshot = Some(Snapshot {
-            number: self.snapshots | kind,
+            number,
             cut: false,
             end_mark,
             cores,
             parts: Vec::new(),
             kept: 0,
-            sum: self.options.checksum.then(Checksum::default),
+            unwritten: 0,
+            sum: self.options.checksum.then_some(0),
         });
         let target = if diskless { "replicas sockets" } else { "disk" };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
@@ -82,7 +88,7 @@ impl Replication {
             "Background RDB transfer started by pid {} (the server itself: coreslot does not fork)",
             std::process::id()
         );
-        self.actions.push(Action::Cut(self.snapshots | kind));
+        self.actions.push(Action::Cut(number));
     }
 
     /// Begins the snapshot with this number, which is for a file; [`Action::FileCut`] tells what belongs to it.
@@ -106,14 +112,14 @@ impl Replication {
         let db = match &self.upstream {
             Some(upstream) if !upstream.is_consistent() => return None,
             Some(upstream) => upstream.db().0.into(),
-            None if !self.stream.is_active() => return None,
+            None if !self.has_backlog() => return None,
             // A primary that starts anew begins with a SELECT.
-            None => self.selected.unwrap_or_default().0.into(),
+            None => self.log().selected().unwrap_or_default().0.into(),
         };
         Some(SnapshotFacts {
             db,
             id: self.history.id.clone(),
-            offset: self.stream.end(),
+            offset: self.offset(),
             diverged: self.divergence.is_diverged(),
         })
     }
@@ -125,25 +131,26 @@ impl Replication {
             self.actions.push(Action::FileCut(number, self.facts()));
             return self.go_on_executing();
         }
-        let offset = self.stream.end();
+        let offset = self.offset();
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
         snapshot.cut = true;
         let db = match &self.upstream {
             Some(upstream) => upstream.db().0.into(),
             None => {
-                self.selected = None;
+                lock(&self.log).forget_db();
                 -1
             }
         };
         let for_valkey = number & snapshot_kind::FOR_VALKEY != 0;
         let facts = SnapshotFacts { db, id: self.history.id.clone(), offset, diverged: self.divergence.is_diverged() };
         let header = (self.header)(&facts, for_valkey);
-        snapshot.sum.iter_mut().for_each(|sum| sum.update(&header));
+        snapshot.sum = snapshot.sum.map(|_| checksum(&header));
         let (mark, mut to_keep) = (snapshot.end_mark.clone(), false);
         let kind = number & snapshot_kind::ALL;
         let gets = |replica: &&mut Replica| replica.state == State::Waiting && replica.who.snapshot_kind == kind;
         for replica in self.replicas.iter_mut().filter(gets) {
-            replica.place = offset;
+            let has_stream = replica.who.snapshot_only || lock(&self.log).add_replica(replica.link, offset);
+            debug_assert!(has_stream, "the log has stopped at the cut");
             let mut bytes = Vec::new();
             if !replica.who.is_old {
                 bytes.extend_from_slice(format!("+FULLRESYNC {} {offset}\r\n", self.history.id).as_bytes());
@@ -160,14 +167,14 @@ impl Replication {
             }
             replica.in_flight += bytes.len();
             replica.took_at = self.now;
-            self.actions.push(Action::Send(replica.link, bytes));
+            self.actions.push(Action::Send(replica.link, bytes.into()));
         }
         if to_keep {
-            snapshot.kept = header.len() as u64;
-            self.actions.push(Action::Keep(header));
+            (snapshot.kept, snapshot.unwritten) = (header.len() as u64, header.len());
+            self.actions.push(Action::Keep(header.into()));
         }
         if let Some(snapshot) = &mut self.snapshot {
-            let cores = self.merge.cores() as u8;
+            let cores = self.router.cores() as u8;
             let ahead = |core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get());
             snapshot.parts = (0..cores).flat_map(ahead).collect();
         }
@@ -176,15 +183,15 @@ impl Replication {
         self.go_on_executing();
     }
 
-    /// A core made a part of a snapshot, its last perhaps.
-    pub fn snapshot_part(&mut self, number: u64, core: CoreId, bytes: Vec<u8>, last: bool) {
+    /// A core made a part of a snapshot, its last perhaps. `sum` is its checksum, if the snapshot has one.
+    pub fn snapshot_part(&mut self, number: u64, core: CoreId, bytes: Vec<u8>, sum: u64, last: bool) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
         if last {
             snapshot.cores -= 1;
         } else {
             snapshot.parts.push(core);
         }
-        self.snapshot_bytes(bytes);
+        self.snapshot_bytes(bytes, sum);
         if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.cores == 0) {
             self.end_snapshot();
         }
@@ -201,25 +208,41 @@ impl Replication {
     }
 
     /// Hands bytes of the snapshot to those who get it.
-    fn snapshot_bytes(&mut self, bytes: Vec<u8>) {
+    fn snapshot_bytes(&mut self, bytes: Vec<u8>, sum: u64) {
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !bytes.is_empty()) else { return };
-        snapshot.sum.iter_mut().for_each(|sum| sum.update(&bytes));
+        let bytes = Bytes::from(bytes);
+        snapshot.sum = snapshot.sum.map(|before| concatenate(before, sum, bytes.len()));
         for replica in self.replicas.iter_mut().filter(|replica| replica.state == State::Receiving) {
             replica.in_flight += bytes.len();
             self.actions.push(Action::Send(replica.link, bytes.clone()));
         }
         if self.replicas.iter().any(|replica| replica.state == State::Kept) {
             snapshot.kept += bytes.len() as u64;
+            snapshot.unwritten += bytes.len();
             self.actions.push(Action::Keep(bytes));
         }
+    }
+
+    /// Records that `count` more bytes of the kept snapshot are in its file.
+    pub fn kept(&mut self, count: usize) {
+        self.snapshot.iter_mut().for_each(|snapshot| snapshot.unwritten -= count);
+        self.proceed();
+    }
+
+    /// Sends a replica the next part of the kept snapshot.
+    pub fn kept_read(&mut self, link: LinkId, bytes: Bytes) {
+        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.link == link) else { return };
+        replica.unread -= bytes.len();
+        self.actions.push(Action::Send(link, bytes));
+        self.feed_replicas();
     }
 
     /// Every core is at its end.
     fn end_snapshot(&mut self) {
         // The end of the file; a checksum of 0 says that there is none.
-        self.snapshot_bytes(vec![0xff]);
-        let sum = self.snapshot.as_mut().and_then(|snapshot| snapshot.sum.take()).map_or(0, |sum| sum.value());
-        self.snapshot_bytes(sum.to_le_bytes().to_vec());
+        self.snapshot_bytes(vec![0xff], checksum(&[0xff]));
+        let sum = self.snapshot.as_mut().and_then(|snapshot| snapshot.sum.take()).unwrap_or(0);
+        self.snapshot_bytes(sum.to_le_bytes().to_vec(), 0);
         let Some(snapshot) = &self.snapshot else { return };
         let up = self.replicas.iter().filter(|replica| replica.state == State::Receiving).count();
         if up > 0 {
@@ -239,7 +262,7 @@ impl Replication {
                 _ => continue,
             };
             replica.in_flight += bytes.len();
-            self.actions.push(Action::Send(replica.link, bytes));
+            self.actions.push(Action::Send(replica.link, bytes.into()));
         }
         // Before anybody can have heard that they are online: who writes then counts on them.
         self.stand();
@@ -252,7 +275,7 @@ impl Replication {
         if self.replicas.iter().any(slow) {
             return;
         }
-        if let Some(snapshot) = &mut self.snapshot {
+        if let Some(snapshot) = self.snapshot.as_mut().filter(|it| it.unwritten <= Threshold::LinkOutput.get()) {
             let number = snapshot.number;
             self.actions.extend(snapshot.parts.drain(..).map(|core| Action::Proceed(core, number)));
         }

@@ -46,7 +46,7 @@ impl Replication {
     /// The same for WAITAOF, if something is said of this node's own disk: then the replicas that count have it on theirs.
     pub fn wait_for_disks(&mut self, ticket: u64, wanted: usize, disk: Option<OwnDisk>, timeout: u64, answered: u64) {
         let deadline = (timeout > 0).then(|| self.now + timeout);
-        let offset = self.moments.offset_at(answered);
+        let offset = self.log().offset_at(answered);
         self.waiters.push(Waiter { ticket, offset, wanted, disk, deadline });
         self.end_waits();
         if self.waiters.iter().any(|waiter| waiter.ticket == ticket) {
@@ -57,21 +57,8 @@ impl Replication {
     /// Has the replicas say at once how far they are.
     pub fn ask_for_acks(&mut self) {
         if !self.replicas.is_empty() && self.upstream.is_none() {
-            self.asked.start = self.stream.end();
-            self.stream.append(b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
-            self.asked.end = self.stream.end();
-            self.feed_replicas();
+            self.log().ask_for_acks();
         }
-    }
-
-    /// Returns the offset by which a replica has all writes so far. Asks the replicas, unless nothing came since they last were.
-    pub fn offset_to_confirm(&mut self) -> u64 {
-        let end = self.stream.end();
-        if !self.asked.is_empty() && self.asked.end == end {
-            return self.asked.start;
-        }
-        self.ask_for_acks();
-        end
     }
 
     /// Returns how many replicas have said that they have the stream up to `offset`, and how many have it on their disks.
@@ -113,13 +100,13 @@ impl Replication {
 
     /// Returns whether every replica has acknowledged the whole stream, including those that are still synchronizing.
     pub fn is_all_there(&self) -> bool {
-        let end = self.stream.end();
+        let end = self.offset();
         self.replicas.iter().filter(|replica| !replica.who.snapshot_only).all(|replica| replica.acked() == end)
     }
 
     /// Tells the log, at the end of this node, how far its replicas are.
     pub fn report_lagging(&self) {
-        let end = self.stream.end();
+        let end = self.offset();
         let lagging: Vec<&Replica> = self.replicas.iter().filter(|replica| replica.acked() != end).collect();
         for replica in &lagging {
             let (name, behind, lag) = (replica.name(), end.saturating_sub(replica.acked()), replica.lag(self.now));

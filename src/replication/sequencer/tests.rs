@@ -1,15 +1,15 @@
 //! The sequencer with batches that are written by hand. Whole nodes: `node/controller/replication/order_tests.rs`.
 
 use super::*;
-use crate::base::ids::{CoreId, Db};
-use crate::contract::log::Audience;
+use crate::base::ids::CoreId;
+use crate::contract::log::{LogBatch, LogPart};
 
 const SHARE: Share = Share { sender: 0, round: 1, of: 2 };
 const BEHIND: u64 = u64::MAX;
 
 /// Gives it commands of one word with their places, as a share of the round with stamp 7 or not.
 fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, u64, u64)]) -> String {
-    let mut batch = LogBatch { core: CoreId(core), number: 1, ..LogBatch::default() };
+    let mut batch = LogBatch { core: CoreId(core), number: 1, made_ns: core.into(), ..LogBatch::default() };
     batch.parts.extend(is_share.then_some(LogPart::Begin(SHARE, 7)));
     for (name, stamp, order) in commands.iter().copied() {
         batch.bytes.extend(format!("*1\r\n${}\r\n{name}\r\n", name.len()).bytes());
@@ -17,17 +17,22 @@ fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, 
         batch.parts.extend([LogPart::At(Place { stamp, order }), commands]);
     }
     batch.parts.extend(is_share.then_some(LogPart::End(SHARE)));
-    sequencer.push(Box::new(batch));
+    sequencer.push(Prepared::new(batch));
     popped(sequencer)
 }
 
 /// Returns the commands that leave, and `#core` where a core's batch is complete.
 fn popped(sequencer: &mut Sequencer) -> String {
     let mut words = Vec::new();
-    while let Some(batch) = sequencer.pop() {
-        let text = String::from_utf8(batch.bytes).unwrap();
-        words.extend(text.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned));
-        words.extend((batch.number > 0).then(|| format!("#{}", batch.core.0)));
+    for piece in sequencer.pop().into_iter().flat_map(|assembly| assembly.run(None)) {
+        match piece {
+            Piece::Commands { bytes, .. } => {
+                let text = String::from_utf8(bytes.into()).unwrap();
+                words.extend(text.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned));
+            }
+            Piece::BatchEnd(core) => words.push(format!("#{core}")),
+            other => panic!("{other:?}"),
+        }
     }
     words.join(" ")
 }
@@ -38,7 +43,7 @@ fn a_round_leaves_in_its_order_and_batches_are_confirmed_as_they_came() {
     assert_eq!(push(sequencer, 0, true, &[("a", 7, 1), ("c", 7, 3)]), "");
     assert_eq!(push(sequencer, 2, false, &[("early", 6, BEHIND), ("late", 8, BEHIND)]), "early");
     assert_eq!(push(sequencer, 1, true, &[("b", 7, 2)]), "a b c late #0 #2 #1");
-    assert_eq!((sequencer.taken(), sequencer.released(), sequencer.bytes), (3, 3, 0));
+    assert_eq!((sequencer.taken(), sequencer.released, sequencer.bytes), (3, 3, 0));
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn a_replica_that_comes_while_the_data_is_loaded_gets_it_when_it_is_there() {
 fn old_data_goes_when_no_core_answers_from_it_any_more() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));
-    replica.received(link, b"$4\r\nkeys");
+    replica.received(link, "$4\r\nkeys");
     assert!(carry_out(&mut replica) || replica.is_settled());
     replica.snapshot_kept();
     let mut told = replica.take_actions().into_iter();
@@ -36,7 +36,7 @@ fn old_data_goes_when_no_core_answers_from_it_any_more() {
 fn clients_of_a_replica_hear_that_it_loads_only_if_that_takes_long() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));
-    replica.received(link, b"$4\r\nkeys");
+    replica.received(link, "$4\r\nkeys");
     carry_out(&mut replica);
     replica.snapshot_kept();
     let began = replica.now;
@@ -92,7 +92,7 @@ fn old_data_goes_when_the_new_is_there_or_at_once_if_there_is_none() {
                 }
             }
             if let Some((link, line)) = link.and_then(|link| Some((link, lines.next()?))) {
-                replica.received(link, line.as_bytes());
+                replica.received(link, line.as_bytes().to_vec());
             }
         }
         assert_eq!(seen, expected, "{load:?} with {keys} keys");

@@ -15,8 +15,8 @@ fn connect(replication: &mut Replication, offset: u64) -> LinkId {
 fn strict_primary() -> Replication {
     let mut replication = primary(0);
     replication.options.stall_timeout = Some(1500);
-    replication.stream.activate();
-    replication.stream.append(b"first");
+    replication.log().activate();
+    replication.log().append(&"first".into());
     replication
 }
 
@@ -36,9 +36,8 @@ fn unacknowledged_writes_beyond_the_backlog_are_kept_for_a_few_seconds() {
     for (delay, full_syncs) in [(4000, 0), (6000, 1)] {
         let mut replication = strict_primary();
         let link = connect(&mut replication, 5);
-        replication.stream.append(&vec![b'x'; 3 << 20]);
-        replication.feed_replicas();
-        carry_out(&mut replication);
+        replication.log().append(&vec![b'x'; 3 << 20].into());
+        assert_eq!(pull(&replication, link).len(), 3 << 20);
         replication.closed(link, "reset");
         replication.tick(delay);
         connect(&mut replication, 5);

@@ -2,8 +2,10 @@
 
 use super::{UnderWay, Upstream};
 use crate::base::simulation::{RarePath, Threshold};
-use crate::replication::stream_splitter::StreamSplitter;
-use crate::replication::{Action, Replication};
+use crate::replication::apply_queue::{ApplyQueue, Framing, QueuedFrame};
+use crate::replication::framer::Framer;
+use crate::replication::router::Window;
+use crate::replication::{Action, LinkId, Replication};
 
 impl Upstream {
     /// Panics unless the windows in flight are bounded and ordered, and one that spans cores is alone.
@@ -20,45 +22,89 @@ impl Upstream {
 }
 
 impl Replication {
+    fn framing(&self) -> Framing {
+        Framing { router: self.router.clone(), read_delay: self.options.read_delay }
+    }
+
+    /// Has the link deliver frames, starting with the input so far. Without a link, that input is all there will be.
+    pub(super) fn start_framing(&mut self) {
+        let framing = self.framing();
+        let Some(upstream) = &mut self.upstream else { return };
+        let mut input = std::mem::take(&mut upstream.early);
+        input.push(std::mem::take(&mut upstream.input).into());
+        if let Some(link) = upstream.link {
+            return self.actions.push(Action::StartFraming(link, framing, upstream.db, input));
+        }
+        let mut framer = Framer::new(upstream.db);
+        for bytes in input {
+            framer.input().extend_from_slice(&bytes);
+            framer
+                .next_frame()
+                .into_iter()
+                .for_each(|frame| upstream.queue.push(QueuedFrame::new(frame, &self.router)));
+        }
+    }
+
+    /// Tells the link's reader about a new router or read delay.
+    pub(in crate::replication) fn reframe(&mut self) {
+        let link = self.upstream.as_ref().and_then(|upstream| upstream.link);
+        self.actions.extend(link.map(|link| Action::Reframe(link, self.framing())));
+    }
+
+    /// Takes commands from the primary.
+    pub fn frame_received(&mut self, link: LinkId, frame: QueuedFrame) {
+        if let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_link(link)) {
+            upstream.heard_at = self.now;
+            upstream.queue.push(frame);
+            self.dispatch();
+        }
+    }
+
+    /// Continues after a data core has routed a frame.
+    pub fn routed(&mut self) {
+        self.dispatch();
+        self.leave_upstream();
+        self.advance();
+    }
+
+    /// Returns whether frames wait for the data cores.
+    pub fn has_queued_frames(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| !upstream.queue.is_empty())
+    }
+
     /// Hands the cores what can be executed now.
     pub(super) fn dispatch(&mut self) {
         loop {
             let Some(upstream) = &mut self.upstream else { return };
-            let busy = upstream.under_way.len() >= Threshold::PiecesUnderWay.get()
-                || upstream.under_way.iter().any(|window| window.together);
-            if upstream.held || self.halted || self.reloading || busy || !upstream.executes() {
+            if upstream.held || self.halted || self.reloading || !upstream.executes() {
                 break;
             }
-            let window = match upstream
-                .next
-                .take()
-                .map_or_else(|| upstream.splitter.next(&self.target), |window| Ok(Some(window)))
-            {
+            self.actions.extend(upstream.queue.take_tasks(&self.router).map(Action::Route));
+            let in_flight = &upstream.under_way;
+            if in_flight.len() >= Threshold::PiecesUnderWay.get() || in_flight.iter().any(|window| window.together) {
+                break;
+            }
+            // A promotion neither waits for the end of a pause, nor loses what has come in it.
+            let is_paused = self.clients_paused && !upstream.leaving;
+            let may_run = |it: &Window| it.parts.is_empty() || !is_paused && (!it.together || in_flight.is_empty());
+            let window = match upstream.queue.pop_if(&self.router, may_run) {
                 Ok(Some(window)) => window,
                 Ok(None) => break,
                 Err(error) => {
-                    upstream.consistent = false;
-                    upstream.splitter = StreamSplitter::new(upstream.db);
+                    (upstream.consistent, upstream.queue) = (false, ApplyQueue::default());
                     return self.fail(&format!("Protocol error from the primary: {error}"));
                 }
             };
-            // A promotion neither waits for the end of a pause, nor loses what has come in it.
-            let is_paused = self.clients_paused && !upstream.leaving && !window.commands.is_empty();
-            if is_paused || window.together && !upstream.under_way.is_empty() {
-                upstream.next = Some(window);
-                break;
-            }
-            upstream.pacing.record(&window, self.now);
             upstream.windows += 1;
-            upstream.db = window.db;
+            upstream.db = window.end.db;
             upstream.under_way.push_back(UnderWay {
                 number: upstream.windows,
                 bytes: window.stream.clone(),
                 wants_ack: window.wants_ack,
                 together: window.together,
-                done: window.commands.is_empty(),
+                done: window.parts.is_empty(),
             });
-            if !window.commands.is_empty() {
+            if !window.parts.is_empty() {
                 self.actions.push(Action::Apply(upstream.windows, window));
             }
             self.take_done();
@@ -87,9 +133,7 @@ impl Replication {
     /// Does not read on while the cores have much to do.
     fn pause_reading(&mut self) {
         let Some(upstream) = &mut self.upstream else { return };
-        let is_busy = upstream.next.is_some() || !upstream.under_way.is_empty();
-        let waits = upstream.held || self.halted || self.reloading || is_busy;
-        let pause = waits && upstream.splitter.waiting() > Threshold::LinkInput.get();
+        let pause = upstream.queue.waiting() > Threshold::LinkInput.get();
         if let Some(link) = upstream.link.filter(|_| upstream.paused != pause) {
             RarePath::ReplicationReadPaused.reached_if(pause);
             upstream.paused = pause;
@@ -106,7 +150,6 @@ impl Replication {
         self.take_done();
         self.dispatch();
         self.leave_upstream();
-        self.feed_replicas();
         self.advance();
     }
 
@@ -117,7 +160,7 @@ impl Replication {
             && upstream.under_way.front().is_some_and(|window| window.done)
             && let Some(window) = upstream.under_way.pop_front()
         {
-            self.stream.append(&window.bytes);
+            self.log().append(&window.bytes);
             wants_ack |= window.wants_ack;
         }
         if wants_ack {

@@ -2,9 +2,10 @@
 
 use super::{State, Upstream};
 use crate::base::ids::Db;
-use crate::replication::offset_timeline::OffsetTimeline;
-use crate::replication::stream_splitter::StreamSplitter;
-use crate::replication::{Action, Replication, SnapshotFacts, TargetOf};
+use crate::replication::apply_queue::ApplyQueue;
+use crate::replication::router::Router;
+use crate::replication::{Action, Replication, SnapshotFacts};
+use std::sync::Arc;
 
 impl Replication {
     /// Has INFO and ROLE tell of this primary while the node loads its data: redis-sentinel and load balancers go by them.
@@ -42,12 +43,12 @@ impl Replication {
                     emptied: before.emptied,
                     under_way: before.under_way,
                     windows: before.windows,
-                    splitter: StreamSplitter::new(before.db),
                     db: before.db,
                     ..Upstream::new(host, port, self.now)
                 })
             }
         };
+        self.log().set_copy(true);
         if let Some(upstream) = self.upstream() {
             if was_primary {
                 log::info!(
@@ -73,8 +74,7 @@ impl Replication {
             consistent: false,
             state: State::Idle,
             link: None,
-            splitter: StreamSplitter::new(before.db),
-            next: None,
+            queue: ApplyQueue::default(),
             ..before
         });
         self.dispatch();
@@ -92,15 +92,10 @@ impl Replication {
         self.halted = true;
     }
 
-    /// Goes on with so many data cores; `target` knows which of them executes a command now.
-    pub fn end_halt(&mut self, cores: usize, target: TargetOf) {
-        (self.halted, self.target) = (false, target);
-        self.merge.set_cores(cores);
-        if let Some(upstream) = &mut self.upstream {
-            upstream.splitter.forget_targets();
-            // Its commands name the former owners of their slots.
-            upstream.next.iter_mut().for_each(|window| window.together = true);
-        }
+    /// Continues with the data cores and slot owners of `router`.
+    pub fn end_halt(&mut self, router: Router) {
+        (self.halted, self.router) = (false, Arc::new(router));
+        self.reframe();
         self.dispatch();
         self.leave_upstream();
     }
@@ -124,24 +119,23 @@ impl Replication {
         }
         let SnapshotFacts { db, id, offset, diverged } = place;
         debug_assert!(!diverged, "an incomplete snapshot has no position in the stream");
-        self.stream.restart(offset);
+        self.log().restart(offset);
         if replica {
             self.history.id = id;
             self.history.forget_former();
             if let Some(upstream) = &mut self.upstream {
                 upstream.db = Db(u32::try_from(db).unwrap_or(0));
-                upstream.splitter = StreamSplitter::new(upstream.db);
             }
             return;
         }
         self.history.follow_on(id, offset);
-        self.stream.activate();
+        self.log().activate();
         self.alone_since = self.now;
         for (db, key) in expired {
             let mut command = format!("*2\r\n$3\r\nDEL\r\n${}\r\n", key.len()).into_bytes();
             command.extend_from_slice(key);
             command.extend_from_slice(b"\r\n");
-            self.append_on(*db, &command);
+            self.log().append_on(*db, &command.into());
         }
         self.trim();
         self.stand();
@@ -152,17 +146,16 @@ impl Replication {
     pub fn continue_after(&mut self, offset: u64) {
         /// More than a power loss can take from an AOF.
         const GAP: u64 = 1 << 36;
-        debug_assert!(!self.is_replica() && !self.stream.is_active());
-        self.stream.restart(offset + GAP);
+        debug_assert!(!self.is_replica() && !self.has_backlog());
+        self.log().restart(offset + GAP);
     }
 
     /// Becomes a primary when all is done that the former one has sent.
     pub(super) fn leave_upstream(&mut self) {
         let Some(before) = self.upstream.take_if(|upstream| upstream.leaving && upstream.is_drained()) else { return };
-        self.asked = 0..0;
-        self.moments = OffsetTimeline::from(self.stream.end());
+        self.log().set_copy(false);
         let id = self.history.random_name();
-        self.history.fork(id, self.stream.end());
+        self.history.fork(id, self.offset());
         if !before.consistent || self.divergence.is_diverged() {
             // Who has that history has other data.
             self.history.forget_former();
@@ -179,7 +172,6 @@ impl Replication {
         );
         // They must hear of the new name; they can go on from where they are.
         self.disconnect_replicas("the replication ID changed");
-        self.selected = None;
         self.alone_since = self.now;
         self.stand();
         if before.discards {

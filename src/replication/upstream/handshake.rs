@@ -4,6 +4,7 @@ use crate::replication::options::Load;
 use crate::replication::upstream::identity::Identity;
 use crate::replication::upstream::{Asked, END_MARK, End, Kept, LONGEST_LINE, State, Transfer, Upstream, Way};
 use crate::replication::{Action, Replication};
+use bytes::Bytes;
 use std::collections::VecDeque;
 
 /// The version of Valkey whose snapshots this node reads: to replicas that tell none it sends no deadlines of fields.
@@ -19,7 +20,7 @@ impl Replication {
             bytes.extend_from_slice(word);
             bytes.extend_from_slice(b"\r\n");
         }
-        self.actions.push(Action::Send(link, bytes));
+        self.actions.push(Action::Send(link, bytes.into()));
     }
 
     /// Introduces this node, once the primary has shown that it is there.
@@ -50,7 +51,7 @@ impl Replication {
         let consistent =
             self.upstream.as_ref().is_some_and(|upstream| upstream.consistent) && !self.divergence.needs_full_sync();
         let (id, next) = match consistent {
-            true => (self.history.id.clone(), self.stream.end() as i64 + 1),
+            true => (self.history.id.clone(), self.offset() as i64 + 1),
             false => ("?".to_owned(), -1),
         };
         if consistent {
@@ -66,18 +67,17 @@ impl Replication {
     }
 
     /// Bytes came from the primary.
-    pub(in crate::replication) fn upstream_received(&mut self, bytes: &[u8]) {
+    pub(in crate::replication) fn upstream_received(&mut self, bytes: Bytes) {
         let now = self.now;
         let Some(upstream) = &mut self.upstream else { return };
         upstream.heard_at = now;
-        match upstream.state {
-            State::Up => {
-                upstream.splitter.push(bytes);
-                self.dispatch();
-                self.pace_reads(bytes.len());
-            }
+        debug_assert!(bytes.is_empty() || !upstream.is_up(), "the stream comes in frames");
+        match &upstream.state {
+            _ if bytes.is_empty() => {}
+            State::Receiving(Transfer { end: End::After(_) | End::Mark(..), .. }) => self.read_snapshot(bytes),
+            State::Loading => upstream.early.push(bytes),
             _ => {
-                upstream.input.extend_from_slice(bytes);
+                upstream.input.extend_from_slice(&bytes);
                 self.read_greeting();
             }
         }
@@ -109,15 +109,9 @@ impl Replication {
             }
         }
         let Some(upstream) = &mut self.upstream else { return };
-        let rest = std::mem::take(&mut upstream.input);
-        match upstream.state {
-            State::Receiving(_) => self.read_snapshot(rest),
-            State::Up => {
-                upstream.splitter.push(&rest);
-                self.dispatch();
-            }
-            // The stream that follows on the heels of the snapshot.
-            _ => upstream.input = rest,
+        if matches!(upstream.state, State::Receiving(_)) {
+            let rest = std::mem::take(&mut upstream.input);
+            self.read_snapshot(rest.into());
         }
     }
 
@@ -196,10 +190,9 @@ impl Replication {
         log::info!("Successful partial resynchronization with master.");
         if let Some(id) = id.filter(|id| id.len() == 40 && *id != self.history.id) {
             log::info!("Master replication ID changed to {id}");
-            self.history.fork(id, self.stream.end());
+            self.history.fork(id, self.offset());
             self.disconnect_replicas("the replication ID changed");
         }
-        self.stream.activate();
         self.up();
         log::info!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
     }
@@ -212,6 +205,8 @@ impl Replication {
             upstream.down_since = None;
             upstream.consistent = true;
         }
+        self.log().activate();
+        self.start_framing();
         self.acknowledge();
         self.stand();
     }
@@ -260,7 +255,7 @@ impl Replication {
     fn give_up_old_data(&mut self) {
         // What they have is not what will be here.
         self.disconnect_replicas("the replication history changed");
-        self.stream.deactivate();
+        self.log().deactivate();
         if let Some(upstream) = &mut self.upstream {
             (upstream.consistent, upstream.emptied) = (false, true);
         }
@@ -269,7 +264,7 @@ impl Replication {
         log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
     }
 
-    pub(crate) fn read_snapshot(&mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn read_snapshot(&mut self, mut bytes: Bytes) {
         let Some(upstream) = &mut self.upstream else { return };
         let State::Receiving(transfer) = &mut upstream.state else { return };
         transfer.read += bytes.len() as u64;
@@ -278,20 +273,17 @@ impl Replication {
             End::After(left) => {
                 let rest = bytes.split_off((*left).min(bytes.len() as u64) as usize);
                 transfer.read -= rest.len() as u64;
-                upstream.input = rest;
+                upstream.early.push(rest);
                 *left -= bytes.len() as u64;
                 *left == 0
             }
             End::Mark(mark, tail) => {
-                let mut all = std::mem::take(tail);
-                all.append(&mut bytes);
-                let over = all.ends_with(mark);
-                let held = all.split_off(all.len().saturating_sub(END_MARK));
-                if !over {
-                    *tail = held;
-                }
-                bytes = all;
-                over
+                // The last bytes are held back, because they may be the mark.
+                let last = bytes.split_off(bytes.len().saturating_sub(END_MARK));
+                tail.extend_from_slice(&last);
+                let earlier = Bytes::from_iter(tail.drain(..tail.len().saturating_sub(END_MARK)));
+                self.actions.extend((!earlier.is_empty()).then_some(Action::Load(earlier)));
+                tail == mark
             }
         };
         if !bytes.is_empty() {

@@ -342,7 +342,18 @@ impl<'a> Injector<'a> {
     }
 
     fn slow_down(&mut self, node: Node, is_bus_core: bool) -> Vec<Cure> {
-        let names = ["data-0", "data-1", "data-2", "data-", "aof", "snapshot", "loader"];
+        let names = [
+            "data-0",
+            "data-1",
+            "data-2",
+            "data-",
+            "aof",
+            "snapshot",
+            "loader",
+            "link-writer",
+            "link-reader",
+            "sync-spool",
+        ];
         let (pid, name) = (self.fleet.pid(node), if is_bus_core { "main" } else { self.chance.pick(&names) });
         let lag = self.chance.pick(&[20 * US, 200 * US, 2 * MS]);
         trace!("=== threads {name}* lag by up to {} us per call", lag / US);

@@ -96,8 +96,10 @@ pub enum Message {
     Snapshot(SnapshotPart),
     /// Hands a replica's connection to the bus core.
     Depart(Box<ReplicaHandoff>),
-    /// What the sender logged in this turn, for the bus core.
+    /// What the sender logged in this turn. Its driver submits that to the commit log.
     Log(Box<LogBatch>),
+    /// Routes a part of a stream of commands. The answer is [`Notice::Routed`].
+    Route(Box<dyn FnOnce() + Send>),
     /// Commands of this node's primary to execute.
     Apply(Box<ApplyBatch>),
     /// The same, executed.
@@ -284,13 +286,11 @@ pub enum Notice {
     ScriptReach(Box<[u8]>, bool),
     /// Messages that clients of the sender published, for the other nodes of the cluster.
     Broadcast(Box<SourcedMessages>),
-    /// The AOF contains the receiver's batches up to this number.
-    Logged(u64),
-    /// Log batches wait for this core to commit them.
-    LeadCommit,
+    /// The sender has run a [`Message::Route`].
+    Routed,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.
     CaughtUpAt(u64),
-    /// Asks the bus core to confirm this ticket once all writes logged so far meet the policy.
+    /// Asks the bus core to confirm this ticket once all writes so far meet the policy. The driver submits it to the commit log.
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),

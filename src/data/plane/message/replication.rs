@@ -6,6 +6,7 @@ use crate::contract::replica_info::ReplicaInfo;
 use crate::data::acl::User;
 use crate::data::store::Step;
 use crate::resp::parse::Span;
+use bytes::Bytes;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -15,14 +16,16 @@ use std::sync::Arc;
 pub struct ApplyBatch {
     /// The replication stream window that they belong to.
     pub window: u64,
-    /// The window's bytes.
-    pub stream: Arc<Vec<u8>>,
+    /// The part of the stream that contains them.
+    pub stream: Bytes,
     /// Argument ranges in `stream`.
     pub spans: Vec<Span>,
     /// Each command's database, argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
     /// This batch's share of the window, if the node keeps its own log and the window spans cores.
     pub share: Option<Share>,
+    /// Shared by the batches of a few windows. Only the core that drops it last wakes the bus core.
+    pub group: Option<Arc<()>>,
 }
 
 /// A replica's connection in transit to the bus core.
@@ -57,6 +60,8 @@ pub struct SnapshotPart {
     pub core: CoreId,
     /// Records.
     pub bytes: Vec<u8>,
+    /// Their checksum, or 0 if the snapshot needs none from the cores.
+    pub checksum: u64,
     /// The snapshot step that produced them.
     pub step: Step,
 }

@@ -54,7 +54,7 @@ impl Halt {
     pub fn note_sent(&mut self, messages: &Messages) {
         self.is_quiescent &= messages.iter().all(|(_, message)| match message {
             Message::Notice(notice) => {
-                matches!(notice, Notice::Logged(_) | Notice::Written(_) | Notice::Publish { .. })
+                matches!(notice, Notice::Written(_) | Notice::Publish { .. })
             }
             other => matches!(other, Message::Reassign(_)),
         });

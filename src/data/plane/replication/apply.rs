@@ -1,4 +1,4 @@
-//! Applies the replication stream, which the bus core has parsed and routed.
+//! Applies the replication stream, which other threads have parsed and routed.
 //!
 //! Commands run in stream order, without a client, and with `now` set to 0, so keys live until the primary deletes
 //! them. A transaction remains one unit in this node's log.

@@ -6,8 +6,8 @@
 //! later      Confirmed(ticket): put them back, with errors in place of the guarded ones if it failed
 //! ```
 //!
-//! A turn sends one request per policy. The [`mesh`](crate::mesh) delivers causes first, so the bus core already has the writes
-//! behind a reply, whichever core logged them. The client's later commands keep running, and other clients do not wait.
+//! A turn sends one request per policy. A core submits its writes before anything that follows from them, so the commit log already
+//! has those behind a reply, whichever core made them. The client's later commands keep running, and other clients do not wait.
 
 use super::sync_group::SyncGroup;
 use crate::base::hash::HashMap;

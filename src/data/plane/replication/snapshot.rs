@@ -5,6 +5,7 @@
 //!
 //! Parts are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
+use crate::base::checksum::checksum;
 use crate::base::limits;
 use crate::base::simulation::Threshold;
 use crate::contract::replica_info::snapshot_kind;
@@ -105,10 +106,11 @@ impl Snapshots {
             0 => stores.home_mut().snapshot_step(budget, &mut bytes),
             _ => Progress::Complete.into(),
         };
+        let checksum = if self.number & snapshot_kind::CHECKSUMMED != 0 { checksum(&bytes) } else { 0 };
         self.over = step.progress != Progress::More;
         self.count = if self.over { 0 } else { self.count - 1 };
         self.behind_since = (self.count > 0).then(clock);
-        SnapshotPart { number: self.number, core: stores.home_core(), bytes, step }
+        SnapshotPart { number: self.number, core: stores.home_core(), bytes, checksum, step }
     }
 }
 

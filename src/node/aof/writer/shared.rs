@@ -1,84 +1,114 @@
-//! Shares the AOF between its thread and the data core that leads a commit. A data core writes only while no task is queued or
-//! running, so it never overtakes one and never waits for one.
+//! The AOF's queue of tasks, and who works on it.
+//!
+//! One thread at a time *drives* the writer. That is the AOF thread, unless the queue holds one small append and the disk has been
+//! prompt: then the data core that committed the append writes it.
 
+use super::Task;
 use super::thread::Thread;
-use super::{Sizes, Task};
-use crate::contract::log::LogMark;
-use crate::cores::commit::{AofAppender, lock};
-use std::sync::Mutex;
-use std::sync::mpsc::{Receiver, Sender};
-use std::time::Duration;
+use crate::base::lock::{lock, wait_until};
+use crate::base::simulation::{RarePath, Threshold};
+use crate::cores::commit::GroupCommit;
+use crate::replication::commit::disk::DiskSink;
+use crate::replication::commit::{Effort, SharedLog, Sink};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 /// How often the thread checks its timers, while any is running.
 const TICK: Duration = Duration::from_millis(100);
-/// Tasks that share one write.
-const TOGETHER: usize = 64;
+
+/// After I/O that took this long, data cores leave all of it to the thread for [`DISTRUST`].
+const SLOW: Duration = Duration::from_millis(20);
+const DISTRUST: Duration = Duration::from_secs(5);
 
 pub(super) struct Shared {
+    /// Locked by the driver.
     state: Mutex<Thread>,
-    tasks: Sender<Task>,
-    queued: Mutex<Queued>,
+    queue: Mutex<Queue>,
+    changed: Condvar,
+    commit: Arc<GroupCommit>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Driver {
+    #[default]
+    None,
+    DataCore,
+    Thread,
 }
 
 #[derive(Default)]
-struct Queued {
-    tasks: usize,
+struct Queue {
+    tasks: VecDeque<Task>,
+    driver: Driver,
     bytes: usize,
     /// Bytes that have left the queue, but are not in the file yet.
     buffered: usize,
-}
-
-fn bytes_of(task: &Task) -> usize {
-    match task {
-        Task::Append(bytes, _) => bytes.len(),
-        Task::Sync(Some(before), _) => bytes_of(before),
-        _ => 0,
-    }
+    /// Whether so much is unwritten that writes are held.
+    is_behind: bool,
+    /// Whether tasks arrived during the last round, so that an fsync is worth sharing.
+    is_contended: bool,
+    /// Whether the thread's timer expired while a data core was writing.
+    is_timer_due: bool,
+    slow_until: Option<Instant>,
 }
 
 impl Shared {
-    pub fn new(state: Thread, tasks: Sender<Task>) -> Shared {
-        Shared { state: Mutex::new(state), tasks, queued: Mutex::default() }
+    pub fn new(state: Thread, commit: Arc<GroupCommit>) -> Shared {
+        Shared { state: Mutex::new(state), queue: Mutex::default(), changed: Condvar::new(), commit }
     }
 
     pub fn give(&self, task: Task) {
-        let mut queued = lock(&self.queued);
-        queued.tasks += 1;
-        queued.bytes += bytes_of(&task);
-        drop(queued);
-        // Without the thread there is no event either, so nobody assumes success.
-        let _ = self.tasks.send(task);
+        let mut queue = lock(&self.queue);
+        queue.tasks.push_back(task);
+        self.wake_thread(queue);
+    }
+
+    pub fn log(&self) -> SharedLog {
+        self.commit.log().clone()
     }
 
     pub fn queued_bytes(&self) -> usize {
-        lock(&self.queued).bytes
+        lock(&self.queue).bytes
     }
 
-    pub fn unwritten_bytes(&self) -> usize {
-        let queued = lock(&self.queued);
-        queued.bytes + queued.buffered
+    pub fn is_behind(&self) -> bool {
+        lock(&self.queue).is_behind
     }
 
-    fn publish_buffered(&self, state: &Thread) {
-        lock(&self.queued).buffered = state.sizes().waiting as usize;
+    fn wake_thread(&self, mut queue: MutexGuard<'_, Queue>) {
+        if queue.driver == Driver::None {
+            queue.driver = Driver::Thread;
+            drop(queue);
+            self.changed.notify_one();
+        }
     }
 
-    pub fn sizes(&self) -> Option<Sizes> {
-        self.state.try_lock().ok().map(|state| state.sizes())
+    fn update_backpressure(&self, queue: &mut Queue) {
+        let limit = Threshold::LogUnwritten.get() / if queue.is_behind { 2 } else { 1 };
+        if queue.is_behind != (queue.bytes + queue.buffered > limit) {
+            queue.is_behind = !queue.is_behind;
+            self.commit.wake_bus();
+        }
     }
 
-    /// The loop of the AOF thread.
-    pub fn run(&self, tasks: &Receiver<Task>) {
-        let mut has_timer = false;
+    /// Runs the loop of the AOF thread.
+    pub fn run(&self) {
+        let (mut has_timer, mut tasks) = (false, VecDeque::new());
         loop {
-            let first = if has_timer { tasks.recv_timeout(TICK).ok() } else { tasks.recv().ok() };
-            let mut state = lock(&self.state);
-            for task in first.into_iter().chain(tasks.try_iter().take(TOGETHER)) {
-                let mut queued = lock(&self.queued);
-                queued.tasks -= 1;
-                queued.bytes -= bytes_of(&task);
-                queued.buffered += bytes_of(&task);
-                drop(queued);
+            let is_mine = |queue: &Queue| queue.driver == Driver::Thread;
+            let mut queue = wait_until(&self.changed, lock(&self.queue), has_timer.then_some(TICK), is_mine);
+            if queue.driver == Driver::DataCore {
+                queue.is_timer_due = true;
+                continue;
+            }
+            queue.driver = Driver::Thread;
+            std::mem::swap(&mut tasks, &mut queue.tasks);
+            queue.buffered += std::mem::take(&mut queue.bytes);
+            drop(queue);
+            let (mut state, began) = (lock(&self.state), Instant::now());
+            for task in tasks.drain(..) {
                 let is_last = matches!(task, Task::End);
                 state.carry_out(task);
                 if is_last {
@@ -86,31 +116,73 @@ impl Shared {
                 }
             }
             state.finish_round();
-            self.publish_buffered(&state);
-            state.wake_bus_core();
             has_timer = state.has_something_due();
+            self.end_round(state, began, false);
+        }
+    }
+
+    /// Reports a driver's progress, and passes the role on. The thread gets it if there is more to do, or if it `is_needed`.
+    fn end_round(&self, mut state: MutexGuard<'_, Thread>, began: Instant, is_needed: bool) {
+        let (written, buffered, now) = (state.report(), state.sizes().waiting as usize, Instant::now());
+        drop(state);
+        let mut queue = lock(&self.queue);
+        (queue.buffered, queue.is_contended) = (buffered, !queue.tasks.is_empty());
+        if now - began > SLOW {
+            queue.slow_until = Some(now + DISTRUST);
+        }
+        self.update_backpressure(&mut queue);
+        let is_needed = std::mem::take(&mut queue.is_timer_due) || is_needed;
+        let next = if queue.is_contended || is_needed { Driver::Thread } else { Driver::None };
+        let was_core = std::mem::replace(&mut queue.driver, next) == Driver::DataCore;
+        drop(queue);
+        if was_core && next == Driver::Thread {
+            self.changed.notify_one();
+        }
+        if let Some(number) = written {
+            self.commit.update(|log| log.disk().mark_written(number));
         }
     }
 }
 
-impl AofAppender for Shared {
-    fn append(&self, bytes: Vec<u8>, marks: &[LogMark], ordered: &mut dyn FnMut()) -> bool {
-        let state = self.state.try_lock().ok();
-        let Some(mut state) = state.filter(|state| lock(&self.queued).tasks == 0 && state.may_append_directly()) else {
-            self.give(Task::Append(bytes, marks.to_vec()));
-            ordered();
-            return false;
-        };
-        ordered();
-        let buffered = state.sizes().waiting;
-        let is_done = state.append_directly(bytes);
-        if state.sizes().waiting != buffered {
-            self.publish_buffered(&state);
+impl DiskSink for Shared {
+    fn push(&self, chunks: &mut Vec<Bytes>, number: u64, syncs: bool) {
+        let mut queue = lock(&self.queue);
+        queue.bytes += chunks.iter().map(Bytes::len).sum::<usize>();
+        match queue.tasks.back_mut() {
+            Some(Task::Append(earlier, last)) => {
+                earlier.append(chunks);
+                *last = number;
+            }
+            _ => queue.tasks.push_back(Task::Append(std::mem::take(chunks), number)),
         }
-        if !is_done {
-            // The thread retries, and the cores learn of the failure before the replies leave.
-            self.give(Task::Append(Vec::new(), marks.to_vec()));
+        queue.tasks.extend(syncs.then_some(Task::Sync(super::UNANSWERED)));
+        self.update_backpressure(&mut queue);
+    }
+}
+
+impl Sink for Shared {
+    fn drive(&self, effort: Effort) {
+        let mut queue = lock(&self.queue);
+        if queue.driver != Driver::None || queue.tasks.is_empty() {
+            return;
         }
-        is_done
+        let is_one_append = queue.tasks.len() == 1 && matches!(queue.tasks[0], Task::Append(..));
+        if effort < Effort::Write || !is_one_append || queue.bytes > Threshold::InlineCommit.get() {
+            return self.wake_thread(queue);
+        }
+        let (mut state, began) = (lock(&self.state), Instant::now());
+        let is_prompt = queue.slow_until.is_none_or(|until| began > until);
+        if !is_prompt || !state.may_append_directly(effort == Effort::Sync && !queue.is_contended) {
+            drop(state);
+            return self.wake_thread(queue);
+        }
+        RarePath::AofWrittenByDataCore.reached();
+        let append = queue.tasks.pop_front().expect("it is the only task");
+        queue.buffered += std::mem::take(&mut queue.bytes);
+        queue.driver = Driver::DataCore;
+        drop(queue);
+        let has_failed = !state.append_directly(append);
+        // The thread retries a failed write.
+        self.end_round(state, began, has_failed);
     }
 }

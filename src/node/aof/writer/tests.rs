@@ -1,7 +1,6 @@
 //! The writer's thread, with real files.
 
 use super::*;
-use crate::base::ids::CoreId;
 use crate::cores::wake;
 
 fn names(dir: &std::path::Path) -> Names {
@@ -9,38 +8,38 @@ fn names(dir: &std::path::Path) -> Names {
 }
 
 fn writer(dir: &std::path::Path) -> LogWriter {
-    LogWriter::start(Directory::open(names(dir)).unwrap(), wake::waker().unwrap().0).unwrap()
+    LogWriter::start(Directory::open(names(dir)).unwrap(), GroupCommit::new(wake::waker().unwrap().0)).unwrap()
 }
 
 fn next(writer: &LogWriter) -> Event {
-    loop {
-        match writer.events.recv().unwrap() {
-            Event::Sizes(_) => {}
-            event => return event,
-        }
-    }
+    writer.events.recv().unwrap()
+}
+
+fn append(text: &'static str) -> Task {
+    Task::Append(vec![text.into()], 0)
+}
+
+fn flush(writer: &LogWriter) {
+    writer.give(Task::Flush);
+    assert!(matches!(next(writer), Event::Flushed));
 }
 
 #[test]
 fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
-    let mark = |number| vec![LogMark { core: CoreId(0), number }];
     writer.give(Task::Start(true, b"empty".to_vec()));
     assert!(matches!(next(&writer), Event::Started(Ok(Sizes { base: 5, incr: 0, .. }))));
-    writer.give(Task::Append(b"one".to_vec(), mark(1)));
-    assert!(matches!(next(&writer), Event::Taken(marks, Sizes { incr: 3, .. }) if marks == mark(1)));
+    writer.give(append("one"));
+    flush(&writer);
+    assert_eq!(writer.sizes().incr, 3);
     assert_eq!(std::fs::read(dir.path().join("logs/a.1.incr.aof")).unwrap(), b"one");
     writer.give(Task::Cut(1, Incr::Listed, names(dir.path())));
     let base = dir.path().join("temp");
     std::fs::write(&base, "base").unwrap();
-    writer.give(Task::Append(b"two".to_vec(), mark(2)));
+    writer.give(append("two"));
     writer.give(Task::Rewritten(base, true));
-    let events = [next(&writer), next(&writer)];
-    assert!(
-        matches!(&events, [Event::Rewritten(Ok(())), Event::Taken(..)] | [Event::Taken(..), Event::Rewritten(Ok(()))]),
-        "{events:?}"
-    );
+    assert!(matches!(next(&writer), Event::Rewritten(Ok(()))));
     drop(writer);
     assert_eq!(std::fs::read(dir.path().join("logs/a.2.incr.aof")).unwrap(), b"two");
     assert!(!dir.path().join("logs/a.1.incr.aof").exists());
@@ -50,8 +49,8 @@ fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
 fn what_comes_while_the_log_is_closed_is_nobodys() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
-    writer.give(Task::Append(b"one".to_vec(), vec![LogMark { core: CoreId(0), number: 1 }]));
-    assert!(matches!(next(&writer), Event::Taken(..)));
+    writer.give(append("one"));
+    flush(&writer);
     writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
     writer.give(Task::GiveUp);
     writer.give(Task::Close);
@@ -65,15 +64,16 @@ fn the_periodic_fsync_of_an_incomplete_aof_confirms_nothing() {
     let writer = writer(dir.path());
     writer.give(Task::Configure(Fsync::EverySecond, false));
     writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
-    writer.give(Task::Sync(Some(Box::new(Task::Append(b"one".to_vec(), Vec::new()))), 7));
+    writer.give(append("one"));
+    writer.give(Task::Sync(7));
     for is_syncing in [true, false] {
-        for event in &writer.events {
-            assert!(!matches!(event, Event::Synced(_, true)), "there is no base");
-            if matches!(event, Event::Sizes(sizes) if sizes.syncing == is_syncing) {
-                break;
-            }
+        // A short fsync can escape the polling, but not this deadline.
+        let deadline = std::time::Instant::now() + Duration::from_secs(3);
+        while writer.sizes().syncing != is_syncing && std::time::Instant::now() < deadline {
+            std::thread::sleep(Duration::from_micros(100));
         }
     }
+    assert!(!writer.events.try_iter().any(|event| matches!(event, Event::Synced(_, true))), "there is no base");
     let base = dir.path().join("temp");
     std::fs::write(&base, "base").unwrap();
     writer.give(Task::Rewritten(base, true));
@@ -86,11 +86,11 @@ fn reloading_does_not_count_as_an_fsync() {
     let writer = writer(dir.path());
     writer.give(Task::Configure(Fsync::No, false));
     writer.give(Task::Start(true, b"empty".to_vec()));
-    writer.give(Task::Append(b"one".to_vec(), Vec::new()));
+    writer.give(append("one"));
     writer.give(Task::Flush);
     while !matches!(next(&writer), Event::Flushed) {}
     writer.give(Task::Adopt(Box::new(Directory::open(names(dir.path())).unwrap())));
-    writer.give(Task::Sync(None, 7));
+    writer.give(Task::Sync(7));
     let answer = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Synced(..)));
     assert!(matches!(answer, Some(Event::Synced(_, false))), "{answer:?}");
 }
@@ -103,9 +103,9 @@ fn a_base_is_refused_if_no_file_begins_at_its_cut() {
     std::fs::write(&base, "one").unwrap();
     std::fs::create_dir_all(dir.path().join("logs/a.2.incr.aof")).unwrap();
     writer.give(Task::Start(true, b"empty".to_vec()));
-    writer.give(Task::Append(b"one".to_vec(), Vec::new()));
+    writer.give(append("one"));
     writer.give(Task::Cut(7, Incr::Listed, names(dir.path())));
-    writer.give(Task::Append(b"two".to_vec(), Vec::new()));
+    writer.give(append("two"));
     writer.give(Task::Rewritten(base.clone(), true));
     while !matches!(next(&writer), Event::Uncut(7, _)) {}
     let placed = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Rewritten(_)));
@@ -121,9 +121,9 @@ fn a_log_that_moves_is_whole_in_the_old_folder_until_it_is_in_the_new_one() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let writer = writer(old.path());
     writer.give(Task::Start(true, b"empty".to_vec()));
-    writer.give(Task::Append(b"one".to_vec(), Vec::new()));
+    writer.give(append("one"));
     writer.give(Task::Cut(1, Incr::Listed, names(new.path())));
-    writer.give(Task::Append(b"two".to_vec(), Vec::new()));
+    writer.give(append("two"));
     writer.give(Task::Flush);
     while !matches!(next(&writer), Event::Flushed) {}
     assert_eq!(std::fs::read(old.path().join("logs/a.1.incr.aof")).unwrap(), b"onetwo");
@@ -131,7 +131,7 @@ fn a_log_that_moves_is_whole_in_the_old_folder_until_it_is_in_the_new_one() {
     let base = new.path().join("temp");
     std::fs::write(&base, "base").unwrap();
     writer.give(Task::Rewritten(base, true));
-    writer.give(Task::Append(b"three".to_vec(), Vec::new()));
+    writer.give(append("three"));
     while !matches!(next(&writer), Event::Rewritten(Ok(()))) {}
     drop(writer);
     assert_eq!(Directory::open(names(new.path())).unwrap().parts(), ["a.1.base.rdb", "a.1.incr.aof"]);

@@ -1,19 +1,22 @@
 //! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
 
 use super::{Event, Incr, Sizes, Task};
+use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::log::LogMark;
 use crate::contract::settings::Fsync;
-use crate::cores::wake::Waker;
+use crate::cores::commit::GroupCommit;
 use crate::node::aof::directory::{Directory, Names, Outcome};
 use crate::node::aof::moving::Moving;
 use crate::node::aof::tickets::Tickets;
 use crate::node::folder;
 use crate::node::log::last_words;
+use bytes::{Buf, Bytes};
+use smallvec::SmallVec;
+use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Write};
-use std::sync::Arc;
+use std::io::{self, IoSlice, Write};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long what is written may wait for a sync that is under way. Source: Redis 7.0 `flushAppendOnlyFile`.
@@ -38,7 +41,7 @@ pub(super) struct Thread {
     directory: Directory,
     to_sync: Sender<(Arc<File>, Vec<u64>)>,
     events: Sender<Event>,
-    waker: Waker,
+    commit: Arc<GroupCommit>,
     policy: Fsync,
     /// No sync now, because of a snapshot.
     spared: bool,
@@ -52,11 +55,10 @@ pub(super) struct Thread {
     base: u64,
     size: u64,
     synced: u64,
-    /// Bytes that are not written yet, and the places in the logs behind them.
-    buffer: Vec<u8>,
-    marks: Vec<LogMark>,
-    /// Bytes that came since the last word about marks.
-    came: usize,
+    buffer: Buffer,
+    /// The number of the last append, until it is written, postponed or has failed. Then it is `taken`, unless it has failed.
+    appended: Option<u64>,
+    taken: Option<u64>,
     /// Syncs under way.
     syncing: usize,
     /// Who waits for one.
@@ -67,9 +69,35 @@ pub(super) struct Thread {
     complained_at: Option<Instant>,
     delayed: u64,
     sleep: Duration,
-    /// The sizes that were told last.
-    told: Sizes,
+    published: Arc<Mutex<Sizes>>,
     has_news: bool,
+}
+
+/// Bytes that are not written yet.
+#[derive(Default)]
+struct Buffer {
+    chunks: VecDeque<Bytes>,
+    size: usize,
+}
+
+impl Buffer {
+    fn is_empty(&self) -> bool {
+        self.size == 0
+    }
+
+    /// Removes the first `count` bytes.
+    fn advance(&mut self, mut count: usize) {
+        self.size -= count;
+        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= count) {
+            count -= chunk.len();
+        }
+        self.chunks.front_mut().into_iter().for_each(|chunk| chunk.advance(count));
+        self.chunks.shrink_to(4096);
+    }
+
+    fn clear(&mut self) {
+        self.advance(self.size);
+    }
 }
 
 impl Thread {
@@ -77,13 +105,14 @@ impl Thread {
         directory: Directory,
         to_sync: Sender<(Arc<File>, Vec<u64>)>,
         events: Sender<Event>,
-        waker: Waker,
+        published: Arc<Mutex<Sizes>>,
+        commit: Arc<GroupCommit>,
     ) -> Thread {
         Thread {
             directory,
             to_sync,
             events,
-            waker,
+            commit,
             policy: Fsync::default(),
             spared: false,
             collects: true,
@@ -93,9 +122,9 @@ impl Thread {
             base: 0,
             size: 0,
             synced: 0,
-            buffer: Vec::new(),
-            marks: Vec::new(),
-            came: 0,
+            buffer: Buffer::default(),
+            appended: None,
+            taken: None,
             syncing: 0,
             tickets: Tickets::default(),
             synced_at: Instant::now(),
@@ -104,7 +133,7 @@ impl Thread {
             complained_at: None,
             delayed: 0,
             sleep: Duration::ZERO,
-            told: Sizes::default(),
+            published,
             has_news: false,
         }
     }
@@ -114,39 +143,38 @@ impl Thread {
         self.flush(false);
         self.sync_if_due();
         self.serve_tickets();
-        self.tell_sizes();
     }
 
-    /// Wakes the bus core if this round has sent it events.
-    pub(super) fn wake_bus_core(&mut self) {
+    /// Publishes the sizes, and wakes the bus core if there are new events. Returns the last append whose replies may leave.
+    pub(super) fn report(&mut self) -> Option<u64> {
+        self.publish_sizes();
         if std::mem::take(&mut self.has_news) {
-            self.waker.ring();
+            self.commit.wake_bus();
         }
+        self.taken.take()
     }
 
-    /// Returns whether an append needs no more than one write(2) that no sync holds up, and no timer that is not running yet.
-    pub(super) fn may_append_directly(&self) -> bool {
+    /// Returns whether an append needs no timer that is not running yet, and only one write(2) that no sync holds up. Under
+    /// `appendfsync always`, the caller `may_sync` too.
+    pub(super) fn may_append_directly(&self, may_sync: bool) -> bool {
         let is_plain =
             self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
         let is_prompt = match self.postponed_since {
-            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.len() < Threshold::LogUnwritten.get() / 2,
+            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.size < Threshold::LogUnwritten.get() / 2,
             None => self.syncing == 0 && self.buffer.is_empty(),
         };
-        is_plain
-            && is_prompt
-            && (self.policy == Fsync::No || self.policy == Fsync::EverySecond && self.has_something_due())
+        let fits_policy = match self.policy {
+            Fsync::No => true,
+            Fsync::EverySecond => self.has_something_due(),
+            Fsync::Always => may_sync,
+        };
+        is_plain && is_prompt && fits_policy
     }
 
     /// Appends on the caller's thread. Returns false if the write failed.
-    pub(super) fn append_directly(&mut self, bytes: Vec<u8>) -> bool {
-        if self.buffer.is_empty() {
-            self.buffer = bytes
-        } else {
-            self.buffer.extend(bytes)
-        }
-        if !self.postpones() {
-            self.write();
-        }
+    pub(super) fn append_directly(&mut self, append: Task) -> bool {
+        self.carry_out(append);
+        self.flush(false);
         !self.failing
     }
 
@@ -156,12 +184,13 @@ impl Thread {
     }
 
     fn tell(&self, event: Event) {
+        self.publish_sizes();
         if self.events.send(event).is_ok() {
-            self.waker.ring();
+            self.commit.wake_bus();
         }
     }
 
-    /// Tells of what happens in nearly every round: the bus core is woken once, at its end.
+    /// Sends an event that can occur in every round. The bus core is woken once, at its end.
     fn tell_soon(&mut self, event: Event) {
         self.has_news |= self.events.send(event).is_ok();
     }
@@ -170,15 +199,15 @@ impl Thread {
         match task {
             Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
             Task::Start(snapshot, empty) => self.start(snapshot, &empty),
-            Task::Append(bytes, marks) => {
+            Task::Append(chunks, number) => {
                 if let Rewrite::Moving(moving) = &mut self.rewrite
-                    && let Err(error) = moving.write(&bytes)
+                    && let Err(error) = moving.write(&chunks.concat())
                 {
                     self.rewrite = Rewrite::Failed(error);
                 }
-                self.came += bytes.len();
-                self.buffer.extend(bytes);
-                self.marks.extend(marks);
+                self.buffer.size += chunks.iter().map(Bytes::len).sum::<usize>();
+                self.buffer.chunks.extend(chunks);
+                self.appended = Some(number);
             }
             Task::Keep(path) => {
                 // One that is gone is not needed any more.
@@ -228,10 +257,7 @@ impl Thread {
                 self.tell(Event::Closed);
             }
             Task::Sleep(time) => self.sleep = time,
-            Task::Sync(before, ticket) => {
-                before.into_iter().for_each(|task| self.carry_out(*task));
-                self.tickets.asked.push(ticket);
-            }
+            Task::Sync(ticket) => self.tickets.asked.push(ticket),
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
                 self.report_sync(result, tickets);
@@ -325,7 +351,6 @@ impl Thread {
             // It is of no use to anybody.
             let _ = std::fs::remove_file(path);
         }
-        self.tell_sizes();
         self.tell(Event::Rewritten(result));
     }
 
@@ -354,7 +379,7 @@ impl Thread {
     /// Writes what waits, unless a sync is under way and that is not urgent (`force`); then its clients' replies may
     /// leave.
     fn flush(&mut self, force: bool) {
-        if self.marks.is_empty() && self.buffer.is_empty() {
+        if self.appended.is_none() && self.buffer.is_empty() {
             return;
         }
         if self.file.is_none() {
@@ -362,11 +387,9 @@ impl Thread {
         } else if force || !self.postpones() {
             self.write();
         }
-        let marks = std::mem::take(&mut self.marks);
-        if !marks.is_empty() || self.came > 0 {
-            self.came = 0;
-            self.told = self.sizes();
-            self.tell_soon(Event::Taken(marks, self.told));
+        match self.appended.take() {
+            Some(number) if self.failing => self.tell_soon(Event::Unwritten(number)),
+            number => self.taken = number.or(self.taken),
         }
     }
 
@@ -393,11 +416,10 @@ impl Thread {
         if !self.sleep.is_zero() {
             std::thread::sleep(self.sleep);
         }
-        let (written, result) = write_as_much(file, &self.buffer);
+        let (written, result) = write_as_much(file, &self.buffer.chunks);
         match result {
             Ok(()) => {
                 self.taken(written);
-                self.buffer.shrink_to(1 << 20);
                 self.fail(None);
                 self.sync_at_once();
             }
@@ -421,7 +443,7 @@ impl Thread {
     /// The file has so many bytes more of what waits.
     fn taken(&mut self, bytes: usize) {
         self.size += bytes as u64;
-        self.buffer.drain(..bytes);
+        self.buffer.advance(bytes);
     }
 
     fn sync_at_once(&mut self) {
@@ -484,7 +506,7 @@ impl Thread {
     fn close(&mut self) {
         self.flush(true);
         if !self.buffer.is_empty() {
-            log::warn!("Closing the AOF without its last {} bytes, which could not be written", self.buffer.len());
+            log::warn!("Closing the AOF without its last {} bytes, which could not be written", self.buffer.size);
         }
         if let Some(file) = self.file.take()
             && let Err(error) = file.sync_data()
@@ -523,26 +545,26 @@ impl Thread {
     }
 
     pub(super) fn sizes(&self) -> Sizes {
-        let waiting = self.buffer.len() as u64;
+        let waiting = self.buffer.size as u64;
         Sizes { base: self.base, incr: self.size, delayed: self.delayed, waiting, syncing: self.syncing > 0 }
     }
 
-    fn tell_sizes(&mut self) {
-        let sizes = self.sizes();
-        if sizes != self.told {
-            self.told = sizes;
-            self.tell_soon(Event::Sizes(sizes));
-        }
+    fn publish_sizes(&self) {
+        *lock(&self.published) = self.sizes();
     }
 }
 
 /// Writes until all is written or there is an error; returns how much was.
-fn write_as_much(file: &mut impl Write, bytes: &[u8]) -> (usize, io::Result<()>) {
-    let mut written = 0;
-    while written < bytes.len() {
-        match file.write(&bytes[written..]) {
+fn write_as_much(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io::Result<()>) {
+    let mut slices: SmallVec<[_; 8]> = chunks.iter().map(|chunk| IoSlice::new(chunk)).collect();
+    let (mut rest, mut written) = (&mut slices[..], 0);
+    while !rest.is_empty() {
+        match file.write_vectored(rest) {
             Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
-            Ok(count) => written += count,
+            Ok(count) => {
+                IoSlice::advance_slices(&mut rest, count);
+                written += count;
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return (written, Err(error)),
         }
@@ -572,7 +594,7 @@ mod tests {
                 Ok(())
             }
         }
-        let (written, result) = write_as_much(&mut Short(6), b"12345678");
+        let (written, result) = write_as_much(&mut Short(6), &["12".into(), "345678".into()].into());
         assert_eq!((written, result.unwrap_err().kind()), (4, io::ErrorKind::StorageFull));
     }
 }

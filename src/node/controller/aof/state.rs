@@ -1,30 +1,24 @@
-//! The bus core's side of the AOF: its buffer, its status, and the handle of the writer thread.
+//! The bus core's side of the AOF: its status, and the handle of the writer thread.
 
 mod rewrite;
 
-use crate::base::ids::Db;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::log::{LogMark, select};
+use crate::base::lock::lock;
+use crate::base::simulation::RarePath;
 use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::Outgoing;
-use crate::cores::commit::AofAppender;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::stats::LogFacts;
-use crate::data::plane::message::{Notice, ThreadId};
 use crate::node::aof::directory::{Directory, Names};
-use crate::node::aof::scan::OFFSET_ANNOTATION;
-use crate::node::aof::writer::{Event, LogWriter, Sizes, Task};
+use crate::node::aof::writer::{Event, LogWriter, Task};
 use crate::node::config::Config;
 use crate::node::controller::rdb::header::empty_snapshot;
 use crate::node::controller::{FanOut, Then, seconds};
+use crate::replication::commit::SharedLog;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The sync ticket for a replica's own stream offset. It is never a client id.
 pub const OWN_STREAM: u64 = u64::MAX;
-
-/// The sync ticket that nobody waits for.
-pub const UNANSWERED: u64 = u64::MAX - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -36,25 +30,14 @@ enum State {
 
 pub struct AofState {
     writer: LogWriter,
+    /// Feeds the writer, once the AOF is open or its first rewrite has reached its cut.
+    log: SharedLog,
     state: State,
-    /// Whether commands are appended. False until the first rewrite reaches its cut.
-    accepts: bool,
-    /// The database that is selected at the file's end.
-    selected: Option<Db>,
-    /// The last timestamp annotation, in Unix seconds.
-    stamp: u64,
-    /// The last offset annotation in the current file.
-    annotated: Option<u64>,
-    pending: Vec<u8>,
-    marks: Vec<LogMark>,
-    /// The last sequenced batch of each core.
-    recorded: Vec<u64>,
     /// Whether the cores are holding writes because the writer lags.
     backpressure: bool,
     write_error: Option<String>,
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
-    sizes: Sizes,
     facts: LogFacts,
     /// Whether the AOF was toggled while a new base awaited its manifest update.
     outdated: bool,
@@ -72,21 +55,14 @@ pub struct AofState {
 }
 
 impl AofState {
-    pub fn new(writer: LogWriter, cores: usize) -> AofState {
+    pub fn new(writer: LogWriter, log: SharedLog) -> AofState {
         AofState {
             writer,
+            log,
             state: State::Off,
-            accepts: false,
-            selected: None,
-            stamp: 0,
-            annotated: None,
-            pending: Vec::new(),
-            marks: Vec::new(),
-            recorded: vec![0; cores],
             backpressure: false,
             write_error: None,
             damaged: false,
-            sizes: Sizes::default(),
             facts: LogFacts { took: -1, ..LogFacts::default() },
             outdated: false,
             names: None,
@@ -100,13 +76,14 @@ impl AofState {
     }
 
     pub fn facts(&self) -> LogFacts {
+        let sizes = self.writer.sizes();
         LogFacts {
             enabled: self.state != State::Off,
             write_failed: self.write_error.is_some(),
-            current: self.sizes.base + self.sizes.incr,
-            buffer: (self.pending.len() as u64) + self.sizes.waiting,
-            syncing: self.sizes.syncing,
-            delayed: self.sizes.delayed,
+            current: sizes.base + sizes.incr,
+            buffer: self.writer.queued_bytes() as u64 + sizes.waiting,
+            syncing: sizes.syncing,
+            delayed: sizes.delayed,
             ..self.facts
         }
     }
@@ -148,84 +125,14 @@ impl AofState {
         self.writer.give(Task::Keep(path));
     }
 
-    /// Returns whether data cores may append. With `appendfsync always` the AOF thread groups the syncs.
-    pub fn may_be_delegated(&self, config: &Config) -> bool {
-        let is_plain =
-            || !matches!(self.configured, Some((Fsync::Always, ..))) && !config.flag("aof-timestamp-enabled");
-        !self.closed && !self.backpressure && (self.is_off() || self.state == State::On && self.accepts && is_plain())
-    }
-
-    /// Gives up the appender, the selected database and the batch numbers to the data cores.
-    pub fn delegate(&mut self) -> (Option<Arc<dyn AofAppender>>, Option<Db>, Vec<u64>) {
-        self.submit();
-        ((!self.is_off()).then(|| self.writer.appender()), self.selected, std::mem::take(&mut self.recorded))
-    }
-
-    /// Catches up with what data cores have appended.
-    pub fn reclaim(&mut self, selected: Option<Db>, recorded: Vec<u64>) {
-        (self.selected, self.recorded) = (selected, recorded);
-        self.sizes = self.writer.sizes().filter(|_| !self.is_off()).unwrap_or(self.sizes);
-    }
-
-    pub fn append(&mut self, db: Db, commands: &[u8], stamps: bool) {
-        if !self.accepts {
-            return;
-        }
-        debug_assert!(!self.is_off());
-        if let Some(now) = stamps.then(seconds).filter(|now| *now > self.stamp) {
-            self.stamp = now;
-            self.pending.extend(format!("#TS:{now}\r\n").into_bytes());
-        }
-        if self.selected.replace(db) != Some(db) {
-            self.pending.extend(select(db));
-        }
-        self.pending.extend_from_slice(commands);
-    }
-
-    /// Records that the commands so far reach this replication offset.
-    pub fn annotate(&mut self, offset: u64) {
-        if !self.accepts || self.closed || self.annotated == Some(offset) {
-            return;
-        }
-        self.pending.extend(format!("{OFFSET_ANNOTATION}{offset}\r\n").into_bytes());
-        if self.annotated.replace(offset).is_none() {
-            // An AOF without any offset would yield even to a replica that is far behind.
-            self.request_sync(UNANSWERED);
-        }
-    }
-
-    pub fn submit(&mut self) {
-        self.take_pending().into_iter().for_each(|task| self.writer.give(task));
-    }
-
-    fn take_pending(&mut self) -> Option<Task> {
-        let (bytes, marks) = (std::mem::take(&mut self.pending), std::mem::take(&mut self.marks));
-        (!bytes.is_empty() || !marks.is_empty()).then_some(Task::Append(bytes, marks))
-    }
-
-    /// Requests an fsync of everything so far. The writer answers with [`Event::Synced`].
+    /// Requests an fsync of everything that is sequenced. The writer answers with [`Event::Synced`].
     pub fn request_sync(&mut self, ticket: u64) {
-        // A single task wakes the writer only once.
-        let pending = self.take_pending().map(Box::new);
-        self.writer.give(Task::Sync(pending, ticket));
+        self.writer.give(Task::Sync(ticket));
     }
 
-    /// Records the end of a batch. Returns true if the AOF is off, so that the writer will not acknowledge it.
-    pub fn end_batch(&mut self, mark: LogMark) -> bool {
-        if mark.number == 0 || self.closed {
-            return false;
-        }
-        self.recorded[mark.core.index()] = mark.number;
-        self.marks.extend((self.state != State::Off).then_some(mark));
-        self.is_off()
-    }
-
-    pub fn recorded(&self) -> &[u64] {
-        &self.recorded
-    }
-
-    pub fn add_core(&mut self) {
-        self.recorded.push(0);
+    /// Starts or stops passing commands to the writer, for a new file.
+    fn feed(&self, accepts: bool) {
+        lock(&self.log).disk().begin_file(accepts.then(|| self.writer.sink()));
     }
 
     pub fn applies_backpressure(&self) -> bool {
@@ -242,14 +149,15 @@ impl AofState {
             log::warn!("AOF reopen, just ignore the last error.");
         }
         (self.state, self.outdated) = (State::Waiting, self.facts.placing);
-        (self.accepts, self.facts.scheduled) = (false, true);
+        self.facts.scheduled = true;
+        self.feed(false);
     }
 
     pub fn disable(&mut self) {
-        self.submit();
+        lock(&self.log).disk().disable();
         self.writer.give(Task::Close);
         (self.state, self.outdated) = (State::Off, self.facts.placing);
-        (self.accepts, self.facts.scheduled, self.write_error, self.damaged) = (false, false, None, false);
+        (self.facts.scheduled, self.write_error, self.damaged) = (false, None, false);
     }
 
     /// Opens the AOF at startup, with an empty base if there is none.
@@ -259,12 +167,10 @@ impl AofState {
     }
 
     /// Applies the writer's events until one needs the controller, and returns that one.
-    pub fn poll(&mut self, config: &Config, cores: &FanOut<Then>, outgoing: &mut Outgoing) -> Option<Event> {
+    pub fn poll(&mut self, config: &Config) -> Option<Event> {
         loop {
             let event = self.writer.event()?;
             match &event {
-                Event::Taken(marks, sizes) => self.on_written(marks, *sizes, cores, outgoing),
-                Event::Sizes(sizes) => self.sizes = *sizes,
                 Event::Damaged => self.mark_damaged(),
                 Event::Rewritten(result) => {
                     self.facts.placing = false;
@@ -281,8 +187,8 @@ impl AofState {
                     return Some(event);
                 }
                 Event::Started(Ok(sizes)) => {
-                    (self.state, self.accepts, self.selected) = (State::On, true, None);
-                    (self.sizes, self.facts.base) = (*sizes, sizes.base);
+                    (self.state, self.facts.base) = (State::On, sizes.base);
+                    self.feed(true);
                     self.names = Some(names(config));
                     return Some(event);
                 }
@@ -305,14 +211,8 @@ impl AofState {
         }
     }
 
-    /// Releases the replies that wait for any batch so far.
-    pub fn acknowledge_all(&mut self, outgoing: &mut Outgoing) {
-        for (core, number) in self.recorded.iter().enumerate() {
-            outgoing.notify(ThreadId(core as u16), Notice::Logged(*number));
-        }
-    }
-
     pub fn configure_writer(&mut self, config: &Config, is_saving: bool) {
+        lock(&self.log).disk().set_clock(config.flag("aof-timestamp-enabled").then_some(seconds));
         let policy = config.settings().appendfsync;
         let skips_fsync = config.flag("no-appendfsync-on-rewrite") && is_saving;
         let collects = !config.flag("aof-disable-auto-gc");
@@ -327,22 +227,9 @@ impl AofState {
         }
     }
 
-    fn on_written(&mut self, marks: &[LogMark], sizes: Sizes, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
-        self.sizes = sizes;
-        let mut last = vec![0; cores.count()];
-        for mark in marks {
-            last[mark.core.index()] = mark.number;
-        }
-        for (core, number) in last.into_iter().enumerate().filter(|(_, number)| *number > 0) {
-            outgoing.notify(ThreadId(core as u16), Notice::Logged(number));
-        }
-    }
-
     /// Derives backpressure from the number of unwritten bytes.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
-        let waiting = if self.is_off() { 0 } else { self.writer.unwritten_bytes() };
-        let backpressure =
-            waiting > if self.backpressure { Threshold::LogUnwritten.get() / 2 } else { Threshold::LogUnwritten.get() };
+        let backpressure = !self.is_off() && self.writer.is_behind();
         if backpressure != self.backpressure {
             RarePath::AofBackpressure.reached_if(backpressure);
             self.backpressure = backpressure;
@@ -352,13 +239,12 @@ impl AofState {
 
     /// Continues the AOF that was loaded from `directory`.
     pub fn adopt(&mut self, directory: Box<Directory>) {
-        self.selected = None;
+        lock(&self.log).disk().forget_db();
         self.writer.give(Task::Adopt(directory));
     }
 
     /// Writes everything so far. The writer answers with [`Event::Flushed`].
     pub fn flush(&mut self) {
-        self.submit();
         self.writer.give(Task::Flush);
     }
 
@@ -367,7 +253,7 @@ impl AofState {
         if self.state != State::Off {
             log::info!("Calling fsync() on the AOF file.");
         }
-        self.submit();
+        lock(&self.log).disk().close();
         self.closed = true;
         self.writer.give(Task::Close);
     }

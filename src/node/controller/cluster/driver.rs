@@ -76,6 +76,10 @@ impl ClusterDriver {
         // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
         let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
         let accepts_loss = has_skipped && self.cluster.is_in_manual_failover();
+        if writes_paused {
+            // A manual failover waits for every write, acknowledged or not.
+            replication.log().announced_offset(true);
+        }
         let status = Status {
             offset: if accepts_loss { replication.offset() } else { replication.offset_of_data() },
             data_missing: !replication.has_data(),

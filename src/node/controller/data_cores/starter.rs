@@ -127,7 +127,7 @@ impl Starter {
         let group_commit = self.template.group_commit.clone();
         let (cpu, identity) = (self.template.pinning.cpu_of(core), self.template.identity.clone());
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.template.bus_waker.try_clone()?);
-        let mut acceptor = Acceptor::new()?;
+        let (mut acceptor, own_waker) = (Acceptor::new()?, waker.try_clone()?);
         let ((ring_tx, ring_rx), (launch_tx, launch_rx)) = (mpsc::channel(), mpsc::channel());
         let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
         let thread = builder.spawn(move || {
@@ -151,6 +151,7 @@ impl Starter {
                 acceptor,
                 rings,
                 bus_waker,
+                waker: own_waker,
                 wake_socket,
                 sockets,
                 identity,

@@ -82,7 +82,7 @@ impl CoreResizer {
         self.halt.iter_mut().for_each(|(halt, _)| halt.note_sent(&outgoing.messages));
     }
 
-    pub(crate) fn has_moves(&self) -> bool {
+    fn has_moves(&self) -> bool {
         !self.moves.is_empty()
     }
 

@@ -15,11 +15,12 @@ use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
 use crate::node::config::Config;
 use crate::node::controller::windows::FROM_DISK;
-use crate::node::controller::windows::target;
+use crate::node::controller::windows::router;
 use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
 use crate::node::folder;
 use crate::node::snapshot_file::{Read, SnapshotReader};
-use crate::replication::stream_splitter::Window;
+use crate::replication::apply_queue::{ApplyQueue, RouteTask};
+use crate::replication::router::{Router, Window};
 use crate::resp::Error;
 use std::collections::HashSet;
 use std::io;
@@ -74,6 +75,8 @@ pub enum Reload {
 
 /// What the controller does next for a load.
 pub enum LoadStep {
+    /// Route a frame on a data core.
+    Route(RouteTask),
     /// Execute the window with this number.
     Apply(u64, Window),
     /// Replace the stores.
@@ -116,8 +119,8 @@ struct Load {
     began_ns: u64,
     /// The global operation that installs the new stores.
     replacing: Option<QueryId>,
-    /// A window that waits for all earlier ones.
-    next: Option<Window>,
+    queue: ApplyQueue,
+    router: Arc<Router>,
     in_flight: HashSet<u64>,
     /// Whether the window in flight locks all shards.
     together: bool,
@@ -263,15 +266,15 @@ impl LoadState {
         // writes to the old value.
         plan.keep_expired |= matches!(reload, Some(Reload::Rdb { .. }));
         let (settings, waker) = (Arc::new(config.settings()), waker.try_clone()?);
+        let router = Arc::new(router(registry, plan.owners.clone()));
         let source = if reload.map_or(config.flag("appendonly"), |reload| reload == Reload::Aof) {
             if reload.is_none() {
                 seed_aof_from_rdb(config).map_err(io::Error::other)?;
             }
-            let owners = plan.owners.clone();
-            let target = Box::new(move |args: &[&[u8]]| target(registry, &owners, args));
+            let router = router.clone();
             let may_truncate = config.flag("aof-load-truncated");
             let max_corrupt_tail = config.number("aof-load-corrupt-tail-max-size");
-            let request = reader::Request { names, plan, settings, may_truncate, max_corrupt_tail, registry, target };
+            let request = reader::Request { names, plan, settings, may_truncate, max_corrupt_tail, registry, router };
             Source::Log(LogReader::start(request, waker)?)
         } else {
             Source::Snapshot(SnapshotReader::start(snapshot_path(config), plan, settings, waker)?)
@@ -282,7 +285,8 @@ impl LoadState {
             facts: LoadFacts { began: seconds(), ..LoadFacts::default() },
             began_ns: clock::monotonic_ns(),
             replacing: None,
-            next: None,
+            queue: ApplyQueue::default(),
+            router,
             in_flight: HashSet::new(),
             together: false,
             ended: None,
@@ -294,29 +298,33 @@ impl LoadState {
     pub fn poll(&mut self) -> Option<LoadStep> {
         let load = self.load.as_mut()?;
         loop {
-            if load.replacing.is_some() || load.together || load.in_flight.len() >= Threshold::PiecesUnderWay.get() {
+            if load.replacing.is_some() {
                 return None;
             }
-            if load.ended.is_some() || load.next.as_ref().is_some_and(|window| window.together) {
-                if !load.in_flight.is_empty() {
-                    return None;
-                }
-                if let Some(directory) = load.ended.take() {
-                    let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
-                    self.has_log = directory.as_ref().is_some_and(|directory| !directory.is_empty());
-                    self.load = None;
-                    return Some(LoadStep::Finish(directory, seconds));
-                }
+            if let Some(task) = load.queue.take_tasks(&load.router).next() {
+                return Some(LoadStep::Route(task));
             }
-            if let Some(window) = load.next.take() {
-                self.windows += 1;
-                let number = self.windows | FROM_DISK;
-                if window.commands.is_empty() {
-                    continue;
+            let has_room = !load.together && load.in_flight.len() < Threshold::PiecesUnderWay.get();
+            let may_run = |window: &Window| has_room && (!window.together || load.in_flight.is_empty());
+            match load.queue.pop_if(&load.router, may_run) {
+                Err(reason) => return Some(LoadStep::Fail(reason)),
+                Ok(Some(window)) if window.parts.is_empty() => continue,
+                Ok(Some(window)) => {
+                    self.windows += 1;
+                    load.together = window.together;
+                    load.in_flight.insert(self.windows | FROM_DISK);
+                    return Some(LoadStep::Apply(self.windows | FROM_DISK, window));
                 }
-                load.together = window.together;
-                load.in_flight.insert(number);
-                return Some(LoadStep::Apply(number, window));
+                Ok(None) => {}
+            }
+            if let Some(directory) = load.ended.take_if(|_| load.queue.is_empty() && load.in_flight.is_empty()) {
+                let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
+                self.has_log = directory.as_ref().is_some_and(|directory| !directory.is_empty());
+                self.load = None;
+                return Some(LoadStep::Finish(directory, seconds));
+            }
+            if load.ended.is_some() || load.queue.waiting() > Threshold::LinkInput.get() {
+                return None;
             }
             let event = match &load.source {
                 Source::Log(reader) => reader.event(),
@@ -332,7 +340,7 @@ impl LoadState {
                 reader::Event::Total(bytes) => load.facts.total = bytes,
                 reader::Event::Progress(bytes) => load.facts.loaded = bytes,
                 reader::Event::Offset(offset) => self.log_offset = Some(offset),
-                reader::Event::Window(window) => load.next = Some(window),
+                reader::Event::Frame(frame) => load.queue.push(frame),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
                 reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),
                 reader::Event::Missing if self.reload.is_none() => load.ended = Some(None),

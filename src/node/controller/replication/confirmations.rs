@@ -1,27 +1,21 @@
 //! Confirms replies that wait for `ack-policy` or `read-policy` on the data cores.
 //!
-//! A request covers all log batches received before it. Once those are sequenced, it waits for the replicas and the disk.
+//! A request covers all batches that were submitted before it. Once the commit log has sequenced those, it waits for the replicas and the disk.
 //! The lease is checked last: a node that holds it now had not been replaced when it executed the commands.
 
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::{Notice, ThreadId};
-use crate::node::controller::now;
+use crate::replication::commit::ConfirmRequest;
 use std::collections::VecDeque;
 
 /// Set in the AOF sync tickets of confirmations, and in no client id.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
-const ACTIVE_MS: u64 = 10;
-
 #[derive(Default)]
 pub struct Confirmer {
-    /// Until when more requests are expected.
-    active_until: u64,
-    /// Requests that wait for the sequencer, with the last batch of each core.
-    unsequenced: VecDeque<(Vec<u64>, Confirmation)>,
-    /// The other requests, in one FIFO queue per policy.
+    /// One FIFO queue per policy.
     sequenced: Vec<VecDeque<Confirmation>>,
     /// The last fsync requested, and the last completed.
     syncs: u64,
@@ -39,28 +33,15 @@ struct Confirmation {
 }
 
 impl Confirmer {
-    /// Returns whether no client has waited lately. While some do, writes and the request for acknowledgements share one send.
-    pub fn is_idle(&self) -> bool {
-        self.unsequenced.is_empty() && now().mono_ms >= self.active_until
-    }
-
-    /// Queues a request that covers each core's log up to its entry in `batches`.
-    pub fn push(&mut self, core: ThreadId, ticket: u64, policy: AckPolicy, batches: Vec<u64>, timeout: u64, now: u64) {
-        let request = Confirmation { core, ticket, policy, deadline: now + timeout, offset: 0, sync: 0 };
-        self.unsequenced.push_back((batches, request));
-        self.active_until = now + ACTIVE_MS;
-    }
-
-    /// Returns the policy of the oldest request if `sequenced` covers its batches.
-    pub fn next_sequenced(&self, sequenced: &[u64]) -> Option<AckPolicy> {
-        let (batches, request) = self.unsequenced.front()?;
-        batches.iter().zip(sequenced).all(|(batch, last)| batch <= last).then_some(request.policy)
-    }
-
-    /// Makes the oldest request wait for acknowledgements of `offset` and for the next fsync.
-    pub fn await_acks(&mut self, offset: u64) {
-        let Some((_, request)) = self.unsequenced.pop_front() else { return };
-        let request = Confirmation { offset, sync: self.syncs + 1, ..request };
+    /// Makes a request wait for acknowledgements of `offset` and for the next fsync, for `timeout` milliseconds.
+    pub fn push(
+        &mut self,
+        ConfirmRequest { core, ticket, policy, made_ms }: ConfirmRequest,
+        offset: u64,
+        timeout: u64,
+    ) {
+        let (core, deadline, sync) = (core.into(), made_ms + timeout, self.syncs + 1);
+        let request = Confirmation { core, ticket, policy, deadline, offset, sync };
         match self.sequenced.iter_mut().find(|queue| queue[0].policy == request.policy) {
             Some(queue) => queue.push_back(request),
             None => self.sequenced.push([request].into()),

@@ -13,10 +13,8 @@ use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
 use crate::node::loader::{Event, SnapshotLoader, Spool};
 use crate::replication::LinkId;
 use crate::replication::upstream::LoadedSnapshot;
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use bytes::Bytes;
+use std::io;
 use std::sync::Arc;
 
 /// A snapshot whose stores are being installed.
@@ -54,7 +52,7 @@ impl FullSync {
     }
 
     /// Passes bytes to the loader, and stops reading from the primary when its queue fills up.
-    pub fn push(&mut self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
+    pub fn push(&mut self, bytes: Bytes, outgoing: &mut Outgoing) {
         let Some(loader) = &mut self.loader else { return };
         let was_full = loader.is_full();
         loader.push(bytes);
@@ -114,32 +112,4 @@ pub fn spool(config: &Config, is_aof_off: bool) -> Spool {
     let is_temporary = config.flag("rdb-del-sync-files") && !has_save_points(config) && is_aof_off;
     let unfinished = config.dir().join(format!("temp-{}.{}.rdb", clock::unix_us(), std::process::id()));
     Spool { unfinished, path: (!is_temporary).then(|| snapshot_path(config)) }
-}
-
-/// A primary's snapshot in a temporary file, for replicas that need its length first.
-#[derive(Default)]
-pub struct SpooledSnapshot {
-    file: Option<File>,
-    /// Whether a part is missing, so that nothing may be read.
-    has_failed: bool,
-}
-
-impl SpooledSnapshot {
-    pub fn append(&mut self, bytes: &[u8], dir: &Path) -> io::Result<()> {
-        let result = match &mut self.file {
-            _ if self.has_failed => Ok(()),
-            Some(file) => file.write_all(bytes),
-            None => tempfile::tempfile_in(dir).and_then(|file| self.file.insert(file).write_all(bytes)),
-        };
-        result.inspect_err(|_| (self.file, self.has_failed) = (None, true))
-    }
-
-    pub fn read(&self, from: u64, count: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; count];
-        self.file
-            .as_ref()
-            .ok_or_else(|| io::Error::other("it could not be written"))?
-            .read_exact_at(&mut bytes, from)?;
-        Ok(bytes)
-    }
 }

@@ -4,7 +4,7 @@ use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, se
 use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Node, encode};
-use crate::replication::sequencer::Sequencer;
+use crate::replication::commit::CommitLog;
 
 const CLIENTS: usize = 4;
 
@@ -79,11 +79,11 @@ fn assert_in_order(stream: &[u8], sent: [usize; CLIENTS], seed: u64) {
 fn the_logs_of_a_primary_and_of_its_replica_have_no_write_without_those_that_its_client_sent_before() {
     for seed in 0..200 {
         let (mut primary, sent) = play(seed, false);
-        let (stream, _) = sequenced(&mut primary, Sequencer::default());
+        let (stream, _) = sequenced(&mut primary, CommitLog::default());
         assert_in_order(&stream, sent, seed);
         let mut replica = logging_replica(3, seed);
-        let sequencer = execute(&mut replica, &stream);
-        assert_in_order(&sequenced(&mut replica, sequencer).0, sent, seed);
+        let log = execute(&mut replica, &stream);
+        assert_in_order(&sequenced(&mut replica, log).0, sent, seed);
         assert_eq!(digest(&mut replica), digest(&mut primary), "seed {seed}");
     }
 }
@@ -92,7 +92,7 @@ fn the_logs_of_a_primary_and_of_its_replica_have_no_write_without_those_that_its
 fn plain_pipelines_need_no_transaction_for_that() {
     for seed in 0..100 {
         let (mut primary, sent) = play(seed, true);
-        let (stream, _) = sequenced(&mut primary, Sequencer::default());
+        let (stream, _) = sequenced(&mut primary, CommitLog::default());
         assert_in_order(&stream, sent, seed);
         assert!(!String::from_utf8_lossy(&stream).contains("MULTI"), "seed {seed}");
     }

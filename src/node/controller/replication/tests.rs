@@ -2,7 +2,7 @@
 //! too. With whole data planes, and no thread or socket.
 
 use crate::base::ids::{CoreId, Db, QueryId};
-use crate::contract::log::LogPart;
+use crate::base::lock::lock;
 use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
@@ -13,16 +13,18 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::testing::{Node, encode, encode_words, next_moment};
 use crate::data::store::Progress;
 use crate::node::controller::rdb::header::header;
-use crate::node::controller::windows::target;
-use crate::node::controller::windows::{make_round, spread};
+use crate::node::controller::windows::{make_round, router, spread};
 use crate::replication::SnapshotFacts;
-use crate::replication::merge::Merge;
-use crate::replication::sequencer::Sequencer;
-use crate::replication::stream_splitter::StreamSplitter;
+use crate::replication::commit::disk::DiskSink;
+use crate::replication::commit::{CommitLog, Effort, Sink};
+use crate::replication::framer::Framer;
+use crate::replication::router::Cursor;
+use crate::replication::sequencer::batch::Prepared;
 use crate::slot::owner::OwnerMap;
+use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::sample::select;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
@@ -81,64 +83,61 @@ pub(super) fn digest(node: &mut Node) -> String {
 
 /// The stream that the cores logged, and the place of the cut in it.
 fn stream(node: &mut Node) -> (Vec<u8>, Option<usize>) {
-    sequenced(node, Sequencer::default())
+    sequenced(node, CommitLog::default())
 }
 
-/// The same, by a sequencer that may have been told of rounds.
-pub(super) fn sequenced(node: &mut Node, mut sequencer: Sequencer) -> (Vec<u8>, Option<usize>) {
-    let (mut merge, mut stream, mut cut) = (Merge::new(node.planes.len()), Vec::new(), None);
-    let mut selected = None;
+/// The same, by a commit log that may expect rounds. Its AOF shows a replica's commands too.
+pub(super) fn sequenced(node: &mut Node, mut log: CommitLog) -> (Vec<u8>, Option<usize>) {
+    let (file, mut cut) = (Arc::new(File::default()), None);
+    log.disk().begin_file(Some(file.clone()));
     while let Some(batch) = node.logs.pop_front() {
-        merge.push(batch);
-        std::iter::from_fn(|| merge.next()).for_each(|batch| sequencer.push(batch));
-        while let Some(batch) = sequencer.pop() {
-            let mut start = 0;
-            for part in &batch.parts {
-                match *part {
-                    LogPart::Commands { db, end, .. } => {
-                        if selected.replace(db) != Some(db) {
-                            stream.extend(encode(&format!("SELECT {db}")));
-                        }
-                        stream.extend_from_slice(&batch.bytes[start..end]);
-                        start = end;
-                    }
-                    LogPart::Cut(_) => (cut, selected) = (Some(stream.len()), None),
-                    LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
-                }
-            }
+        log.submit(Prepared::new(*batch));
+        log.take_work().jobs.iter().for_each(|job| log.finish(job, job.run()));
+        if log.take_cut().is_some() {
+            cut = Some(lock(&file.0).len());
+            log.disk().forget_db();
+            log.resume();
         }
     }
-    assert!(merge.is_empty() && sequencer.released() == sequencer.taken(), "batches wait for each other");
-    (stream, cut)
+    assert_eq!(log.sequenced(), log.position(), "batches wait for each other");
+    (std::mem::take(&mut lock(&file.0)), cut)
 }
 
-/// Executes a stream on a replica, whose cores may take their parts in any order.
-/// Returns the sequencer for its own log.
-pub(super) fn execute(node: &mut Node, stream: &[u8]) -> Sequencer {
-    let mut sequencer = Sequencer::default();
-    let cores = node.planes.len();
-    let owners = OwnerMap::even(cores);
-    let mut splitter = StreamSplitter::new(Db(0));
-    splitter.push(stream);
-    let mut number = 0;
-    while let Some(window) = splitter.next(|args| target(&REGISTRY, &owners, args)).unwrap() {
-        number += 1;
+#[derive(Default)]
+struct File(Mutex<Vec<u8>>);
+
+impl Sink for File {
+    fn drive(&self, _: Effort) {}
+}
+
+impl DiskSink for File {
+    fn push(&self, chunks: &mut Vec<Bytes>, _: u64, _: bool) {
+        lock(&self.0).extend(chunks.drain(..).flatten());
+    }
+}
+
+/// Executes a stream on a replica, whose cores may take their parts in any order. Returns its commit log.
+pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
+    let (mut log, cores, mut framer) = (CommitLog::default(), node.planes.len(), Framer::new(Db(0)));
+    framer.input().extend_from_slice(stream);
+    let frame = framer.next_frame().unwrap_or_default();
+    assert_eq!(frame.bytes, stream);
+    for (number, window) in (1..).zip(router(&REGISTRY, OwnerMap::even(cores)).route(&frame, Cursor::start(&frame))) {
         let together = window.together;
         if together {
             node.settle();
         }
-        let mut messages = spread(number, window, cores);
+        let mut messages = spread(number, window);
         if let Some(share) = (cores > 1).then(|| make_round(number, &mut messages)).flatten() {
-            sequencer.expect(share, next_moment());
+            log.expect(share, next_moment());
         }
         node.say(cores, messages);
         if together {
             node.settle();
         }
     }
-    assert_eq!(splitter.waiting(), 0);
     node.settle();
-    sequencer
+    log
 }
 
 /// Loads the parts of a snapshot into the replica.

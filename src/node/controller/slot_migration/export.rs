@@ -3,7 +3,7 @@
 //! Changes after the cut are taken from the sequenced log and buffered until the snapshot is sent. An export fails if that
 //! buffer exceeds `client-output-buffer-limit replica`.
 
-mod changes;
+pub(super) mod changes;
 
 use super::{HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
 use crate::base::ids::{CoreId, Db};
@@ -11,7 +11,7 @@ use crate::base::limits;
 use crate::base::simulation::Threshold;
 use crate::cluster::Cluster;
 use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
-use crate::contract::log::{Audience, LogBatch, LogPart, select};
+use crate::contract::log::select;
 use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
@@ -19,7 +19,6 @@ use crate::cores::clock;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::registry::Registry;
 use crate::data::store::Progress;
 use crate::node::config::Config;
 use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
@@ -321,36 +320,28 @@ impl Export {
         Ok(self.transmit(outgoing))
     }
 
-    /// Queues the logged commands that follow the cut and touch the migrating slots.
+    /// Starts the snapshot, whose cut the commit log has reached.
+    pub fn on_cut(&mut self, cores: usize, outgoing: &mut Outgoing) -> Option<ExportEvent> {
+        self.is_cut = true;
+        self.owed =
+            (0..cores as u8).flat_map(|core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get())).collect();
+        self.transmit(outgoing)
+    }
+
+    /// Queues logged commands on the migrating slots, if they follow the cut.
     pub fn record(
         &mut self,
-        batch: &LogBatch,
-        registry: &Registry,
+        changes: Vec<(Db, Option<Vec<u8>>)>,
         config: &Config,
-        cores: usize,
         outgoing: &mut Outgoing,
     ) -> ExportResult {
-        let mut start = 0;
-        for part in &batch.parts {
-            match *part {
-                LogPart::Commands { db, to, end } => {
-                    let commands = &batch.bytes[std::mem::replace(&mut start, end)..end];
-                    if self.is_cut && to != Audience::Disk {
-                        let kept =
-                            changes::filter(registry, &self.job.slots, commands).ok_or("all keys were deleted")?;
-                        self.push_changes(db, kept);
-                    }
-                }
-                LogPart::Cut(number) if number == self.number => {
-                    self.is_cut = true;
-                    self.owed = (0..cores as u8)
-                        .flat_map(|core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get()))
-                        .collect();
-                }
-                LogPart::Cut(_) | LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => {}
-            }
+        if !self.is_cut {
+            return Ok(None);
         }
-        let limit = if self.is_cut { config.settings().output_limit_replica.hard as usize } else { 0 };
+        for (db, commands) in changes {
+            self.push_changes(db, commands.ok_or("all keys were deleted")?);
+        }
+        let limit = config.settings().output_limit_replica.hard as usize;
         if limit > 0 && self.bytes > limit {
             return Err("the slots change faster than they can be sent".into());
         }
@@ -358,13 +349,11 @@ impl Export {
     }
 
     fn push_changes(&mut self, db: Db, mut commands: Vec<u8>) {
-        if !commands.is_empty() {
-            if self.selected.replace(db) != Some(db) {
-                commands.splice(..0, select(db));
-            }
-            self.bytes += commands.len();
-            self.changes.push_back(commands);
+        if self.selected.replace(db) != Some(db) {
+            commands.splice(..0, select(db));
         }
+        self.bytes += commands.len();
+        self.changes.push_back(commands);
     }
 
     /// Sends queued data as backpressure allows. Reports once that the whole snapshot has been sent.
@@ -469,7 +458,7 @@ impl Export {
     fn send(&mut self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
         if let Some(link) = self.link {
             self.in_flight += bytes.len();
-            outgoing.streams.push(StreamCommand::Send(link, bytes));
+            outgoing.send_stream(link, bytes);
         }
     }
 

@@ -17,15 +17,14 @@ use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::data::plane::registry::Registry;
 use crate::node::config::Config;
 use crate::node::controller::windows::spread;
 use crate::node::controller::{AofState, ClusterDriver, FOR_SLOTS, FanOut, Then, now};
 use crate::node::folder;
 use crate::replication::LinkId;
+use crate::replication::router::Router;
 use crate::resp::Error;
 use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
 use state::{Import, Stage};
 use std::path::PathBuf;
@@ -93,11 +92,9 @@ impl Imports {
         self.is_throttled = is_throttled;
     }
 
-    pub fn add(&mut self, job: Job, link: Option<LinkId>, input: &[u8]) -> u64 {
+    pub fn add(&mut self, job: Job, source: Option<(LinkId, Arc<Router>)>) -> u64 {
         self.last += 1;
-        let mut import = Import::new(job, self.last, link);
-        import.receive(input);
-        self.active.push(import);
+        self.active.push(Import::new(job, self.last, source));
         self.last
     }
 
@@ -144,8 +141,6 @@ impl Imports {
     pub fn poll(
         &mut self,
         cluster: &Cluster,
-        registry: &Registry,
-        owners: &OwnerMap,
         cores: &mut FanOut<Then>,
         outgoing: &mut Outgoing,
     ) -> Option<ImportEvent> {
@@ -167,13 +162,14 @@ impl Imports {
                 import.send(b"+OK\r\n".to_vec(), outgoing);
             }
             let number = import.number();
-            match import.next_window(registry, owners, self.is_throttled) {
+            match import.next_window(self.is_throttled, cores, outgoing) {
                 Ok(None) => {
                     import.apply_backpressure(outgoing);
                     index += 1;
                 }
                 Ok(Some(window)) if window.together => {
-                    let args: Vec<&[u8]> = window.spans.iter().map(|span| span.of(&window.stream)).collect();
+                    let spans = window.parts.iter().flat_map(|(_, part)| &part.spans);
+                    let args: Vec<&[u8]> = spans.map(|span| span.of(&window.frame)).collect();
                     match import.on_control(&args, cluster.is_strict(import.job.source)) {
                         Ok(None) => {}
                         Ok(event) => return event,
@@ -183,7 +179,7 @@ impl Imports {
                 Ok(Some(window)) => {
                     self.last += 1;
                     let id = self.last | FOR_SLOTS;
-                    import.windows().send(id, spread(id, window, cores.count()), outgoing);
+                    import.windows().send(id, spread(id, window), false, outgoing);
                 }
                 Err(reason) => self.fail(number, &reason, cores, outgoing),
             }
@@ -285,7 +281,7 @@ impl Imports {
         let partial: Vec<Slot> = populated.extract_if(.., is_partial).collect();
         self.is_file_stale = true;
         if let Some(owner) = partial.first().and_then(|slot| cluster.other_owner(*slot)) {
-            self.add(Job::new(new_name(), false, partial.into_iter().collect(), owner, cluster.my_id()), None, &[]);
+            self.add(Job::new(new_name(), false, partial.into_iter().collect(), owner, cluster.my_id()), None);
             self.hide(Then::Nothing, cores, outgoing);
         }
     }

@@ -26,7 +26,7 @@ impl Rejections {
         let error = format!("-ERR {reason}");
         let frame = if is_established { format!("*1\r\n${}\r\n{error}\r\n", error.len()) } else { error + "\r\n" };
         self.0.push_back((link, now + LINGER_MS));
-        [StreamCommand::Send(link, frame.into_bytes()), StreamCommand::Pause(link, false)]
+        [StreamCommand::Send(link, frame.into()), StreamCommand::Pause(link, false)]
     }
 
     /// Closes the connections whose time is up.

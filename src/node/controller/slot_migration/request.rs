@@ -42,7 +42,7 @@ impl Request {
         let ranges = self.job.range_args();
         let mut args: Vec<&[u8]> = vec![b"CLUSTER", b"MIGRATESLOTS", b"SLOTSRANGE"];
         args.extend(ranges.iter().map(String::as_bytes).chain([&b"NODE"[..], self.job.target.as_bytes()]));
-        outgoing.streams.push(StreamCommand::Send(self.link, [auth.unwrap_or_default(), encode(&args)].concat()));
+        outgoing.send_stream(self.link, [auth.unwrap_or_default(), encode(&args)].concat());
     }
 
     /// Reads the source's replies, and closes the connection after the last.

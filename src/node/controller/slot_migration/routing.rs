@@ -1,14 +1,17 @@
 //! Connects slot migrations to the cluster, replication and the AOF.
 
+use super::export::changes::filter;
 use super::export::{Export, ExportEvent, ExportResult};
 use super::import::ImportEvent;
 use super::import::state::Stage;
+use super::import::state::router;
 use super::request::{Request, parse_filter};
 use super::{ExportStep, ImportStep, Outcome};
+use crate::base::ids::Db;
 use crate::cluster::Cluster;
 use crate::cluster::command::confirmation_timeout_ms;
-use crate::contract::log::LogBatch;
 use crate::cores::bus::driver::Outgoing;
+use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::node::controller::connections::adopt;
@@ -16,8 +19,11 @@ use crate::node::controller::{
     ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, borrowed, cluster_disabled, now, refusal,
 };
 use crate::replication::LinkId;
+use crate::replication::apply_queue::Framing;
 use crate::replication::primary::DiskWait;
 use crate::resp::{Error, Reply};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The interval at which an import rechecks the number of online replicas.
 const RECHECK_MS: u64 = 1000;
@@ -61,7 +67,7 @@ impl Controller {
             b"import" => {
                 let cluster = self.cluster.as_ref().map(|driver| &driver.cluster);
                 let (link, host, port) = self.migrations.request(rest, cluster, &mut self.replication, reply)?;
-                self.connect_stream(link, host, port, outgoing);
+                self.connect_stream(link, Direction::Out, host, port, outgoing);
             }
             b"status" => self.migrations.write_tasks(parse_filter(rest)?, reply),
             b"cancel" if !rest.is_empty() => {
@@ -106,6 +112,7 @@ impl Controller {
         }
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
         let max_pause_ms = self.config.number("cluster-slot-migration-write-pause-timeout");
+        self.take_exported(outgoing);
         self.with_export(outgoing, |export, _, outgoing| export.tick(now, timeout, max_pause_ms, outgoing));
         let failed = Outcome::Failed("the source did not start the migration");
         self.migrations.end_requests(|request| request.is_late(now, timeout), failed, &self.config, outgoing);
@@ -129,9 +136,11 @@ impl Controller {
             Ok(Some(ExportEvent::Connect(host, port))) => {
                 let link = self.replication.new_link();
                 self.migrations.exports[0].connect(link);
-                self.connect_stream(link, host, port, outgoing);
+                self.connect_stream(link, Direction::Out, host, port, outgoing);
             }
             Ok(Some(ExportEvent::Established)) => {
+                let (registry, slots) = (self.registry, self.migrations.exports[0].job.slots.clone());
+                self.replication.log().set_export(Some(Arc::new(move |bytes| filter(registry, &slots, bytes))));
                 self.with_replication(outgoing, |replication| replication.log_for_slots(true));
                 self.advance_exports(outgoing);
             }
@@ -157,10 +166,14 @@ impl Controller {
         self.run_export(result, outgoing);
     }
 
-    pub(crate) fn record_for_export(&mut self, batch: &LogBatch, outgoing: &mut Outgoing) {
+    /// Passes the changes that the commit log has collected to the current export.
+    pub(crate) fn take_exported(&mut self, outgoing: &mut Outgoing) {
         let Some(export) = self.migrations.exports.front_mut() else { return };
-        let result = export.record(batch, self.registry, &self.config, self.cores.count(), outgoing);
-        self.run_export(result, outgoing);
+        let changes = self.replication.log().take_exported();
+        if !changes.is_empty() {
+            let result = export.record(changes, &self.config, outgoing);
+            self.run_export(result, outgoing);
+        }
     }
 
     pub(crate) fn poll_export(&mut self, link: LinkId, outgoing: &mut Outgoing) {
@@ -200,6 +213,7 @@ impl Controller {
         driver.cluster.withdraw();
         export.close(&mut self.cores, outgoing);
         self.migrations.archive(export.job, outcome, &self.config);
+        self.replication.log().set_export(None);
         self.with_replication(outgoing, |replication| replication.log_for_slots(false));
     }
 
@@ -210,8 +224,12 @@ impl Controller {
         let job = self.migrations.admit(&borrowed(&handoff.command), cluster, is_ready);
         let job = job.inspect_err(|error| log::warn!("Rejected a slot import from {}: {error}", handoff.addr))?;
         let link = self.replication.new_link();
-        let number = self.migrations.imports.add(job, Some(link), &handoff.input);
-        adopt(handoff, link, true, outgoing);
+        let router = router(self.registry, self.owners.clone(), job.slots.clone());
+        let number = self.migrations.imports.add(job, Some((link, router.clone())));
+        adopt(handoff, link, Direction::In, true, outgoing);
+        let framing = Framing { router, read_delay: Duration::ZERO };
+        let first = vec![std::mem::take(&mut handoff.input).into()];
+        outgoing.streams.push(StreamCommand::StartFraming(link, framing, Db(0), first));
         // Queued actions may still delete these slots, if this node has just lost them.
         self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
         Ok(())
@@ -219,7 +237,7 @@ impl Controller {
 
     pub(crate) fn advance_imports(&mut self, outgoing: &mut Outgoing) {
         while let Some(ClusterDriver { cluster, .. }) = &self.cluster {
-            match self.migrations.imports.poll(cluster, self.registry, &self.owners, &mut self.cores, outgoing) {
+            match self.migrations.imports.poll(cluster, &mut self.cores, outgoing) {
                 None => return,
                 Some(ImportEvent::Sync(number)) => {
                     self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing)

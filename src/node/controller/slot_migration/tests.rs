@@ -9,10 +9,15 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::node::controller::FanOut;
+use crate::replication::router::{Router, Target};
 
 fn job(is_export: bool) -> Job {
     let node = NodeId::parse(&[b'a'; 40]).unwrap();
     Job::new("job".into(), is_export, Slot::all().take(3).collect(), node, node)
+}
+
+fn source() -> Option<(LinkId, Arc<Router>)> {
+    Some((LinkId(1), Arc::new(Router::new(1, Box::new(|_| Target::Alone)))))
 }
 
 #[test]
@@ -31,7 +36,7 @@ fn an_export_needs_all_replies_and_rejects_an_early_failover_request() {
 
 #[test]
 fn an_import_reveals_its_keys_only_after_the_source_has_paused() {
-    let mut import = Import::new(job(false), 1, Some(LinkId(1)));
+    let mut import = Import::new(job(false), 1, source());
     assert_eq!(import.on_durable(), None);
     import.enter(Stage::Syncing);
     assert_eq!(import.on_durable(), Some(Stage::PreparingClaim));
@@ -60,7 +65,7 @@ fn slots_count_as_lost_until_their_batch_is_done() {
 #[test]
 fn a_failed_import_hides_its_keys_again_and_deletes_them_once() {
     let (mut imports, cores, outgoing) = (Imports::default(), &mut FanOut::new(1), &mut Outgoing::default());
-    let number = imports.add(job(false), Some(LinkId(1)), &[]);
+    let number = imports.add(job(false), source());
     imports.get(number).unwrap().enter(Stage::Requested);
     assert!(imports.get(number).unwrap().clean_up().is_none());
     imports.fail(number, "first", cores, outgoing);

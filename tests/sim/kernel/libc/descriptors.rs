@@ -74,6 +74,18 @@ pub fn wait_for<T>(
     }
 }
 
+/// Implements `poll`, whose flags have the values of the `EPOLL*` ones.
+fn wait_for_entries(entries: &mut [libc::pollfd], timeout: Option<u64>) -> Result<c_int, Errno> {
+    let objects = entries.iter().map(|entry| object(entry.fd)).collect::<Result<Vec<_>, _>>()?;
+    let ready = wait_for(&objects, timeout, |kernel| {
+        for (entry, object) in entries.iter_mut().zip(&objects) {
+            entry.revents = (kernel.readiness(*object) & (c_int::from(entry.events) | EPOLLERR | EPOLLHUP)) as i16;
+        }
+        Some(entries.iter().filter(|entry| entry.revents != 0).count()).filter(|ready| *ready > 0).ok_or(EAGAIN)
+    });
+    Ok(ready.unwrap_or(0) as c_int)
+}
+
 fn milliseconds(timeout: c_int) -> Option<u64> {
     u64::try_from(timeout).ok().map(|timeout| timeout * MS)
 }
@@ -175,16 +187,11 @@ replace! {
         wait_for_events(fd, events, limit, timeout)
     }
 
-    // The `POLL*` flags have the values of the `EPOLL*` ones.
     fn poll(entries: *mut libc::pollfd, count: libc::nfds_t, timeout: c_int) -> c_int {
-        let entries = std::slice::from_raw_parts_mut(entries, count as usize);
-        let objects = entries.iter().map(|entry| object(entry.fd)).collect::<Result<Vec<_>, _>>()?;
-        let ready = wait_for(&objects, milliseconds(timeout), |kernel| {
-            for (entry, object) in entries.iter_mut().zip(&objects) {
-                entry.revents = (kernel.readiness(*object) & (c_int::from(entry.events) | EPOLLERR | EPOLLHUP)) as i16;
-            }
-            Some(entries.iter().filter(|entry| entry.revents != 0).count()).filter(|ready| *ready > 0).ok_or(EAGAIN)
-        });
-        Ok(ready.unwrap_or(0) as c_int)
+        wait_for_entries(std::slice::from_raw_parts_mut(entries, count as usize), milliseconds(timeout))
+    }
+
+    fn ppoll(entries: *mut libc::pollfd, count: libc::nfds_t, timeout: *const libc::timespec, mask: *const libc::sigset_t) -> c_int {
+        wait_for_entries(std::slice::from_raw_parts_mut(entries, count as usize), timeout.as_ref().map(system::nanoseconds))
     }
 }

@@ -5,6 +5,7 @@
 //! ```
 
 use super::{AofState, State, names};
+use crate::base::lock::lock;
 use crate::base::simulation::RarePath;
 use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::writer::{Incr, Task};
@@ -88,8 +89,8 @@ impl AofState {
             State::Waiting => Incr::Temporary,
             State::On => Incr::Listed,
         };
-        self.submit();
-        (self.selected, self.annotated, self.accepts) = (None, None, incr != Incr::None);
+        // The commit log has stopped at the cut, so no append comes between these two.
+        self.feed(incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
     }
 
@@ -98,8 +99,7 @@ impl AofState {
         match result {
             Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
-                self.submit();
-                if self.annotated.is_some() {
+                if lock(&self.log).disk().has_offset() {
                     // The base has no offset, and the files that have one are about to be deleted.
                     self.writer.give(Task::Persist);
                 }
@@ -122,8 +122,7 @@ impl AofState {
     pub fn abort_rewrite(&mut self, retry: bool) {
         self.facts.scheduled |= retry || self.needs_rewrite();
         if self.state == State::Waiting {
-            self.accepts = false;
-            self.pending.clear();
+            self.feed(false);
         }
         if self.state != State::Off {
             self.writer.give(Task::GiveUp);
@@ -150,7 +149,7 @@ impl AofState {
 
     pub fn rewritten(&mut self) {
         RarePath::AofRewriteFinished.reached();
-        self.facts.base = self.sizes.base + self.sizes.incr;
+        self.facts.base = self.facts().current;
         (self.facts.failed, self.facts.failures) = (false, 0);
         // Damage after the cut has scheduled another rewrite.
         self.damaged &= self.facts.scheduled;

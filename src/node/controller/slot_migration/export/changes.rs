@@ -1,10 +1,11 @@
-//! Filters the log for commands on migrating slots.
+//! Filters the log for commands on migrating slots. Data cores run this as part of a commit.
 
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use smallvec::SmallVec;
 
 /// Returns the `commands` that touch `slots`, or `None` if one flushes or swaps a database.
 pub fn filter(registry: &Registry, slots: &SlotSet, commands: &[u8]) -> Option<Vec<u8>> {
@@ -16,7 +17,7 @@ pub fn filter(registry: &Registry, slots: &SlotSet, commands: &[u8]) -> Option<V
         let Parsed::Command { consumed } = parse::parse(rest, &mut parser, &Limits::primary(), &mut spans) else {
             break;
         };
-        let args: Vec<&[u8]> = spans.iter().map(|span| span.of(rest)).collect();
+        let args: SmallVec<[&[u8]; 16]> = spans.iter().map(|span| span.of(rest)).collect();
         at += consumed;
         let Some(command) = registry.find_logged(&args) else { continue };
         match command.spec.full_name() {

@@ -1,7 +1,6 @@
 //! The state machine of one import.
 
 use super::ImportEvent;
-use crate::base::ids::Db;
 use crate::base::simulation::Threshold;
 use crate::cluster::migration::handover::LEASE_MS;
 use crate::cluster::migration::replica_sync::awaits_replica_sync;
@@ -13,12 +12,14 @@ use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::data::rdb::shown;
 use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, syncslots};
-use crate::node::controller::{InFlightWindows, now, seconds};
+use crate::node::controller::{FanOut, InFlightWindows, Then, now, seconds};
 use crate::replication::LinkId;
-use crate::replication::stream_splitter::{StreamSplitter, Target, Window};
+use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
+use crate::replication::router::{Router, Target, Window};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
+use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -49,8 +50,8 @@ pub(crate) struct Import {
     number: u64,
     stage: Stage,
     link: Option<LinkId>,
-    splitter: StreamSplitter,
-    next: Option<Window>,
+    queue: ApplyQueue,
+    router: Option<Arc<Router>>,
     in_flight: InFlightWindows,
     /// Whether the deletion after a failure has started.
     is_dropped: bool,
@@ -64,15 +65,16 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    /// Creates an import. Without a `link` it stands for one that a restart interrupted.
-    pub fn new(job: Job, number: u64, link: Option<LinkId>) -> Import {
+    /// Creates an import. Without a `source` it stands for one that a restart interrupted.
+    pub fn new(job: Job, number: u64, source: Option<(LinkId, Arc<Router>)>) -> Import {
+        let (link, router) = source.unzip();
         Import {
             job,
             number,
             stage: if link.is_some() { Stage::Arriving } else { Stage::Interrupted },
             link,
-            splitter: StreamSplitter::new(Db(0)),
-            next: None,
+            queue: ApplyQueue::default(),
+            router,
             in_flight: InFlightWindows::default(),
             is_dropped: false,
             is_paused: false,
@@ -100,12 +102,12 @@ impl Import {
     }
 
     pub fn send(&self, bytes: Vec<u8>, outgoing: &mut Outgoing) {
-        outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes)));
+        outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes.into())));
     }
 
     /// Returns the bytes that are received but not yet dispatched.
     pub fn waiting(&self) -> usize {
-        self.splitter.waiting()
+        self.queue.waiting()
     }
 
     pub fn number(&self) -> u64 {
@@ -124,9 +126,10 @@ impl Import {
         &mut self.in_flight
     }
 
-    pub fn receive(&mut self, bytes: &[u8]) {
+    /// Takes a frame, or notes that a part of one has arrived.
+    pub fn receive(&mut self, frame: Option<QueuedFrame>) {
         self.received_at = now().mono_ms;
-        self.splitter.push(bytes);
+        frame.into_iter().for_each(|frame| self.queue.push(frame));
     }
 
     /// Returns the slots to empty before the import starts.
@@ -155,24 +158,22 @@ impl Import {
     /// Returns the next window that can run. A control message waits until all earlier windows are done.
     pub fn next_window(
         &mut self,
-        registry: &Registry,
-        owners: &OwnerMap,
         is_throttled: bool,
+        cores: &mut FanOut<Then>,
+        outgoing: &mut Outgoing,
     ) -> Result<Option<Window>, String> {
         let is_open = (Stage::WaitingForAck..Stage::Interrupted).contains(&self.stage);
-        if !is_open || self.in_flight.count() >= Threshold::PiecesUnderWay.get() {
-            return Ok(None);
-        }
-        if self.next.is_none() {
-            let next = self.splitter.next(|args| target(registry, owners, &self.job.slots, args));
-            self.next = next.map_err(|error| format!("protocol error from the source: {error}"))?;
-        }
-        Ok(self.next.take_if(|window| if window.together { self.in_flight.count() == 0 } else { !is_throttled }))
+        let Some(router) = self.router.as_ref().filter(|_| is_open) else { return Ok(None) };
+        self.queue.take_tasks(router).for_each(|task| cores.route(task, outgoing));
+        let in_flight = self.in_flight.count();
+        let has_room = !is_throttled && in_flight < Threshold::PiecesUnderWay.get();
+        let next = self.queue.pop_if(router, |window| if window.together { in_flight == 0 } else { has_room });
+        next.map_err(|error| format!("protocol error from the source: {error}"))
     }
 
-    /// Stops reading while complete commands are queued: leaving them in the socket saves a copy.
+    /// Stops reading while enough is queued to keep the data cores busy.
     pub fn apply_backpressure(&mut self, outgoing: &mut Outgoing) {
-        let is_full = !self.splitter.is_exhausted() && self.splitter.waiting() > Threshold::ApplyWindow.get();
+        let is_full = self.queue.waiting() > Threshold::LinkInput.get() / 2;
         if std::mem::replace(&mut self.is_paused, is_full) != is_full {
             outgoing.streams.extend(self.link.map(|link| StreamCommand::Pause(link, is_full)));
         }
@@ -245,22 +246,27 @@ impl Import {
     }
 }
 
+/// Returns the router for an import of `slots`.
+pub fn router(registry: &'static Registry, owners: OwnerMap, slots: Arc<SlotSet>) -> Arc<Router> {
+    Arc::new(Router::new(owners.cores().count(), Box::new(move |args| target(registry, &owners, &slots, args))))
+}
+
 /// Routes an imported command. Control messages and commands outside `slots` get a window of their own.
 fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
-    let Some(command) = registry.find_logged(args) else { return Target::Several };
+    let Some(command) = registry.find_logged(args) else { return Target::Alone };
     if !matches!(command.run, Run::Keyed(_))
         || !command.spec.arity_fits(args.len())
         || command.spec.reaches_any_key(args)
     {
-        return Target::Several;
+        return Target::Alone;
     }
     if command.single_key > 0 {
         let slot = Slot::of_key(args[usize::from(command.single_key)]);
-        return if slots.has(slot) { Target::Core(owners.of(slot)) } else { Target::Several };
+        return if slots.has(slot) { Target::Core(owners.of(slot)) } else { Target::Alone };
     }
     let mut keys = command.spec.key_indexes(args).into_iter().map(|position| Slot::of_key(args[position]));
     match keys.next() {
         Some(slot) if slots.has(slot) && keys.all(|other| other == slot) => Target::Core(owners.of(slot)),
-        _ => Target::Several,
+        _ => Target::Alone,
     }
 }

@@ -1,0 +1,275 @@
+//! The input of a connection that carries commands to apply: from a primary, or from the source of a slot migration.
+//!
+//! A thread reads the socket into a short queue, which the bus core takes from; when it does not, the socket fills up. The input is
+//! raw bytes during the handshake and the snapshot. After [`Reader::start_framing`] it is [frames](crate::replication::framer).
+
+use super::transport::Transport;
+use crate::base::ids::Db;
+use crate::base::limits;
+use crate::base::lock::{lock, wait_until};
+use crate::base::simulation::Threshold;
+use crate::cores::clock;
+use crate::cores::commit::GroupCommit;
+use crate::cores::unpinned;
+use crate::cores::wake::{self, WakeSocket, Waker};
+use crate::replication::apply_queue::{Framing, QueuedFrame};
+use crate::replication::framer::Framer;
+use crate::replication::pacing::Pacing;
+use bytes::{Buf, Bytes};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+/// A dead peer's buffered data arrives without gaps of this length.
+const DRAIN_IDLE: Duration = Duration::from_millis(20);
+
+/// A peer whose gaps add up to this is alive and still sending.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The reason for the end of a drained connection.
+pub const DRAINED: &str = "drained all input";
+
+/// Returns the size of a read while the stream is slow.
+fn small_read() -> usize {
+    Threshold::StreamRead.get() / 8
+}
+
+/// What a reader delivers.
+pub enum Input {
+    /// Raw bytes. They are empty if only a part of a frame has arrived, which shows that the peer is alive.
+    Bytes(Bytes),
+    /// Whole commands.
+    Frame(QueuedFrame),
+    /// The connection has ended for this reason.
+    End(String),
+}
+
+#[derive(Default)]
+struct State {
+    /// Input for the bus core or, once there is a framing, input that has yet to be framed.
+    raw: VecDeque<Bytes>,
+    frames: VecDeque<QueuedFrame>,
+    /// The bytes that wait for the bus core.
+    queued: usize,
+    framing: Option<Framing>,
+    /// The database with which framing starts.
+    start: Option<Db>,
+    has_partial_frame: bool,
+    end: Option<String>,
+    /// Whether the thread will wake the bus core after its read delay.
+    is_delaying: bool,
+    is_draining: bool,
+    is_closed: bool,
+}
+
+impl State {
+    fn has_room(&self) -> bool {
+        self.queued < Threshold::StreamRead.get()
+    }
+
+    fn has_input(&self) -> bool {
+        !self.frames.is_empty() || if self.raw.is_empty() { self.end.is_some() } else { self.framing.is_none() }
+    }
+
+    /// Returns the next bytes that were read before framing started.
+    fn unframed(&self) -> Option<Bytes> {
+        let first = self.raw.front().filter(|_| self.framing.is_some())?;
+        Some(first.slice(..first.len().min(Threshold::StreamRead.get())))
+    }
+}
+
+/// See the module's header.
+pub struct Reader {
+    state: Mutex<State>,
+    changed: Condvar,
+    /// Interrupts the thread's wait for input.
+    waker: Waker,
+}
+
+impl Reader {
+    /// Starts reading after the bytes that came `first`.
+    ///
+    /// # Errors
+    /// If its thread or its waker cannot be created.
+    pub fn start(transport: Arc<Transport>, first: Vec<u8>, commit: Arc<GroupCommit>) -> io::Result<Arc<Reader>> {
+        let (waker, wake_socket) = wake::waker()?;
+        let (queued, raw) = (first.len(), (!first.is_empty()).then(|| first.into()).into_iter().collect());
+        let state = Mutex::new(State { raw, queued, ..State::default() });
+        let reader = Arc::new(Reader { state, changed: Condvar::new(), waker });
+        let source =
+            Source { transport, wake_socket, wire: Vec::new(), is_busy: false, may_have_input: false, drain: None };
+        let thread = reader.clone();
+        unpinned::spawn("link-reader", move || thread.run(source, &commit)).map(|()| reader)
+    }
+
+    /// Returns the next input, and whether there is more. The bus core is woken only for the first.
+    pub fn take(&self) -> Option<(Input, bool)> {
+        let mut state = lock(&self.state);
+        let had_room = state.has_room();
+        let input = if let Some(frame) = state.frames.pop_front() {
+            state.queued -= frame.size();
+            Input::Frame(frame)
+        } else if !state.has_input() {
+            return std::mem::take(&mut state.has_partial_frame).then(|| (Input::Bytes(Bytes::new()), false));
+        } else if let Some(bytes) = state.raw.pop_front() {
+            state.queued -= bytes.len();
+            Input::Bytes(bytes)
+        } else {
+            Input::End(state.end.clone()?)
+        };
+        if !had_room && state.has_room() {
+            self.changed.notify_one();
+        }
+        Some((input, state.has_input()))
+    }
+
+    /// Delivers frames from now on, starting on database `db` with `first`, which the bus core has taken already.
+    pub fn start_framing(&self, framing: Framing, db: Db, first: Vec<Bytes>) {
+        self.change(|state| {
+            debug_assert!(state.framing.is_none());
+            first.into_iter().rev().filter(|bytes| !bytes.is_empty()).for_each(|bytes| state.raw.push_front(bytes));
+            (state.framing, state.start, state.queued) = (Some(framing), Some(db), 0);
+        });
+    }
+
+    /// Replaces the framing, if it has started.
+    pub fn reframe(&self, framing: Framing) {
+        lock(&self.state).framing.iter_mut().for_each(|current| *current = framing.clone());
+    }
+
+    /// Ends the connection once it is idle.
+    pub fn drain(&self) {
+        self.change(|state| state.is_draining = true);
+    }
+
+    /// Ends the thread.
+    pub fn close(&self) {
+        self.change(|state| state.is_closed = true);
+    }
+
+    /// Returns whether the bus core will be woken shortly, even without input.
+    pub fn is_delaying(&self) -> bool {
+        lock(&self.state).is_delaying
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        change(&mut lock(&self.state));
+        self.changed.notify_one();
+        self.waker.ring();
+    }
+
+    fn run(&self, mut source: Source, commit: &GroupCommit) {
+        let (mut framer, mut pacing) = (None, Pacing::default());
+        loop {
+            let has_work = |it: &State| it.is_closed || it.has_room() && (it.end.is_none() || it.unframed().is_some());
+            let mut state = wait_until(&self.changed, lock(&self.state), None, has_work);
+            if state.is_closed {
+                // The bus core may count on the wakeup after a delay.
+                return commit.wake_bus();
+            }
+            framer = state.start.take().map(Framer::new).or(framer);
+            let (framing, unframed, is_draining) = (state.framing.clone(), state.unframed(), state.is_draining);
+            drop(state);
+            let mut raw = Vec::new();
+            let buffer = framer.as_mut().map_or(&mut raw, Framer::input);
+            let result = match &unframed {
+                Some(bytes) => {
+                    buffer.extend_from_slice(bytes);
+                    Ok(bytes.len())
+                }
+                None => source.read(buffer, is_draining),
+            };
+            let frame = framer.as_mut().and_then(Framer::next_frame).zip(framing);
+            let frame = frame.map(|(frame, Framing { router, read_delay })| {
+                let is_fast = pacing.record(frame.size.0, frame.wants_ack, clock::monotonic_ns() / 1_000_000);
+                let is_short = result.as_ref().is_ok_and(|count| *count < small_read() * 3 / 4);
+                let delays = is_fast && is_short && !is_draining && !read_delay.is_zero();
+                (QueuedFrame::new(frame, &router), delays.then_some(read_delay))
+            });
+            if let Some(delay) = self.publish(result, raw, unframed.is_some(), frame, commit) {
+                std::thread::sleep(delay);
+                source.may_have_input = true;
+            }
+        }
+    }
+
+    /// Queues the outcome of one read. Returns the delay before the next.
+    fn publish(
+        &self,
+        result: io::Result<usize>,
+        mut raw: Vec<u8>,
+        was_unframed: bool,
+        frame: Option<(QueuedFrame, Option<Duration>)>,
+        commit: &GroupCommit,
+    ) -> Option<Duration> {
+        raw.shrink_to_fit();
+        let mut state = lock(&self.state);
+        let had_input = state.has_input();
+        match result {
+            Ok(count) if was_unframed => {
+                state.raw[0].advance(count);
+                state.raw.pop_front_if(|bytes| bytes.is_empty());
+            }
+            Ok(count) => state.has_partial_frame = frame.is_none() && (count > 0 || state.has_partial_frame),
+            Err(error) => state.end = Some(error.to_string()),
+        }
+        if !raw.is_empty() {
+            state.queued += if state.framing.is_none() { raw.len() } else { 0 };
+            state.raw.push_back(raw.into());
+        }
+        let delay = frame.and_then(|(frame, delay)| {
+            state.queued += frame.size();
+            state.frames.push_back(frame);
+            delay.filter(|_| state.has_room())
+        });
+        let wakes = std::mem::replace(&mut state.is_delaying, delay.is_some()) || !had_input && state.has_input();
+        drop(state);
+        if wakes {
+            commit.wake_bus();
+        }
+        delay
+    }
+}
+
+/// The thread's end of the socket.
+struct Source {
+    transport: Arc<Transport>,
+    wake_socket: WakeSocket,
+    wire: Vec<u8>,
+    /// Whether the last read was large.
+    is_busy: bool,
+    /// Whether to read without waiting first.
+    may_have_input: bool,
+    /// The bytes read and the time waited during a drain.
+    drain: Option<(usize, Duration)>,
+}
+
+impl Source {
+    /// Appends input to `buffer`, and returns its size. Returns 0 if it was interrupted, or found nothing without waiting.
+    fn read(&mut self, buffer: &mut Vec<u8>, is_draining: bool) -> io::Result<usize> {
+        let drain = is_draining.then(|| self.drain.get_or_insert_default());
+        // Bound the drain: the peer may never stop sending.
+        if drain.is_some_and(|(read, waited)| *read >= limits::LAST_WORDS || *waited > DRAIN_TIMEOUT) {
+            return Err(io::Error::other(DRAINED));
+        }
+        if !std::mem::take(&mut self.may_have_input) {
+            let began = is_draining.then(Instant::now);
+            if !self.transport.wait_for_input(&self.wake_socket, is_draining.then_some(DRAIN_IDLE)) {
+                return Err(io::Error::other(DRAINED));
+            }
+            if let Some(((_, waited), began)) = self.drain.as_mut().zip(began) {
+                *waited += began.elapsed().min(DRAIN_IDLE);
+            }
+        }
+        let size = if self.is_busy { Threshold::StreamRead.get() } else { small_read() };
+        let count = match self.transport.receive(buffer, &mut self.wire, size) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+            result => result?,
+        };
+        self.drain.iter_mut().for_each(|(read, _)| *read += count);
+        self.is_busy = count >= small_read() * 3 / 4;
+        self.may_have_input = self.is_busy;
+        Ok(count)
+    }
+}

@@ -1,0 +1,132 @@
+//! A socket with optional TLS, which one thread reads and another writes. Only `wait` blocks.
+
+use crate::base::lock::lock;
+use crate::cores::wake::WakeSocket;
+use crate::replication::stream::MAX_CHUNKS;
+use crate::tls::Session;
+use bytes::{Buf, Bytes};
+use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::net::{RecvFlags, recv};
+use smallvec::SmallVec;
+use socket2::Socket;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// The most plaintext in a TLS record.
+const RECORD: usize = 16 * 1024;
+
+/// An established connection.
+pub struct Transport {
+    socket: Socket,
+    session: Option<Mutex<Session>>,
+}
+
+impl Transport {
+    /// Wraps a socket. A TLS `session` has completed its handshake.
+    pub fn new(socket: Socket, session: Option<Session>) -> Transport {
+        Transport { socket, session: session.map(Mutex::new) }
+    }
+
+    /// Returns the socket.
+    pub fn socket(&self) -> &Socket {
+        &self.socket
+    }
+
+    /// Ends both directions, which also ends any wait. Input that has arrived can still be read.
+    pub fn shut_down(&self) {
+        // It fails if the connection is already gone.
+        let _ = self.socket.shutdown(std::net::Shutdown::Both);
+    }
+
+    /// Encrypts `chunks` in place.
+    pub(super) fn seal(&self, chunks: &mut VecDeque<Bytes>) -> io::Result<()> {
+        let Some(session) = &self.session else { return Ok(()) };
+        let size: usize = chunks.iter().map(Bytes::len).sum();
+        let (mut wire, mut plain) = (Vec::with_capacity(size + size / 32 + 128), Vec::new());
+        // The lock is per record, because the bus core needs it to read acknowledgements.
+        let mut encrypt = |plain: &[u8]| lock(session).send_into(plain, &mut wire).map_err(io::Error::other);
+        while let Some(mut chunk) = chunks.pop_front() {
+            while !chunk.is_empty() {
+                let part = chunk.split_to(chunk.len().min(RECORD - plain.len()));
+                let is_full = plain.len() + part.len() == RECORD || chunk.is_empty() && chunks.is_empty();
+                if is_full && plain.is_empty() {
+                    encrypt(&part)?;
+                    continue;
+                }
+                plain.extend_from_slice(&part);
+                if is_full {
+                    encrypt(&plain)?;
+                    plain.clear();
+                }
+            }
+        }
+        debug_assert!(plain.is_empty(), "no chunk is empty");
+        chunks.push_back(wire.into());
+        Ok(())
+    }
+
+    /// Sends and removes `chunks`. Fails with `WouldBlock` if the socket is full.
+    pub(super) fn send(&self, chunks: &mut VecDeque<Bytes>) -> io::Result<()> {
+        const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+        while let Some(first) = chunks.front() {
+            let mut sent = if chunks.len() == 1 {
+                self.socket.send_with_flags(first, FLAGS)?
+            } else {
+                let slices: SmallVec<[_; 16]> = chunks.iter().take(MAX_CHUNKS).map(|it| IoSlice::new(it)).collect();
+                self.socket.send_vectored_with_flags(&slices, FLAGS)?
+            };
+            while let Some(chunk) = chunks.pop_front_if(|chunk| chunk.len() <= sent) {
+                sent -= chunk.len();
+            }
+            chunks.front_mut().into_iter().for_each(|chunk| chunk.advance(sent));
+        }
+        Ok(())
+    }
+
+    /// Appends input to `plain`, up to about `size` bytes, and returns its size on the wire. End of file is an error. `wire` is scratch space.
+    pub(super) fn receive(&self, plain: &mut Vec<u8>, wire: &mut Vec<u8>, size: usize) -> io::Result<usize> {
+        wire.clear();
+        let buffer = if self.session.is_some() { &mut *wire } else { &mut *plain };
+        if buffer.capacity() - buffer.len() < size / 2 {
+            buffer.reserve(size);
+        }
+        let count = match recv(&self.socket, spare_capacity(buffer), RecvFlags::DONTWAIT)? {
+            (0, _) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer")),
+            (count, _) => count,
+        };
+        self.open(wire, plain).map(|()| count)
+    }
+
+    /// Appends the plaintext of `wire` to `plain`.
+    pub fn open(&self, wire: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+        let Some(session) = &self.session else {
+            plain.extend_from_slice(wire);
+            return Ok(());
+        };
+        let (mut session, before) = (lock(session), plain.len());
+        session.receive(wire, plain).map_err(io::Error::other)?;
+        if session.is_closed() && plain.len() == before {
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer sent close_notify"));
+        }
+        Ok(())
+    }
+
+    /// Waits until the socket can take more, or has failed.
+    pub(super) fn wait_for_room(&self) {
+        // After an interruption the caller tries again.
+        let _ = poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], None);
+    }
+
+    /// Waits for input or a wakeup. Returns false if the time is up.
+    pub(super) fn wait_for_input(&self, wake: &WakeSocket, timeout: Option<Duration>) -> bool {
+        let mut fds = [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(wake, PollFlags::IN)];
+        let ready = poll(&mut fds, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
+        if !fds[1].revents().is_empty() {
+            wake.drain();
+        }
+        ready != Ok(0)
+    }
+}

@@ -1,0 +1,198 @@
+//! The output of a connection: first what the bus core has queued, then a replica's part of the
+//! [commit log](crate::replication::commit).
+//!
+//! One thread at a time *drives* the writer. Any thread may send one small piece without blocking. The writer's own thread takes
+//! over if there is more, or if the socket is full.
+//!
+//! After a failed write, the socket is shut down. Whoever reads it reports the end, after the input that had arrived.
+
+use super::transport::Transport;
+use crate::base::lock::{lock, wait_until};
+use crate::base::simulation::Threshold;
+use crate::cores::commit::GroupCommit;
+use crate::cores::unpinned;
+use crate::replication::LinkId;
+use crate::replication::commit::{Effort, Sink};
+use crate::replication::stream::MAX_CHUNKS;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+
+/// The most queued bytes that the bus core sends itself.
+const CONTROL_BYTES: usize = 4096;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Driver {
+    #[default]
+    None,
+    Caller,
+    Thread,
+}
+
+/// Bytes that are being written.
+#[derive(Default)]
+struct Piece {
+    wire: VecDeque<Bytes>,
+    /// Their size before encryption if they were queued, or 0 if they are from the log.
+    queued: usize,
+}
+
+#[derive(Default)]
+struct State {
+    driver: Driver,
+    queue: VecDeque<Bytes>,
+    /// Whether the log may have more.
+    has_log: bool,
+    /// What the socket has not taken of a caller's piece.
+    piece: Piece,
+    /// Queued bytes that were sent, and not reported to the bus core yet.
+    sent: usize,
+    is_closed: bool,
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        !self.is_closed && (self.has_log || !self.queue.is_empty() || !self.piece.wire.is_empty())
+    }
+}
+
+/// See the module's header.
+pub struct Writer {
+    link: LinkId,
+    transport: Arc<Transport>,
+    commit: Arc<GroupCommit>,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+impl Writer {
+    /// Starts the writer of a connection.
+    ///
+    /// # Errors
+    /// If its thread cannot be spawned.
+    pub fn start(link: LinkId, transport: Arc<Transport>, commit: Arc<GroupCommit>) -> io::Result<Arc<Writer>> {
+        let writer = Arc::new(Writer { link, transport, commit, state: Mutex::default(), changed: Condvar::new() });
+        let thread = writer.clone();
+        unpinned::spawn("link-writer", move || thread.run()).map(|()| writer)
+    }
+
+    /// Queues bytes for the next [`flush`](Self::flush).
+    pub fn queue(&self, bytes: Bytes) {
+        let mut state = lock(&self.state);
+        if !bytes.is_empty() && !state.is_closed {
+            state.queue.push_back(bytes);
+        }
+    }
+
+    /// Sends the queue, on this thread if it is small.
+    pub fn flush(&self) {
+        let state = lock(&self.state);
+        let is_small =
+            state.driver == Driver::None && state.queue.iter().map(Bytes::len).sum::<usize>() <= CONTROL_BYTES;
+        self.start_driving(state, is_small);
+    }
+
+    /// Returns how many queued bytes were sent since the last call.
+    pub fn take_sent(&self) -> usize {
+        std::mem::take(&mut lock(&self.state).sent)
+    }
+
+    /// Discards what is unsent, shuts the socket down and ends the thread.
+    pub fn close(&self) {
+        let mut state = lock(&self.state);
+        (state.is_closed, state.queue) = (true, VecDeque::new());
+        drop(state);
+        self.changed.notify_one();
+        self.transport.shut_down();
+    }
+
+    fn start_driving<'a>(&'a self, mut state: MutexGuard<'a, State>, sends_here: bool) {
+        if state.driver != Driver::None || !state.has_work() {
+            return;
+        }
+        if sends_here {
+            state.driver = Driver::Caller;
+            state = self.send_piece(state, false);
+        }
+        state.driver = if state.has_work() { Driver::Thread } else { Driver::None };
+        if state.driver == Driver::Thread {
+            drop(state);
+            self.changed.notify_one();
+        }
+    }
+
+    fn run(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            state = wait_until(&self.changed, state, None, |state| state.driver == Driver::Thread || state.is_closed);
+            if state.is_closed {
+                return;
+            }
+            state = self.send_piece(state, true);
+            if !state.has_work() {
+                state.driver = Driver::None;
+            }
+            if state.sent > 0 {
+                self.commit.wake_bus();
+            }
+        }
+    }
+
+    /// Sends the next piece, with the state unlocked meanwhile. Unless it `may_wait`, it leaves what the socket does not take.
+    fn send_piece<'a>(&'a self, mut state: MutexGuard<'a, State>, may_wait: bool) -> MutexGuard<'a, State> {
+        let (mut piece, most) = (std::mem::take(&mut state.piece), Threshold::LinkOutput.get());
+        let is_new = piece.wire.is_empty();
+        if is_new {
+            piece.queued = 0;
+            while let Some(bytes) = state.queue.pop_front_if(|_| piece.queued < most && piece.wire.len() < MAX_CHUNKS) {
+                piece.queued += bytes.len();
+                piece.wire.push_back(bytes);
+            }
+            state.has_log &= piece.queued > 0;
+        }
+        drop(state);
+        if piece.wire.is_empty() {
+            self.commit.update(|log| log.pull(self.link, most, &mut piece.wire));
+        }
+        let is_from_log = piece.queued == 0 && !piece.wire.is_empty();
+        let sealed = if is_new && !piece.wire.is_empty() { self.transport.seal(&mut piece.wire) } else { Ok(()) };
+        let result = sealed.and_then(|()| self.write(&mut piece.wire, may_wait));
+        let has_log = result.is_ok() && is_from_log && self.commit.update(|log| log.mark_sent(self.link));
+        if let Err(error) = &result
+            && error.kind() != io::ErrorKind::WouldBlock
+        {
+            log::debug!("Writing to a replication connection failed: {error}");
+            self.commit.update(|log| log.mark_blocked(self.link));
+            self.close();
+        }
+        let mut state = lock(&self.state);
+        state.sent += if result.is_ok() { piece.queued } else { 0 };
+        (state.has_log, state.piece) = (state.has_log || has_log, piece);
+        state
+    }
+
+    fn write(&self, wire: &mut VecDeque<Bytes>, may_wait: bool) -> io::Result<()> {
+        loop {
+            match self.transport.send(wire) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    self.commit.update(|log| log.mark_blocked(self.link));
+                    if !may_wait {
+                        return Err(error);
+                    }
+                    self.transport.wait_for_room();
+                }
+                result => return result,
+            }
+        }
+    }
+}
+
+impl Sink for Writer {
+    fn drive(&self, effort: Effort) {
+        let mut state = lock(&self.state);
+        state.has_log = true;
+        let sends_here = effort >= Effort::Send && state.queue.is_empty();
+        self.start_driving(state, sends_here);
+    }
+}

@@ -1,0 +1,82 @@
+//! A primary's snapshot in a temporary file, for replicas that need its length first. A thread does the I/O.
+
+use crate::cores::unpinned;
+use crate::cores::wake::Waker;
+use crate::replication::LinkId;
+use bytes::Bytes;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, SendError, Sender, channel};
+
+/// What the thread does, in order. Replication bounds the bytes in flight.
+pub enum Task {
+    Append(Bytes),
+    /// Read so many bytes from this position, for this replica.
+    Read(LinkId, u64, usize),
+}
+
+/// The result of a task.
+pub enum Event {
+    /// So many bytes have left memory. If they could not be written, all reads fail.
+    Appended(usize),
+    Read(LinkId, io::Result<Bytes>),
+}
+
+/// The bus core's handle. Dropping it deletes the file.
+pub struct Spool {
+    tasks: Sender<Task>,
+    results: Sender<Event>,
+    events: Receiver<Event>,
+}
+
+impl Spool {
+    /// Creates the file in `dir`. `waker` is rung for each event.
+    pub fn start(dir: &Path, waker: &Waker) -> Spool {
+        let ((tasks, incoming), (results, events)) = (channel(), channel());
+        let (dir, outgoing) = (dir.to_owned(), results.clone());
+        let started = waker.try_clone().and_then(|waker| {
+            unpinned::spawn("sync-spool", move || {
+                let mut file = tempfile::tempfile_in(dir).inspect_err(log_failure).ok();
+                for task in incoming {
+                    if outgoing.send(run(task, &mut file)).is_err() {
+                        return;
+                    }
+                    waker.ring();
+                }
+            })
+        });
+        started.unwrap_or_else(|error| log_failure(&error));
+        Spool { tasks, results, events }
+    }
+
+    pub fn give(&self, task: Task, waker: &Waker) {
+        if let Err(SendError(task)) = self.tasks.send(task) {
+            // There is no thread, and so no file.
+            _ = self.results.send(run(task, &mut None));
+            waker.ring();
+        }
+    }
+
+    pub fn event(&self) -> Option<Event> {
+        self.events.try_recv().ok()
+    }
+}
+
+fn log_failure(error: &io::Error) {
+    log::warn!("Spooling the snapshot for a replica failed: {error}");
+}
+
+fn run(task: Task, file: &mut Option<File>) -> Event {
+    match task {
+        Task::Append(bytes) => {
+            file.take_if(|file| file.write_all(&bytes).inspect_err(log_failure).is_err());
+            Event::Appended(bytes.len())
+        }
+        Task::Read(link, from, count) => {
+            let (mut bytes, file) = (vec![0; count], file.as_ref().ok_or(io::Error::other("it could not be written")));
+            Event::Read(link, file.and_then(|file| file.read_exact_at(&mut bytes, from)).map(|()| bytes.into()))
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The frames of a stream that wait to be applied, and their routing.
+//!
+//! ```text
+//! reader thread: frames -> queue on the bus core -> any data core: route -> queue: windows in order -> the owners: apply
+//! ```
+//!
+//! The reader routes small frames itself. The bus core only keeps the order, and never looks at a command.
+
+use super::framer::Frame;
+use super::router::{Cursor, Router, Window};
+use crate::base::lock::lock;
+use crate::base::simulation::{RarePath, Threshold};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Frames that are routed ahead of the one being applied.
+const LOOKAHEAD: usize = 16;
+
+type Windows = VecDeque<Window>;
+
+/// How a reader thread prepares frames.
+#[derive(Clone, Debug)]
+pub struct Framing {
+    /// Routes the small ones.
+    pub router: Arc<Router>,
+    /// The pause between reads of a fast stream ([`pacing`](super::pacing)).
+    pub read_delay: Duration,
+}
+
+/// The routing of one frame, for a data core.
+#[derive(Debug)]
+pub struct RouteTask {
+    frame: Arc<Frame>,
+    start: Cursor,
+    router: Arc<Router>,
+    result: Arc<Mutex<Option<Windows>>>,
+}
+
+impl RouteTask {
+    /// Routes the frame, and leaves the result for its queue.
+    pub fn run(self) {
+        let windows = self.router.route(&self.frame, self.start);
+        *lock(&self.result) = Some(windows);
+    }
+}
+
+enum Routing {
+    Running(Arc<Mutex<Option<Windows>>>),
+    Done(Windows),
+}
+
+/// A frame on its way to the data cores.
+pub struct QueuedFrame {
+    frame: Arc<Frame>,
+    /// The end of the windows that have left.
+    start: Cursor,
+    routing: Option<(Arc<Router>, Routing)>,
+}
+
+impl QueuedFrame {
+    /// Wraps a frame, and routes it on this thread unless the data cores can do that faster.
+    pub fn new(frame: Frame, router: &Arc<Router>) -> QueuedFrame {
+        let (start, is_small) = (Cursor::start(&frame), frame.size.1 < Threshold::RoutedByCores.get());
+        let routing = (is_small || router.cores() == 1).then(|| Routing::Done(router.route(&frame, start)));
+        QueuedFrame { frame: Arc::new(frame), start, routing: routing.map(|routing| (router.clone(), routing)) }
+    }
+
+    /// Returns its size in bytes.
+    pub fn size(&self) -> usize {
+        self.frame.bytes.len()
+    }
+
+    fn is_routed_by(&self, router: &Arc<Router>) -> bool {
+        self.routing.as_ref().is_some_and(|(used, _)| Arc::ptr_eq(used, router))
+    }
+}
+
+/// See the module's header.
+#[derive(Default)]
+pub struct ApplyQueue {
+    frames: VecDeque<QueuedFrame>,
+    bytes: usize,
+}
+
+impl ApplyQueue {
+    /// Adds the next frame.
+    pub fn push(&mut self, frame: QueuedFrame) {
+        self.bytes += frame.size();
+        self.frames.push_back(frame);
+    }
+
+    /// Returns the number of queued bytes.
+    pub fn waiting(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns whether everything has left.
+    pub fn is_empty(&self) -> bool {
+        self.frames.is_empty()
+    }
+
+    /// Returns the tasks for the next frames that `router` has not routed. Results of an earlier router are discarded.
+    pub fn take_tasks(&mut self, router: &Arc<Router>) -> impl Iterator<Item = RouteTask> {
+        self.frames.iter_mut().take(LOOKAHEAD).filter(|queued| !queued.is_routed_by(router)).map(|queued| {
+            RarePath::FrameRoutedByCore.reached();
+            let result = Arc::<Mutex<_>>::default();
+            queued.routing = Some((router.clone(), Routing::Running(result.clone())));
+            RouteTask { frame: queued.frame.clone(), start: queued.start, router: router.clone(), result }
+        })
+    }
+
+    /// Returns the next window, if `router` has routed it and it `may_run`.
+    ///
+    /// # Errors
+    /// What comes next is not a command.
+    pub fn pop_if(
+        &mut self,
+        router: &Arc<Router>,
+        may_run: impl FnOnce(&Window) -> bool,
+    ) -> Result<Option<Window>, String> {
+        let Some(first) = self.frames.front_mut().filter(|first| first.is_routed_by(router)) else { return Ok(None) };
+        let Some((_, routing)) = &mut first.routing else { return Ok(None) };
+        if let Routing::Running(result) = routing {
+            let Some(windows) = lock(result).take() else { return Ok(None) };
+            *routing = Routing::Done(windows);
+        }
+        let Routing::Done(windows) = routing else { return Ok(None) };
+        if windows.is_empty() {
+            return Err(first.frame.error.clone().expect("only a malformed frame outlasts its windows"));
+        }
+        let Some(window) = windows.pop_front_if(|window| may_run(window)) else { return Ok(None) };
+        (first.start, self.bytes) = (window.end, self.bytes - window.stream.len());
+        if windows.is_empty() && first.frame.error.is_none() {
+            self.frames.pop_front();
+        }
+        Ok(Some(window))
+    }
+}

@@ -1,0 +1,77 @@
+//! Requests to confirm replies under `ack-policy` or `read-policy`, until their writes have offsets.
+//!
+//! A `REPLCONF GETACK` is appended only when a writer is about to send. So it shares a send with the writes that it covers, and one
+//! serves all requests since the last send. The replica's answer wakes the bus core, which finds the requests then.
+
+use crate::base::ids::CoreId;
+use crate::contract::ack_policy::AckPolicy;
+use crate::replication::stream::Stream;
+use std::collections::VecDeque;
+use std::ops::Range;
+
+const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
+
+/// A data core's request to confirm replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConfirmRequest {
+    /// The core.
+    pub core: CoreId,
+    /// Its name for the request.
+    pub ticket: u64,
+    /// What the replies wait for.
+    pub policy: AckPolicy,
+    /// When it was made, in monotonic milliseconds.
+    pub made_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct AckRequests {
+    /// Requests with the log positions that they cover. Each waiting client has at most one per turn.
+    unsequenced: VecDeque<(u64, ConfirmRequest)>,
+    /// Requests for the bus core, with the offsets that cover them.
+    sequenced: Vec<(ConfirmRequest, u64)>,
+    is_due: bool,
+    /// Where the last GETACK is in the stream.
+    asked: Range<u64>,
+}
+
+impl AckRequests {
+    pub fn push(&mut self, position: u64, request: ConfirmRequest) {
+        self.unsequenced.push_back((position, request));
+    }
+
+    /// Records that the batches up to `position` are in the stream, which ends at `end`. Returns whether a request cannot wait for a
+    /// replica's answer, because it needs more than that, or because no replica `is_asked`.
+    pub fn advance(&mut self, position: u64, end: u64, is_asked: bool) -> bool {
+        let mut is_urgent = false;
+        while let Some((_, request)) = self.unsequenced.pop_front_if(|(covered, _)| *covered <= position) {
+            let (policy, ends_with_getack) = (request.policy, !self.asked.is_empty() && self.asked.end == end);
+            let asks = is_asked && policy.needs_replicas() && !ends_with_getack;
+            self.is_due |= asks;
+            is_urgent |= !asks || policy.disk || policy.replica_disks > 0;
+            // Redis acknowledges the offset before the GETACK.
+            self.sequenced.push((request, if ends_with_getack { self.asked.start } else { end }));
+        }
+        is_urgent
+    }
+
+    pub fn take_sequenced(&mut self) -> Vec<(ConfirmRequest, u64)> {
+        std::mem::take(&mut self.sequenced)
+    }
+
+    pub fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// Appends a GETACK.
+    pub fn ask(&mut self, stream: &mut Stream) {
+        let start = stream.end();
+        stream.append(GETACK);
+        (self.asked, self.is_due) = (start..stream.end(), false);
+    }
+
+    /// Forgets the GETACK of a history that has ended.
+    pub fn reset(&mut self) {
+        (self.asked, self.is_due) = (0..0, false);
+    }
+}

@@ -1,0 +1,138 @@
+//! How far each replica's socket has taken the stream.
+//!
+//! Replies wait for a replica that keeps up. One whose socket is full *lags*, and is not waited for until it has caught up.
+
+use super::Sink;
+use crate::base::simulation::RarePath;
+use crate::replication::LinkId;
+use std::sync::Arc;
+
+/// How close to the end of the stream a replica counts as caught up.
+const SMALL_GAP: u64 = 1 << 20;
+
+pub(super) struct Follower {
+    link: LinkId,
+    /// The offset up to which its writer has taken the stream.
+    pub taken: u64,
+    /// The offset up to which its socket has.
+    sent: u64,
+    /// Its writer, once the stream may be sent.
+    sink: Option<Arc<dyn Sink>>,
+    /// Whether the writer has stopped, and has to be driven again.
+    pub is_idle: bool,
+    is_lagging: bool,
+}
+
+impl Follower {
+    /// Starts sending the stream, which ends at `end`.
+    pub fn attach(&mut self, sink: Arc<dyn Sink>, end: u64) {
+        (self.sink, self.is_lagging) = (Some(sink), end - self.sent > SMALL_GAP);
+    }
+
+    /// Records that the socket has accepted all that the writer took.
+    pub fn caught_up(&mut self, end: u64) {
+        self.sent = self.taken;
+        self.is_lagging &= end - self.sent > SMALL_GAP;
+    }
+
+    pub fn block(&mut self) {
+        RarePath::ReplicaSocketFull.reached();
+        self.is_lagging = true;
+    }
+
+    pub fn has_sink(&self) -> bool {
+        self.sink.is_some()
+    }
+
+    /// Returns the bytes of the stream that its socket has not accepted.
+    pub fn unsent(&self, end: u64) -> u64 {
+        end - self.sent
+    }
+
+    /// Returns the highest offset that it can have received.
+    fn reach(&self, end: u64) -> u64 {
+        if self.sent < end { self.taken.min(end - 1) } else { end }
+    }
+}
+
+/// The replicas that need the stream.
+#[derive(Default)]
+pub(super) struct Followers {
+    all: Vec<Follower>,
+    /// The offset at which an online replica last disconnected.
+    disconnected_at: Option<u64>,
+    /// Whether the bus core has yet to report a write beyond that. Its reply waits for the report.
+    is_unreported: bool,
+}
+
+impl Followers {
+    pub fn add(&mut self, link: LinkId, offset: u64) {
+        debug_assert!(self.get(link).is_none());
+        self.all.push(Follower { link, taken: offset, sent: offset, sink: None, is_idle: true, is_lagging: true });
+    }
+
+    pub fn remove(&mut self, link: LinkId, was_online: bool, end: u64) {
+        let follower = self.all.extract_if(.., |follower| follower.link == link).next();
+        if was_online {
+            self.disconnected_at = Some(follower.map_or(end, |follower| follower.reach(end)));
+            self.is_unreported = true;
+        }
+    }
+
+    /// Forgets all of them, because their offsets have lost their meaning.
+    pub fn clear(&mut self) {
+        self.all.clear();
+        self.is_unreported = false;
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub fn get(&self, link: LinkId) -> Option<&Follower> {
+        self.all.iter().find(|follower| follower.link == link)
+    }
+
+    pub fn get_mut(&mut self, link: LinkId) -> Option<&mut Follower> {
+        self.all.iter_mut().find(|follower| follower.link == link)
+    }
+
+    /// Returns the lowest offset that one of them still needs.
+    pub fn needed(&self) -> u64 {
+        self.all.iter().map(|follower| follower.sent).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the offset up to which all that keep up have the stream in their sockets.
+    pub fn sent(&self) -> u64 {
+        self.all.iter().filter(|follower| !follower.is_lagging).map(|follower| follower.sent).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the offset up to which writes may be acknowledged.
+    pub fn committed(&self) -> u64 {
+        self.sent().min(self.disconnected_at.filter(|_| self.is_unreported).unwrap_or(u64::MAX))
+    }
+
+    pub fn has_unreported_miss(&self, end: u64) -> bool {
+        self.is_unreported && self.disconnected_at.is_some_and(|offset| offset < end)
+    }
+
+    pub fn mark_reported(&mut self) {
+        self.is_unreported = false;
+    }
+
+    /// Returns the highest offset at which a full or closed socket has cut an online replica's stream short.
+    pub fn interrupted_at(&self, end: u64, is_online: impl Fn(LinkId) -> bool) -> Option<u64> {
+        let lagging = self.all.iter().filter(|follower| follower.is_lagging && is_online(follower.link));
+        lagging.map(|follower| follower.reach(end)).chain(self.disconnected_at).filter(|offset| *offset < end).max()
+    }
+
+    /// Returns the idle writers that have something to send, with its size. The caller must drive them.
+    pub fn take_due(&mut self, end: u64, all_are_due: bool) -> impl Iterator<Item = (Arc<dyn Sink>, usize)> {
+        let due = self.all.iter_mut().filter(move |it| it.is_idle && (all_are_due || it.taken < end));
+        due.filter_map(move |follower| {
+            let sink = follower.sink.clone()?;
+            follower.is_idle = false;
+            Some((sink, (end - follower.taken) as usize))
+        })
+    }
+}

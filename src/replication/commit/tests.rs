@@ -1,0 +1,200 @@
+//! The commit log with handwritten batches, and sinks that the test drives.
+
+use super::*;
+use crate::base::ids::CoreId;
+use crate::base::lock::lock;
+use crate::contract::ack_policy::AckPolicy;
+use crate::contract::log::{LogBatch, LogPart, Place};
+use disk::DiskSink;
+
+const LINK: LinkId = LinkId(1);
+
+/// Records the appends.
+#[derive(Default)]
+pub(in crate::replication) struct TestSink(Mutex<Vec<u8>>);
+
+impl Sink for TestSink {
+    fn drive(&self, _: Effort) {}
+}
+
+impl DiskSink for TestSink {
+    fn push(&self, chunks: &mut Vec<Bytes>, _: u64, _: bool) {
+        lock(&self.0).extend(chunks.drain(..).flatten());
+    }
+}
+
+/// Returns the arguments and annotations of a stream, without its SELECT 0.
+fn words(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    Vec::from_iter(text.lines().filter(|line| !line.starts_with(['*', '$']))).join(" ").replace("SELECT 0 ", "")
+}
+
+fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
+    let (mut log, sink) = (CommitLog::default(), Arc::new(TestSink::default()));
+    log.set_backlog(1 << 20, None);
+    log.activate();
+    assert!(log.add_replica(LINK, 0));
+    log.attach(LINK, sink.clone());
+    log.disk().begin_file(Some(sink.clone()));
+    (log, sink)
+}
+
+/// Returns a batch of one-word commands. With a `round`, it is that round's only share.
+fn batch(names: &[&str], round: Option<u64>) -> Prepared {
+    let mut batch = LogBatch { core: CoreId(0), number: 1, ..LogBatch::default() };
+    let share = round.map(|round| Share { sender: 0, round, of: 1 });
+    batch.parts.extend(share.map(|share| LogPart::Begin(share, share.round)));
+    for (order, name) in (1..).zip(names) {
+        batch.parts.extend(round.map(|stamp| LogPart::At(Place { stamp, order })));
+        if *name == "cut" {
+            batch.parts.push(LogPart::Cut(9));
+            continue;
+        }
+        batch.bytes.extend(format!("*1\r\n${}\r\n{name}\r\n", name.len()).bytes());
+        batch.parts.push(LogPart::Commands { db: Db(0), to: Audience::All, end: batch.bytes.len() });
+    }
+    batch.parts.extend(share.map(LogPart::End));
+    Prepared::new(batch)
+}
+
+fn run_jobs(log: &mut CommitLog) {
+    log.take_work().jobs.iter().for_each(|job| log.finish(job, job.run()));
+}
+
+/// Sends the replica what there is.
+fn send(log: &mut CommitLog) -> String {
+    let mut out = VecDeque::new();
+    log.pull(LINK, usize::MAX, &mut out);
+    log.mark_sent(LINK);
+    words(&Vec::from_iter(out.into_iter().flatten()))
+}
+
+#[test]
+fn a_position_is_committed_when_the_aof_and_the_socket_have_it() {
+    let (mut log, aof) = log_with_sinks();
+    log.submit(batch(&["a"], None));
+    assert_eq!(log.take_work().sinks.len(), 2);
+    assert_eq!((send(&mut log).as_str(), log.take_progress().committed), ("a", None));
+    log.submit(batch(&["b"], None));
+    log.disk().mark_written(2);
+    assert_eq!((log.take_progress().committed, log.announced_offset(false) < log.stream().end()), (Some(1), true));
+    assert_eq!((send(&mut log).as_str(), log.take_progress().committed), ("b", Some(2)));
+    assert_eq!((words(&lock(&aof.0)).as_str(), log.announced_offset(false)), ("a b", log.stream().end()));
+}
+
+#[test]
+fn a_full_socket_holds_no_reply_until_its_replica_has_caught_up() {
+    let (mut log, _) = log_with_sinks();
+    log.disk().disable();
+    log.submit(batch(&["a"], None));
+    log.mark_blocked(LINK);
+    let progress = log.take_progress();
+    assert_eq!((progress.committed, progress.wakes_bus, log.interrupted_at(|_| true)), (Some(1), true, Some(0)));
+    send(&mut log);
+    log.submit(batch(&["b"], None));
+    assert_eq!((log.take_progress().committed, log.interrupted_at(|_| true)), (None, None));
+}
+
+#[test]
+fn the_first_write_that_a_disconnected_replica_misses_waits_for_its_report() {
+    let (mut log, _) = log_with_sinks();
+    log.disk().disable();
+    log.remove_replica(LINK, true);
+    assert!(!log.take_progress().wakes_bus);
+    log.submit(batch(&["a"], None));
+    let progress = log.take_progress();
+    assert_eq!((progress.committed, progress.wakes_bus), (None, true));
+    log.mark_reported();
+    assert_eq!(log.take_progress().committed, Some(1));
+}
+
+#[test]
+fn jobs_get_offsets_in_their_order_whichever_finishes_first() {
+    for drains in [false, true] {
+        let (mut log, _) = log_with_sinks();
+        log.submit(batch(&["a", "b"], Some(1)));
+        let slow = log.take_work().jobs.remove(0);
+        log.submit(batch(&["c"], None));
+        run_jobs(&mut log);
+        assert_eq!((log.sequenced(), log.stream().end()), (0, 0));
+        if drains {
+            log.drain();
+            assert_eq!(log.sequenced(), 2);
+        }
+        log.finish(&slow, slow.run());
+        assert_eq!((log.sequenced(), send(&mut log).as_str()), (2, "a b c"));
+        log.check_invariants();
+    }
+}
+
+#[test]
+fn nothing_passes_a_cut_until_the_bus_core_has_handled_it() {
+    let (mut log, old) = log_with_sinks();
+    log.submit(batch(&["a", "cut", "b"], None));
+    run_jobs(&mut log);
+    log.submit(batch(&["c"], None));
+    run_jobs(&mut log);
+    assert!(log.take_progress().wakes_bus);
+    assert_eq!((log.take_cut(), log.take_cut(), send(&mut log).as_str()), (Some(9), None, "a"));
+    let new = Arc::new(TestSink::default());
+    log.disk().begin_file(Some(new.clone()));
+    log.resume();
+    assert_eq!([old, new].map(|file| words(&lock(&file.0))), ["a", "b c"]);
+}
+
+#[test]
+fn one_getack_follows_the_writes_of_all_requests() {
+    let (mut log, _) = log_with_sinks();
+    let request = |disk| {
+        let policy = AckPolicy { replicas: 1, disk, ..AckPolicy::default() };
+        ConfirmRequest { core: CoreId(0), ticket: 1, policy, made_ms: 0 }
+    };
+    for (name, round) in [("a", None), ("b", Some(1))] {
+        log.submit(batch(&[name], round));
+        log.confirm(request(false));
+    }
+    assert_eq!(log.take_requests().len(), 1);
+    run_jobs(&mut log);
+    let end = log.stream().end();
+    assert_eq!((log.take_progress().wakes_bus, send(&mut log).as_str()), (false, "a b REPLCONF GETACK"));
+    // No new answer will come for this one.
+    log.confirm(request(false));
+    assert_eq!((log.take_progress().wakes_bus, send(&mut log).as_str()), (true, ""));
+    assert_eq!(log.take_requests(), [(request(false), end); 2]);
+    log.submit(batch(&["c"], None));
+    log.confirm(request(true));
+    assert!(log.take_progress().wakes_bus);
+    log.set_copy(true);
+    assert_eq!(send(&mut log), "c", "a replica adds nothing to its primary's stream");
+}
+
+#[test]
+fn the_aof_records_the_offset_after_each_append_and_nothing_after_closing() {
+    let (mut log, aof) = log_with_sinks();
+    log.record_offsets(true);
+    log.submit(batch(&["a"], None));
+    log.disk().close();
+    log.submit(batch(&["b"], None));
+    assert_eq!(words(&lock(&aof.0)), "#OFFSET:0 a #OFFSET:34");
+    send(&mut log);
+    log.disk().mark_written(2);
+    assert_eq!(log.take_progress().committed, Some(1));
+}
+
+#[test]
+fn large_commands_are_shared_instead_of_copied() {
+    for round in [None, Some(1)] {
+        let ((mut log, _), large) = (log_with_sinks(), batch(&[&"x".repeat(5000)], round));
+        let mut address = None;
+        large.for_each_piece(|piece| {
+            if let Piece::Commands { bytes, .. } = piece {
+                address = Some(bytes.as_ptr());
+            }
+        });
+        log.submit(large);
+        run_jobs(&mut log);
+        let mut out = VecDeque::new();
+        log.pull(LINK, usize::MAX, &mut out);
+        assert_eq!(out.back().map(|chunk| chunk.as_ptr()), address);
+    }
+}

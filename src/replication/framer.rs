@@ -1,0 +1,143 @@
+//! Cuts a stream of commands into *frames*: runs of whole commands and transactions.
+//!
+//! This is the only step of applying a stream that must see its commands in order, so it records nothing per command. It runs on the
+//! thread that reads the stream.
+
+use crate::base::ids::Db;
+use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
+use bytes::Bytes;
+
+/// The most memory that the input buffer keeps after a frame, in bytes.
+const KEPT: usize = 64 * 1024;
+
+/// A part of the stream.
+#[derive(Debug, Default)]
+pub struct Frame {
+    /// Its bytes.
+    pub bytes: Bytes,
+    /// The database that is selected at its start.
+    pub db: Db,
+    /// About how many commands and arguments it has.
+    pub size: (usize, usize),
+    /// Whether the primary has asked for an acknowledgement.
+    pub wants_ack: bool,
+    /// Why the stream cannot be read beyond it.
+    pub error: Option<String>,
+}
+
+/// What the commands so far mean for the next one.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Context {
+    pub db: Db,
+    pub in_transaction: bool,
+    wants_ack: bool,
+}
+
+impl Context {
+    pub fn new(db: Db) -> Context {
+        Context { db, ..Context::default() }
+    }
+
+    /// Takes the next command. Returns whether data cores execute it, as they do all but SELECT, MULTI, EXEC, PING and REPLCONF.
+    #[inline(always)]
+    pub fn take(&mut self, input: &[u8], args: &[Span]) -> bool {
+        let is = |index: usize, name: &[u8]| args[index].of(input).eq_ignore_ascii_case(name);
+        match args[0].len {
+            6 if args.len() == 2 && is(0, b"SELECT") => {
+                let number = std::str::from_utf8(args[1].of(input)).ok().and_then(|text| text.parse().ok());
+                self.db = number.map_or(self.db, Db);
+            }
+            5 if is(0, b"MULTI") => self.in_transaction = true,
+            4 if is(0, b"EXEC") => self.in_transaction = false,
+            8 if is(0, b"REPLCONF") => self.wants_ack |= args.len() > 1 && is(1, b"GETACK"),
+            4 if is(0, b"PING") => {}
+            _ => return true,
+        }
+        false
+    }
+}
+
+/// The input that is not in a frame yet.
+#[derive(Default)]
+pub struct Framer {
+    bytes: Vec<u8>,
+    state: ParseState,
+    context: Context,
+    /// The database that is selected at the start of the input.
+    db: Db,
+    /// The end of the last whole command.
+    parsed: usize,
+    /// The end of the last whole command or transaction, and the database that is selected there.
+    whole: (usize, Db),
+    size: (usize, usize),
+    has_failed: bool,
+}
+
+impl Framer {
+    /// Starts a stream with database `db` selected.
+    pub fn new(db: Db) -> Framer {
+        Framer { context: Context::new(db), db, whole: (0, db), ..Framer::default() }
+    }
+
+    /// Returns the buffer to which input is appended.
+    pub fn input(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    /// Returns all whole commands of the input. After an error, input is discarded.
+    pub fn next_frame(&mut self) -> Option<Frame> {
+        if self.has_failed {
+            self.bytes.clear();
+            return None;
+        }
+        let error = self.parse().err();
+        self.has_failed = error.is_some();
+        let length = Some(std::mem::take(&mut self.whole.0)).filter(|length| *length > 0 || self.has_failed)?;
+        self.parsed -= length;
+        Some(Frame {
+            bytes: self.take_front(length).into(),
+            db: std::mem::replace(&mut self.db, self.whole.1),
+            size: std::mem::take(&mut self.size),
+            wants_ack: std::mem::take(&mut self.context.wants_ack),
+            error,
+        })
+    }
+
+    fn parse(&mut self) -> Result<(), String> {
+        let (mut args, limits) = (Args::new(), Limits::primary());
+        loop {
+            let input = &self.bytes[self.parsed..];
+            args.clear();
+            match parse::parse(input, &mut self.state, &limits, &mut args) {
+                Parsed::Command { consumed } => {
+                    self.context.take(input, &args);
+                    (self.parsed, self.size) = (self.parsed + consumed, (self.size.0 + 1, self.size.1 + args.len()));
+                }
+                Parsed::Empty { consumed } => self.parsed += consumed,
+                Parsed::Incomplete { .. } => return Ok(()),
+                Parsed::Inline { args, .. } => {
+                    let words: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+                    return Err(format!("an inline command: {}", words.join(" ")));
+                }
+                Parsed::Error(error) => return Err(error.to_string()),
+            }
+            if !self.context.in_transaction {
+                self.whole = (self.parsed, self.context.db);
+            }
+        }
+    }
+
+    /// Removes the first `count` bytes. It copies them if they are few, and otherwise gives away their buffer.
+    fn take_front(&mut self, count: usize) -> Vec<u8> {
+        if count <= KEPT / 2 && self.bytes.capacity() <= KEPT {
+            return self.bytes.drain(..count).collect();
+        }
+        let rest = self.bytes.split_off(count);
+        let mut front = std::mem::replace(&mut self.bytes, rest);
+        if front.capacity() > count + count / 4 {
+            // The backlog keeps the whole allocation.
+            front.shrink_to_fit();
+        }
+        front
+    }
+}

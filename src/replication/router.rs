@@ -1,0 +1,239 @@
+//! Parses a [frame](super::framer), and routes its commands to the data cores in *windows*. Any threads can do that in parallel.
+//!
+//! A window's commands for one core run in their order, and those for different cores at the same time. A window with a command or
+//! transaction that needs several cores runs [together](Window::together): alone, on one core that has locked all shards.
+//! Locking costs as much as hundreds of commands, so such commands share a window with each other and with short runs between them.
+
+use super::framer::{Context, Frame};
+use crate::base::ids::{CoreId, Db};
+use crate::base::limits;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::resp::parse::{self, Limits, ParseState, Parsed, Span};
+use bytes::Bytes;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+
+/// The least that an argument counts toward a window's size. Short arguments take longer than their size suggests.
+const ARGUMENT_BYTES: usize = limits::APPLY_WINDOW / 512;
+
+/// How many times larger than one core's part a window that locks all shards may be.
+const LOCKED_FACTOR: usize = 4;
+
+/// Who executes a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// One core.
+    Core(CoreId),
+    /// Each core, for itself.
+    All,
+    /// One core with all shards.
+    Several,
+    /// Likewise, in a window of its own.
+    Alone,
+}
+
+/// Returns who executes a command.
+pub type TargetOf = Box<dyn Fn(&[&[u8]]) -> Target + Send + Sync>;
+
+/// A position in a frame, between two commands or transactions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cursor {
+    byte: usize,
+    /// The database that is selected there.
+    pub db: Db,
+}
+
+impl Cursor {
+    /// Returns the start of a frame.
+    pub fn start(frame: &Frame) -> Cursor {
+        Cursor { byte: 0, db: frame.db }
+    }
+}
+
+/// The commands of a window for one core.
+#[derive(Debug, Default)]
+pub struct Part {
+    /// Their arguments, in the frame.
+    pub spans: Vec<Span>,
+    /// Each one's database, argument count, and whether it continues the previous one's transaction.
+    pub commands: Vec<(Db, usize, bool)>,
+}
+
+/// See the module's header.
+#[derive(Debug, Default)]
+pub struct Window {
+    /// The bytes of its frame.
+    pub frame: Bytes,
+    /// Its own bytes.
+    pub stream: Bytes,
+    /// The cores that have commands. A window that runs together has one part.
+    pub parts: Vec<(CoreId, Part)>,
+    /// Whether it needs all shards.
+    pub together: bool,
+    /// Whether the primary wants an acknowledgement after it.
+    pub wants_ack: bool,
+    /// Where it ends.
+    pub end: Cursor,
+}
+
+/// A command or a transaction.
+struct Unit {
+    target: Target,
+    /// An estimate of its work, in bytes.
+    cost: usize,
+    /// Where it ends in the frame, and among the frame's commands and their arguments.
+    end: Cursor,
+    commands: usize,
+    spans: usize,
+}
+
+/// Knows which core owns which slot, at one time.
+pub struct Router {
+    cores: usize,
+    target: TargetOf,
+}
+
+impl std::fmt::Debug for Router {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Router").field("cores", &self.cores).finish_non_exhaustive()
+    }
+}
+
+impl Router {
+    /// Creates a router for so many data `cores`.
+    pub fn new(cores: usize, target: TargetOf) -> Router {
+        Router { cores, target }
+    }
+
+    /// Returns the number of data cores.
+    pub fn cores(&self) -> usize {
+        self.cores
+    }
+
+    /// Returns the windows of a frame from `start` on. There is at least one.
+    pub fn route(&self, frame: &Frame, mut start: Cursor) -> VecDeque<Window> {
+        let (all, mut units, end) = self.parse(frame, start);
+        join_short_runs(&mut units);
+        let (mut windows, mut rest, mut first) = (VecDeque::new(), units.as_slice(), (0, 0));
+        loop {
+            let units;
+            (units, rest) = rest.split_at(self.window_length(rest));
+            let together = units.first().is_some_and(|unit| matches!(unit.target, Target::Several | Target::Alone));
+            RarePath::LockedWindowShared.reached_if(together && units.len() > 1);
+            let parts = split(&all, &mut first, units, if together { 1 } else { self.cores });
+            let end = units.last().filter(|_| !rest.is_empty()).map_or(end, |unit| unit.end);
+            let (stream, wants_ack) = (frame.bytes.slice(start.byte..end.byte), frame.wants_ack && rest.is_empty());
+            windows.push_back(Window { frame: frame.bytes.clone(), stream, parts, together, wants_ack, end });
+            if rest.is_empty() {
+                return windows;
+            }
+            start = end;
+        }
+    }
+
+    /// Returns the commands of a frame from `start` on, their units, and the end of the frame.
+    fn parse(&self, frame: &Frame, start: Cursor) -> (Part, Vec<Unit>, Cursor) {
+        let mut all = Part { commands: Vec::with_capacity(frame.size.0), spans: Vec::with_capacity(frame.size.1) };
+        let (mut units, mut args) = (Vec::with_capacity(frame.size.0), SmallVec::<[&[u8]; 16]>::new());
+        let (mut context, mut state, mut at) = (Context::new(start.db), ParseState::default(), start.byte);
+        let mut open: Option<(Target, usize)> = None;
+        while at < frame.bytes.len() {
+            let (input, first) = (&frame.bytes[at..], all.spans.len());
+            let (Parsed::Command { consumed } | Parsed::Empty { consumed }) =
+                parse::parse(input, &mut state, &Limits::primary(), &mut all.spans)
+            else {
+                unreachable!("a frame has whole commands")
+            };
+            let spans = &mut all.spans[first..];
+            if !spans.is_empty() && context.take(input, spans) {
+                args.clear();
+                args.extend(spans.iter().map(|span| span.of(input)));
+                spans.iter_mut().for_each(|span| span.start += at);
+                let (target, cost) = ((self.target)(&args), consumed.max(args.len() * ARGUMENT_BYTES));
+                all.commands.push((context.db, args.len(), open.is_some()));
+                open = Some(open.map_or((target, cost), |(others, sum)| (joint_target(others, target), sum + cost)));
+            } else {
+                all.spans.truncate(first);
+            }
+            at += consumed;
+            if let Some((target, cost)) = open.take_if(|_| !context.in_transaction) {
+                let end = Cursor { byte: at, db: context.db };
+                units.push(Unit { target, cost, end, commands: all.commands.len(), spans: all.spans.len() });
+            }
+        }
+        (all, units, Cursor { byte: at, db: context.db })
+    }
+
+    /// Returns how many of `units` form the next window. A core executes its part without interruption, which limits its size.
+    fn window_length(&self, units: &[Unit]) -> usize {
+        let together = match units.first().map(|unit| unit.target) {
+            Some(Target::Alone) => return 1,
+            target => target == Some(Target::Several),
+        };
+        let limit = Threshold::ApplyWindow.get() * if together { LOCKED_FACTOR } else { 1 };
+        let (mut loads, mut largest, mut shared) = (SmallVec::<[usize; 32]>::from_elem(0, self.cores), 0, 0);
+        let fits = |unit: &&Unit| {
+            let has_room = largest + shared < limit;
+            match unit.target {
+                Target::Core(core) => {
+                    loads[core.index()] += unit.cost;
+                    largest = largest.max(loads[core.index()]);
+                }
+                _ => shared += unit.cost,
+            }
+            has_room && unit.target != Target::Alone && together == (unit.target == Target::Several)
+        };
+        units.iter().take_while(fits).count()
+    }
+}
+
+/// Distributes `units` to so many `cores`. `first` is where they start among the commands and arguments of `all`, and moves on.
+fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -> Vec<(CoreId, Part)> {
+    let Some(last) = units.last() else { return Vec::new() };
+    // Slightly more than an even share, so that most parts never grow.
+    let share = |count: usize| count.min(count * 5 / 4 / cores + 16);
+    let (commands, spans) = (share(last.commands - first.0), share(last.spans - first.1));
+    let mut parts: Vec<Option<Part>> = (0..cores).map(|_| None).collect();
+    for unit in units {
+        let concerned = if let Target::Core(core) = unit.target { core.index()..core.index() + 1 } else { 0..cores };
+        for part in &mut parts[concerned] {
+            let new = || Part { spans: Vec::with_capacity(spans), commands: Vec::with_capacity(commands) };
+            let part = part.get_or_insert_with(new);
+            // Element by element: most units are too short for a call to memcpy.
+            all.commands[first.0..unit.commands].iter().for_each(|command| part.commands.push(*command));
+            all.spans[first.1..unit.spans].iter().for_each(|span| part.spans.push(*span));
+        }
+        *first = (unit.commands, unit.spans);
+    }
+    parts.into_iter().enumerate().filter_map(|(core, part)| Some((CoreId(core as u8), part?))).collect()
+}
+
+/// Returns the target of a transaction with these two.
+fn joint_target(one: Target, other: Target) -> Target {
+    match (one, other) {
+        (Target::Core(_), Target::Core(_)) if one == other => one,
+        (Target::Alone, _) | (_, Target::Alone) => Target::Alone,
+        _ => Target::Several,
+    }
+}
+
+/// Makes short runs between two units that need all shards run with them.
+fn join_short_runs(units: &mut [Unit]) {
+    // The start and the cost of the run since the last such unit.
+    let mut run: Option<(usize, usize)> = None;
+    for index in 0..units.len() {
+        match units[index].target {
+            Target::Several => {
+                if let Some((start, _)) = run.filter(|(_, cost)| *cost < Threshold::ApplyWindow.get()) {
+                    units[start..index].iter_mut().for_each(|unit| unit.target = Target::Several);
+                }
+                run = Some((index + 1, 0));
+            }
+            Target::Alone => run = None,
+            Target::Core(_) | Target::All => run.iter_mut().for_each(|(_, cost)| *cost += units[index].cost),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

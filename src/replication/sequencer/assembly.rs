@@ -1,0 +1,169 @@
+//! Interleaves the commands that the sequencer has released. This is the per-command work of a commit, and needs no lock.
+
+use super::Piece;
+use super::batch::{Content, Run};
+use crate::base::ids::Db;
+use crate::base::simulation::Threshold;
+use crate::contract::log::{Audience, LogPart};
+use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
+use bytes::{Bytes, BytesMut};
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// Selects the commands that a slot migration forwards. Returns `None` if one of them makes the migration impossible.
+pub type ExportFilter = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
+
+/// The runs with one stamp.
+pub(super) struct Group {
+    pub runs: Vec<(Arc<Content>, Run)>,
+    /// Whether they belong to a tangled round.
+    pub in_transaction: bool,
+}
+
+/// Released commands that are not interleaved yet.
+#[derive(Default)]
+pub struct Assembly {
+    pub(super) groups: Vec<Group>,
+    /// The batches that are complete with it.
+    pub(super) completed: Vec<Arc<Content>>,
+}
+
+impl Assembly {
+    /// Returns how many batches are complete with it.
+    pub fn batches(&self) -> u64 {
+        self.completed.len() as u64
+    }
+
+    /// Returns the commands in their final order.
+    pub fn run(&self, filter: Option<&ExportFilter>) -> VecDeque<Piece> {
+        let runs = self.groups.iter().flat_map(|group| &group.runs);
+        let copied = runs.map(|(content, run)| if content.shares { run.small } else { run.size }).sum();
+        let (open, pieces) = (BytesMut::with_capacity(copied), VecDeque::new());
+        let mut out = Output { pieces, filter, open, key: (Db(0), Audience::All, false), transaction: None };
+        let mut parts = Vec::new();
+        for Group { runs, in_transaction } in &self.groups {
+            if !in_transaction {
+                out.end_transaction();
+            }
+            parts.reserve(runs.iter().map(|(_, run)| run.parts.len().div_ceil(2)).sum());
+            for (content, run) in runs {
+                let (mut order, mut start) = (run.place.order, run.start);
+                for part in &content.parts[run.parts.clone()] {
+                    match *part {
+                        LogPart::At(place) => order = place.order,
+                        LogPart::Commands { end, .. } => {
+                            parts.push((order, &**content, std::mem::replace(&mut start, end), part));
+                        }
+                        _ => parts.push((order, &**content, start, part)),
+                    }
+                }
+            }
+            parts.sort_by_key(|(order, ..)| *order);
+            parts.drain(..).for_each(|(_, content, start, part)| out.add(content, start, *part, *in_transaction));
+        }
+        out.end_transaction();
+        out.close();
+        let of_primary = self.completed.iter().filter(|content| !content.of_replica);
+        out.pieces.extend(of_primary.map(|content| Piece::BatchEnd(content.made_ns)));
+        out.pieces
+    }
+}
+
+/// The database, the audience and `of_replica` of commands.
+type Key = (Db, Audience, bool);
+
+struct Output<'a> {
+    pieces: VecDeque<Piece>,
+    filter: Option<&'a ExportFilter>,
+    /// Copied commands that follow the pieces, and their key.
+    open: BytesMut,
+    key: Key,
+    /// The key of the EXEC that is due, in a transaction.
+    transaction: Option<Key>,
+}
+
+impl Output<'_> {
+    /// Adds the part of a batch whose bytes begin at `start`.
+    #[inline]
+    fn add(&mut self, content: &Content, start: usize, part: LogPart, in_transaction: bool) {
+        match part {
+            LogPart::Commands { db, to, end } if in_transaction => {
+                self.add_to_transaction((db, to, content.of_replica), content, start..end)
+            }
+            LogPart::Commands { db, to, end } => self.append((db, to, content.of_replica), content, start..end),
+            // The stores of a snapshot have caught up with each other: no round is half done at its cut.
+            LogPart::Cut(number) => {
+                self.end_transaction();
+                self.close();
+                self.pieces.push_back(Piece::Cut(number));
+            }
+            LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => unreachable!("they are not in a run"),
+        }
+    }
+
+    /// Adds commands without their own MULTI and EXEC, because transactions do not nest.
+    fn add_to_transaction(&mut self, key: Key, content: &Content, Range { mut start, end }: Range<usize>) {
+        let ((db, _, of_replica), bytes) = (key, &content.bytes);
+        if self.transaction.is_some_and(|open| open.2 != of_replica) {
+            self.end_transaction();
+        }
+        if self.transaction.replace((db, Audience::All, of_replica)).is_none() {
+            self.copy((db, Audience::All, of_replica), MULTI);
+        }
+        let (mut state, mut spans) = (ParseState::default(), Args::new());
+        while start < end {
+            spans.clear();
+            let next = match parse::parse(&bytes[start..end], &mut state, &Limits::primary(), &mut spans) {
+                Parsed::Command { consumed } => start + consumed,
+                _ => end,
+            };
+            if ![MULTI, EXEC].contains(&&bytes[start..next]) {
+                self.append(key, content, start..next);
+            }
+            start = next;
+        }
+    }
+
+    fn end_transaction(&mut self) {
+        if let Some(key) = self.transaction.take() {
+            self.copy(key, EXEC);
+        }
+    }
+
+    #[inline]
+    fn append(&mut self, key: Key, content: &Content, range: Range<usize>) {
+        if !content.shares || range.len() < Threshold::SharedFrom.get() {
+            return self.copy(key, &content.bytes[range]);
+        }
+        self.close();
+        self.push(key, content.bytes.slice(range));
+    }
+
+    #[inline]
+    fn copy(&mut self, key: Key, commands: &[u8]) {
+        if key != self.key {
+            self.close();
+            self.key = key;
+        }
+        self.open.extend_from_slice(commands);
+    }
+
+    fn close(&mut self) {
+        if !self.open.is_empty() {
+            let bytes = self.open.split().freeze();
+            self.push(self.key, bytes);
+        }
+    }
+
+    fn push(&mut self, (db, to, of_replica): Key, bytes: Bytes) {
+        let exported = self.filter.filter(|_| to != Audience::Disk).map(|filter| filter(&bytes));
+        self.pieces.push_back(Piece::Commands { db, to, of_replica, bytes });
+        if let Some(commands) = exported.filter(|commands| commands.as_ref().is_none_or(|kept| !kept.is_empty())) {
+            self.pieces.push_back(Piece::Exported(db, commands));
+        }
+    }
+}

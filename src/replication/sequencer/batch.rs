@@ -1,0 +1,119 @@
+//! A log batch, summarized by the core that made it, so that the sequencer need not look at each command.
+
+use super::Piece;
+use crate::base::ids::CoreId;
+use crate::base::simulation::Threshold;
+use crate::contract::log::{LogBatch, LogMark, LogPart, Place, Share};
+use bytes::Bytes;
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// A batch that is ready to be sequenced.
+pub struct Prepared {
+    pub(in crate::replication) mark: LogMark,
+    pub(in crate::replication) after: Vec<LogMark>,
+    pub(super) content: Content,
+    pub(super) steps: SmallVec<[Step; 4]>,
+    /// Whether it has neither shares nor cuts.
+    is_plain: bool,
+}
+
+/// The commands of a batch.
+pub(super) struct Content {
+    pub bytes: Bytes,
+    pub parts: Vec<LogPart>,
+    /// Whether large commands are shared. That keeps all of `bytes`, so they must be most of it.
+    pub shares: bool,
+    pub of_replica: bool,
+    pub made_ns: u64,
+}
+
+pub(super) enum Step {
+    Begin(Share, u64),
+    End(Share),
+    Run(Run),
+}
+
+/// Consecutive parts of a batch with the same stamp, which are either all in its round or all behind it.
+pub(super) struct Run {
+    /// How many batches the sequencer took before theirs.
+    pub batch: u64,
+    /// The place of the first.
+    pub place: Place,
+    pub parts: Range<usize>,
+    /// The position of their first byte.
+    pub start: usize,
+    /// Their size, and that of the parts that are too small to be shared.
+    pub size: usize,
+    pub small: usize,
+}
+
+fn class(place: Place) -> (u64, bool) {
+    (place.stamp, place == Place::behind(place.stamp))
+}
+
+impl Prepared {
+    /// Summarizes a batch.
+    pub fn new(batch: LogBatch) -> Prepared {
+        let LogBatch { core, number, of_replica, made_ns, after, mut bytes, parts } = batch;
+        let (mut steps, mut is_plain) = (SmallVec::new(), true);
+        let (mut place, mut start, mut all_small) = (Place::behind(0), 0, 0);
+        for (index, part) in parts.iter().enumerate() {
+            is_plain &= matches!(part, LogPart::At(_) | LogPart::Commands { .. });
+            match *part {
+                LogPart::At(next) => place = next,
+                LogPart::Begin(share, stamp) => steps.push(Step::Begin(share, stamp)),
+                LogPart::End(share) => steps.push(Step::End(share)),
+                LogPart::Commands { .. } | LogPart::Cut(_) => {
+                    let size = if let LogPart::Commands { end, .. } = part { end - start } else { 0 };
+                    let small = if size < Threshold::SharedFrom.get() { size } else { 0 };
+                    match steps.last_mut() {
+                        Some(Step::Run(run)) if class(run.place) == class(place) => {
+                            (run.parts.end, run.size, run.small) = (index + 1, run.size + size, run.small + small);
+                        }
+                        _ => {
+                            steps.push(Step::Run(Run { batch: 0, place, parts: index..index + 1, start, size, small }))
+                        }
+                    }
+                    (start, all_small) = (start + size, all_small + small);
+                }
+            }
+        }
+        let shares = all_small <= bytes.len() / 4;
+        let may_be_kept = bytes.len() >= Threshold::SharedFrom.get() && (is_plain || shares);
+        if may_be_kept && bytes.capacity() > bytes.len() + bytes.len() / 4 {
+            // The backlog keeps the whole allocation.
+            bytes.shrink_to_fit();
+        }
+        let content = Content { bytes: bytes.into(), parts, shares, of_replica, made_ns };
+        Prepared { mark: LogMark { core, number }, after, content, steps, is_plain }
+    }
+
+    /// Returns the core that made it.
+    pub fn core(&self) -> CoreId {
+        self.mark.core
+    }
+
+    /// Returns whether it can bypass an idle sequencer.
+    pub(super) fn is_plain(&self) -> bool {
+        self.is_plain
+    }
+
+    /// Passes the commands of a plain batch to `place`, in as few pieces as possible.
+    pub(in crate::replication) fn for_each_piece(&self, mut place: impl FnMut(Piece)) {
+        let Content { bytes, parts, of_replica, made_ns, .. } = &self.content;
+        let mut commands = (parts.iter())
+            .filter_map(|part| if let LogPart::Commands { db, to, end } = *part { Some((db, to, end)) } else { None })
+            .peekable();
+        let mut start = 0;
+        while let Some((db, to, end)) = commands.next() {
+            if commands.peek().is_none_or(|next| (next.0, next.1) != (db, to)) {
+                let bytes = bytes.slice(std::mem::replace(&mut start, end)..end);
+                place(Piece::Commands { db, to, of_replica: *of_replica, bytes });
+            }
+        }
+        if !of_replica {
+            place(Piece::BatchEnd(*made_ns));
+        }
+    }
+}
