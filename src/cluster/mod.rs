@@ -64,8 +64,8 @@ pub enum Action {
     },
     /// Delete every key of the node.
     FlushAll,
-    /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. On failure, drop the remaining actions, or a vote or claim
-    /// could be repeated after a crash.
+    /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. On failure, pass the remaining actions to
+    /// [`Cluster::survives_failed_save`], or a vote or claim could be repeated after a crash.
     SaveConfig,
     /// Like [`Action::SaveConfig`], but fsync may be deferred.
     WriteConfig,
@@ -220,6 +220,14 @@ impl Cluster {
     /// Records a failed save and schedules a retry. Commands cannot change the configuration until it succeeds.
     pub fn save_failed(&mut self) {
         self.view.save_failed();
+    }
+
+    /// Returns whether an action must be performed although the save before it has failed. A deletion is repeated later.
+    pub fn survives_failed_save(&mut self, action: &Action) -> bool {
+        if let Action::DropSlots(slots) = action {
+            self.migration.strays.add(&mut self.view, slots.clone());
+        }
+        matches!(action, Action::Connect { .. } | Action::Close(_) | Action::Deliver(_))
     }
 
     /// Records a successful save.

@@ -290,6 +290,20 @@ fn arrived_at_an_older_epoch() -> Network {
 }
 
 #[test]
+fn a_deletion_after_a_failed_save_is_repeated_once_saves_succeed() {
+    let mut network = Network::cluster(3, 0, quick());
+    let cluster = &mut network.members[1].cluster;
+    assert!(!cluster.survives_failed_save(&Action::DropSlots(vec![slot(5)])));
+    cluster.view.saves_fail = true;
+    let owner = cluster.view.slots.owner(slot(5)).unwrap();
+    cluster.migration.strays.owner_replied(&mut cluster.view, owner);
+    assert!(cluster.view.pending.outgoing.is_empty());
+    cluster.saved();
+    network.run(3000);
+    assert_eq!(dropped(&network, 1), [5]);
+}
+
+#[test]
 fn a_slot_that_has_arrived_stays_though_its_source_has_a_newer_epoch() {
     let mut network = arrived_at_an_older_epoch();
     let to = network.id(1).to_string();

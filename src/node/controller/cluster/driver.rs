@@ -136,7 +136,8 @@ impl ClusterDriver {
         }
     }
 
-    /// Advances the writes. If the one that the oldest list waits for has failed, drops that list and returns its continuation.
+    /// Advances the writes. If the one that the oldest list waits for has failed, drops the actions that depend on it, and
+    /// returns the list's continuation.
     pub(crate) fn poll_failed_save(&mut self) -> Option<Then> {
         debug_assert!(self.saved <= self.written);
         let failed = self.collect_result();
@@ -145,7 +146,9 @@ impl ClusterDriver {
         }
         let failed = failed?;
         self.cluster.save_failed();
-        self.lists.pop_front_if(|list| list.number <= failed).map(|list| list.then)
+        let list = self.lists.front_mut().filter(|list| list.number <= failed)?;
+        list.actions.retain(|action| self.cluster.survives_failed_save(action));
+        Some(std::mem::replace(&mut list.then, Then::Nothing))
     }
 
     pub(crate) fn postpone(&mut self, call: ClusterCall, until: u64) {
