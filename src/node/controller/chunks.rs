@@ -21,7 +21,9 @@ pub struct ChunkQueue {
 }
 
 impl ChunkQueue {
-    pub fn next(&mut self, key_delay: i64, now: u64) -> Option<SnapshotPart> {
+    /// Returns the next chunk of the snapshots that are `running`, and drops those of abandoned ones.
+    pub fn next(&mut self, running: &[Option<u64>], key_delay: i64, now: u64) -> Option<SnapshotPart> {
+        self.chunks.retain(|(_, chunk)| running.contains(&Some(chunk.number)));
         if key_delay == 0 {
             self.due = 0;
         }
@@ -40,5 +42,22 @@ impl ChunkQueue {
     pub fn push(&mut self, chunk: SnapshotPart, key_delay: i64, now: u64) {
         self.due = self.due.max(now * 1000) + microseconds(chunk.step.keys, key_delay);
         self.chunks.push_back((self.due / 1000, chunk));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::store::{Progress, Step};
+
+    #[test]
+    fn a_chunk_of_an_abandoned_snapshot_does_not_close_an_open_record() {
+        let mut queue = ChunkQueue::default();
+        for (number, core, is_open) in [(2, 0, true), (1, 1, false), (2, 1, false), (2, 0, false)] {
+            let step = Step { is_open, ..Progress::More.into() };
+            queue.push(SnapshotPart { number, core: CoreId(core), bytes: Vec::new(), checksum: 0, step }, 0, 0);
+        }
+        let released = std::iter::from_fn(|| queue.next(&[Some(2)], 0, 0));
+        assert_eq!(Vec::from_iter(released.map(|chunk| (chunk.number, chunk.core.0))), [(2, 0), (2, 0), (2, 1)]);
     }
 }

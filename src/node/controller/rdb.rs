@@ -175,7 +175,12 @@ impl Controller {
     }
 
     pub(crate) fn dispatch_chunks(&mut self, outgoing: &mut Outgoing) {
-        while let Some(chunk) = self.chunks.next(self.config.number("rdb-key-save-delay"), now().mono_ms) {
+        loop {
+            let running = [self.rdb.current().map(|save| save.number), self.replication.snapshot_number()];
+            let Some(chunk) = self.chunks.next(&running, self.config.number("rdb-key-save-delay"), now().mono_ms)
+            else {
+                return;
+            };
             if chunk.number & FOR_FILE == 0 {
                 let SnapshotPart { number, core, bytes, checksum, step } = chunk;
                 self.with_replication(outgoing, |replication| match step.progress {

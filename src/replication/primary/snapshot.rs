@@ -199,6 +199,11 @@ impl Replication {
         self.feed_replicas();
     }
 
+    /// Returns the number of the snapshot that is being made for replicas.
+    pub fn snapshot_number(&self) -> Option<u64> {
+        self.snapshot.as_ref().map(|snapshot| snapshot.number)
+    }
+
     /// A core has lost the snapshot: its data was flushed. Those who were to get it have to ask again.
     pub fn snapshot_lost(&mut self, number: u64) {
         if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.number == number) {
