@@ -1,4 +1,4 @@
-//! Writes that data cores commit, while the bus core keeps taking the write path back.
+//! Writes that data cores commit while snapshots, replicas and settings change.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
