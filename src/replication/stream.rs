@@ -9,8 +9,8 @@ use crate::base::simulation::Threshold;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The longest remainder of a trimmed buffer that is copied, so that the buffer can be freed.
-const MAX_REMAINDER: usize = 2 << 20;
+/// The backlog never keeps a larger buffer for less than a quarter of its bytes, but copies them.
+pub(super) const LARGE_BUFFER: usize = 8 << 20;
 
 /// The most buffers in one vectored write (`IOV_MAX`).
 pub const MAX_CHUNKS: usize = 1024;
@@ -103,7 +103,7 @@ impl Stream {
         while let Some((offset, chunk)) = self.chunks.front_mut() {
             let remainder = (*offset + chunk.len() as u64).saturating_sub(self.start) as usize;
             if remainder > 0 {
-                if remainder <= MAX_REMAINDER && chunk.len() > 4 * MAX_REMAINDER {
+                if chunk.len() > LARGE_BUFFER && remainder < chunk.len() / 4 {
                     (*offset, *chunk) = (self.start, Bytes::copy_from_slice(&chunk[chunk.len() - remainder..]));
                 }
                 return;
@@ -189,8 +189,8 @@ mod tests {
         stream.activate();
         stream.share(&value);
         assert!(!value.is_unique());
-        stream.trim(1 << 20, u64::MAX);
+        stream.trim(4 << 20, u64::MAX);
         assert!(value.is_unique());
-        assert_eq!(read(&stream, 19 << 20, usize::MAX), value[..1 << 20]);
+        assert_eq!(read(&stream, 16 << 20, usize::MAX), value[..4 << 20]);
     }
 }

@@ -5,6 +5,7 @@ use super::batch::{Content, Run};
 use crate::base::ids::Db;
 use crate::base::simulation::Threshold;
 use crate::contract::log::{Audience, LogPart};
+use crate::replication::stream::LARGE_BUFFER;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -41,7 +42,8 @@ impl Assembly {
     /// Returns the commands in their final order.
     pub fn run(&self, filter: Option<&ExportFilter>) -> VecDeque<Piece> {
         let runs = self.groups.iter().flat_map(|group| &group.runs);
-        let copied = runs.map(|(content, run)| if content.shares { run.small } else { run.size }).sum();
+        let copied = runs.clone().map(|(content, run)| if content.shares { run.small } else { run.size }).sum();
+        let largest_buffer = runs.map(|(content, _)| content.bytes.len()).fold(copied, usize::max);
         let (open, pieces) = (BytesMut::with_capacity(copied), VecDeque::new());
         let mut out = Output { pieces, filter, open, key: (Db(0), Audience::All, false), transaction: None };
         let mut parts = Vec::new();
@@ -67,6 +69,7 @@ impl Assembly {
         }
         out.end_transaction();
         out.close();
+        out.detach_small_pieces(largest_buffer);
         let of_primary = self.completed.iter().filter(|content| !content.of_replica);
         out.pieces.extend(of_primary.map(|content| Piece::BatchEnd(content.made_ns)));
         out.pieces
@@ -156,6 +159,21 @@ impl Output<'_> {
         if !self.open.is_empty() {
             let bytes = self.open.split().freeze();
             self.push(self.key, bytes);
+        }
+    }
+
+    /// Copies the pieces for whose sake the backlog would keep a much larger buffer.
+    fn detach_small_pieces(&mut self, largest_buffer: usize) {
+        let is_for_disk = |piece: &Piece| matches!(piece, Piece::Commands { to: Audience::Disk, .. });
+        if largest_buffer <= LARGE_BUFFER && !self.pieces.iter().any(is_for_disk) {
+            return;
+        }
+        for piece in self.pieces.iter_mut().filter(|piece| !is_for_disk(piece)) {
+            if let Piece::Commands { bytes, .. } = piece
+                && bytes.len() < largest_buffer / 4
+            {
+                *bytes = Bytes::copy_from_slice(bytes);
+            }
         }
     }
 

@@ -3,7 +3,8 @@
 use super::Piece;
 use crate::base::ids::CoreId;
 use crate::base::simulation::Threshold;
-use crate::contract::log::{LogBatch, LogMark, LogPart, Place, Share};
+use crate::contract::log::{Audience, LogBatch, LogMark, LogPart, Place, Share};
+use crate::replication::stream::LARGE_BUFFER;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -14,7 +15,7 @@ pub struct Prepared {
     pub(in crate::replication) after: Vec<LogMark>,
     pub(super) content: Content,
     pub(super) steps: SmallVec<[Step; 4]>,
-    /// Whether it has neither shares nor cuts.
+    /// Whether it has neither shares nor cuts, and the backlog can keep it whole.
     is_plain: bool,
 }
 
@@ -56,10 +57,11 @@ impl Prepared {
     /// Summarizes a batch.
     pub fn new(batch: LogBatch) -> Prepared {
         let LogBatch { core, number, of_replica, made_ns, after, mut bytes, parts } = batch;
-        let (mut steps, mut is_plain) = (SmallVec::new(), true);
+        let (mut steps, mut is_plain) = (SmallVec::new(), bytes.len() <= LARGE_BUFFER);
         let (mut place, mut start, mut all_small) = (Place::behind(0), 0, 0);
         for (index, part) in parts.iter().enumerate() {
-            is_plain &= matches!(part, LogPart::At(_) | LogPart::Commands { .. });
+            is_plain &=
+                matches!(part, LogPart::At(_) | LogPart::Commands { to: Audience::All | Audience::Replicas, .. });
             match *part {
                 LogPart::At(next) => place = next,
                 LogPart::Begin(share, stamp) => steps.push(Step::Begin(share, stamp)),

@@ -65,3 +65,18 @@ fn a_share_that_does_not_come_is_given_up_but_not_because_the_process_was_stoppe
     assert_eq!(push(sequencer, 1, true, &[("a", 7, 1)]), "a #1");
     assert!(sequencer.rounds.is_empty());
 }
+
+#[test]
+fn a_small_piece_does_not_keep_a_buffer_that_the_backlog_drops() {
+    for (size, to) in [(200_000, Audience::Disk), (20 << 20, Audience::All)] {
+        let parts = [(0, to, size), (1, Audience::All, size + 3000)];
+        let parts = parts.map(|(db, to, end)| LogPart::Commands { db: Db(db), to, end }).into();
+        let batch = Prepared::new(LogBatch { bytes: vec![0; size + 3000], parts, ..LogBatch::default() });
+        assert!(!batch.is_plain());
+        let mut sequencer = Sequencer::default();
+        sequencer.push(batch);
+        let mut pieces = sequencer.pop().unwrap().run(None);
+        let Some(Piece::Commands { bytes, .. }) = pieces.pop_front() else { panic!("{pieces:?}") };
+        assert!(bytes.len() == size && bytes.is_unique());
+    }
+}
