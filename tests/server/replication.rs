@@ -479,3 +479,30 @@ fn a_script_in_the_way_of_a_full_synchronisation_can_be_killed() {
         caught_up(&primary, &replica);
     }
 }
+
+#[test]
+fn a_reader_blocked_on_a_replica_gets_an_entry_that_is_deleted_at_once() {
+    let (primary, replica) = (coreslot("4"), coreslot("4"));
+    follow(&replica, &primary);
+    caught_up(&primary, &replica);
+    for (key, around) in [("alone", "PING"), ("locked", "MSET a 1 b 2 c 3 d 4 e 5")] {
+        let (mut reader, mut writer) = (replica.connect(), primary.connect());
+        reader.begin(&format!("XREAD BLOCK 20000 STREAMS {key} $"));
+        eventually("it blocks", || info(&replica, "blocked_clients") == "1");
+        writer.send(format!("{around}\r\nXADD {key} 1 f v\r\n{around}\r\nXDEL {key} 1\r\n{around}\r\n").as_bytes());
+        assert!(reader.reply().contains("1-0"), "{around}");
+    }
+}
+
+#[test]
+fn a_shard_message_reaches_the_subscribers_on_all_cores_of_a_replica() {
+    let (primary, replica) = (coreslot("1"), coreslot("4"));
+    follow(&replica, &primary);
+    caught_up(&primary, &replica);
+    let mut subscribers = [(); 8].map(|()| replica.connect());
+    subscribers.iter_mut().for_each(|client| assert!(client.run("SSUBSCRIBE news").contains("ssubscribe")));
+    for message in ["first", "second"] {
+        primary.connect().call(&["SPUBLISH", "news", message]);
+        subscribers.iter_mut().for_each(|client| assert_eq!(client.reply().strings(), ["smessage", "news", message]));
+    }
+}

@@ -78,6 +78,10 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
         // It may access undeclared keys.
         return Target::Several;
     }
+    if command.spec.group() == "pubsub" {
+        // Every core has subscribers, also of a shard channel.
+        return Target::All;
+    }
     let fits = command.spec.arity_fits(args.len());
     if command.single_key > 0 && fits {
         return Target::Core(owners.of(Slot::of_key(args[usize::from(command.single_key)])));
@@ -87,8 +91,7 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     match cores.next() {
         Some(core) if cores.all(|other| other == core) => Target::Core(core),
         None if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
-        // Every core has subscribers. Database-wide commands lock all shards, to get a single log position.
-        None if command.spec.group() == "pubsub" => Target::All,
+        // Database-wide commands lock all shards, to get a single log position.
         _ => Target::Several,
     }
 }

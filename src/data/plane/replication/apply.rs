@@ -112,12 +112,23 @@ impl Plane {
                 }
                 if !goes_on {
                     self.replication.log.end_unit();
+                    self.serve_between_units(bump);
                 }
             }
             self.count(None, &requests[timed..]);
         }
         self.replication.log.set_place(None);
         self.replication.applying = false;
+    }
+
+    /// Serves blocked readers, which would miss an entry that a later command removes.
+    fn serve_between_units(&mut self, bump: &Bump) {
+        if !self.replication.importing && self.stores.iter_mut().any(|(_, store)| store.has_ready()) {
+            let held: Vec<_> = self.stores.iter_mut().map(|(core, _)| core).collect();
+            self.replication.applying = false;
+            self.serve_held(&held, bump);
+            self.replication.applying = true;
+        }
     }
 
     /// Executes a command, reporting any failure to the bus core.
