@@ -219,9 +219,10 @@ impl Failover {
 }
 
 impl View {
-    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data.
+    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. It replaces a coordinated
+    /// failover, whose offset was lost in that restart.
     pub fn accept_take_over(&self, primary: NodeIx) -> bool {
-        let is_able = !self.replication.data_missing && !self.own.in_manual_failover && self.slots.count(primary) > 0;
+        let is_able = !self.replication.data_missing && !self.own.force_ack && self.slots.count(primary) > 0;
         if is_able {
             log::warn!("The primary restarted with a lower offset and requests a failover.");
         }

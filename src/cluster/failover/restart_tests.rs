@@ -26,6 +26,17 @@ fn a_primary_that_starts_with_less_data_than_its_replica_has_it_take_over() {
 }
 
 #[test]
+fn a_replica_that_still_waits_for_the_offset_of_a_manual_failover_takes_over() {
+    let mut network = three_shards(Options::default());
+    assert_eq!(network.says(3, "CLUSTER FAILOVER"), "+OK|");
+    network.run(100);
+    network.members[0].cluster.replication(Replication { offset: 200, writes_paused: true, ..Replication::default() });
+    network.run(200);
+    start_again(&mut network, 0, 99);
+    network.run_until(1000, |network| all_agree(network, 3));
+}
+
+#[test]
 fn a_primary_that_starts_with_as_much_data_as_its_replica_serves_soon() {
     let mut network = three_shards(Options::default());
     start_again(&mut network, 0, 100);
