@@ -57,10 +57,11 @@ fn tracking_entries_are_counted_until_their_client_closes() {
 #[test]
 fn tracking_entries_give_way_at_the_limit() {
     for cores in ["1", "3"] {
-        let node = Node::start(&["--data-cores", cores, "--maxmemory", "4mb", "--maxmemory-policy", "allkeys-lru"]);
+        // Each core may keep 1 MiB of entries, which must leave room for the client's buffers.
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
         node.connect().run("MSET a 1 b 2 c 3");
-        let mut client = tracking_client(&node, 3000);
-        eventually("the table fits", || info(&node, "tracking_total_keys") < 2000);
+        let mut client = tracking_client(&node, 9000);
+        eventually("the table fits", || info(&node, "tracking_total_keys") < 6000);
         assert_eq!(client.run("SET d 4"), "+OK\r\n");
         assert_eq!(client.run("DBSIZE").int(), 4);
     }
