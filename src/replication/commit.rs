@@ -81,7 +81,7 @@ pub struct Work {
     pub sinks: SmallVec<[(Arc<dyn Sink>, usize); 3]>,
 }
 
-/// What other threads have to be told.
+/// The changes that other threads wait for.
 pub struct Progress {
     /// The committed position, if it has advanced.
     pub committed: Option<u64>,
@@ -96,7 +96,7 @@ struct Mark {
     append: u64,
 }
 
-/// See the module's header.
+/// The node's log: the sequencer, the backlog, and the progress of each sink.
 #[derive(Default)]
 pub struct CommitLog {
     /// The number of each core's last batch.
@@ -485,7 +485,7 @@ impl CommitLog {
 
 /// The AOF and slot exports.
 impl CommitLog {
-    /// Returns the end of the AOF.
+    /// Returns the feed of appends to the AOF.
     pub fn disk(&mut self) -> &mut DiskFeed {
         &mut self.disk
     }
