@@ -76,7 +76,7 @@ impl QueuedFrame {
     }
 }
 
-/// See the module's header.
+/// The frames of one stream, in order. The bus core owns it.
 #[derive(Default)]
 pub struct ApplyQueue {
     frames: VecDeque<QueuedFrame>,

@@ -1,4 +1,4 @@
-//! Parses a [frame](super::framer), and routes its commands to the data cores in *windows*. Any threads can do that in parallel.
+//! Parses a [frame](super::framer), and routes its commands to the data cores in *windows*. Any thread can do that in parallel.
 //!
 //! A window's commands for one core run in their order, and those for different cores at the same time. A window with a command or
 //! transaction that needs several cores runs [together](Window::together): alone, on one core that has locked all shards.
@@ -59,7 +59,7 @@ pub struct Part {
     pub commands: Vec<(Db, usize, bool)>,
 }
 
-/// See the module's header.
+/// Consecutive commands of a frame that the data cores apply as one step.
 #[derive(Debug, Default)]
 pub struct Window {
     /// The bytes of its frame.

@@ -79,7 +79,7 @@ impl State {
     }
 }
 
-/// See the module's header.
+/// The handle of a connection's reader thread, and its queue of input.
 pub struct Reader {
     state: Mutex<State>,
     changed: Condvar,

@@ -1,4 +1,4 @@
-//! A socket with optional TLS, which one thread reads and another writes. Only `wait` blocks.
+//! A socket with optional TLS, which one thread reads and another writes. Only the `wait_for_*` methods block.
 
 use crate::base::lock::lock;
 use crate::cores::wake::WakeSocket;

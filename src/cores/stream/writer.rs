@@ -57,7 +57,7 @@ impl State {
     }
 }
 
-/// See the module's header.
+/// The output queue of a connection, and its writer thread.
 pub struct Writer {
     link: LinkId,
     transport: Arc<Transport>,

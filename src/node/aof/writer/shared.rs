@@ -1,7 +1,7 @@
 //! The AOF's queue of tasks, and who works on it.
 //!
 //! One thread at a time *drives* the writer. That is the AOF thread, unless the queue holds one small append and the disk has been
-//! prompt: then the data core that committed the append writes it.
+//! fast: then the data core that committed the append writes it.
 
 use super::Task;
 use super::thread::Thread;
