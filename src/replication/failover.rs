@@ -1,59 +1,110 @@
-//! FAILOVER: a primary and one of its replicas change places, and nothing is lost.
+//! FAILOVER: a primary swaps roles with one of its replicas without losing writes.
 //!
-//! ```text
-//! writes held -> Waiting: until the replica has all there is -> Handing over: this node copies it, and asks it by
-//!                         PSYNC .. FAILOVER to be the primary -> it says yes: over; no: this node is the primary again
-//!                time is up: forced, it hands over; otherwise it gives up
-//! ```
+//! 1. The primary pauses writes and waits for the replica to acknowledge the whole stream. A timeout aborts the failover,
+//!    unless it is forced.
+//! 2. It becomes a replica of the target and sends `PSYNC .. FAILOVER`, which promotes the target.
+//! 3. If the target refuses, this node becomes the primary again.
 
 use super::primary::Replica;
 use super::{Action, Replication};
 
-/// A failover under way.
-pub struct Failover {
-    /// The replica that is to be the primary; none: any.
+/// A failover in progress.
+pub(super) struct Failover {
+    /// The replica to promote, or `None` for the first that catches up.
     target: Option<(String, u16)>,
-    /// When it has waited long enough, and whether it hands over nevertheless.
     deadline: Option<u64>,
+    /// Whether to hand over at the deadline even if the target lags.
     force: bool,
-    /// Whether it copies its replica by now.
+    /// Whether this node has started to replicate the target.
     handing_over: bool,
 }
 
 impl Failover {
+    fn new(
+        target: Option<(String, u16)>,
+        deadline: Option<u64>,
+        force: bool,
+        replicas: &[Replica],
+    ) -> Result<Failover, &'static str> {
+        if replicas.is_empty() {
+            return Err("FAILOVER requires connected replicas.");
+        }
+        if force && (deadline.is_none() || target.is_none()) {
+            return Err("FAILOVER with force option requires both a timeout and target HOST and IP.");
+        }
+        if let Some((host, port)) = &target {
+            let replica = replicas.iter().find(|replica| replica.is_at(host, *port));
+            let replica = replica.ok_or("FAILOVER target HOST and PORT is not a replica.")?;
+            if !replica.is_online() {
+                return Err("FAILOVER target replica is not online.");
+            }
+        }
+        Ok(Failover { target, deadline, force, handing_over: false })
+    }
+
     fn state(&self) -> &'static str {
         if self.handing_over { "failover-in-progress" } else { "waiting-for-sync" }
     }
 
-    fn name(&self) -> String {
+    fn log_suffix(&self) -> String {
         self.target.as_ref().map(|(host, port)| format!(" to {host}:{port}")).unwrap_or_default()
     }
 
-    fn is_to(&self, replica: &Replica) -> bool {
+    fn is_target(&self, replica: &Replica) -> bool {
         self.target.as_ref().is_none_or(|(host, port)| replica.is_at(host, *port))
+    }
+
+    /// Returns the address to hand over to, once a target has acknowledged `end` or a forced failover has timed out. An error is
+    /// the reason to abort.
+    fn poll(
+        &mut self,
+        replicas: &[Replica],
+        end: u64,
+        writes_paused: bool,
+        now: u64,
+    ) -> Result<Option<(String, u16)>, &'static str> {
+        if self.handing_over {
+            return Ok(None);
+        }
+        let timed_out = self.deadline.is_some_and(|deadline| now >= deadline);
+        if timed_out && !self.force {
+            return Err("Replica never caught up before timeout");
+        }
+        let is_synced = |replica: &&Replica| replica.is_online() && replica.acked() == end;
+        let ready = replicas.iter().filter(is_synced).find(|replica| writes_paused && self.is_target(replica));
+        let (host, port) = match (ready, &self.target) {
+            (Some(replica), _) => (replica.ip().to_owned(), replica.port()),
+            (None, Some(target)) if timed_out => target.clone(),
+            _ => return Ok(None),
+        };
+        let why = if ready.is_some() { "is synced" } else { "time out exceeded" };
+        log::info!("Failover target {host}:{port} {why}, failing over.");
+        self.target = Some((host, port));
+        self.handing_over = true;
+        Ok(self.target.clone())
     }
 }
 
 impl Replication {
-    /// INFO's word for it.
+    /// Returns INFO's `master_failover_state`.
     pub(super) fn failover_state(&self) -> &'static str {
         self.failover.as_ref().map_or("no-failover", Failover::state)
     }
 
-    /// Returns whether one is under way.
+    /// Returns whether a failover is in progress.
     pub fn is_failing_over(&self) -> bool {
         self.failover.is_some()
     }
 
-    /// Returns whether the primary that is copied is still to be told to be one.
+    /// Returns whether this node replicates a target that has not accepted its promotion yet.
     pub(super) fn is_handing_over(&self) -> bool {
         self.failover.as_ref().is_some_and(|failover| failover.handing_over)
     }
 
-    /// FAILOVER: to this replica or any, within so many ms.
+    /// Starts a failover to `target`, or to any replica. `timeout` is in ms.
     ///
     /// # Errors
-    /// Says why it can't be.
+    /// Returns the error reply if the failover cannot start.
     pub fn fail_over(
         &mut self,
         target: Option<(String, u16)>,
@@ -66,22 +117,8 @@ impl Replication {
         if self.upstream.is_some() {
             return Err("FAILOVER is not valid when server is a replica.");
         }
-        if self.replicas.is_empty() {
-            return Err("FAILOVER requires connected replicas.");
-        }
-        if force && (timeout.is_none() || target.is_none()) {
-            return Err("FAILOVER with force option requires both a timeout and target HOST and IP.");
-        }
-        if let Some((host, port)) = &target {
-            let replica = self.replicas.iter().find(|replica| replica.is_at(host, *port));
-            let replica = replica.ok_or("FAILOVER target HOST and PORT is not a replica.")?;
-            if !replica.is_online() {
-                return Err("FAILOVER target replica is not online.");
-            }
-        }
-        let deadline = timeout.map(|timeout| self.now + timeout);
-        let failover = Failover { target, deadline, force, handing_over: false };
-        log::info!("FAILOVER requested{}.", failover.name());
+        let failover = Failover::new(target, timeout.map(|timeout| self.now + timeout), force, self.replicas())?;
+        log::info!("FAILOVER requested{}.", failover.log_suffix());
         self.failover = Some(failover);
         self.actions.push(Action::HoldWrites(true));
         self.ask_for_acks();
@@ -91,19 +128,19 @@ impl Replication {
     /// FAILOVER ABORT.
     ///
     /// # Errors
-    /// There is none.
+    /// No failover is in progress.
     pub fn abort_failover(&mut self) -> Result<(), &'static str> {
         if self.failover.is_none() {
             return Err("No failover in progress.");
         }
-        self.give_up_failover("Failover manually aborted");
+        self.cancel_failover("Failover manually aborted");
         Ok(())
     }
 
-    /// Gives it up: this node is the primary as before.
-    pub(super) fn give_up_failover(&mut self, reason: &str) {
+    /// Aborts the failover and restores this node as the primary.
+    pub(super) fn cancel_failover(&mut self, reason: &str) {
         let Some(failover) = self.failover.take() else { return };
-        let (name, state) = (failover.name(), failover.state());
+        let (name, state) = (failover.log_suffix(), failover.state());
         log::info!("Aborting failover{name} while in state: {state}, error: {reason}");
         if failover.handing_over {
             self.actions.push(Action::Copy(None));
@@ -111,33 +148,22 @@ impl Replication {
         self.actions.push(Action::HoldWrites(false));
     }
 
-    /// The other node is the primary now.
+    /// Completes the failover after the target has accepted its promotion.
     pub(super) fn end_failover(&mut self) {
         if self.failover.take().is_some() {
-            self.stand();
+            self.publish_state();
             self.actions.push(Action::HoldWrites(false));
         }
     }
 
-    /// Hands over if the replica has all there is, or the time is up. `held`: whether nothing is written any more.
+    /// Hands over or aborts if either is due. `held` is whether all data cores have paused writes.
     pub fn advance_failover(&mut self, held: bool) {
-        let (end, now) = (self.offset(), self.now);
-        let Some(failover) = self.failover.as_mut().filter(|failover| !failover.handing_over) else { return };
-        let late = failover.deadline.is_some_and(|deadline| now >= deadline);
-        if late && !failover.force {
-            return self.give_up_failover("Replica never caught up before timeout");
+        let end = self.offset();
+        let Some(failover) = &mut self.failover else { return };
+        match failover.poll(self.replicas.as_slice(), end, held, self.now) {
+            Ok(None) => {}
+            Ok(Some(target)) => self.actions.push(Action::Copy(Some(target))),
+            Err(reason) => self.cancel_failover(reason),
         }
-        let has_all = |replica: &&Replica| replica.is_online() && replica.acked() == end;
-        let ready = self.replicas.iter().filter(has_all).find(|replica| held && failover.is_to(replica));
-        let (host, port) = match (ready, &failover.target) {
-            (Some(replica), _) => (replica.ip().to_owned(), replica.port()),
-            (None, Some(target)) if late => target.clone(),
-            _ => return,
-        };
-        let why = if ready.is_some() { "is synced" } else { "time out exceeded" };
-        log::info!("Failover target {host}:{port} {why}, failing over.");
-        failover.target = Some((host.clone(), port));
-        failover.handing_over = true;
-        self.actions.push(Action::Copy(Some((host, port))));
     }
 }

@@ -1,23 +1,22 @@
-//! Replication, both sides of it: the stream that this node feeds its replicas with, and the primary it copies, if any.
+//! Both sides of replication: the stream that this node sends to its replicas, and the link to its own primary.
 //!
-//! Owned by the bus core. Sans-I/O: it is told what came over which link, what the data cores did and what time it is
-//! (milliseconds of a clock that never goes back), and leaves [`Action`]s.
+//! Owned by the bus core. Sans-I/O: the inputs are link events, results from the data cores and the time (monotonic
+//! milliseconds), and the outputs are [`Action`]s. [`Replication`] coordinates components that own their state.
 //!
-//! To read: [`commit`] (one order out of many cores, shared with them), `replication_ids` and [`stream`] (what replicas continue
-//! from), [`primary`] (the replicas and their snapshots; [`offset_timeline`] for WAIT), [`upstream`] (the other side), [`report`]
+//! Start with [`commit`] (orders the writes of all cores), [`replication_ids`] and [`stream`] (the backlog). Then read
+//! [`primary`] (replicas, snapshots and WAIT, with [`offset_timeline`]), [`upstream`] (the replica side) and [`report`]
 //! (INFO, ROLE).
 //!
 //! ```text
-//! primary:  cores' batches -> commit log -> writers -> replicas      snapshot: a cut in the commit log
-//! replica:  primary -> framer -> router -> apply queue -> cores -> done -> stream -> its own replicas
+//! primary:  cores' batches -> commit log -> writers -> replicas//! replica:  primary -> framer -> router -> apply queue -> cores -> done -> stream -> its own replicas
 //! ```
 //!
 //! Invariants:
-//! - The stream of a primary is what its cores logged; that of a replica is what its primary sent, byte by byte, as far as
-//!   it has been executed. So the offset of a replica is what its data is, unless a write failed ([`divergence`]).
-//! - A data core logs if and only if it has been told to by a [`NodeState`]: for replicas, or for the append-only log; nothing is done that depends on it before all
-//!   have answered.
-//! - What a replica does not take is bounded by `client-output-buffer-limit`, what the cores do not take by
+//! - A primary's stream is what its cores logged. A replica's is an exact copy of the applied part of its primary's, so its
+//!   offset describes its data, unless a write failed ([`divergence`]).
+//! - A data core logs writes, for replicas or the AOF, exactly when its [`NodeState`] requires it. Work that depends on a new
+//!   state waits until every core has confirmed it.
+//! - A replica's pending output is bounded by `client-output-buffer-limit`, and the windows in flight to the cores by
 //!   [`limits::PIECES_UNDER_WAY`].
 
 pub mod apply_queue;
@@ -48,7 +47,7 @@ use commit::{CommitLog, SharedLog};
 use divergence::Divergence;
 use failover::Failover;
 use options::Options;
-use primary::{FileCut, Replica, ReplicaCommandError, Snapshot, Waiter};
+use primary::{FileCut, Replica, ReplicaCommandError, Replicas, Waiters};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use router::{Router, Window};
 use std::sync::{Arc, MutexGuard};
@@ -58,171 +57,164 @@ use upstream::Upstream;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// What the owner has to do, in this order.
+/// An effect for the owner to perform. Actions must be performed in order.
 #[derive(Debug)]
 pub enum Action {
-    /// Tell this to every data core; when all have answered, call [`Replication::stood`].
+    /// Send this state to every data core. Call [`Replication::stood`] once all have confirmed it.
     Stand(NodeState),
-    /// Begin the snapshot with this number at one point in time on all cores, and let them log where that is.
+    /// Start this snapshot atomically on all cores, and record the cut in the commit log.
     Cut(u64),
-    /// The snapshot with this number, for a file, is of this point in time.
+    /// Record this stream position in the snapshot file with this number.
     FileCut(u64, Option<SnapshotFacts>),
-    /// The snapshot with this number is wanted no more.
+    /// Cancel this snapshot.
     Abandon(u64),
-    /// Let this core make the next part of the snapshot with this number.
+    /// Request the next part of this snapshot from this core.
     Proceed(CoreId, u64),
-    /// Connect to this address, and call it so.
+    /// Open a link with this ID to this address.
     Connect(LinkId, String, u16),
-    /// Send this; what has left is told by [`Replication::sent`].
+    /// Send these bytes, and report progress to [`Replication::sent`].
     Send(LinkId, Bytes),
-    /// Send the replication stream after that.
+    /// Start sending the replication stream, after the pending output.
     Follow(LinkId),
-    /// Read this part of the kept snapshot, then call [`Replication::kept_read`].
+    /// Read this range of the spool file, then call [`Replication::kept_read`].
     ReadKept(LinkId, u64, usize),
-    /// Keep a part of the snapshot, for replicas that must be told its length first. Then call [`Replication::kept`].
+    /// Append to the spool file, for replicas that need the snapshot's length first. Then call [`Replication::kept`].
     Keep(Bytes),
-    /// Forget what was kept.
+    /// Delete the spool file.
     ForgetKept,
-    /// Close it.
+    /// Close the link.
     Close(LinkId),
-    /// Close it when all has come that was sent over it; its end is told.
+    /// Drain the link's input and close it, then call [`Replication::closed`].
     HearOut(LinkId),
-    /// Stop reading from it, or go on.
+    /// Pause or resume reading from the link.
     Pause(LinkId, bool),
     /// Pass its input to [`Replication::frame_received`] from now on, starting on this database with these bytes.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
-    /// Change its framing.
+    /// Change the link's framing.
     Reframe(LinkId, Framing),
     /// Run this on any data core, then call [`Replication::routed`].
     Route(RouteTask),
     /// Apply [`Options::stall_timeout`] to it.
     SetStallTimeout(LinkId, Option<u64>),
-    /// Delete all keys, and go on with the snapshot that was kept, if one was.
+    /// Delete all keys, then load the spooled snapshot if there is one.
     Empty,
-    /// Bytes of a snapshot to load begin to come. They are kept in a file until they are all there, or loaded at once.
+    /// Prepare to receive a snapshot, which is either spooled to a file or loaded as it arrives.
     BeginLoad {
-        /// Kept; when all are, call [`Replication::snapshot_kept`].
+        /// Whether to spool it. Call [`Replication::snapshot_kept`] when the file is complete.
         spooled: bool,
     },
-    /// Count the keys there are, and call [`Replication::counted`].
+    /// Count the keys, then call [`Replication::counted`].
     CountKeys,
-    /// Load this.
+    /// Load or spool this part of the snapshot.
     Load(Bytes),
-    /// That was all: put it in the place of the data, then call [`Replication::loaded`].
+    /// Replace the data with the complete snapshot, then call [`Replication::loaded`].
     EndLoad,
-    /// No more will come: forget what was loaded.
+    /// Discard the partial snapshot.
     AbortLoad,
-    /// The data is not what the append-only log says, and no snapshot will come: the log begins again.
+    /// Restart the AOF: it no longer matches the data, and no snapshot will replace it.
     RestartLog,
-    /// Delete all keys as FLUSHALL does: on the disk too.
+    /// Delete all keys, including on disk, like FLUSHALL.
     FlushAll,
-    /// Let the cores execute this; when they have, call [`Replication::applied`] with its number.
+    /// Apply this window on the data cores, then call [`Replication::applied`] with its number.
     Apply(u64, Window),
-    /// Have clients' writes wait, or go on.
+    /// Pause or resume client writes.
     HoldWrites(bool),
-    /// Copy that node from now on, or nobody.
+    /// Replicate this node, or become a primary.
     Copy(Option<(String, u16)>),
-    /// Answer the WAIT with this number: so many replicas have it.
+    /// Reply to the WAIT with this ticket: the number of replicas that acknowledged.
     Waited(u64, usize),
-    /// Answer the WAITAOF with this number: whether this node's own disk has it, and so many replicas' disks.
+    /// Reply to the WAITAOF with this ticket: whether the writes are fsynced locally, and on how many replicas.
     WaitedForDisks(u64, bool, usize),
-    /// Call [`Replication::stream_on_disk`] when the append-only log has the stream up to this offset on the disk.
+    /// Fsync the AOF up to this offset, then call [`Replication::stream_on_disk`].
     SyncLog(u64),
     /// The commit log has stopped at the cut of the snapshot with this number. Call [`Replication::resume_log`] next.
     AtCut(u64),
 }
 
-/// One node's part in replication.
+/// Coordinates a node's commit log, replicas, blocked clients and upstream.
 pub struct Replication {
-    /// The directives.
+    /// The current configuration.
     options: Options,
     history: ReplicationIds,
     /// Data cores append to a primary's stream at any time.
     log: SharedLog,
-    /// Whether the data cores are being told to log in another way: all that they have logged before must leave then.
-    log_changes: bool,
-    replicas: Vec<Replica>,
-    snapshot: Option<Snapshot>,
+    /// Whether the cores' logging mode is changing, so that the log must be drained once they confirm.
+    needs_drain: bool,
+    replicas: Replicas,
     file_cut: FileCut,
-    /// Whether no snapshot may begin now.
-    held: bool,
-    /// Whether the log is wanted for slots that leave.
+    /// Whether new snapshots for replicas are deferred.
+    snapshots_held: bool,
+    /// Whether a slot migration needs the log.
     logs_for_slots: bool,
-    snapshots: u64,
-    waiters: Vec<Waiter>,
-    /// Whether this replica tells its primary that it would take what it has into a failover.
+    waiters: Waiters,
+    /// Whether this replica reports that its acknowledged offset would count in an election.
     pub is_heir: bool,
     upstream: Option<Upstream>,
-    /// Whom a node that still loads its data is going to copy.
-    first_upstream: Option<Upstream>,
+    /// The primary to report during the initial load.
+    startup_upstream: Option<Upstream>,
     failover: Option<Failover>,
     divergence: Divergence,
-    /// What the data cores were told last, and how many times they have not answered yet.
+    /// The state last sent to the data cores.
     node_state: NodeState,
     states_unconfirmed: usize,
     links: u64,
-    /// The offset from which disconnected replicas would continue, and until when it is kept.
-    resume: Option<(u64, u64)>,
-    /// Since when there is no replica.
-    alone_since: u64,
-    /// What this node's own disk means for the data cores.
+    /// The persistence state for the data cores.
     disk: Disk,
-    /// A replica's: since when its data is being replaced, and nothing answered from the old.
-    loads_since: Option<u64>,
-    pinged_at: u64,
+    /// When this replica stopped serving its data to load a snapshot.
+    loading_since: Option<u64>,
     ticked_at: u64,
     now: u64,
-    /// What INFO counts.
+    /// Synchronization statistics.
     pub counters: Counters,
     actions: Vec<Action>,
     header: fn(&SnapshotFacts, bool) -> Vec<u8>,
     router: Arc<Router>,
-    /// Whether the data cores are halted, and get nothing to execute.
+    /// Whether dispatching is suspended while slots move between data cores.
     halted: bool,
-    /// Whether their data is on its way to the disk and back: what they executed meanwhile would be lost.
+    /// Whether the data is being saved and reloaded, which would lose commands applied meanwhile.
     reloading: bool,
-    /// Whether CLIENT PAUSE keeps the primary's commands from them.
+    /// Whether CLIENT PAUSE suspends dispatching.
     clients_paused: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
-/// What is to be said of a command that came from a replica; nothing: it gets no reply.
+/// Checks a command from a replica. Returns `None` if it produces no reply.
 pub type JudgeReplicaCommand = Box<dyn Fn(&[&[u8]]) -> Option<ReplicaCommandError>>;
 
-/// What INFO stats tells.
+/// The synchronization counters of INFO stats.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counters {
-    /// Full synchronisations.
+    /// Full resynchronizations.
     pub full: u64,
-    /// Replicas that could go on.
+    /// Accepted partial resynchronizations.
     pub partial_ok: u64,
-    /// Replicas that wanted to, but could not.
+    /// Rejected partial resynchronizations.
     pub partial_err: u64,
 }
 
-/// What a snapshot for replicas says of the stream.
+/// A snapshot's position in the replication stream.
 #[derive(Clone, Debug)]
 pub struct SnapshotFacts {
-    /// The database that the stream goes on with; -1: it begins with a SELECT.
+    /// The selected database, or -1 if the stream continues with a SELECT.
     pub db: i64,
-    /// The history's name.
+    /// The replication ID.
     pub id: String,
-    /// The offset.
+    /// The replication offset.
     pub offset: u64,
     /// Whether the data is missing writes from before that offset.
     pub diverged: bool,
 }
 
 impl Counters {
-    /// All of them, in order.
+    /// Returns the counters in declaration order.
     pub fn all(self) -> [u64; 3] {
         [self.full, self.partial_ok, self.partial_err]
     }
 }
 
 impl Replication {
-    /// A primary without replicas, that serves nobody yet: [`set_disk`](Self::set_disk) ends that,
-    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` writes the start of a snapshot, for Valkey or for others.
+    /// Creates a primary without replicas. It serves no clients until [`set_disk`](Self::set_disk), which must be called
+    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` encodes a snapshot's header; its flag selects Valkey's.
     pub fn new(
         options: Options,
         log: SharedLog,
@@ -236,27 +228,22 @@ impl Replication {
             options,
             history: ReplicationIds::new(random),
             log,
-            log_changes: false,
-            replicas: Vec::new(),
-            snapshot: None,
+            needs_drain: false,
+            replicas: Replicas::default(),
             file_cut: FileCut::None,
-            held: false,
+            snapshots_held: false,
             logs_for_slots: false,
-            snapshots: 0,
-            waiters: Vec::new(),
+            waiters: Waiters::default(),
             is_heir: false,
             upstream: None,
-            first_upstream: None,
+            startup_upstream: None,
             failover: None,
             divergence: Divergence::default(),
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,
             links: 0,
-            resume: None,
-            alone_since: 0,
-            loads_since: None,
+            loading_since: None,
             disk: NodeState::of_start().disk,
-            pinged_at: 0,
             ticked_at: 0,
             now: 0,
             counters: Counters::default(),
@@ -270,7 +257,7 @@ impl Replication {
         }
     }
 
-    /// Returns what is to be done.
+    /// Takes the pending actions.
     pub fn take_actions(&mut self) -> Vec<Action> {
         std::mem::take(&mut self.actions)
     }
@@ -284,37 +271,37 @@ impl Replication {
         self.log().stream().is_active()
     }
 
-    /// Directives changed.
+    /// Applies a new configuration.
     pub fn configure(&mut self, options: Options) {
         if std::mem::replace(&mut self.options, options).stall_timeout != self.options.stall_timeout {
             self.apply_stall_timeout();
         }
         self.reframe();
-        self.trim();
-        self.stand();
+        self.update_backlog();
+        self.publish_state();
     }
 
     fn is_logging(&self) -> bool {
         self.has_backlog() || self.logs_for_slots
     }
 
-    /// Has the cores log what they change, or not, for slots that move to another node.
+    /// Enables or disables write logging for a slot migration.
     pub fn log_for_slots(&mut self, wanted: bool) {
         self.logs_for_slots = wanted;
-        self.stand();
+        self.publish_state();
     }
 
-    /// Returns whether all cores do so.
+    /// Returns whether all cores log writes for a slot migration.
     pub fn logs_for_slots(&self) -> bool {
         self.logs_for_slots && self.node_state.log && self.is_settled()
     }
 
-    /// A random name, 40 hex digits.
+    /// Returns a random ID of 40 hex digits.
     pub fn new_name(&mut self) -> String {
         self.history.random_name()
     }
 
-    /// Returns whether this node copies another.
+    /// Returns whether this node is a replica.
     pub fn is_replica(&self) -> bool {
         self.upstream.is_some()
     }
@@ -324,12 +311,12 @@ impl Replication {
         self.upstream.as_ref().is_some_and(|upstream| upstream.is_loading() || upstream.is_loading_beside())
     }
 
-    /// Returns whether data cores were told that replicas get the stream.
+    /// Returns whether the state last sent to the data cores has online replicas.
     pub fn is_followed(&self) -> bool {
         self.node_state.followed
     }
 
-    /// Returns whether this is the name of the history.
+    /// Returns whether `id` is the current replication ID.
     pub fn is_history(&self, id: &[u8]) -> bool {
         id.eq_ignore_ascii_case(self.history.id.as_bytes())
     }
@@ -339,23 +326,23 @@ impl Replication {
         self.log().stream().end()
     }
 
-    /// DEBUG CHANGE-REPL-ID: nobody can go on from here any more.
+    /// DEBUG CHANGE-REPL-ID: prevents partial resynchronizations from the current history.
     pub fn change_id(&mut self) {
         self.history.renew();
     }
 
-    /// A number for a new connection.
+    /// Allocates an ID for a new connection.
     pub fn new_link(&mut self) -> LinkId {
         self.links += 1;
         LinkId(self.links)
     }
 
-    /// Returns whether this node's own log wants the order of the primary's stream, if several cores execute that.
+    /// Returns whether the log needs the order of the primary's stream, because several cores apply it.
     pub fn logs_stream(&self) -> bool {
         self.node_state.log && self.router.cores() > 1
     }
 
-    /// Sequences all that the cores have logged, whatever is missing of it.
+    /// Sequences everything that the cores have logged, ignoring gaps.
     pub fn drain_log(&mut self) {
         self.log().drain();
         self.poll_log();
@@ -364,7 +351,7 @@ impl Replication {
     /// Handles the cut at which the commit log has stopped, if it has.
     pub fn poll_log(&mut self) {
         let Some(number) = self.log().take_cut() else { return };
-        self.cut_made(number);
+        self.cut_reached(number);
         self.actions.push(Action::AtCut(number));
     }
 
@@ -374,25 +361,25 @@ impl Replication {
         self.poll_log();
     }
 
-    /// Tells the commit log how much of the stream to keep, besides what replicas still need.
-    fn trim(&mut self) {
-        let reserved = self.kept_for_reconnects();
+    /// Sets how much of the stream the commit log retains beyond the replicas' pending output.
+    fn update_backlog(&mut self) {
+        let reserved = self.replicas.reserved_offset(&self.options, self.now, &self.log);
         self.log().set_backlog(self.options.backlog_size, reserved);
     }
 
-    /// This node's own disk means this for the data cores from now on.
+    /// Updates the persistence state for the data cores.
     pub fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
         if let Some(upstream) = self.upstream.as_mut().filter(|_| !self.disk.logs) {
-            upstream.forget_disk();
+            upstream.reset_disk_ack();
         }
-        self.stand();
+        self.publish_state();
     }
 
-    /// Tells the data cores how the node stands, if that has changed.
-    fn stand(&mut self) {
+    /// Sends the node state to the data cores if it has changed.
+    fn publish_state(&mut self) {
         let loads = self.upstream.as_ref().is_some_and(Upstream::is_loading);
-        self.loads_since = loads.then(|| self.loads_since.unwrap_or(self.now));
+        self.loading_since = loads.then(|| self.loading_since.unwrap_or(self.now));
         let mut node_state = NodeState {
             log: self.upstream.is_none() && self.is_logging() && !self.disk.loading || self.disk.logs,
             replica: self.upstream.is_some(),
@@ -403,16 +390,15 @@ impl Replication {
             loading_beside: self.upstream.as_ref().is_some_and(Upstream::is_loading_beside),
             disk: self.disk.clone(),
             followed: self.upstream.is_none() && self.replicas.iter().any(Replica::is_online),
-            good_replicas: self.good_replicas(),
+            good_replicas: self.replicas.count_good(&self.options, self.now),
             waits: PausedClients::Nobody,
         };
-        let until_told = if self.is_settled() { PausedClients::Nobody } else { self.node_state.waits };
-        let until_heard_out = if self.is_leaving() { PausedClients::Writers } else { PausedClients::Nobody };
-        let until_noticed = if self.loads_unseen() { PausedClients::Everybody } else { PausedClients::Nobody };
-        node_state.waits =
-            node_state.opens_to(&self.node_state).max(until_told).max(until_heard_out).max(until_noticed);
+        let unconfirmed = if self.is_settled() { PausedClients::Nobody } else { self.node_state.waits };
+        let promotion = if self.is_leaving() { PausedClients::Writers } else { PausedClients::Nobody };
+        let loading_grace = if self.is_in_loading_grace() { PausedClients::Everybody } else { PausedClients::Nobody };
+        node_state.waits = node_state.opens_to(&self.node_state).max(unconfirmed).max(promotion).max(loading_grace);
         if node_state != self.node_state {
-            self.log_changes |=
+            self.needs_drain |=
                 self.node_state.log && (!node_state.log || node_state.replica != self.node_state.replica);
             self.node_state = node_state.clone();
             self.states_unconfirmed += 1;
@@ -420,93 +406,85 @@ impl Replication {
         }
     }
 
-    /// Returns whether this replica has just begun to load what its primary sent. Most often that is over at once: clients
-    /// wait, as in Redis, and are told that it is loading only if it takes longer.
-    fn loads_unseen(&self) -> bool {
-        self.loads_since.is_some_and(|since| self.now.saturating_sub(since) < limits::LOAD_UNSEEN_NS / 1_000_000)
+    /// Returns whether this replica has just started loading a snapshot. Most loads are short, so clients are paused at first,
+    /// as in Redis, and receive -LOADING only if the load takes longer.
+    fn is_in_loading_grace(&self) -> bool {
+        self.loading_since.is_some_and(|since| self.now.saturating_sub(since) < limits::LOAD_UNSEEN_NS / 1_000_000)
     }
 
-    /// All data cores go by the node's state that they were told.
+    /// Records that every data core has confirmed an [`Action::Stand`].
     pub fn stood(&mut self) {
         self.states_unconfirmed -= 1;
-        if self.is_settled() && std::mem::take(&mut self.log_changes) {
+        if self.is_settled() && std::mem::take(&mut self.needs_drain) {
             self.drain_log();
         }
-        // Who waited for that may go on.
-        self.stand();
+        // Resume the clients that were paused for the transition.
+        self.publish_state();
         self.advance();
     }
 
-    /// Returns whether the data cores go by what they were told last.
+    /// Returns whether every data core has confirmed the latest state.
     pub fn is_settled(&self) -> bool {
         self.states_unconfirmed == 0
     }
 
-    /// Does what has become possible.
+    /// Starts the deferred work whose preconditions now hold.
     fn advance(&mut self) {
         if self.is_settled() {
-            self.replace_old_data();
+            self.flush_for_spooled_snapshot();
             self.connect_upstream();
             self.begin_snapshot();
         }
         self.begin_file_cut();
     }
 
-    /// Returns whether a snapshot is being made.
+    /// Returns whether a snapshot for replicas is being produced or transferred.
     pub fn has_snapshot(&self) -> bool {
-        self.snapshot.is_some()
+        self.snapshot_number().is_some()
     }
 
-    /// Begins no snapshot until it may again: the data cores make another one.
+    /// Defers snapshots for replicas while the data cores produce another snapshot.
     pub fn hold_snapshots(&mut self, held: bool) {
-        self.held = held;
+        self.snapshots_held = held;
     }
 
-    /// The regular work, ten times a second.
+    /// Runs the periodic tasks. Called ten times a second.
     pub fn tick(&mut self, now: u64) {
         self.now = now;
         if now.saturating_sub(self.ticked_at) >= 1000 {
             self.ticked_at = now;
-            self.tend_replicas();
-            self.tend_upstream();
+            self.replicas_cron();
+            self.upstream_cron();
         }
         self.log().tick(now);
         self.poll_log();
         self.feed_replicas();
-        self.end_waits();
-        self.limit_output();
-        self.stand();
+        self.poll_waiters();
+        self.enforce_output_limits();
+        self.publish_state();
         self.advance();
     }
 
-    /// Bytes came over a link.
+    /// Handles input from a link.
     pub fn received(&mut self, link: LinkId, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
         if self.upstream.as_ref().is_some_and(|upstream| upstream.is_link(link)) {
             self.upstream_received(bytes);
-        } else if self.replicas.iter().any(|replica| replica.link == link) {
+        } else {
             self.replica_received(link, &bytes);
         }
-        self.stand();
+        self.publish_state();
     }
 
-    /// A link is closed, by the other side or because it could not be made.
+    /// Handles a link that the peer closed, or that failed to connect.
     pub fn closed(&mut self, link: LinkId, reason: &str) {
         if self.upstream.as_ref().is_some_and(|upstream| upstream.is_link(link)) {
             self.upstream_lost(reason);
         } else {
-            self.replica_gone(link, reason);
+            self.remove_replica(link, reason);
         }
-        self.stand();
+        self.publish_state();
         self.advance();
-    }
-
-    /// So many bytes of what was to be sent over a link have left.
-    pub fn sent(&mut self, link: LinkId, count: usize) {
-        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.link == link) else { return };
-        replica.taken(count, self.now);
-        self.proceed();
-        self.feed_replicas();
     }
 }
 

@@ -1,31 +1,31 @@
-//! The directives that replication goes by.
+//! Replication settings.
 
 use crate::contract::settings::OutputLimit;
 
-/// `repl-diskless-load`: when the data of a snapshot is made, and what becomes of the old.
+/// `repl-diskless-load`: how the primary's snapshot replaces the old data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
-    /// `disabled`: the snapshot goes to a file first. The old data serves until that is whole, and goes before the new
+    /// `disabled`: spool the snapshot to a file. The old data is served until the file is complete, and flushed before it
     /// is loaded.
     Spooled,
-    /// `on-empty-db`: as it comes, if there is no old data; otherwise as above.
+    /// `on-empty-db`: load from the socket if there are no keys, otherwise spool.
     DirectIfEmpty,
-    /// `swapdb`: as it comes, beside the old data, which stays until the new is whole.
+    /// `swapdb`: load from the socket, and keep the old data until the load completes.
     Beside,
 }
 
-/// See the module's header.
+/// The configuration directives that affect replication.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The port that clients, and replicas, reach this node by.
+    /// The port for clients and replicas.
     pub port: u16,
     /// `masteruser`.
     pub user: Vec<u8>,
     /// `masterauth`.
     pub password: Vec<u8>,
-    /// `replica-announce-ip`, empty: none.
+    /// `replica-announce-ip`, or empty if unset.
     pub announce_ip: Vec<u8>,
-    /// `replica-announce-port`, 0: the real one.
+    /// `replica-announce-port`, or 0 to announce `port`.
     pub announce_port: u16,
     /// `repl-timeout`, ms.
     pub timeout: u64,
@@ -33,13 +33,13 @@ pub struct Options {
     pub ping_period: u64,
     /// `repl-backlog-size`.
     pub backlog_size: u64,
-    /// `repl-backlog-ttl`, ms; 0: for ever.
+    /// `repl-backlog-ttl`, ms. 0 disables expiry.
     pub backlog_ttl: u64,
     /// `repl-diskless-sync`.
     pub diskless: bool,
     /// `repl-diskless-sync-delay`, ms.
     pub sync_delay: u64,
-    /// `repl-diskless-sync-max-replicas`; 0: does not matter.
+    /// `repl-diskless-sync-max-replicas`, or 0 for no limit.
     pub sync_replicas: usize,
     /// `rdbchecksum`: whether a snapshot for replicas ends with a checksum.
     pub checksum: bool,

@@ -1,156 +1,55 @@
-//! The primary's side (and that of a replica with replicas of its own): who they are, what they have, their snapshots.
+//! The sending side of replication, on a primary or on a replica that has replicas of its own.
 //!
 //! ```text
-//! PSYNC  -> the stream is kept from its place on: +CONTINUE, Online
-//!        -> or not: Waiting -> a cut: +FULLRESYNC, Receiving -> snapshot over: Settling -> first ACK: Online
+//! PSYNC -> offset in the backlog: +CONTINUE, Online
+//!       -> otherwise: Waiting -> cut: +FULLRESYNC, Receiving -> end of snapshot: AwaitingAck -> first ACK: Online
 //! ```
 //!
-//! Replicas that wait at the same time share a snapshot. One that does not know the end mark (`capa eof`) is told the
-//! length first, so its snapshot is kept in a file until it is whole.
+//! Replicas that wait at the same time share a snapshot. A replica without `capa eof` needs the length first, so its snapshot
+//! is spooled to a file.
+//!
+//! `Replicas` and `Waiters` own the state. This file passes events to them and applies the effects on the rest of the node.
 
 mod reconnect;
+mod replica;
+mod replicas;
 mod snapshot;
 mod wait;
 
-use super::{Action, LinkId, Replication};
-use crate::base::limits;
+use super::commit::SharedLog;
+use super::replication_ids::ReplicationIds;
+use super::{Action, LinkId, Replication, SnapshotFacts};
+use crate::base::ids::CoreId;
 use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::replica_info::ReplicaInfo;
-use crate::resp::parse::{self, Limits, ParseState, Parsed};
+use crate::base::simulation::RarePath;
+use crate::contract::replica_info::{ReplicaInfo, snapshot_kind};
 use bytes::Bytes;
-pub use snapshot::{FileCut, Snapshot};
-pub use wait::{DiskWait, OwnDisk, Waiter};
+use replica::State;
+pub use replica::{Replica, ReplicaCommandError};
+pub(super) use replicas::Replicas;
+use snapshot::Part;
+pub(super) use wait::Waiters;
+pub use wait::{DiskWait, OwnDisk};
 
-/// How far a replica is.
+/// The progress of the cut for a snapshot that is saved to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    /// For the next snapshot.
-    Waiting,
-    /// It gets the snapshot as it is made.
-    Receiving,
-    /// The snapshot is kept until its length is known.
-    Kept,
-    /// It gets the snapshot from what was kept, of which so much is under way or there.
-    Sending(u64),
-    /// It has the snapshot, and has not said so yet.
-    Settling,
-    /// It gets the stream.
-    Online,
-    /// It wanted a snapshot only, and has been sent all of it.
-    Done,
+pub(super) enum FileCut {
+    None,
+    /// Waiting for the windows in flight to be applied.
+    Wanted(u64),
+    /// Requested from the data cores.
+    InFlight(u64),
 }
 
-/// A replica.
-pub struct Replica {
-    /// Its connection.
-    pub link: LinkId,
-    who: ReplicaInfo,
-    state: State,
-    /// The offset it has acknowledged.
-    acked: u64,
-    /// The offset up to which it has the stream on its disk, if it has a log.
-    on_disk: u64,
-    /// What it said last of both.
-    last_ack: Option<Ack>,
-    /// When it was last heard.
-    heard_at: u64,
-    /// Bytes of replies and of the snapshot that its socket has not taken yet.
-    in_flight: usize,
-    /// Those of them that are still being read from the kept snapshot.
-    unread: usize,
-    /// When it last took some of what it asked for, or asked.
-    took_at: u64,
-    over_soft_since: Option<u64>,
-    input: Vec<u8>,
-    state_of_parser: ParseState,
-}
-
-impl Replica {
-    /// Returns whether the commit log has to keep the stream for it.
-    fn needs_stream(&self) -> bool {
-        !matches!(self.state, State::Waiting | State::Done) && !self.who.snapshot_only
-    }
-
-    pub(super) fn taken(&mut self, count: usize, now: u64) {
-        self.in_flight = self.in_flight.saturating_sub(count);
-        // While it waits for a snapshot, that is the time it asked, from which the delay of the snapshot counts.
-        if self.state != State::Waiting {
-            self.took_at = now;
-        }
-    }
-
-    fn name(&self) -> String {
-        match self.who.port {
-            // Replicas tell theirs; `redis-cli --rdb` does not.
-            0 => format!("{} (a client that fetches a snapshot)", self.ip()),
-            port => format!("{}:{port}", self.ip()),
-        }
-    }
-
-    /// The address it is known by.
-    pub fn ip(&self) -> &str {
-        self.who.announced_ip.as_deref().unwrap_or(&self.who.ip)
-    }
-
-    /// The port it is known by.
-    pub fn port(&self) -> u16 {
-        self.who.port
-    }
-
-    /// Returns whether this is its address.
-    pub fn is_at(&self, ip: &str, port: u16) -> bool {
-        self.ip() == ip && self.who.port == port
-    }
-
-    /// Its state, in INFO's word.
-    pub fn state_name(&self) -> &'static str {
-        match self.state {
-            State::Waiting | State::Kept | State::Receiving => "wait_bgsave",
-            State::Sending(_) => "send_bulk",
-            State::Settling | State::Online | State::Done => "online",
-        }
-    }
-
-    /// Returns whether it gets the stream.
-    pub fn is_online(&self) -> bool {
-        matches!(self.state, State::Settling | State::Online)
-    }
-
-    /// The offset it has acknowledged.
-    pub fn acked(&self) -> u64 {
-        self.acked
-    }
-
-    /// Seconds since it was heard.
-    pub fn lag(&self, now: u64) -> u64 {
-        now.saturating_sub(self.heard_at) / 1000
-    }
-}
-
+// Replica connections.
 impl Replication {
-    /// A connection asks to be synchronised, from the byte `next` (from 1) of history `id` on if possible. `rest` is
-    /// what it has said after that.
-    pub fn synchronise(&mut self, link: LinkId, who: ReplicaInfo, from: Option<(&[u8], i64)>, rest: &[u8]) {
-        let mut replica = Replica {
-            link,
-            who,
-            state: State::Waiting,
-            acked: 0,
-            on_disk: 0,
-            last_ack: None,
-            heard_at: self.now,
-            in_flight: 0,
-            unread: 0,
-            took_at: self.now,
-            over_soft_since: None,
-            input: Vec::new(),
-            state_of_parser: ParseState::default(),
-        };
+    /// Handles SYNC or PSYNC. `from` is the requested replication ID and 1-based offset; `rest` is the input after the command.
+    pub fn synchronise(&mut self, link: LinkId, info: ReplicaInfo, from: Option<(&[u8], i64)>, rest: &[u8]) {
+        let mut replica = Replica::new(link, info, self.now);
         log::info!("Replica {} asks for synchronization", replica.name());
+        let from = from.filter(|(id, _)| id.first() != Some(&b'?'));
         match from {
-            Some((id, next)) if self.continues(link, id, next) => {
-                replica.state = State::Online;
+            Some((id, next)) if try_partial_resync(link, id, next, &self.history, &self.log) => {
                 RarePath::PartialResync.reached();
                 self.counters.partial_ok += 1;
                 let missing = self.offset() - (next - 1) as u64;
@@ -159,32 +58,35 @@ impl Replication {
                      from offset {next}.",
                     replica.name()
                 );
-                let id = if replica.who.psync2 { format!(" {}", self.history.id) } else { String::new() };
-                self.replicas.push(replica);
-                self.send(link, format!("+CONTINUE{id}\r\n").into_bytes());
-                self.actions.push(Action::Follow(link));
+                replica.accept_partial_resync(&self.history.id, &mut self.actions);
             }
             _ => {
-                self.counters.partial_err += u64::from(from.is_some_and(|(id, _)| id.first() != Some(&b'?')));
+                self.counters.partial_err += u64::from(from.is_some());
                 self.counters.full += 1;
-                self.replicas.push(replica);
-                if !self.has_backlog() {
-                    if self.upstream.is_none() {
-                        self.history.renew();
-                        log::info!("Replication backlog created, my new replication ID is '{}'", self.history.id);
-                    }
-                    self.log().activate();
-                }
+                self.ensure_backlog();
             }
         }
-        self.supersede_old_connections();
+        for stalled in self.replicas.add(replica, self.now) {
+            self.close_replica(stalled, "it has reconnected");
+        }
         self.replica_received(link, rest);
-        self.stand();
+        self.publish_state();
         self.advance();
         self.feed_replicas();
     }
 
-    /// Why no replica can be synchronised now, if that is so.
+    fn ensure_backlog(&mut self) {
+        if self.has_backlog() {
+            return;
+        }
+        if self.upstream.is_none() {
+            self.history.renew();
+            log::info!("Replication backlog created, my new replication ID is '{}'", self.history.id);
+        }
+        self.log().activate();
+    }
+
+    /// Returns the error for SYNC and PSYNC, if they must be refused now.
     pub fn refusal(&self) -> Option<&'static str> {
         if self.failover.is_some() {
             return Some("NOMASTERLINK Can't SYNC while failing over");
@@ -193,214 +95,78 @@ impl Replication {
         lost.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
     }
 
-    /// Returns whether a replica can continue from byte `next` (from 1) of history `id`. If so, the stream is kept for it.
-    fn continues(&self, link: LinkId, id: &[u8], next: i64) -> bool {
-        if id.first() == Some(&b'?') {
-            return false;
-        }
-        let id_text = String::from_utf8_lossy(id);
-        if !self.history.covers(id, next) {
-            log::info!(
-                "Partial resynchronization not accepted: Replica asked for '{id_text}' from {next} on, my replication \
-                 IDs are '{}' and '{}' (up to {})",
-                self.history.id,
-                self.history.former,
-                self.history.second_offset
-            );
-            return false;
-        }
-        let there = next > 0 && self.log().add_replica(link, (next - 1) as u64);
-        if !there {
-            RarePath::PartialResyncLacksBacklog.reached();
-            log::info!("Unable to partial resync with a replica for lack of backlog (Replica request was: {next}).");
-        }
-        there
-    }
-
-    fn send(&mut self, link: LinkId, bytes: Vec<u8>) {
-        if let Some(replica) = self.replicas.iter_mut().find(|replica| replica.link == link) {
-            replica.in_flight += bytes.len();
-        }
-        self.actions.push(Action::Send(link, bytes.into()));
-    }
-
-    /// Sends replicas the kept snapshot, as far as their sockets take it.
+    /// Advances transfers from the spool file, and releases what the replicas no longer need.
     pub(super) fn feed_replicas(&mut self) {
-        self.close_misplaced();
-        let mut more_online = false;
-        for replica in &mut self.replicas {
-            if let (State::Sending(sent), Some(snapshot)) = (&mut replica.state, &self.snapshot) {
-                while *sent < snapshot.kept && replica.in_flight < Threshold::LinkOutput.get() {
-                    let count = (snapshot.kept - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
-                    self.actions.push(Action::ReadKept(replica.link, *sent, count));
-                    *sent += count as u64;
-                    replica.in_flight += count;
-                    replica.unread += count;
-                }
-                if *sent == snapshot.kept && replica.unread == 0 {
-                    // The stream follows on its heels: the length tells where it begins.
-                    replica.state = if replica.who.snapshot_only { State::Done } else { State::Online };
-                    more_online |= replica.is_online();
-                    replica.heard_at = self.now;
-                    replica.acked = lock(&self.log).taken(replica.link).unwrap_or(0);
-                    self.actions.extend(replica.is_online().then_some(Action::Follow(replica.link)));
-                    log::info!("Synchronization with replica {} succeeded", replica.name());
-                }
-            }
+        for link in self.replicas.outside_stream(&self.log) {
+            self.close_replica(link, "its offset is outside the replication stream");
         }
-        self.dismiss();
-        self.forget_snapshot();
-        self.trim();
-        if more_online {
-            // Before anybody can have heard of it: who writes then counts on a replica.
-            self.stand();
-        }
-    }
-
-    /// Closes replicas whose place is not in the stream: nothing could be sent to them, ever. They come again, and get all
-    /// data.
-    fn close_misplaced(&mut self) {
-        let is_misplaced = |replica: &&Replica| replica.needs_stream() && self.log().taken(replica.link).is_none();
-        let links: Vec<LinkId> = self.replicas.iter().filter(is_misplaced).map(|replica| replica.link).collect();
-        links.into_iter().for_each(|link| self.close_replica(link, "its offset is outside the replication stream"));
-    }
-
-    /// Lets go of those that wanted a snapshot only, when it has left.
-    fn dismiss(&mut self) {
-        let over = |replica: &Replica| replica.state == State::Done && replica.in_flight == 0;
-        while let Some(replica) = self.replicas.iter().find(|replica| over(replica)) {
+        let came_online = self.replicas.request_spooled(self.now, &self.log, &mut self.actions);
+        while let Some(replica) = self.replicas.find_finished() {
             log::info!("RDB transfer completed, rdb only replica ({}) is disconnected", replica.name());
             self.close_replica(replica.link, "it requested only an RDB");
         }
+        self.replicas.release_unused_snapshot(&mut self.actions);
+        self.update_backlog();
+        if came_online {
+            // A client that sees the replica online expects it to count for its next write.
+            self.publish_state();
+        }
     }
 
-    /// A replica says something: it can only be an acknowledgement.
     pub(super) fn replica_received(&mut self, link: LinkId, bytes: &[u8]) {
-        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.link == link) else { return };
-        replica.input.extend_from_slice(bytes);
-        let (mut used, mut spans) = (0, Vec::new());
-        let mut malformed = replica.input.len() > limits::MAX_INLINE;
-        loop {
-            spans.clear();
-            let input = &replica.input[used..];
-            match parse::parse(input, &mut replica.state_of_parser, &Limits::new(1024, true), &mut spans) {
-                Parsed::Command { consumed } => {
-                    let args: Vec<&[u8]> = spans.iter().map(|span| span.of(input)).collect();
-                    if let Some(error) = (self.replica_command_error)(&args) {
-                        error.tell(&replica.name());
-                        malformed = true;
-                        break;
-                    }
-                    if let Some(ack) = acknowledged(&args) {
-                        replica.acked = replica.acked.max(ack.offset);
-                        replica.on_disk = replica.on_disk.max(ack.on_disk.unwrap_or(0));
-                        replica.last_ack = Some(ack);
-                        replica.heard_at = self.now;
-                        if replica.state == State::Settling {
-                            replica.state = State::Online;
-                            self.actions.push(Action::Follow(link));
-                            log::info!("Synchronization with replica {} succeeded", replica.name());
-                        }
-                    }
-                    used += consumed;
-                }
-                Parsed::Empty { consumed } => {
-                    // It is loading, and there.
-                    replica.heard_at = self.now;
-                    used += consumed;
-                }
-                Parsed::Inline { consumed, args } => {
-                    let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-                    if let Some(error) = (self.replica_command_error)(&args) {
-                        error.tell(&replica.name());
-                        malformed = true;
-                        break;
-                    }
-                    used += consumed;
-                }
-                Parsed::Incomplete { .. } => break,
-                Parsed::Error(_) => {
-                    malformed = true;
-                    break;
-                }
-            }
-        }
-        replica.input.drain(..used);
-        if malformed {
+        let Some(replica) = self.replicas.get_mut(link) else { return };
+        if !replica.receive(bytes, &self.replica_command_error, self.now, &mut self.actions) {
             return self.close_replica(link, "protocol error");
         }
         self.feed_replicas();
-        self.end_waits();
+        self.poll_waiters();
+    }
+
+    /// Records that `count` bytes were written to a link's socket.
+    pub fn sent(&mut self, link: LinkId, count: usize) {
+        let Some(replica) = self.replicas.get_mut(link) else { return };
+        replica.sent(count, self.now);
+        self.replicas.request_parts(&mut self.actions);
+        self.feed_replicas();
     }
 
     fn close_replica(&mut self, link: LinkId, reason: &str) {
         self.actions.push(Action::Close(link));
-        self.replica_gone(link, reason);
+        self.remove_replica(link, reason);
     }
 
-    pub(super) fn replica_gone(&mut self, link: LinkId, reason: &str) {
-        let Some(at) = self.replicas.iter().position(|replica| replica.link == link) else { return };
-        let replica = self.replicas.remove(at);
-        self.await_reconnect(&replica);
-        self.log().remove_replica(link, replica.is_online());
-        log::info!("Connection with replica {} lost: {reason}", replica.name());
-        if self.replicas.is_empty() {
-            self.alone_since = self.now;
+    pub(super) fn remove_replica(&mut self, link: LinkId, reason: &str) {
+        if self.replicas.remove(link, reason, self.now, &self.log, &mut self.actions) {
+            self.update_backlog();
         }
-        self.forget_snapshot();
-        self.proceed();
-        self.trim();
     }
 
-    /// Closes the connections of all replicas.
     pub(super) fn disconnect_replicas(&mut self, reason: &str) {
-        let links: Vec<LinkId> = self.replicas.iter().map(|replica| replica.link).collect();
-        links.into_iter().for_each(|link| self.close_replica(link, reason));
+        for link in self.replicas.links(|_| true) {
+            self.close_replica(link, reason);
+        }
     }
 
-    /// Closes the connections of the replicas that `matches`; how many there were.
+    /// Disconnects the matching replicas and returns their number.
     pub fn close_replicas(&mut self, matches: impl Fn(&Replica) -> bool) -> usize {
-        let links: Vec<LinkId> =
-            self.replicas.iter().filter(|replica| matches(replica)).map(|replica| replica.link).collect();
+        let links = self.replicas.links(matches);
         links.iter().for_each(|link| self.close_replica(*link, "closed by a client"));
         links.len()
     }
 
-    /// The regular work, once a second: pings, timeouts, the end of an unused backlog.
-    pub(super) fn tend_replicas(&mut self) {
-        let (now, timeout) = (self.now, self.options.timeout);
-        let streaming = self.upstream.is_none();
-        if now >= self.pinged_at + self.options.ping_period {
-            let quiet = self.replicas.is_empty() || self.failover.is_some() || self.pinged_at == 0;
-            self.pinged_at = now;
-            if streaming && !quiet {
-                self.log().append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
-            }
+    /// Sends pings, enforces timeouts and frees an unused backlog. Runs once a second.
+    pub(super) fn replicas_cron(&mut self) {
+        let is_primary = self.upstream.is_none();
+        if self.replicas.poll_ping(self.options.ping_period, self.now) && is_primary && self.failover.is_none() {
+            self.log().append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
         }
-        let mut late = Vec::new();
-        for replica in &mut self.replicas {
-            match replica.state {
-                State::Waiting | State::Kept => {
-                    replica.in_flight += 1;
-                    self.actions.push(Action::Send(replica.link, "\n".into()));
-                }
-                State::Receiving | State::Sending(_) if replica.in_flight > 0 && now > replica.took_at + timeout => {
-                    late.push((replica.link, "full sync"));
-                }
-                State::Settling | State::Online if !replica.who.is_old && now > replica.heard_at + timeout => {
-                    late.push((replica.link, "streaming sync"));
-                }
-                _ => {}
-            }
+        self.replicas.send_keepalives(&mut self.actions);
+        while let Some((replica, phase)) = self.replicas.find_timed_out(self.options.timeout, self.now) {
+            log::warn!("Disconnecting timedout replica ({phase}): {}", replica.name());
+            self.close_replica(replica.link, "timeout");
         }
-        for (link, reason) in late {
-            let name = self.replicas.iter().find(|replica| replica.link == link).map(Replica::name);
-            log::warn!("Disconnecting timedout replica ({reason}): {}", name.unwrap_or_default());
-            self.close_replica(link, "timeout");
-        }
-        let unused = streaming && self.replicas.is_empty() && self.has_backlog();
         let ttl = self.options.backlog_ttl;
-        if unused && ttl > 0 && now > self.alone_since + ttl {
+        if is_primary && self.has_backlog() && self.replicas.is_backlog_expired(ttl, self.now) {
             log::info!("Replication backlog freed after {} seconds without connected replicas.", ttl / 1000);
             self.history.renew();
             self.log().deactivate();
@@ -410,122 +176,251 @@ impl Replication {
 
     /// Restarts `repl-backlog-ttl`.
     pub fn keep_backlog(&mut self) {
-        self.alone_since = self.now;
+        self.replicas.restart_backlog_ttl(self.now);
     }
 
-    /// Closes replicas that let too much of the stream wait.
-    pub(super) fn limit_output(&mut self) {
-        let (limit, now) = (self.options.output_limit, self.now);
-        let mut over = Vec::new();
-        for replica in &mut self.replicas {
-            let waits = lock(&self.log).unsent(replica.link).unwrap_or(0) + replica.in_flight as u64;
-            let over_soft = limit.soft > 0 && waits > limit.soft;
-            let since = *replica.over_soft_since.get_or_insert(now);
-            if !over_soft {
-                replica.over_soft_since = None;
-            }
-            let hard = limit.hard > 0 && waits > limit.hard.max(self.options.backlog_size);
-            if hard || over_soft && now - since > limit.soft_seconds * 1000 {
-                RarePath::ReplicaOutputLimit.reached();
-                over.push(replica.link);
-            }
-        }
-        over.into_iter().for_each(|link| self.close_replica(link, "client-output-buffer-limit"));
-    }
-
-    /// Panics unless each replica can get the rest of its snapshot and stream.
-    pub(super) fn check_replicas(&self) {
-        for (index, replica) in self.replicas.iter().enumerate() {
-            let (link, state) = (replica.link, replica.state);
-            assert!(self.replicas[..index].iter().all(|other| other.link != link), "{link:?} is listed twice");
-            assert!(!replica.needs_stream() || self.log().taken(link).is_some(), "{link:?} is outside the backlog");
-            let has_snapshot = match state {
-                State::Receiving | State::Kept => self.snapshot.as_ref().is_some_and(Snapshot::is_in_progress),
-                State::Sending(sent) => self.snapshot.as_ref().is_some_and(|snapshot| sent <= snapshot.kept),
-                State::Waiting | State::Settling | State::Online | State::Done => true,
-            };
-            assert!(has_snapshot, "{link:?} is {state:?} without a snapshot");
+    pub(super) fn enforce_output_limits(&mut self) {
+        for link in self.replicas.check_output_limits(&self.options, self.now, &self.log) {
+            self.close_replica(link, "client-output-buffer-limit");
         }
     }
 
-    /// Replicas that get the stream.
+    /// Returns the connected replicas.
+    pub fn replicas(&self) -> &[Replica] {
+        self.replicas.as_slice()
+    }
+
+    /// Counts the replicas that receive the stream.
     pub fn online_replicas(&self) -> usize {
-        self.replicas.iter().filter(|replica| replica.state == State::Online).count()
+        self.replicas.iter().filter(|replica| replica.state() == State::Online).count()
     }
 
-    /// Returns the highest offset at which a full or closed socket has cut a replica's stream short.
+    /// Returns the highest offset at which a full or closed socket has interrupted a replica's stream.
     pub fn interrupted_at(&self) -> Option<u64> {
         self.log()
             .interrupted_at(|link| self.replicas.iter().any(|replica| replica.link == link && replica.is_online()))
     }
 
-    /// Replicas that have not acknowledged all of the stream.
+    /// Counts the online replicas that have not acknowledged the whole stream.
     pub fn lagging_replicas(&self) -> usize {
         let end = self.offset();
-        self.replicas.iter().filter(|replica| replica.is_online() && replica.acked < end).count()
+        self.replicas.iter().filter(|replica| replica.is_online() && replica.acked() < end).count()
     }
 
-    /// Replicas that have acknowledged something lately.
-    pub(super) fn good_replicas(&self) -> usize {
-        let good = |replica: &&Replica| replica.is_online() && replica.lag(self.now) <= self.options.max_lag;
-        if self.options.min_replicas == 0 { 0 } else { self.replicas.iter().filter(good).count() }
+    /// Returns whether every replica has acknowledged the whole stream, including those that are still synchronizing.
+    pub fn is_all_there(&self) -> bool {
+        let end = self.offset();
+        self.replicas.iter().all(|replica| replica.info().snapshot_only || replica.acked() == end)
     }
 
-    /// Returns the bytes of the stream in memory: all, the backlog's share, and what is held for replicas.
+    /// Logs the replicas' lag at shutdown.
+    pub fn report_lagging(&self) {
+        self.replicas.report_lagging(self.offset(), self.now);
+    }
+
+    /// Returns the stream's memory usage in bytes: the total, the backlog's share and the replicas' share.
     pub fn memory(&self) -> [u64; 3] {
-        let kept = self.log().stream().kept();
-        let backlog = kept.min(self.options.backlog_size);
-        let in_flight: u64 = self.replicas.iter().map(|replica| replica.in_flight as u64).sum();
-        [kept, backlog, if self.replicas.is_empty() { 0 } else { in_flight.max(kept - backlog) }]
-    }
-
-    /// The replicas.
-    pub fn replicas(&self) -> &[Replica] {
-        &self.replicas
+        let total = self.log().stream().kept();
+        let backlog = total.min(self.options.backlog_size);
+        let in_flight: u64 = self.replicas.iter().map(|replica| replica.in_flight() as u64).sum();
+        [total, backlog, if self.replicas.is_empty() { 0 } else { in_flight.max(total - backlog) }]
     }
 }
 
-/// What a command of a replica would have made of it, had it been a client's. Replicas get no replies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplicaCommandError {
-    /// The command.
-    pub name: &'static str,
-    /// The error it is answered with, if it is.
-    pub error: Option<&'static str>,
-}
-
-impl ReplicaCommandError {
-    fn tell(self, replica: &str) {
-        let name = self.name;
-        if let Some(error) = self.error {
-            log::warn!(
-                "== CRITICAL == This master is sending an error to its replica: '{error}' after processing the command \
-                 '{name}'"
-            );
+// Snapshots.
+impl Replication {
+    /// Starts a snapshot for the waiting replicas if one is due.
+    pub(super) fn begin_snapshot(&mut self) {
+        let Some(request) = self.replicas.snapshot_request(&self.options, self.now) else {
+            if !self.has_snapshot() && self.file_cut == FileCut::None {
+                self.release_cut_hold();
+            }
+            return;
+        };
+        // Loaded data bypasses the stream, so a snapshot taken during a load would stay incomplete.
+        let held = self.snapshots_held || self.disk.loading;
+        if self.has_snapshot() || held || request.is_delayed || !self.has_backlog() || !self.hold_for_cut() {
+            return;
         }
-        log::warn!("Replica generated a reply to command '{name}', disconnecting it: {replica}");
+        let end_mark = self.history.random_name();
+        self.replicas.begin_snapshot(request, end_mark, self.router.cores(), &self.options, &mut self.actions);
+    }
+
+    /// Requests the cut for a snapshot that is saved to a file. [`Action::FileCut`] reports its position in the stream.
+    pub fn cut_for_file(&mut self, number: u64) {
+        self.file_cut = FileCut::Wanted(number);
+        self.begin_file_cut();
+    }
+
+    pub(super) fn begin_file_cut(&mut self) {
+        if let FileCut::Wanted(number) = self.file_cut
+            && !self.is_emptied()
+            && self.hold_for_cut()
+        {
+            self.file_cut = FileCut::InFlight(number);
+            self.actions.push(Action::Cut(number));
+        }
+    }
+
+    /// Returns the position to record in a snapshot file, or `None` if no stream can be resumed from it.
+    fn file_position(&self) -> Option<SnapshotFacts> {
+        let db = match &self.upstream {
+            Some(upstream) if !upstream.is_consistent() => return None,
+            Some(upstream) => upstream.db(),
+            None if !self.has_backlog() => return None,
+            // If no database is selected, the stream continues with a SELECT.
+            None => self.log().selected().unwrap_or_default(),
+        };
+        Some(self.position(db.0.into()))
+    }
+
+    fn position(&self, db: i64) -> SnapshotFacts {
+        SnapshotFacts {
+            db,
+            id: self.history.id.clone(),
+            offset: self.offset(),
+            diverged: self.divergence.is_diverged(),
+        }
+    }
+
+    /// Handles the commit log reaching the cut of snapshot `number`.
+    pub(super) fn cut_reached(&mut self, number: u64) {
+        if self.file_cut == FileCut::InFlight(number) {
+            self.file_cut = FileCut::None;
+            self.actions.push(Action::FileCut(number, self.file_position()));
+            return self.release_cut_hold();
+        }
+        if self.snapshot_number() != Some(number) {
+            return;
+        }
+        let facts = self.position(self.upstream.as_ref().map_or(-1, |upstream| upstream.db().0.into()));
+        if self.upstream.is_none() {
+            self.log().forget_db();
+        }
+        let header = (self.header)(&facts, number & snapshot_kind::FOR_VALKEY != 0);
+        self.replicas.begin_full_syncs(&facts, header, &self.options, self.now, &self.log, &mut self.actions);
+        self.replicas.request_first_parts(self.router.cores(), &mut self.actions);
+        self.release_cut_hold();
+    }
+
+    /// Handles a part of a snapshot from a data core. `sum` is its checksum, if the snapshot has one.
+    pub fn snapshot_part(&mut self, number: u64, core: CoreId, bytes: Vec<u8>, sum: u64, last: bool) {
+        if self.snapshot_number() != Some(number) {
+            return;
+        }
+        if self.replicas.add_part(Part { core, bytes, sum, last }, self.now, &mut self.actions) {
+            // A client that sees the replicas online expects them to count for its next write.
+            self.publish_state();
+        }
+        self.replicas.request_parts(&mut self.actions);
+        self.feed_replicas();
+    }
+
+    /// Returns the number of the current snapshot for replicas.
+    pub fn snapshot_number(&self) -> Option<u64> {
+        self.replicas.snapshot_number()
+    }
+
+    /// Disconnects the recipients of a snapshot that a flush has invalidated.
+    pub fn snapshot_lost(&mut self, number: u64) {
+        if self.snapshot_number() == Some(number) {
+            self.close_replicas(|replica| matches!(replica.state(), State::Receiving | State::Spooling));
+        }
+    }
+
+    /// Records that `count` bytes were written to the spool file.
+    pub fn kept(&mut self, count: usize) {
+        self.replicas.spool_written(count, &mut self.actions);
+    }
+
+    /// Sends a replica the bytes read for [`Action::ReadKept`].
+    pub fn kept_read(&mut self, link: LinkId, bytes: Bytes) {
+        let Some(replica) = self.replicas.get_mut(link) else { return };
+        replica.send_spooled(bytes, &mut self.actions);
+        self.feed_replicas();
     }
 }
 
-/// `REPLCONF ACK offset [FACK offset] [HEIR 1]`
-#[derive(Clone, Copy)]
-struct Ack {
-    /// What the replica has, and what of it is on its disk.
-    offset: u64,
-    on_disk: Option<u64>,
-    /// Whether an election would go by that: `cluster/failover/eligibility.rs`.
-    is_heir: bool,
+// WAIT and WAITAOF.
+impl Replication {
+    /// WAIT: emits [`Action::Waited`] once `wanted` replicas have acknowledged the stream as of `answered`, the time of the
+    /// client's last reply, or after `timeout` ms unless that is 0.
+    pub fn wait(&mut self, ticket: u64, wanted: usize, timeout: u64, answered: u64) {
+        self.wait_for_disks(ticket, wanted, None, timeout, answered);
+    }
+
+    /// Like [`wait`](Self::wait), but implements WAITAOF if `disk` is set: only fsynced offsets count.
+    pub fn wait_for_disks(&mut self, ticket: u64, wanted: usize, disk: Option<OwnDisk>, timeout: u64, answered: u64) {
+        let deadline = (timeout > 0).then(|| self.now + timeout);
+        let offset = self.log().offset_at(answered);
+        self.waiters.add(ticket, offset, wanted, disk, deadline);
+        self.poll_waiters();
+        if self.waiters.contains(ticket) {
+            self.ask_for_acks();
+        }
+    }
+
+    /// Requests an immediate acknowledgement from every replica.
+    pub fn ask_for_acks(&mut self) {
+        if !self.replicas.is_empty() && self.upstream.is_none() {
+            self.log().ask_for_acks();
+        }
+    }
+
+    /// Counts the replicas that have acknowledged `offset` as applied, and as fsynced.
+    pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
+        self.replicas.count_acks(offset, heirs_only)
+    }
+
+    /// Records that a blocked client's writes are fsynced locally.
+    pub fn is_on_disk(&mut self, ticket: u64) {
+        self.waiters.mark_fsynced(ticket);
+        self.poll_waiters();
+    }
+
+    /// Returns the clients that wait for a local fsync.
+    pub fn waits_for_own_disk(&self) -> Vec<u64> {
+        self.waiters.awaiting_local_fsync()
+    }
+
+    /// CLIENT UNBLOCK: replies with the current count.
+    pub fn end_wait(&mut self, ticket: u64) {
+        self.waiters.unblock(ticket);
+        self.poll_waiters();
+    }
+
+    /// Counts the blocked clients.
+    pub fn waiting_clients(&self) -> usize {
+        self.waiters.count()
+    }
+
+    /// Removes a blocked client that has disconnected.
+    pub fn wait_no_more(&mut self, ticket: u64) {
+        self.waiters.remove(ticket);
+    }
+
+    pub(super) fn poll_waiters(&mut self) {
+        self.waiters.poll(self.replicas.as_slice(), self.now, &mut self.actions);
+    }
 }
 
-fn acknowledged(args: &[&[u8]]) -> Option<Ack> {
-    let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-    let [name, word, offset, rest @ ..] = args else { return None };
-    if !name.eq_ignore_ascii_case(b"REPLCONF") || !word.eq_ignore_ascii_case(b"ACK") {
-        return None;
+/// Registers `link` with the commit log if it can resume history `id` at the 1-based offset `next`. Returns whether it can.
+fn try_partial_resync(link: LinkId, id: &[u8], next: i64, history: &ReplicationIds, log: &SharedLog) -> bool {
+    if !history.covers(id, next) {
+        let id_text = String::from_utf8_lossy(id);
+        log::info!(
+            "Partial resynchronization not accepted: Replica asked for '{id_text}' from {next} on, my replication \
+             IDs are '{}' and '{}' (up to {})",
+            history.id,
+            history.former,
+            history.second_offset
+        );
+        return false;
     }
-    let on_disk = match rest {
-        [word, offset, ..] if word.eq_ignore_ascii_case(b"FACK") => number(offset),
-        _ => None,
-    };
-    Some(Ack { offset: number(offset)?, on_disk, is_heir: matches!(rest, [.., b"HEIR", b"1"]) })
+    let in_backlog = next > 0 && lock(log).add_replica(link, (next - 1) as u64);
+    if !in_backlog {
+        RarePath::PartialResyncLacksBacklog.reached();
+        log::info!("Unable to partial resync with a replica for lack of backlog (Replica request was: {next}).");
+    }
+    in_backlog
 }

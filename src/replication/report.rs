@@ -1,4 +1,4 @@
-//! What is told of replication: INFO, ROLE and the lines of CLIENT LIST.
+//! The output of INFO replication and ROLE.
 
 use super::Replication;
 use super::upstream::Upstream;
@@ -10,7 +10,7 @@ use std::fmt::Write;
 const INFO_SEPARATORS: &[char] = &[',', '='];
 
 impl Replication {
-    /// The fields of INFO replication.
+    /// Returns the fields of INFO replication.
     pub fn info(&self) -> String {
         let mut out = String::new();
         let mut field = |name: &str, value: &dyn std::fmt::Display| _ = write!(out, "{name}:{value}\r\n");
@@ -18,13 +18,13 @@ impl Replication {
             let log = self.log();
             (log.stream().end(), log.stream().is_active(), log.stream().start())
         };
-        match self.upstream().or(self.first_upstream.as_ref()) {
+        match self.upstream().or(self.startup_upstream.as_ref()) {
             None => field("role", &"master"),
             Some(upstream) => self.info_upstream(upstream, &mut field),
         }
         field("connected_slaves", &self.replicas.len());
         if self.options.min_replicas > 0 && self.options.max_lag > 0 {
-            field("min_slaves_good_slaves", &self.good_replicas());
+            field("min_slaves_good_slaves", &self.replicas.count_good(&self.options, self.now));
         }
         for (number, replica) in self.replicas.iter().enumerate() {
             let (ip, port, state) = (replica.ip(), replica.port(), replica.state_name());
@@ -49,12 +49,12 @@ impl Replication {
 
     fn info_upstream(&self, upstream: &Upstream, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
         let offset = self.offset();
-        let heard = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };
+        let last_io = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };
         field("role", &"slave");
         field("master_host", &escape::field(upstream.host(), INFO_SEPARATORS));
         field("master_port", &upstream.port());
         field("master_link_status", &if upstream.is_up() { "up" } else { "down" });
-        field("master_last_io_seconds_ago", &heard);
+        field("master_last_io_seconds_ago", &last_io);
         field("master_sync_in_progress", &u8::from(upstream.is_synchronising()));
         field("slave_read_repl_offset", &(offset + upstream.unexecuted() as u64));
         field("slave_repl_offset", &offset);
@@ -77,9 +77,9 @@ impl Replication {
         field("replica_announced", &u8::from(self.options.announced));
     }
 
-    /// The reply of ROLE.
+    /// Writes the reply to ROLE.
     pub fn role(&self, reply: &mut Reply<'_>) {
-        match self.upstream().or(self.first_upstream.as_ref()) {
+        match self.upstream().or(self.startup_upstream.as_ref()) {
             Some(upstream) => {
                 reply.array(5);
                 reply.bulk(b"slave");

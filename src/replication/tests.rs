@@ -1,4 +1,4 @@
-//! The two sides against each other, without a socket.
+//! Tests primaries and replicas against each other, without sockets.
 
 mod divergence;
 mod loading;
@@ -49,7 +49,7 @@ fn primary(sync_delay: u64) -> Replication {
     let mut replication =
         Replication::new(options, Arc::default(), random, |_, _| Vec::new(), router, Box::new(|_| None));
     replication.set_disk(Disk::default());
-    carry_out(&mut replication);
+    perform(&mut replication);
     replication
 }
 
@@ -84,8 +84,8 @@ fn frame(replica: &mut Replication, link: LinkId, framer: &mut Framer, bytes: &[
     }
 }
 
-/// Does what needs no other party: whether a snapshot began.
-fn carry_out(replication: &mut Replication) -> bool {
+/// Performs the actions that need no peer. Returns whether a snapshot started.
+fn perform(replication: &mut Replication) -> bool {
     let mut began = false;
     loop {
         let actions = replication.take_actions();
@@ -105,28 +105,28 @@ fn carry_out(replication: &mut Replication) -> bool {
 }
 
 #[test]
-fn a_snapshot_begins_when_its_delay_is_over_though_the_replica_is_told_to_be_patient() {
+fn keepalives_do_not_extend_sync_delay() {
     let mut replication = primary(5000);
-    let who = ReplicaInfo { knows_end_mark: true, psync2: true, ..ReplicaInfo::default() };
+    let info = ReplicaInfo { knows_end_mark: true, psync2: true, ..ReplicaInfo::default() };
     let link = replication.new_link();
-    replication.synchronise(link, who, None, &[]);
+    replication.synchronise(link, info, None, &[]);
     let began = (0..100).find(|tick| {
         replication.tick(tick * 100);
-        carry_out(&mut replication)
+        perform(&mut replication)
     });
     assert_eq!(began, Some(50));
 }
 
 #[test]
-fn data_cores_are_told_of_a_replica_as_soon_as_it_counts_as_online() {
+fn online_replica_is_published_immediately() {
     for diskless in [true, false] {
         let mut replication = primary(0);
         (replication.options.min_replicas, replication.options.diskless) = (1, diskless);
         let link = replication.new_link();
-        let who = ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() };
-        replication.synchronise(link, who, None, &[]);
-        assert!(carry_out(&mut replication));
-        replication.cut_made(FIRST_SNAPSHOT);
+        let info = ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() };
+        replication.synchronise(link, info, None, &[]);
+        assert!(perform(&mut replication));
+        replication.cut_reached(FIRST_SNAPSHOT);
         replication.snapshot_part(FIRST_SNAPSHOT, CoreId(0), Vec::new(), 0, true);
         for action in replication.take_actions() {
             if let Action::ReadKept(link, _, count) = action {
@@ -139,9 +139,9 @@ fn data_cores_are_told_of_a_replica_as_soon_as_it_counts_as_online() {
 }
 
 #[test]
-fn who_may_do_more_waits_until_all_cores_go_by_it() {
+fn clients_pause_until_cores_confirm_state() {
     let mut replication = primary(0);
-    let told = |replication: &mut Replication| {
+    let emitted = |replication: &mut Replication| {
         let actions = replication.take_actions().into_iter();
         let node_states = actions.filter_map(|action| match action {
             Action::Stand(node_state) => Some((node_state.replica, node_state.loading, node_state.waits)),
@@ -151,30 +151,30 @@ fn who_may_do_more_waits_until_all_cores_go_by_it() {
     };
     let stood = |replication: &mut Replication| {
         replication.stood();
-        told(replication)
+        emitted(replication)
     };
     replication.follow(Some(("a".to_owned(), 1)));
-    assert_eq!(told(&mut replication), [(true, false, PausedClients::Nobody)]);
+    assert_eq!(emitted(&mut replication), [(true, false, PausedClients::Nobody)]);
     assert_eq!(stood(&mut replication), []);
     replication.follow(None);
-    assert_eq!(told(&mut replication), [(false, false, PausedClients::Writers)]);
+    assert_eq!(emitted(&mut replication), [(false, false, PausedClients::Writers)]);
     assert_eq!(stood(&mut replication), [(false, false, PausedClients::Nobody)]);
     assert!(!replication.is_settled());
     assert_eq!(stood(&mut replication), []);
     replication.set_disk(Disk { loading: true, ..Disk::default() });
-    assert_eq!(told(&mut replication), [(false, true, PausedClients::Nobody)]);
+    assert_eq!(emitted(&mut replication), [(false, true, PausedClients::Nobody)]);
     replication.set_disk(Disk::default());
-    assert_eq!(told(&mut replication), [(false, false, PausedClients::Everybody)]);
+    assert_eq!(emitted(&mut replication), [(false, false, PausedClients::Everybody)]);
     assert_eq!(stood(&mut replication), []);
     assert_eq!(stood(&mut replication), [(false, false, PausedClients::Nobody)]);
 }
 
-// ---- Several nodes, and what lies between them.
+// ---- Multi-node tests.
 
-/// Nodes that are reached by their number as a port, and the connections between them.
+/// Simulated nodes and their connections. A node's index is its port.
 struct World {
     nodes: Vec<Replication>,
-    /// For each end of a connection the other one; none: it has not said PSYNC yet.
+    /// The peer of each endpoint, or `None` before PSYNC.
     links: HashMap<(usize, LinkId), Option<(usize, LinkId)>>,
     framers: HashMap<(usize, LinkId), Framer>,
     held: Vec<bool>,
@@ -193,7 +193,7 @@ impl World {
         world
     }
 
-    /// Time passes, and what is to be done is done.
+    /// Advances the time and performs the resulting actions.
     fn pass(&mut self, milliseconds: u64) {
         for _ in 0..=milliseconds / 100 {
             for node in 0..self.nodes.len() {
@@ -211,7 +211,7 @@ impl World {
             let actions = replication.take_actions();
             (!actions.is_empty()).then_some((node, actions))
         }) {
-            actions.into_iter().for_each(|action| self.carry_out(node, action));
+            actions.into_iter().for_each(|action| self.perform(node, action));
         }
         let mut streams = self.links.keys().map(|&(node, link)| (node, link, pull(&self.nodes[node], link)));
         match streams.find(|(.., bytes)| !bytes.is_empty()) {
@@ -223,7 +223,7 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, node: usize, action: Action) {
+    fn perform(&mut self, node: usize, action: Action) {
         let replication = &mut self.nodes[node];
         match action {
             Action::Stand(_) => replication.stood(),
@@ -252,8 +252,8 @@ impl World {
                 replication.kept_read(link, self.kept[node][from as usize..][..count].to_vec().into())
             }
             Action::HearOut(link) => {
-                self.carry_out(node, Action::Close(link));
-                self.nodes[node].closed(link, "it has been heard out");
+                self.perform(node, Action::Close(link));
+                self.nodes[node].closed(link, "drained");
             }
             Action::Close(link) => {
                 if let Some(Some((other, there))) = self.links.remove(&(node, link)) {
@@ -278,26 +278,26 @@ impl World {
         }
     }
 
-    /// Bytes arrive: at the data core that shakes hands, or at the other side.
+    /// Delivers bytes to the peer, or to the simulated handshake before PSYNC.
     fn deliver(&mut self, node: usize, link: LinkId, bytes: &[u8]) {
         match self.links.get(&(node, link)) {
             Some(Some((other, there))) => match self.framers.get_mut(&(*other, *there)) {
                 Some(framer) => frame(&mut self.nodes[*other], *there, framer, bytes),
                 None => self.nodes[*other].received(*there, bytes.to_vec()),
             },
-            Some(None) => self.shake_hands(node, link, bytes),
+            Some(None) => self.reply_to_handshake(node, link, bytes),
             None => {}
         }
     }
 
-    fn shake_hands(&mut self, node: usize, link: LinkId, bytes: &[u8]) {
+    fn reply_to_handshake(&mut self, node: usize, link: LinkId, bytes: &[u8]) {
         let text = String::from_utf8_lossy(bytes).into_owned();
-        let words: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
-        match words.as_slice() {
+        let args: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
+        match args.as_slice() {
             ["PING"] => self.nodes[node].received(link, "+PONG\r\n"),
             ["PSYNC", id, next, ..] => {
                 let other = usize::from(self.nodes[node].upstream().map_or(0, Upstream::port));
-                if words.contains(&"FAILOVER") {
+                if args.contains(&"FAILOVER") {
                     assert!(self.nodes[other].is_history(id.as_bytes()));
                     self.nodes[other].follow(None);
                     self.settle();
@@ -308,14 +308,14 @@ impl World {
                 let there = self.nodes[other].new_link();
                 self.links.insert((node, link), Some((other, there)));
                 self.links.insert((other, there), Some((node, link)));
-                let who = ReplicaInfo {
+                let info = ReplicaInfo {
                     ip: "host".into(),
                     port: node as u16,
                     knows_end_mark: true,
                     psync2: true,
                     ..ReplicaInfo::default()
                 };
-                self.nodes[other].synchronise(there, who, Some((id.as_bytes(), next.parse().unwrap())), &[]);
+                self.nodes[other].synchronise(there, info, Some((id.as_bytes(), next.parse().unwrap())), &[]);
             }
             _ => self.nodes[node].received(link, "+OK\r\n"),
         }
@@ -327,7 +327,7 @@ impl World {
         assert!(self.nodes[node].upstream().unwrap().is_up());
     }
 
-    /// A client of that node writes.
+    /// Commits a client write on `node`.
     fn write(&mut self, node: usize) {
         submit_write(&mut self.nodes[node], 0);
         self.settle();
@@ -345,7 +345,7 @@ fn node(number: u64) -> Replication {
 }
 
 #[test]
-fn a_chain_of_replicas_has_what_is_written_and_goes_on_where_it_was() {
+fn chained_replicas_resume_after_disconnect() {
     let mut world = World::new(3);
     world.follow(1, 0);
     world.follow(2, 1);
@@ -354,7 +354,7 @@ fn a_chain_of_replicas_has_what_is_written_and_goes_on_where_it_was() {
     let offset = world.nodes[0].offset();
     assert!(offset > 0 && world.nodes.iter().all(|node| node.offset() == offset));
     let link = world.nodes[0].replicas()[0].link;
-    world.carry_out(0, Action::Close(link));
+    world.perform(0, Action::Close(link));
     world.nodes[0].closed(link, "a test");
     world.write(0);
     world.pass(3000);
@@ -363,7 +363,7 @@ fn a_chain_of_replicas_has_what_is_written_and_goes_on_where_it_was() {
 }
 
 #[test]
-fn a_failover_makes_the_replica_the_primary_and_needs_no_full_synchronisation() {
+fn failover_swaps_roles_without_full_sync() {
     let mut world = World::new(3);
     world.follow(1, 0);
     world.follow(2, 0);
@@ -373,7 +373,7 @@ fn a_failover_makes_the_replica_the_primary_and_needs_no_full_synchronisation() 
     world.nodes[0].fail_over(Some(("host".into(), 1)), None, false).unwrap();
     assert!(world.nodes[0].fail_over(None, None, false).is_err());
     world.settle();
-    assert!(world.held[0], "writes wait until it is over");
+    assert!(world.held[0], "writes are paused during the failover");
     world.pass(3000);
     assert!(!world.held[0] && !world.nodes[0].is_failing_over());
     assert!(world.nodes[0].is_replica() && !world.nodes[1].is_replica());
@@ -384,12 +384,12 @@ fn a_failover_makes_the_replica_the_primary_and_needs_no_full_synchronisation() 
 }
 
 #[test]
-fn a_failover_that_never_comes_about_is_given_up() {
+fn failover_aborts_on_timeout_or_request() {
     let mut world = World::new(2);
     world.follow(1, 0);
     world.nodes[0].fail_over(None, Some(1000), false).unwrap();
     world.settle();
-    // The data cores never say that nobody writes any more.
+    // The data cores never confirm the write pause.
     world.held[0] = false;
     world.pass(400);
     assert!(world.nodes[0].is_failing_over());
@@ -401,7 +401,7 @@ fn a_failover_that_never_comes_about_is_given_up() {
 }
 
 #[test]
-fn a_node_that_starts_with_a_snapshot_goes_on_in_its_stream() {
+fn restart_from_snapshot_allows_partial_resync() {
     let mut world = World::new(2);
     world.follow(1, 0);
     world.write(0);
@@ -410,34 +410,34 @@ fn a_node_that_starts_with_a_snapshot_goes_on_in_its_stream() {
         node.cut_for_file(1 << 63);
         node.take_actions();
         submit_cut(node, 1 << 63);
-        let told = node.take_actions().into_iter().find_map(|action| match action {
+        let emitted = node.take_actions().into_iter().find_map(|action| match action {
             Action::FileCut(_, facts) => Some(facts),
             _ => None,
         });
         node.resume_log();
-        told.flatten().expect("a stream")
+        emitted.flatten().expect("a stream")
     };
-    // The primary starts again: its replica goes on, and deletes what died meanwhile.
-    let place = facts(&mut world.nodes[0]);
-    assert_eq!((&place.id, place.offset), (&world.nodes[1].history.id, world.nodes[1].offset()));
+    // After the primary restarts, its replica resumes and deletes the keys that expired meanwhile.
+    let position = facts(&mut world.nodes[0]);
+    assert_eq!((&position.id, position.offset), (&world.nodes[1].history.id, world.nodes[1].offset()));
     world.nodes[0] = node(7);
-    world.nodes[0].resume(place, false, &[(Db(2), b"dead".to_vec())]);
+    world.nodes[0].resume(position, false, &[(Db(2), b"dead".to_vec())]);
     let links: Vec<(usize, LinkId)> = world.links.drain().map(|(end, _)| end).collect();
     links.into_iter().filter(|(node, _)| *node == 1).for_each(|(_, link)| world.nodes[1].closed(link, "a test"));
     world.pass(3000);
     assert_eq!(world.nodes[1].offset(), world.nodes[0].offset());
     assert_eq!(world.syncs(0), [0, 1, 0]);
-    // So does a replica that starts again.
-    let place = facts(&mut world.nodes[1]);
+    // A restarted replica also resumes.
+    let position = facts(&mut world.nodes[1]);
     (world.nodes[1], world.framers) = (node(8), HashMap::new());
     world.links.clear();
     world.nodes[1].follow(Some(("host".into(), 0)));
-    world.nodes[1].resume(place, true, &[]);
+    world.nodes[1].resume(position, true, &[]);
     world.pass(3000);
     assert_eq!((world.syncs(0), world.nodes[1].offset()), ([0, 2, 0], world.nodes[0].offset()));
 }
 
-/// A replica whose primary has answered PSYNC with this line, and the link to it.
+/// Runs a handshake in which the primary replies `psync` to PSYNC. Returns the link.
 fn finish_handshake(replica: &mut Replication, psync: &str) -> LinkId {
     replica.follow(Some(("host".into(), 9)));
     let mut link = None;
@@ -460,14 +460,14 @@ fn finish_handshake(replica: &mut Replication, psync: &str) -> LinkId {
     link
 }
 
-/// The numbers of the windows that the cores are to execute.
+/// Returns the numbers of the dispatched windows.
 fn windows(replica: &mut Replication) -> Vec<u64> {
     let actions = replica.take_actions().into_iter();
     actions.filter_map(|action| if let Action::Apply(number, _) = action { Some(number) } else { None }).collect()
 }
 
 #[test]
-fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_primary() {
+fn promotion_waits_for_received_commands() {
     for breaks in [true, false] {
         let mut replica = node(1);
         let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
@@ -475,32 +475,32 @@ fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_pri
         let (command, framer) = (SET, &mut Framer::default());
         let count = 2 * limits::PIECES_UNDER_WAY as u64;
         (0..count).for_each(|_| frame(&mut replica, link, framer, command));
-        // The beginning of one more.
+        // An incomplete command.
         frame(&mut replica, link, framer, &command[..9]);
-        let mut under_way = windows(&mut replica);
-        assert_eq!(under_way.len(), limits::PIECES_UNDER_WAY);
+        let mut in_flight = windows(&mut replica);
+        assert_eq!(in_flight.len(), limits::PIECES_UNDER_WAY);
         if breaks {
             replica.closed(link, "a test");
-            under_way.extend(windows(&mut replica));
+            in_flight.extend(windows(&mut replica));
         }
         replica.follow(None);
         let mut rest = count;
         if !breaks {
-            // What lay in the link's socket is still heard.
+            // The input buffered in the socket is still read.
             assert!(replica.take_actions().iter().any(|action| matches!(action, Action::HearOut(end) if *end == link)));
             frame(&mut replica, link, framer, &command[9..]);
-            under_way.extend(windows(&mut replica));
+            in_flight.extend(windows(&mut replica));
             rest += 1;
         }
         let mut done = 0;
-        while let Some(window) = under_way.pop() {
-            assert!(replica.is_leaving(), "not before all is done");
+        while let Some(window) = in_flight.pop() {
+            assert!(replica.is_leaving(), "not before all windows are applied");
             replica.applied(window);
-            under_way.extend(windows(&mut replica));
+            in_flight.extend(windows(&mut replica));
             done += 1;
-            if !breaks && under_way.is_empty() {
-                assert!(replica.is_leaving(), "not before its primary is heard out");
-                replica.closed(link, "it has been heard out");
+            if !breaks && in_flight.is_empty() {
+                assert!(replica.is_leaving(), "not before the link is drained");
+                replica.closed(link, "drained");
             }
         }
         assert!(done > 1 && !replica.is_replica());
@@ -509,19 +509,19 @@ fn a_replica_executes_all_that_came_before_its_link_broke_and_then_becomes_a_pri
 }
 
 #[test]
-fn a_replica_connects_again_when_it_has_executed_what_came_and_asks_for_what_is_behind_that() {
+fn reconnect_waits_for_received_commands() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
     let (command, framer) = (SET, &mut Framer::default());
     (0..20).for_each(|_| frame(&mut replica, link, framer, command));
     replica.closed(link, "a test");
-    let mut under_way = windows(&mut replica);
-    while let Some(window) = under_way.pop() {
+    let mut in_flight = windows(&mut replica);
+    while let Some(window) = in_flight.pop() {
         replica.tick(1000);
         replica.applied(window);
         for action in replica.take_actions() {
             match action {
-                Action::Apply(number, _) => under_way.push(number),
+                Action::Apply(number, _) => in_flight.push(number),
                 Action::Connect(..) => assert!(replica.offset() == 20 * command.len() as u64),
                 Action::Stand(_) => replica.stood(),
                 _ => {}
@@ -532,13 +532,13 @@ fn a_replica_connects_again_when_it_has_executed_what_came_and_asks_for_what_is_
 }
 
 #[test]
-fn a_node_that_starts_as_a_replica_without_a_snapshot_has_nothing_to_go_on_from() {
+fn replica_without_snapshot_requests_full_sync() {
     let mut world = World::new(2);
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.nodes[1].start_anew();
     world.pass(7000);
-    assert_eq!(world.syncs(0), [1, 0, 0], "it has asked for no place in a history");
-    // One that was a primary asks for its own place, which may be the other's too.
+    assert_eq!(world.syncs(0), [1, 0, 0], "no partial resync was requested");
+    // A former primary requests its own position, which the new primary may share.
     world.nodes[1].follow(None);
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.pass(7000);
@@ -546,7 +546,7 @@ fn a_node_that_starts_as_a_replica_without_a_snapshot_has_nothing_to_go_on_from(
 }
 
 #[test]
-fn a_client_waits_for_what_was_written_before_its_last_answer_and_for_no_more() {
+fn wait_covers_only_writes_before_last_reply() {
     let mut world = World::new(2);
     world.follow(1, 0);
     let write = |world: &mut World, made_ns: u64| submit_write(&mut world.nodes[0], made_ns);
@@ -557,28 +557,28 @@ fn a_client_waits_for_what_was_written_before_its_last_answer_and_for_no_more() 
     write(&mut world, 1_000_000_000);
     world.settle();
     world.pass(2000);
-    // What is written now stays on its way.
+    // This write stays in flight.
     write(&mut world, 2_000_000_000);
     let primary = &mut world.nodes[0];
     primary.take_actions();
     primary.wait(1, 1, 0, 1_500_000_000);
     assert_eq!(waited(primary), Some(1));
     primary.wait(2, 1, 0, 0);
-    assert_eq!(waited(primary), Some(1), "who was never answered has written nothing");
+    assert_eq!(waited(primary), Some(1), "a client without a reply has written nothing");
     primary.wait(3, 1, 0, 2_500_000_000);
     assert_eq!(waited(primary), None);
 }
 
 #[test]
-fn a_replica_whose_place_is_not_in_the_stream_is_closed_to_come_again() {
+fn replica_outside_stream_is_disconnected() {
     let mut replication = primary(0);
     let link = replication.new_link();
     replication.synchronise(link, ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() }, None, &[]);
-    carry_out(&mut replication);
-    replication.cut_made(FIRST_SNAPSHOT);
+    perform(&mut replication);
+    replication.cut_reached(FIRST_SNAPSHOT);
     replication.snapshot_part(FIRST_SNAPSHOT, CoreId(0), Vec::new(), 0, true);
     replication.received(link, "*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n");
-    carry_out(&mut replication);
+    perform(&mut replication);
     assert_eq!(replication.replicas().len(), 1);
     replication.resume(SnapshotFacts { db: 0, id: "a".repeat(40), offset: 33_050, diverged: false }, false, &[]);
     replication.feed_replicas();

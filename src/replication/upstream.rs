@@ -1,110 +1,35 @@
-//! The replica's side: the link to its primary.
+//! The receiving side of replication: role changes, synchronization with the primary, and applying its stream.
 //!
 //! ```text
-//! Idle -> Connecting -> Handshake: PING, AUTH, REPLCONF, PSYNC -> +CONTINUE:                          Up
-//!                                                             -> +FULLRESYNC: Receiving -> Loading -> Up
+//! Idle -> Connecting -> Handshake -> +CONTINUE:                                               Up
+//!                                 -> +FULLRESYNC: AwaitingSnapshot -> Receiving -> Loading -> Up
 //! ```
 //!
-//! The stream is handed to the cores in windows. All whole commands that came before the link was lost are still executed,
-//! before this node connects again and before it becomes a primary: its primary may have answered for them. So a link
-//! that is up when this node is promoted is read until nothing comes any more. Then the offset says what to go on from.
+//! Every complete command received on a link is applied before this node reconnects or becomes a primary, because the primary
+//! may have acknowledged it to a client. For the same reason, a promotion first drains a link that is up.
+//!
+//! [`Upstream`] owns the state, with its `Handshake`, `Transfer`, `Applier` and `DiskAck`. This file passes events to it and
+//! applies the effects on the rest of the node.
 
-mod acknowledging;
-mod executing;
-mod following;
+mod applier;
+mod disk_ack;
 mod handshake;
-mod identity;
+mod link;
+mod transfer;
+mod wire;
 
+use super::apply_queue::{Framing, QueuedFrame};
 use super::divergence::Cause;
-use super::options::Load;
-use super::{Action, LinkId, Replication};
+use super::router::Router;
+use super::{Action, LinkId, Replication, SnapshotFacts};
 use crate::base::ids::Db;
-use crate::replication::apply_queue::ApplyQueue;
+use crate::contract::topology::NodeId;
 use bytes::Bytes;
-use std::collections::VecDeque;
-
-/// Bytes of the mark at the end of a snapshot of unknown length.
-const END_MARK: usize = 40;
-
-/// The longest line of the handshake with a primary.
-const LONGEST_LINE: usize = 1024;
-
-/// How far the link is.
-#[derive(Debug)]
-enum State {
-    Idle,
-    Connecting,
-    /// What was asked and not answered yet, in order.
-    Handshake(VecDeque<Asked>),
-    /// The snapshot is coming.
-    Receiving(Transfer),
-    /// It is here, and is not yet in the place of the data. It gets there also if the link ends: the old data may be gone.
-    Loading,
-    Up,
-}
-
-/// What a primary is asked before it sends anything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asked {
-    Ping,
-    Auth,
-    Identity,
-    Port,
-    Address,
-    Capabilities,
-    Psync,
-}
-
-/// A snapshot that is coming.
-#[derive(Debug)]
-struct Transfer {
-    id: String,
-    offset: u64,
-    end: End,
-    /// Bytes that came.
-    read: u64,
-}
-
-#[derive(Debug)]
-enum End {
-    /// Not told yet.
-    Unknown,
-    /// After so many bytes.
-    After(u64),
-    /// With this mark. The last bytes that came may be it.
-    Mark(Vec<u8>, Vec<u8>),
-}
-
-/// What becomes of the old data while the new comes. See [`Load`](super::options::Load).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// It serves while the new comes to a file, and goes when that is whole, before it is loaded.
-    Spooled,
-    /// It is gone.
-    Direct,
-    /// It stays until the new is loaded; it serves meanwhile if it is of the same history.
-    Beside { serves: bool },
-}
-
-/// How far a snapshot is that came to a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kept {
-    /// It is not whole, or there is none.
-    No,
-    /// It is: the old data goes when all cores know that it is not to be answered from.
-    Whole,
-    /// The old data goes.
-    Alone,
-}
-
-/// A part of the stream that the cores are executing.
-struct UnderWay {
-    number: u64,
-    bytes: Bytes,
-    wants_ack: bool,
-    together: bool,
-    done: bool,
-}
+use disk_ack::AfterFsync;
+use handshake::PsyncReply;
+pub use link::Upstream;
+use link::{Event, LoadMode};
+use std::sync::Arc;
 
 /// The result of loading the primary's snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -117,210 +42,21 @@ pub struct LoadedSnapshot {
     pub diverged: bool,
 }
 
-/// The primary that this node copies.
-pub struct Upstream {
-    host: String,
-    port: u16,
-    state: State,
-    link: Option<LinkId>,
-    identity: identity::Identity,
-    /// When something last came.
-    heard_at: u64,
-    /// Since when it is not up.
-    down_since: Option<u64>,
-    /// Not before this time is the next try to connect.
-    retry_at: u64,
-    /// Why its snapshot could not be loaded, and how often in a row.
-    refused: Option<(String, u32)>,
-    /// Whether it was up since this node copies it.
-    was_up: bool,
-    /// Whether the data is what the stream says, so that it can be gone on from.
-    consistent: bool,
-    /// Whether the old data was deleted, and no other has come yet.
-    emptied: bool,
-    way: Way,
-    kept: Kept,
-    /// How many keys there are, if that matters and is known.
-    keys: Option<u64>,
-    /// An incomplete line of the handshake.
-    input: Vec<u8>,
-    /// The stream that has come before it can be applied.
-    early: Vec<Bytes>,
-    /// Where the stream goes on after the snapshot, under which name.
-    target: Option<(String, u64)>,
-    queue: ApplyQueue,
-    /// The database selected behind all that was handed to the cores.
-    db: Db,
-    under_way: VecDeque<UnderWay>,
-    windows: u64,
-    /// Whether the cores get no more for now, because of a snapshot.
-    held: bool,
-    paused: bool,
-    /// Up to where this node has the stream on its disk, if it has a log, and up to where it is being synced.
-    on_disk: Option<u64>,
-    syncing: Option<u64>,
-    /// Whether the primary has asked again meanwhile.
-    syncs_again: bool,
-    /// Whether this node is to be a primary once everything under way is done.
-    leaving: bool,
-    /// Whether all keys are deleted then.
-    discards: bool,
-}
-
-impl Upstream {
-    /// Its address.
-    pub fn host(&self) -> &str {
-        &self.host
-    }
-
-    /// Its port.
-    pub fn port(&self) -> u16 {
-        self.port
-    }
-
-    /// Returns whether the stream comes.
-    pub fn is_up(&self) -> bool {
-        matches!(self.state, State::Up)
-    }
-
-    /// Returns whether the data is being replaced, and nothing is answered from the old meanwhile.
-    pub fn is_loading(&self) -> bool {
-        match self.way {
-            Way::Spooled => self.kept != Kept::No,
-            Way::Direct | Way::Beside { serves: false } => self.target.is_some() && self.is_synchronising(),
-            Way::Beside { serves: true } => false,
-        }
-    }
-
-    /// Returns whether it is being replaced while the old serves.
-    pub fn is_loading_beside(&self) -> bool {
-        self.target.is_some() && self.is_synchronising() && self.way == Way::Beside { serves: true }
-    }
-
-    /// Returns whether a snapshot is coming or being loaded.
-    pub fn is_synchronising(&self) -> bool {
-        matches!(self.state, State::Receiving(_) | State::Loading)
-    }
-
-    /// Returns whether a snapshot may take the place of old data that is still there, at any moment.
-    fn may_be_replaced(&self) -> bool {
-        matches!((&self.state, self.way), (State::Loading, Way::Beside { .. }))
-    }
-
-    /// Returns whether the cores may get what came: from a stream that comes, or the rest of one that has ended.
-    fn executes(&self) -> bool {
-        matches!(self.state, State::Up | State::Idle)
-    }
-
-    /// Returns whether all whole commands that came are executed.
-    fn is_drained(&self) -> bool {
-        self.link.is_none() && self.under_way.is_empty() && self.queue.is_empty()
-    }
-
-    /// The word of ROLE for its state.
-    pub fn state_name(&self) -> &'static str {
-        match self.state {
-            State::Idle => "connect",
-            State::Connecting => "connecting",
-            State::Handshake(_) => "handshake",
-            State::Receiving(_) | State::Loading => "sync",
-            State::Up => "connected",
-        }
-    }
-
-    /// Bytes of the snapshot: how many there are, if that is known, and how many came.
-    pub fn progress(&self) -> (u64, u64) {
-        match &self.state {
-            State::Receiving(Transfer { end: End::After(left), read, .. }) => (left + read, *read),
-            State::Receiving(transfer) => (0, transfer.read),
-            _ => (0, 0),
-        }
-    }
-
-    /// Milliseconds since something came.
-    pub fn silence(&self, now: u64) -> u64 {
-        now.saturating_sub(self.heard_at)
-    }
-
-    /// Milliseconds since it was last heard as a primary, none if it never was.
-    pub fn silent_for(&self, now: u64) -> Option<u64> {
-        self.was_up.then(|| self.down_for(now).unwrap_or_else(|| self.silence(now)))
-    }
-
-    /// Milliseconds since it is not up; none: it is.
-    pub fn down_for(&self, now: u64) -> Option<u64> {
-        self.down_since.map(|since| now.saturating_sub(since))
-    }
-
-    /// Bytes of the stream that came but are not executed yet.
-    pub fn unexecuted(&self) -> usize {
-        self.queue.waiting() + self.under_way.iter().map(|window| window.bytes.len()).sum::<usize>()
-    }
-
-    pub(super) fn is_link(&self, link: LinkId) -> bool {
-        self.link == Some(link)
-    }
-
-    /// Returns whether the data is what the stream says.
-    pub(super) fn is_consistent(&self) -> bool {
-        self.consistent
-    }
-
-    /// What is on this node's disk is not known any more.
-    pub(super) fn forget_disk(&mut self) {
-        (self.on_disk, self.syncing) = (None, None);
-    }
-
-    /// The database that is selected at the end of what was executed.
-    pub(super) fn db(&self) -> Db {
-        self.db
-    }
-
-    fn new(host: String, port: u16, now: u64) -> Upstream {
-        Upstream {
-            host,
-            port,
-            state: State::Idle,
-            link: None,
-            identity: identity::Identity::Accepted,
-            heard_at: now,
-            down_since: Some(now),
-            retry_at: now,
-            refused: None,
-            was_up: false,
-            consistent: true,
-            emptied: false,
-            way: Way::Spooled,
-            kept: Kept::No,
-            keys: None,
-            input: Vec::new(),
-            early: Vec::new(),
-            target: None,
-            queue: ApplyQueue::default(),
-            db: Db(0),
-            under_way: VecDeque::new(),
-            windows: 0,
-            held: false,
-            paused: false,
-            on_disk: None,
-            syncing: None,
-            syncs_again: false,
-            leaving: false,
-            discards: false,
-        }
-    }
-}
-
+// Startup and role changes.
 impl Replication {
-    /// Returns whether the data is that of the history: a replica in the middle of a synchronisation has none.
-    pub fn has_data(&self) -> bool {
-        self.upstream.as_ref().is_none_or(|upstream| upstream.consistent)
+    /// Returns this node's primary, unless it has none or is being promoted.
+    pub fn upstream(&self) -> Option<&Upstream> {
+        self.upstream.as_ref().filter(|upstream| !upstream.is_promoting())
     }
 
-    /// Returns whether the old data was deleted for that of the primary, which is not there yet: nothing of this is to
-    /// be saved.
+    /// Returns whether the data matches the replication ID and offset.
+    pub fn has_data(&self) -> bool {
+        self.upstream.as_ref().is_none_or(Upstream::is_consistent)
+    }
+
+    /// Returns whether the data was flushed for a snapshot that is not loaded yet. That state must not be saved.
     pub fn is_emptied(&self) -> bool {
-        self.upstream.as_ref().is_some_and(|upstream| upstream.emptied)
+        self.upstream.as_ref().is_some_and(Upstream::is_flushed)
     }
 
     /// Returns the offset up to which the data is complete. Incomplete data ranks above none, which has offset 0.
@@ -332,185 +68,494 @@ impl Replication {
         self.divergence.complete_offset(end).max(1).min(end)
     }
 
-    /// The primary that is copied, if one is.
-    pub fn upstream(&self) -> Option<&Upstream> {
-        self.upstream.as_ref().filter(|upstream| !upstream.leaving)
+    /// Returns whether a promotion is waiting for the former primary's commands to be applied.
+    pub fn is_leaving(&self) -> bool {
+        self.upstream.as_ref().is_some_and(Upstream::is_promoting)
     }
 
-    /// Connects if it is time to, and nothing is under way any more.
-    pub(super) fn connect_upstream(&mut self) {
-        self.links += 1;
-        let link = LinkId(self.links);
-        let now = self.now;
-        let Some(upstream) = &mut self.upstream else { return };
-        let idle = matches!(upstream.state, State::Idle) && !upstream.leaving && !upstream.held;
-        if !idle || !upstream.is_drained() || now < upstream.retry_at {
+    /// Returns whether neither a state change nor a promotion is in progress.
+    pub fn is_calm(&self) -> bool {
+        self.is_settled() && !self.is_leaving()
+    }
+
+    /// Sets the primary that INFO and ROLE report during the initial load, for Sentinel and load balancers.
+    pub fn foretell(&mut self, primary: Option<(String, u16)>) {
+        self.startup_upstream = primary.map(|(host, port)| Upstream::new(host, port, self.now));
+    }
+
+    /// Starts replicating `primary`, or promotes this node if it is `None`.
+    pub fn follow(&mut self, primary: Option<(String, u16)>) {
+        self.startup_upstream = None;
+        let was_primary = self.upstream.is_none();
+        self.upstream = Some(match (self.upstream.take(), primary) {
+            (None, None) => return,
+            (None, Some((host, port))) => Upstream::new(host, port, self.now),
+            (Some(upstream), Some((host, port))) => upstream.switch_to(host, port, self.now, &mut self.actions),
+            (Some(mut upstream), None) => {
+                upstream.promote(&mut self.actions);
+                upstream
+            }
+        });
+        self.log().set_copy(true);
+        if let Some(upstream) = self.upstream() {
+            if was_primary {
+                log::info!(
+                    "Before turning into a replica, using my own master parameters to synthesize a cached master: I may \
+                     be able to synchronize with the new master with just a partial transfer."
+                );
+            }
+            log::info!("Connecting to MASTER {}:{}", upstream.host(), upstream.port());
+        }
+        self.dispatch();
+        self.finish_promotion();
+        self.publish_state();
+        self.advance();
+    }
+
+    /// Deletes all keys. A replica is first promoted, after its windows in flight but without draining its link.
+    pub fn discard_data(&mut self) {
+        let Some(upstream) = &mut self.upstream else { return self.flush_all() };
+        upstream.promote_and_discard(&mut self.actions);
+        self.dispatch();
+        self.finish_promotion();
+    }
+
+    fn flush_all(&mut self) {
+        // Cores that still have the replica role omit the flush from the stream.
+        self.history.forget_former();
+        self.actions.push(Action::FlushAll);
+    }
+
+    /// Forces a full resynchronization, for a replica that started without a saved position in the stream.
+    pub fn start_anew(&mut self) {
+        if let Some(upstream) = &mut self.upstream {
+            upstream.mark_inconsistent();
+        }
+    }
+
+    /// Restores the stream position of the data loaded at startup, which allows partial resynchronizations. `expired` lists the
+    /// keys that the load skipped as expired, and that this node's replicas still have.
+    pub fn resume(&mut self, position: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
+        if replica && !expired.is_empty() {
+            // The load started in the primary role. The stream may extend these TTLs, but would not recreate the keys.
+            return log::info!(
+                "{} expired keys were not loaded, so a full resynchronization is required.",
+                expired.len()
+            );
+        }
+        let SnapshotFacts { db, id, offset, diverged } = position;
+        debug_assert!(!diverged, "an incomplete snapshot has no position in the stream");
+        self.log().restart(offset);
+        if replica {
+            self.history.id = id;
+            self.history.forget_former();
+            if let Some(upstream) = &mut self.upstream {
+                upstream.applier_mut().select(Db(u32::try_from(db).unwrap_or(0)));
+            }
             return;
         }
-        upstream.state = State::Connecting;
-        upstream.link = Some(link);
-        upstream.heard_at = now;
-        upstream.retry_at = now + 1000;
-        upstream.paused = false;
-        upstream.input.clear();
-        upstream.early.clear();
-        self.actions.push(Action::Connect(link, upstream.host.clone(), upstream.port));
+        self.history.follow_on(id, offset);
+        self.log().activate();
+        self.keep_backlog();
+        for (db, key) in expired {
+            let mut command = format!("*2\r\n$3\r\nDEL\r\n${}\r\n", key.len()).into_bytes();
+            command.extend_from_slice(key);
+            command.extend_from_slice(b"\r\n");
+            self.log().append_on(*db, &command.into());
+        }
+        self.update_backlog();
+        self.publish_state();
     }
 
-    /// The connection that was asked for is there.
+    /// Starts a primary's new history above `offset`, which its AOF records. Replicas of the old history can be further ahead
+    /// than that, and must never outrank the new one.
+    pub fn continue_after(&mut self, offset: u64) {
+        /// More than a power loss can take from an AOF.
+        const GAP: u64 = 1 << 36;
+        debug_assert!(!self.is_replica() && !self.has_backlog());
+        self.log().restart(offset + GAP);
+    }
+
+    /// Completes a pending promotion once the former primary's commands have been applied.
+    fn finish_promotion(&mut self) {
+        let Some(former) = self.upstream.take_if(|upstream| upstream.is_promoting() && upstream.is_drained()) else {
+            return;
+        };
+        self.log().set_copy(false);
+        let id = self.history.random_name();
+        self.history.fork(id, self.offset());
+        if !former.is_consistent() || self.divergence.is_diverged() {
+            // Other nodes with that replication ID have different data.
+            self.history.forget_former();
+        }
+        if self.divergence.is_diverged() {
+            log::warn!("Promoting a diverged replica: the writes that it could not apply are lost.");
+            self.divergence.clear(self.now);
+        }
+        log::info!(
+            "MASTER MODE enabled. Setting secondary replication ID to {}, valid up to offset: {}. New replication ID is {}",
+            self.history.former,
+            self.history.second_offset,
+            self.history.id
+        );
+        // Replicas learn the new ID through a partial resynchronization.
+        self.disconnect_replicas("the replication ID changed");
+        self.keep_backlog();
+        self.publish_state();
+        if former.discards_data() {
+            self.flush_all();
+        }
+        if former.is_flushed() {
+            self.actions.push(Action::RestartLog);
+        }
+    }
+}
+
+// Connection and synchronization.
+impl Replication {
+    pub(super) fn connect_upstream(&mut self) {
+        let link = self.new_link();
+        if let Some(upstream) = &mut self.upstream {
+            upstream.connect_if_due(link, self.now, &mut self.actions);
+        }
+    }
+
+    /// Starts the handshake after [`Action::Connect`] has succeeded.
     pub fn opened(&mut self, link: LinkId) {
-        let now = self.now;
-        let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_link(link)) else { return };
-        log::info!("MASTER <-> REPLICA sync started");
-        upstream.heard_at = now;
-        upstream.state = State::Handshake([Asked::Ping].into());
-        upstream.keys = None;
-        if self.options.load == Load::DirectIfEmpty {
-            self.actions.push(Action::CountKeys);
+        if let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_link(link)) {
+            upstream.start_handshake(&self.options, self.now, &mut self.actions);
         }
-        if self.options.stall_timeout.is_some() {
-            self.apply_stall_timeout();
-        }
-        self.say(&[b"PING"]);
+    }
+
+    fn upstream_link(&self) -> Option<LinkId> {
+        self.upstream.as_ref().and_then(Upstream::link)
     }
 
     pub(super) fn apply_stall_timeout(&mut self) {
-        let link = self.upstream.as_ref().and_then(|upstream| upstream.link);
-        self.actions.extend(link.map(|link| Action::SetStallTimeout(link, self.options.stall_timeout)));
+        self.actions.extend(self.upstream_link().map(|link| Action::SetStallTimeout(link, self.options.stall_timeout)));
     }
 
-    /// Notes how many keys there are.
+    /// Records the result of [`Action::CountKeys`].
     pub fn counted(&mut self, keys: u64) {
         if let Some(upstream) = &mut self.upstream {
-            upstream.keys = Some(keys);
+            upstream.set_key_count(keys);
         }
     }
 
-    /// The snapshot is in the place of the data, or it can't be loaded.
-    pub fn loaded(&mut self, result: Result<LoadedSnapshot, String>) {
-        let Some(upstream) = &mut self.upstream else { return };
-        upstream.kept = Kept::No;
-        match (result, upstream.target.take()) {
-            (Ok(LoadedSnapshot { db, skipped, diverged }), Some((id, offset)))
-                if matches!(upstream.state, State::Loading) =>
-            {
-                log::info!("MASTER <-> REPLICA sync: Finished with success");
-                self.divergence.clear(self.now);
-                if diverged || skipped > 0 {
-                    self.snapshot_incomplete(if diverged { Cause::Inherited } else { Cause::Skipped }, skipped);
-                }
-                self.disconnect_replicas("the replication history changed");
-                let Some(upstream) = &mut self.upstream else { return };
-                self.history.id = id;
-                self.history.forget_former();
-                (upstream.queue, upstream.db) = (ApplyQueue::default(), db);
-                upstream.emptied = false;
-                let has_link = upstream.link.is_some();
-                self.log().restart(offset);
-                self.up();
-                if !has_link {
-                    self.upstream_lost("the link closed while the snapshot was loading")
-                }
-            }
-            (Err(reason), _) if upstream.is_synchronising() => {
-                self.refuse(reason);
-            }
-            _ => {}
-        }
-    }
-
-    /// The primary's snapshot can't be loaded. It will hardly be another soon, and costs the primary much: after each failure
-    /// the next try waits twice as long, a minute at most. The log tells the reason once.
-    fn refuse(&mut self, reason: String) {
-        const LONGEST_WAIT: u64 = 60_000;
-        let refused = self.upstream.as_mut().and_then(|upstream| upstream.refused.take());
-        let times = refused.as_ref().map_or(0, |(_, times)| times + 1);
-        let wait = (1000 << times.min(6)).min(LONGEST_WAIT);
-        if refused.is_some_and(|(before, _)| before == reason) {
-            self.fail(&format!("loading its snapshot failed again; next try in {} s", wait / 1000));
-        } else {
-            self.fail(&format!("Failed trying to load the MASTER synchronization DB: {reason}"));
-        }
-        let retry_at = self.now + wait;
+    /// Sets the node that must answer on the connection that is being opened.
+    pub fn expect_primary(&mut self, id: NodeId) {
         if let Some(upstream) = &mut self.upstream {
-            (upstream.retry_at, upstream.refused) = (retry_at, Some((reason, times)));
+            upstream.expect_primary(id);
         }
     }
 
-    fn fail(&mut self, reason: &str) {
-        if let Some(link) = self.upstream.as_ref().and_then(|upstream| upstream.link) {
-            self.actions.push(Action::Close(link));
+    /// Advances a verification over the bus, given the numbers of the last ping and of the last that the primary answered.
+    pub fn verify_primary(&mut self, last_ping: u64, answered: u64) {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.verify_over_bus(last_ping, answered)) {
+            self.send_psync();
         }
+    }
+
+    /// Handles input from the primary before the link is up.
+    pub(super) fn upstream_received(&mut self, bytes: Bytes) {
+        let is_empty = bytes.is_empty();
+        if let Some(bytes) = self.upstream.as_mut().and_then(|upstream| upstream.receive(bytes, self.now)) {
+            self.snapshot_received(bytes);
+        } else if !is_empty {
+            self.process_upstream_input();
+        }
+    }
+
+    fn process_upstream_input(&mut self) {
+        while let Some(upstream) = &mut self.upstream {
+            match upstream.next_event(&self.options, &self.history.id, &mut self.actions) {
+                Ok(Event::Pending) => return,
+                Ok(Event::SendPsync) => self.send_psync(),
+                Ok(Event::PsyncReply(line)) => self.handle_psync_reply(&line),
+                Ok(Event::BeginLoad(mode)) => self.begin_load(mode),
+                Ok(Event::SnapshotData(bytes)) => return self.snapshot_received(bytes),
+                Err(reason) => return self.close_upstream(&reason),
+            }
+        }
+    }
+
+    fn send_psync(&mut self) {
+        let position = (!self.divergence.needs_full_sync()).then_some((self.history.id.as_str(), self.offset()));
+        let failover = self.is_handing_over();
+        if let Some(upstream) = &mut self.upstream {
+            upstream.send_psync(position, failover, &mut self.actions);
+        }
+    }
+
+    fn handle_psync_reply(&mut self, line: &str) {
+        if line.starts_with("+CONTINUE") || line.starts_with("+FULLRESYNC") {
+            self.end_failover();
+        } else if self.is_handing_over() {
+            return self.cancel_failover("Failover target rejected psync request");
+        }
+        let Some(upstream) = &mut self.upstream else { return };
+        match PsyncReply::parse(line) {
+            Ok(PsyncReply::FullResync { id, offset }) => upstream.expect_snapshot(id, offset),
+            Ok(PsyncReply::Continue { id }) => self.finish_partial_resync(id),
+            Err(reason) => self.close_upstream(&reason),
+        }
+    }
+
+    fn finish_partial_resync(&mut self, id: Option<&str>) {
+        log::info!("Successful partial resynchronization with master.");
+        if let Some(id) = id.filter(|id| *id != self.history.id) {
+            log::info!("Master replication ID changed to {id}");
+            self.history.fork(id.to_owned(), self.offset());
+            self.disconnect_replicas("the replication ID changed");
+        }
+        self.start_streaming();
+        log::info!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
+    }
+
+    fn begin_load(&mut self, mode: LoadMode) {
+        match mode {
+            LoadMode::Spooled => {}
+            LoadMode::Direct => self.flush_old_data(),
+            LoadMode::Swap { .. } => log::info!("MASTER <-> REPLICA sync: Loading DB in memory"),
+        }
+        self.actions.push(Action::BeginLoad { spooled: mode == LoadMode::Spooled });
+        self.publish_state();
+    }
+
+    fn snapshot_received(&mut self, bytes: Bytes) {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.receive_snapshot(bytes, &mut self.actions)) {
+            self.publish_state();
+        }
+    }
+
+    /// Stops serving the old data, because the primary's snapshot is completely spooled.
+    pub fn snapshot_kept(&mut self) {
+        if self.upstream.as_mut().is_some_and(Upstream::spool_complete) {
+            self.publish_state();
+            self.flush_for_spooled_snapshot();
+        }
+    }
+
+    /// Flushes the old data once every core is in the loading state. Any earlier, clients would see keys as missing.
+    pub(super) fn flush_for_spooled_snapshot(&mut self) {
+        if self.is_settled() && self.upstream.as_mut().is_some_and(Upstream::take_flush_request) {
+            self.flush_old_data();
+        }
+    }
+
+    fn flush_old_data(&mut self) {
+        self.disconnect_replicas("the replication history changed");
+        self.log().deactivate();
+        if let Some(upstream) = &mut self.upstream {
+            upstream.flush_old_data(&mut self.actions);
+        }
+    }
+
+    /// Handles the result of loading the primary's snapshot.
+    pub fn loaded(&mut self, result: Result<LoadedSnapshot, String>) {
+        match result {
+            Ok(snapshot) => self.load_succeeded(snapshot),
+            Err(reason) => self.load_failed(reason),
+        }
+    }
+
+    fn load_succeeded(&mut self, LoadedSnapshot { db, skipped, diverged }: LoadedSnapshot) {
+        let Some((id, offset)) = self.upstream.as_mut().and_then(|upstream| upstream.load_succeeded(db)) else {
+            return;
+        };
+        self.divergence.clear(self.now);
+        if diverged || skipped > 0 {
+            self.snapshot_incomplete(if diverged { Cause::Inherited } else { Cause::Skipped }, skipped);
+        }
+        self.disconnect_replicas("the replication history changed");
+        self.history.id = id;
+        self.history.forget_former();
+        self.log().restart(offset);
+        self.start_streaming();
+        if self.upstream_link().is_none() {
+            self.upstream_lost("the link closed while the snapshot was loading");
+        }
+    }
+
+    fn load_failed(&mut self, reason: String) {
+        let Some((message, delay)) = self.upstream.as_mut().and_then(|upstream| upstream.load_failed(reason)) else {
+            return;
+        };
+        self.close_upstream(&message);
+        if let Some(upstream) = &mut self.upstream {
+            upstream.defer_retry(self.now + delay);
+        }
+    }
+
+    fn close_upstream(&mut self, reason: &str) {
+        self.actions.extend(self.upstream_link().map(Action::Close));
         self.upstream_lost(reason);
     }
 
-    /// The link is no more.
     pub(super) fn upstream_lost(&mut self, reason: &str) {
-        let now = self.now;
-        let Some(upstream) = &mut self.upstream else { return };
-        upstream.link = None;
-        if matches!(upstream.state, State::Loading) && upstream.target.is_some() {
-            return log::warn!(
-                "The link to the primary closed: {reason}. Its snapshot is complete and will be loaded."
-            );
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.disconnected(reason, self.now, &mut self.actions)) {
+            self.publish_state();
+            self.dispatch();
+            self.finish_promotion();
         }
-        if upstream.leaving {
-            log::info!("The link to the former master is closed: {reason}");
-        } else if upstream.is_up() {
-            log::warn!("Connection with master lost: {reason}");
-            log::info!("Reconnecting to MASTER {}:{}", upstream.host, upstream.port);
-        } else {
-            log::warn!("Connection with the master {}:{} failed: {reason}", upstream.host, upstream.port);
-        }
-        if upstream.is_up() || upstream.is_synchronising() {
-            // It may have been closed on purpose: for its new name.
-            upstream.retry_at = now;
-        }
-        if upstream.is_synchronising() {
-            if upstream.way != Way::Spooled && matches!(upstream.state, State::Receiving(_)) {
-                let (_, read) = upstream.progress();
-                log::warn!("Internal error in RDB reading offset {read}: the link was lost");
-            }
-            self.actions.push(Action::AbortLoad);
-        }
-        upstream.forget_disk();
-        upstream.kept = Kept::No;
-        upstream.state = State::Idle;
-        upstream.target = None;
-        upstream.down_since.get_or_insert(now);
-        upstream.input.clear();
-        upstream.early.clear();
-        self.stand();
-        self.dispatch();
-        self.leave_upstream();
     }
 
-    /// The regular work, once a second: acknowledgement, timeouts.
-    pub(super) fn tend_upstream(&mut self) {
+    /// Enforces the timeout, repairs divergence and sends an acknowledgement. Runs once a second.
+    pub(super) fn upstream_cron(&mut self) {
         let Some(upstream) = &self.upstream else { return };
-        let late = upstream.link.is_some() && upstream.silence(self.now) > self.options.timeout && !upstream.paused;
-        let reason = match upstream.state {
-            State::Idle | State::Loading => None,
-            State::Connecting | State::Handshake(_) => Some("Timeout connecting to the MASTER..."),
-            State::Receiving(_) => Some(
-                "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' \
-                 parameter in redis.conf to a larger value.",
-            ),
-            State::Up => Some("MASTER timeout: no data nor PING received..."),
-        };
-        if let Some(reason) = reason.filter(|_| late) {
-            return self.fail(reason);
+        if let Some(reason) = upstream.timed_out(self.options.timeout, self.now) {
+            return self.close_upstream(reason);
         }
         // A writable replica would lose its clients' writes.
-        let may_resync = upstream.is_up() && !upstream.leaving && self.options.read_only;
+        let may_resync = upstream.is_up() && !upstream.is_promoting() && self.options.read_only;
         if may_resync && self.divergence.start_resync_if_due(self.now) {
-            return self.fail("this replica has diverged and requests a full resynchronization");
+            return self.close_upstream("this replica has diverged and requests a full resynchronization");
         }
-        if matches!(upstream.state, State::Loading) {
-            // It takes its time: the primary is to know that this node is still there.
-            let link = upstream.link;
-            self.actions.extend(link.map(|link| Action::Send(link, "\n".into())));
+        upstream.send_keepalive(&mut self.actions);
+        self.acknowledge();
+    }
+}
+
+// Applying the stream.
+impl Replication {
+    fn start_streaming(&mut self) {
+        self.log().activate();
+        let framing = self.framing();
+        if let Some(upstream) = &mut self.upstream {
+            upstream.start_streaming(framing, &mut self.actions);
         }
         self.acknowledge();
+        self.publish_state();
+    }
+
+    fn framing(&self) -> Framing {
+        Framing { router: self.router.clone(), read_delay: self.options.read_delay }
+    }
+
+    /// Sends the current router and read delay to the link's reader.
+    pub(super) fn reframe(&mut self) {
+        self.actions.extend(self.upstream_link().map(|link| Action::Reframe(link, self.framing())));
+    }
+
+    /// Queues commands from the primary.
+    pub fn frame_received(&mut self, link: LinkId, frame: QueuedFrame) {
+        if let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_link(link)) {
+            upstream.receive_frame(frame, self.now);
+            self.dispatch();
+        }
+    }
+
+    /// Continues after a data core has routed a frame.
+    pub fn routed(&mut self) {
+        self.dispatch();
+        self.finish_promotion();
+        self.advance();
+    }
+
+    /// Returns whether frames wait for the data cores.
+    pub fn has_queued_frames(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| upstream.applier().has_queued())
+    }
+
+    /// Returns whether the data cores are applying commands from the primary.
+    pub fn is_executing(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| upstream.applier().has_in_flight())
+    }
+
+    /// Dispatches every window that can run now.
+    fn dispatch(&mut self) {
+        while !self.halted
+            && !self.reloading
+            && let Some(upstream) = &mut self.upstream
+        {
+            match upstream.dispatch_next(&self.router, self.clients_paused, &mut self.actions) {
+                Ok(true) => self.commit_applied(),
+                Ok(false) => break,
+                Err(error) => return self.close_upstream(&format!("Protocol error from the primary: {error}")),
+            }
+        }
+        if let Some(upstream) = &mut self.upstream {
+            upstream.update_backpressure(&mut self.actions);
+        }
+    }
+
+    /// Records that the data cores have applied window `number`.
+    pub fn applied(&mut self, number: u64) {
+        let Some(upstream) = &mut self.upstream else { return };
+        upstream.applier_mut().mark_applied(number);
+        self.commit_applied();
+        self.dispatch();
+        self.finish_promotion();
+        self.advance();
+    }
+
+    fn commit_applied(&mut self) {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.applier_mut().commit(&self.log)) {
+            self.acknowledge();
+        }
+    }
+
+    /// Suspends dispatching until [`end_halt`](Self::end_halt), so that slots can move between data cores.
+    pub fn halt(&mut self) {
+        self.halted = true;
+    }
+
+    /// Continues with the data cores and slot owners of `router`.
+    pub fn end_halt(&mut self, router: Router) {
+        (self.halted, self.router) = (false, Arc::new(router));
+        self.reframe();
+        self.dispatch();
+        self.finish_promotion();
+    }
+
+    /// Suspends dispatching while the data is reloaded from disk.
+    pub fn hold_stream(&mut self, reloading: bool) {
+        self.reloading = reloading;
+        self.dispatch();
+        self.finish_promotion();
+    }
+
+    /// Suspends dispatching during CLIENT PAUSE.
+    pub fn set_clients_paused(&mut self, paused: bool) {
+        self.clients_paused = paused;
+        self.dispatch();
+    }
+
+    /// Suspends dispatching for a snapshot. Returns whether it can be cut now, which requires that no window is in flight.
+    pub(super) fn hold_for_cut(&mut self) -> bool {
+        self.upstream.as_mut().is_none_or(|upstream| upstream.applier_mut().hold())
+    }
+
+    /// Resumes dispatching after a cut was made or cancelled.
+    pub(super) fn release_cut_hold(&mut self) {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.applier_mut().release()) {
+            self.dispatch();
+            self.finish_promotion();
+        }
+    }
+
+    /// Reports the offsets to the primary, and requests an fsync if the AOF is enabled.
+    fn acknowledge(&mut self) {
+        self.send_ack();
+        let offset = self.offset();
+        if let Some(upstream) = self.upstream.as_mut().filter(|_| self.disk.logs) {
+            upstream.request_fsync(offset, &mut self.actions);
+        }
+    }
+
+    fn send_ack(&mut self) {
+        if let Some(upstream) = &self.upstream {
+            upstream.send_ack(self.offset(), &self.divergence, self.is_heir, &mut self.actions);
+        }
+    }
+
+    /// Records that the AOF is fsynced up to `offset`.
+    pub fn stream_on_disk(&mut self, offset: u64) {
+        let Some(upstream) = &mut self.upstream else { return };
+        match upstream.fsync_complete(offset) {
+            AfterFsync::Ignore => {}
+            AfterFsync::Acknowledge => self.send_ack(),
+            AfterFsync::AcknowledgeAndFsync => self.acknowledge(),
+        }
     }
 }

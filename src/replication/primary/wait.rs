@@ -1,146 +1,109 @@
-//! WAIT and WAITAOF: clients that want to know how many replicas have what they wrote, or have it on the disk.
+//! Clients blocked in WAIT or WAITAOF until their writes are replicated or fsynced.
 
-use super::{Replica, State};
-use crate::replication::{Action, Replication};
+use super::replica::{Replica, State};
+use crate::replication::Action;
 
-/// A client that waits for replicas to acknowledge what it wrote.
-pub struct Waiter {
-    ticket: u64,
-    offset: u64,
-    wanted: usize,
-    /// WAITAOF: it is about disks.
-    disk: Option<OwnDisk>,
-    /// When it has waited long enough; none: never.
-    deadline: Option<u64>,
-}
-
-/// What a client of WAITAOF wants.
+/// A WAITAOF request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskWait {
-    /// Whether this node's own disk is to have what the client wrote.
+    /// Whether the client's writes must be fsynced locally.
     pub own: bool,
-    /// On how many replicas' disks it is to be.
+    /// The number of replicas that must fsync them.
     pub replicas: usize,
-    /// How long the client waits, in ms; 0: for ever.
+    /// The timeout in ms, or 0 for none.
     pub timeout: u64,
-    /// When the client got its last answer.
+    /// The time of the client's last reply.
     pub answered: u64,
 }
 
-/// What a client that waits for disks wants of this node's own.
+/// The local condition of a WAITAOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnDisk {
-    /// Whether it is to have what the client wrote.
+    /// Whether the client's writes must be fsynced locally.
     pub wanted: bool,
-    /// Whether it has.
+    /// Whether they have been.
     pub has_it: bool,
 }
 
-impl Replication {
-    /// WAIT: answers with [`Action::Waited`] when `wanted` replicas have all that was in the stream at time `answered`,
-    /// when the client got its last answer, or at `timeout` ms, if that is not 0.
-    pub fn wait(&mut self, ticket: u64, wanted: usize, timeout: u64, answered: u64) {
-        self.wait_for_disks(ticket, wanted, None, timeout, answered);
+struct Waiter {
+    ticket: u64,
+    offset: u64,
+    min_replicas: usize,
+    /// Set for WAITAOF.
+    disk: Option<OwnDisk>,
+    deadline: Option<u64>,
+}
+
+impl Waiter {
+    fn needs_local_fsync(&self) -> bool {
+        self.disk.is_some_and(|disk| disk.wanted && !disk.has_it)
     }
 
-    /// The same for WAITAOF, if something is said of this node's own disk: then the replicas that count have it on theirs.
-    pub fn wait_for_disks(&mut self, ticket: u64, wanted: usize, disk: Option<OwnDisk>, timeout: u64, answered: u64) {
-        let deadline = (timeout > 0).then(|| self.now + timeout);
-        let offset = self.log().offset_at(answered);
-        self.waiters.push(Waiter { ticket, offset, wanted, disk, deadline });
-        self.end_waits();
-        if self.waiters.iter().any(|waiter| waiter.ticket == ticket) {
-            self.ask_for_acks();
-        }
+    fn is_acked_by(&self, replica: &Replica) -> bool {
+        let offset = if self.disk.is_some() { replica.on_disk() } else { replica.acked() };
+        replica.state() == State::Online && offset >= self.offset
+    }
+}
+
+/// The blocked clients, identified by ticket.
+#[derive(Default)]
+pub(in crate::replication) struct Waiters {
+    list: Vec<Waiter>,
+}
+
+impl Waiters {
+    pub fn add(&mut self, ticket: u64, offset: u64, min_replicas: usize, disk: Option<OwnDisk>, deadline: Option<u64>) {
+        self.list.push(Waiter { ticket, offset, min_replicas, disk, deadline });
     }
 
-    /// Has the replicas say at once how far they are.
-    pub fn ask_for_acks(&mut self) {
-        if !self.replicas.is_empty() && self.upstream.is_none() {
-            self.log().ask_for_acks();
-        }
+    /// Removes a client without a reply.
+    pub fn remove(&mut self, ticket: u64) {
+        self.list.retain(|waiter| waiter.ticket != ticket);
     }
 
-    /// Returns how many replicas have said that they have the stream up to `offset`, and how many have it on their disks.
-    pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
-        let acks = self.replicas.iter().filter_map(|replica| replica.last_ack).filter(|ack| ack.is_heir || !heirs_only);
-        let on_disk = acks.clone().filter(|ack| ack.on_disk >= Some(offset)).count();
-        (acks.filter(|ack| ack.offset >= offset).count(), on_disk)
+    pub fn contains(&self, ticket: u64) -> bool {
+        self.list.iter().any(|waiter| waiter.ticket == ticket)
     }
 
-    /// This node's own disk has what that client wrote.
-    pub fn is_on_disk(&mut self, ticket: u64) {
-        let mut waiters = self.waiters.iter_mut();
-        if let Some(disk) = waiters.find(|waiter| waiter.ticket == ticket).and_then(|waiter| waiter.disk.as_mut()) {
+    pub fn count(&self) -> usize {
+        self.list.len()
+    }
+
+    pub fn awaiting_local_fsync(&self) -> Vec<u64> {
+        self.list.iter().filter(|waiter| waiter.needs_local_fsync()).map(|waiter| waiter.ticket).collect()
+    }
+
+    pub fn mark_fsynced(&mut self, ticket: u64) {
+        if let Some(disk) = self.get_mut(ticket).and_then(|waiter| waiter.disk.as_mut()) {
             disk.has_it = true;
         }
-        self.end_waits();
     }
 
-    /// Returns the clients that wait for this node's own disk.
-    pub fn waits_for_own_disk(&self) -> Vec<u64> {
-        let waits = |waiter: &&Waiter| waiter.disk.is_some_and(|disk| disk.wanted && !disk.has_it);
-        self.waiters.iter().filter(waits).map(|waiter| waiter.ticket).collect()
-    }
-
-    /// CLIENT UNBLOCK: answers with how many have it by now.
-    pub fn end_wait(&mut self, ticket: u64) {
-        let mut waiters = self.waiters.iter_mut();
-        if let Some(waiter) = waiters.find(|waiter| waiter.ticket == ticket) {
-            waiter.wanted = 0;
+    /// Drops a client's conditions, so that the next poll replies to it.
+    pub fn unblock(&mut self, ticket: u64) {
+        if let Some(waiter) = self.get_mut(ticket) {
+            waiter.min_replicas = 0;
             waiter.disk.iter_mut().for_each(|disk| disk.wanted = false);
         }
-        self.end_waits();
     }
 
-    /// Returns how many clients wait.
-    pub fn waiting_clients(&self) -> usize {
-        self.waiters.len()
-    }
-
-    /// Returns whether every replica has acknowledged the whole stream, including those that are still synchronizing.
-    pub fn is_all_there(&self) -> bool {
-        let end = self.offset();
-        self.replicas.iter().filter(|replica| !replica.who.snapshot_only).all(|replica| replica.acked() == end)
-    }
-
-    /// Tells the log, at the end of this node, how far its replicas are.
-    pub fn report_lagging(&self) {
-        let end = self.offset();
-        let lagging: Vec<&Replica> = self.replicas.iter().filter(|replica| replica.acked() != end).collect();
-        for replica in &lagging {
-            let (name, behind, lag) = (replica.name(), end.saturating_sub(replica.acked()), replica.lag(self.now));
-            let state = replica.state_name();
-            log::warn!("Lagging replica {name} reported offset {behind} behind master, lag={lag}, state={state}.");
-        }
-        let count = self.replicas.len();
-        if count > 0 {
-            log::info!("{} of {count} replicas are in sync when shutting down.", count - lagging.len());
-        }
-    }
-
-    /// The client that waits is gone.
-    pub fn wait_no_more(&mut self, ticket: u64) {
-        self.waiters.retain(|waiter| waiter.ticket != ticket);
-    }
-
-    pub(in crate::replication) fn end_waits(&mut self) {
-        let (replicas, now) = (&self.replicas, self.now);
-        let actions = &mut self.actions;
-        self.waiters.retain(|waiter| {
-            let offset = |replica: &Replica| if waiter.disk.is_some() { replica.on_disk } else { replica.acked };
-            let has_it = |replica: &&Replica| replica.state == State::Online && offset(replica) >= waiter.offset;
-            let count = replicas.iter().filter(has_it).count();
-            let lacks_own = waiter.disk.is_some_and(|disk| disk.wanted && !disk.has_it);
-            let is_enough = count >= waiter.wanted && !lacks_own;
-            let over = is_enough || waiter.deadline.is_some_and(|deadline| now >= deadline);
-            if over {
+    /// Replies to the clients that are satisfied or have timed out, and removes them.
+    pub fn poll(&mut self, replicas: &[Replica], now: u64, actions: &mut Vec<Action>) {
+        self.list.retain(|waiter| {
+            let count = replicas.iter().filter(|replica| waiter.is_acked_by(replica)).count();
+            let is_satisfied = count >= waiter.min_replicas && !waiter.needs_local_fsync();
+            let is_done = is_satisfied || waiter.deadline.is_some_and(|deadline| now >= deadline);
+            if is_done {
                 actions.push(match waiter.disk {
                     Some(own) => Action::WaitedForDisks(waiter.ticket, own.has_it, count),
                     None => Action::Waited(waiter.ticket, count),
                 });
             }
-            !over
+            !is_done
         });
+    }
+
+    fn get_mut(&mut self, ticket: u64) -> Option<&mut Waiter> {
+        self.list.iter_mut().find(|waiter| waiter.ticket == ticket)
     }
 }

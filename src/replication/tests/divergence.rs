@@ -22,7 +22,7 @@ fn automatic_resyncs_back_off_stop_and_resume_after_a_stable_hour() {
 }
 
 #[test]
-fn a_resync_that_would_not_help_or_would_delete_local_writes_is_not_started() {
+fn futile_or_destructive_resync_is_not_started() {
     for cause in [Cause::Skipped, Cause::Inherited, Cause::Unloadable, Cause::Failed] {
         let mut world = World::new(2);
         world.nodes[1].options.read_only = cause != Cause::Failed;

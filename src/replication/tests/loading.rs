@@ -3,41 +3,41 @@
 use super::*;
 
 #[test]
-fn a_replica_that_comes_while_the_data_is_loaded_gets_it_when_it_is_there() {
+fn full_sync_waits_for_local_load() {
     let mut replication = primary(0);
     replication.set_disk(Disk { loading: true, ..Disk::default() });
     let link = replication.new_link();
     replication.synchronise(link, ReplicaInfo { knows_end_mark: true, ..ReplicaInfo::default() }, None, &[]);
     assert!(!(0..20).any(|tick| {
         replication.tick(tick * 100);
-        carry_out(&mut replication)
+        perform(&mut replication)
     }));
     replication.set_disk(Disk::default());
     replication.tick(2100);
-    assert!(carry_out(&mut replication));
+    assert!(perform(&mut replication));
 }
 
 #[test]
-fn old_data_goes_when_no_core_answers_from_it_any_more() {
+fn flush_waits_for_cores_to_enter_loading() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));
     replica.received(link, "$4\r\nkeys");
-    assert!(carry_out(&mut replica) || replica.is_settled());
+    assert!(perform(&mut replica) || replica.is_settled());
     replica.snapshot_kept();
-    let mut told = replica.take_actions().into_iter();
-    assert!(told.any(|action| matches!(action, Action::Stand(node_state) if node_state.loading)));
-    assert!(!told.any(|action| matches!(action, Action::Empty)));
+    let mut emitted = replica.take_actions().into_iter();
+    assert!(emitted.any(|action| matches!(action, Action::Stand(node_state) if node_state.loading)));
+    assert!(!emitted.any(|action| matches!(action, Action::Empty)));
     replica.stood();
     assert!(replica.take_actions().iter().any(|action| matches!(action, Action::Empty)));
     assert!(replica.is_emptied());
 }
 
 #[test]
-fn clients_of_a_replica_hear_that_it_loads_only_if_that_takes_long() {
+fn clients_see_loading_only_after_grace_period() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));
     replica.received(link, "$4\r\nkeys");
-    carry_out(&mut replica);
+    perform(&mut replica);
     replica.snapshot_kept();
     let began = replica.now;
     for (passed, waits) in
@@ -52,7 +52,7 @@ fn clients_of_a_replica_hear_that_it_loads_only_if_that_takes_long() {
 }
 
 #[test]
-fn old_data_goes_when_the_new_is_there_or_at_once_if_there_is_none() {
+fn flush_timing_follows_load_mode() {
     for (load, keys, expected) in [
         (options::Load::Spooled, 5, "+end"),
         (options::Load::DirectIfEmpty, 5, "+end"),

@@ -4,11 +4,11 @@ use super::*;
 
 /// Connects the same replica each time, continuing from a one-digit `offset`.
 fn connect(replication: &mut Replication, offset: u64) -> LinkId {
-    let who = ReplicaInfo { port: 7001, psync2: true, ..ReplicaInfo::default() };
+    let info = ReplicaInfo { port: 7001, psync2: true, ..ReplicaInfo::default() };
     let (link, id) = (replication.new_link(), replication.history.id.clone());
     let ack = format!("*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n{offset}\r\n");
-    replication.synchronise(link, who, Some((id.as_bytes(), offset as i64 + 1)), ack.as_bytes());
-    carry_out(replication);
+    replication.synchronise(link, info, Some((id.as_bytes(), offset as i64 + 1)), ack.as_bytes());
+    perform(replication);
     link
 }
 

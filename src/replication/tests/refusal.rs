@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_replica_asks_ever_more_seldom_for_a_snapshot_that_it_cannot_load() {
+fn load_failures_back_off() {
     let mut world = World::new(2);
     world.loads = Err("RDB format version 99".into());
     world.nodes[1].follow(Some(("host".into(), 0)));

@@ -1,0 +1,392 @@
+//! One connected replica: its synchronization state, acknowledgements and pending output.
+
+use crate::base::limits;
+use crate::base::lock::lock;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::contract::replica_info::ReplicaInfo;
+use crate::replication::commit::SharedLog;
+use crate::replication::options::Options;
+use crate::replication::{Action, JudgeReplicaCommand, LinkId, SnapshotFacts};
+use crate::resp::parse::{self, Limits, ParseState, Parsed};
+use bytes::Bytes;
+
+/// A replica's synchronization state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Waiting for the next snapshot.
+    Waiting,
+    /// Receiving the snapshot while it is produced.
+    Receiving,
+    /// Waiting for the snapshot to be spooled, because its length must be sent first.
+    Spooling,
+    /// Receiving the spool file, of which this many bytes have been requested.
+    Sending(u64),
+    /// The whole snapshot is sent or queued. The stream starts after the first acknowledgement.
+    AwaitingAck,
+    /// Receiving the stream.
+    Online,
+    /// It requested only a snapshot, which is sent or queued.
+    Done,
+}
+
+/// A connected replica.
+pub struct Replica {
+    /// Its connection.
+    pub link: LinkId,
+    info: ReplicaInfo,
+    state: State,
+    /// The highest acknowledged offset.
+    acked: u64,
+    /// The highest offset acknowledged as fsynced to its AOF.
+    on_disk: u64,
+    last_ack: Option<Ack>,
+    last_seen: u64,
+    /// Bytes of replies and snapshot data not yet written to its socket.
+    in_flight: usize,
+    /// The part of `in_flight` that is still being read from the spool file.
+    unread: usize,
+    /// The time of the last write to its socket or, while it is waiting, of its request.
+    progressed_at: u64,
+    over_soft_since: Option<u64>,
+    input: Vec<u8>,
+    parser: ParseState,
+}
+
+impl Replica {
+    pub(super) fn new(link: LinkId, info: ReplicaInfo, now: u64) -> Replica {
+        Replica {
+            link,
+            info,
+            state: State::Waiting,
+            acked: 0,
+            on_disk: 0,
+            last_ack: None,
+            last_seen: now,
+            in_flight: 0,
+            unread: 0,
+            progressed_at: now,
+            over_soft_since: None,
+            input: Vec::new(),
+            parser: ParseState::default(),
+        }
+    }
+
+    /// Returns its announced IP address, or else its peer address.
+    pub fn ip(&self) -> &str {
+        self.info.announced_ip.as_deref().unwrap_or(&self.info.ip)
+    }
+
+    /// Returns its announced port.
+    pub fn port(&self) -> u16 {
+        self.info.port
+    }
+
+    /// Returns whether it has this address.
+    pub fn is_at(&self, ip: &str, port: u16) -> bool {
+        self.ip() == ip && self.info.port == port
+    }
+
+    /// Returns its state as INFO reports it.
+    pub fn state_name(&self) -> &'static str {
+        match self.state {
+            State::Waiting | State::Spooling | State::Receiving => "wait_bgsave",
+            State::Sending(_) => "send_bulk",
+            State::AwaitingAck | State::Online | State::Done => "online",
+        }
+    }
+
+    /// Returns whether it receives the stream, or will after its first acknowledgement.
+    pub fn is_online(&self) -> bool {
+        matches!(self.state, State::AwaitingAck | State::Online)
+    }
+
+    /// Returns the highest acknowledged offset.
+    pub fn acked(&self) -> u64 {
+        self.acked
+    }
+
+    /// Returns the seconds since its last acknowledgement or keepalive.
+    pub fn lag(&self, now: u64) -> u64 {
+        now.saturating_sub(self.last_seen) / 1000
+    }
+
+    /// Returns its name in log messages.
+    pub(super) fn name(&self) -> String {
+        match self.info.port {
+            // Replicas announce a port; `redis-cli --rdb` does not.
+            0 => format!("{} (a client that fetches a snapshot)", self.ip()),
+            port => format!("{}:{port}", self.ip()),
+        }
+    }
+
+    pub(super) fn info(&self) -> &ReplicaInfo {
+        &self.info
+    }
+
+    pub(super) fn state(&self) -> State {
+        self.state
+    }
+
+    pub(super) fn on_disk(&self) -> u64 {
+        self.on_disk
+    }
+
+    pub(super) fn last_ack(&self) -> Option<Ack> {
+        self.last_ack
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    pub(super) fn progressed_at(&self) -> u64 {
+        self.progressed_at
+    }
+
+    /// Returns whether the commit log must retain the stream for it.
+    pub(super) fn needs_stream(&self) -> bool {
+        !matches!(self.state, State::Waiting | State::Done) && !self.info.snapshot_only
+    }
+
+    pub(super) fn waits_for_snapshot(&self, kind: u64) -> bool {
+        self.state == State::Waiting && self.info.snapshot_kind == kind
+    }
+
+    pub(super) fn is_stalled(&self, now: u64) -> bool {
+        now >= self.last_seen + limits::STALL_TIMEOUT_MS
+    }
+
+    pub(super) fn reset_acks(&mut self) {
+        (self.last_ack, self.acked, self.on_disk) = (None, 0, 0);
+    }
+
+    pub(super) fn send(&mut self, bytes: Bytes, actions: &mut Vec<Action>) {
+        self.in_flight += bytes.len();
+        actions.push(Action::Send(self.link, bytes));
+    }
+
+    /// Records that `count` bytes were written to its socket.
+    pub(super) fn sent(&mut self, count: usize, now: u64) {
+        self.in_flight = self.in_flight.saturating_sub(count);
+        // Keepalives must not restart `repl-diskless-sync-delay`.
+        if self.state != State::Waiting {
+            self.progressed_at = now;
+        }
+    }
+
+    /// Replies +CONTINUE and starts the stream.
+    pub(super) fn accept_partial_resync(&mut self, id: &str, actions: &mut Vec<Action>) {
+        self.state = State::Online;
+        let id = if self.info.psync2 { format!(" {id}") } else { String::new() };
+        self.send(format!("+CONTINUE{id}\r\n").into(), actions);
+        actions.push(Action::Follow(self.link));
+    }
+
+    /// Replies +FULLRESYNC. If `end_mark` is given and the replica supports it, also starts a diskless transfer.
+    pub(super) fn begin_full_sync(
+        &mut self,
+        facts: &SnapshotFacts,
+        end_mark: Option<&str>,
+        header: &[u8],
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) {
+        let mut bytes = Vec::new();
+        if !self.info.is_old {
+            bytes.extend_from_slice(format!("+FULLRESYNC {} {}\r\n", facts.id, facts.offset).as_bytes());
+        }
+        if let Some(mark) = end_mark.filter(|_| self.info.knows_end_mark) {
+            RarePath::DisklessFullSync.reached();
+            self.state = State::Receiving;
+            bytes.extend_from_slice(format!("$EOF:{mark}\r\n").as_bytes());
+            bytes.extend_from_slice(header);
+        } else {
+            RarePath::DiskFullSync.reached();
+            self.state = State::Spooling;
+        }
+        self.progressed_at = now;
+        self.send(bytes.into(), actions);
+    }
+
+    /// Ends a diskless transfer, or starts the transfer of a spool file of `length` bytes.
+    pub(super) fn snapshot_complete(&mut self, end_mark: &str, length: u64, now: u64, actions: &mut Vec<Action>) {
+        match self.state {
+            State::Receiving => {
+                self.state = if self.info.snapshot_only { State::Done } else { State::AwaitingAck };
+                self.last_seen = now;
+                self.send(end_mark.to_owned().into(), actions);
+            }
+            State::Spooling => {
+                self.state = State::Sending(0);
+                self.send(format!("${length}\r\n").into(), actions);
+            }
+            _ => {}
+        }
+    }
+
+    /// Requests as much of the spool file as its output buffer allows. Returns whether the replica came online.
+    pub(super) fn request_spooled(
+        &mut self,
+        length: u64,
+        now: u64,
+        log: &SharedLog,
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        let State::Sending(sent) = &mut self.state else { return false };
+        while *sent < length && self.in_flight < Threshold::LinkOutput.get() {
+            let count = (length - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
+            actions.push(Action::ReadKept(self.link, *sent, count));
+            *sent += count as u64;
+            self.in_flight += count;
+            self.unread += count;
+        }
+        if *sent != length || self.unread > 0 {
+            return false;
+        }
+        // The length delimits the snapshot, so the stream can follow without an acknowledgement.
+        self.state = if self.info.snapshot_only { State::Done } else { State::Online };
+        self.last_seen = now;
+        self.acked = lock(log).taken(self.link).unwrap_or(0);
+        actions.extend(self.is_online().then_some(Action::Follow(self.link)));
+        log::info!("Synchronization with replica {} succeeded", self.name());
+        self.is_online()
+    }
+
+    /// Sends bytes read from the spool file. They have counted as in flight since they were requested.
+    pub(super) fn send_spooled(&mut self, bytes: Bytes, actions: &mut Vec<Action>) {
+        self.unread -= bytes.len();
+        actions.push(Action::Send(self.link, bytes));
+    }
+
+    /// Parses acknowledgements and keepalives. Returns false on a protocol error.
+    pub(super) fn receive(
+        &mut self,
+        bytes: &[u8],
+        check: &JudgeReplicaCommand,
+        now: u64,
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        self.input.extend_from_slice(bytes);
+        let (mut used, mut spans) = (0, Vec::new());
+        let is_valid = loop {
+            spans.clear();
+            let input = &self.input[used..];
+            match parse::parse(input, &mut self.parser, &Limits::new(1024, true), &mut spans) {
+                Parsed::Command { consumed } => {
+                    let args: Vec<&[u8]> = spans.iter().map(|span| span.of(input)).collect();
+                    if let Some(error) = check(&args) {
+                        error.log(&self.name());
+                        break false;
+                    }
+                    if let Some(ack) = Ack::parse(&args) {
+                        self.record_ack(ack, now, actions);
+                    }
+                    used += consumed;
+                }
+                Parsed::Empty { consumed } => {
+                    // A keepalive, sent while the replica loads its snapshot.
+                    self.last_seen = now;
+                    used += consumed;
+                }
+                Parsed::Inline { consumed, args } => {
+                    let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+                    if let Some(error) = check(&args) {
+                        error.log(&self.name());
+                        break false;
+                    }
+                    used += consumed;
+                }
+                Parsed::Incomplete { .. } => break self.input.len() <= limits::MAX_INLINE,
+                Parsed::Error(_) => break false,
+            }
+        };
+        self.input.drain(..used);
+        is_valid
+    }
+
+    fn record_ack(&mut self, ack: Ack, now: u64, actions: &mut Vec<Action>) {
+        self.acked = self.acked.max(ack.offset);
+        self.on_disk = self.on_disk.max(ack.on_disk.unwrap_or(0));
+        self.last_ack = Some(ack);
+        self.last_seen = now;
+        if self.state == State::AwaitingAck {
+            self.state = State::Online;
+            actions.push(Action::Follow(self.link));
+            log::info!("Synchronization with replica {} succeeded", self.name());
+        }
+    }
+
+    /// Returns the phase in which it exceeded `timeout`, if it has.
+    pub(super) fn timed_out(&self, timeout: u64, now: u64) -> Option<&'static str> {
+        match self.state {
+            State::Receiving | State::Sending(_) if self.in_flight > 0 && now > self.progressed_at + timeout => {
+                Some("full sync")
+            }
+            State::AwaitingAck | State::Online if !self.info.is_old && now > self.last_seen + timeout => {
+                Some("streaming sync")
+            }
+            _ => None,
+        }
+    }
+
+    /// Updates the soft limit's timer. Returns whether it exceeds `client-output-buffer-limit`.
+    pub(super) fn check_output_limit(&mut self, options: &Options, now: u64, log: &SharedLog) -> bool {
+        let limit = options.output_limit;
+        let pending = lock(log).unsent(self.link).unwrap_or(0) + self.in_flight as u64;
+        let over_soft = limit.soft > 0 && pending > limit.soft;
+        let since = self.over_soft_since.unwrap_or(now);
+        self.over_soft_since = over_soft.then_some(since);
+        let over_hard = limit.hard > 0 && pending > limit.hard.max(options.backlog_size);
+        let is_exceeded = over_hard || over_soft && now - since > limit.soft_seconds * 1000;
+        RarePath::ReplicaOutputLimit.reached_if(is_exceeded);
+        is_exceeded
+    }
+}
+
+/// A command from a replica that would produce a reply, which a replication link cannot carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaCommandError {
+    /// The command name.
+    pub name: &'static str,
+    /// The reply, if it is an error.
+    pub error: Option<&'static str>,
+}
+
+impl ReplicaCommandError {
+    fn log(self, replica: &str) {
+        let name = self.name;
+        if let Some(error) = self.error {
+            log::warn!(
+                "== CRITICAL == This master is sending an error to its replica: '{error}' after processing the command \
+                 '{name}'"
+            );
+        }
+        log::warn!("Replica generated a reply to command '{name}', disconnecting it: {replica}");
+    }
+}
+
+/// `REPLCONF ACK offset [FACK offset] [HEIR 1]`
+#[derive(Clone, Copy)]
+pub(super) struct Ack {
+    /// The applied offset.
+    pub offset: u64,
+    /// The fsynced offset.
+    pub on_disk: Option<u64>,
+    /// Whether the offset would count in an election. See `cluster/failover/eligibility.rs`.
+    pub is_heir: bool,
+}
+
+impl Ack {
+    fn parse(args: &[&[u8]]) -> Option<Ack> {
+        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
+        let [name, option, offset, rest @ ..] = args else { return None };
+        if !name.eq_ignore_ascii_case(b"REPLCONF") || !option.eq_ignore_ascii_case(b"ACK") {
+            return None;
+        }
+        let on_disk = match rest {
+            [option, offset, ..] if option.eq_ignore_ascii_case(b"FACK") => number(offset),
+            _ => None,
+        };
+        Some(Ack { offset: number(offset)?, on_disk, is_heir: matches!(rest, [.., b"HEIR", b"1"]) })
+    }
+}

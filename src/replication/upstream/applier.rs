@@ -1,0 +1,177 @@
+//! Dispatches the primary's stream to the data cores in windows, and appends the applied windows to this node's stream.
+
+use crate::base::ids::Db;
+use crate::base::lock::lock;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
+use crate::replication::commit::SharedLog;
+use crate::replication::framer::Framer;
+use crate::replication::router::{Router, Window};
+use crate::replication::{Action, LinkId};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// A dispatched window.
+struct InFlight {
+    number: u64,
+    bytes: Bytes,
+    wants_ack: bool,
+    spans_cores: bool,
+    applied: bool,
+}
+
+/// The commands that have been received but not yet applied.
+#[derive(Default)]
+pub(super) struct Applier {
+    queue: ApplyQueue,
+    /// The selected database after the last dispatched window.
+    db: Db,
+    in_flight: VecDeque<InFlight>,
+    last_window: u64,
+    /// Whether dispatching is suspended for a snapshot's cut.
+    held: bool,
+    /// Whether reading from the primary is paused because the queue is full.
+    read_paused: bool,
+}
+
+impl Applier {
+    /// Returns the applier for a new primary. It keeps the windows in flight, which count toward the offset in PSYNC.
+    pub fn for_new_primary(self) -> Applier {
+        Applier { db: self.db, in_flight: self.in_flight, last_window: self.last_window, ..Applier::default() }
+    }
+
+    pub fn db(&self) -> Db {
+        self.db
+    }
+
+    pub fn select(&mut self, db: Db) {
+        self.db = db;
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    pub fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    pub fn pending_bytes(&self) -> usize {
+        self.queue.waiting() + self.in_flight.iter().map(|window| window.bytes.len()).sum::<usize>()
+    }
+
+    pub fn push(&mut self, frame: QueuedFrame) {
+        self.queue.push(frame);
+    }
+
+    /// Frames and queues the remaining input of a closed connection.
+    pub fn push_unframed(&mut self, input: Vec<Bytes>, router: &Arc<Router>) {
+        let mut framer = Framer::new(self.db);
+        for bytes in input {
+            framer.input().extend_from_slice(&bytes);
+            if let Some(frame) = framer.next_frame() {
+                self.push(QueuedFrame::new(frame, router));
+            }
+        }
+    }
+
+    pub fn clear_queue(&mut self) {
+        self.queue = ApplyQueue::default();
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.held
+    }
+
+    /// Suspends dispatching. Returns whether no window is in flight.
+    pub fn hold(&mut self) -> bool {
+        self.held = true;
+        self.in_flight.is_empty()
+    }
+
+    /// Ends the hold. Returns whether there was one.
+    pub fn release(&mut self) -> bool {
+        std::mem::take(&mut self.held)
+    }
+
+    /// Dispatches the next window if it can run, and returns whether it did. While `paused`, only windows without work for the
+    /// cores can run. Fails on a protocol error.
+    pub fn dispatch_next(
+        &mut self,
+        router: &Arc<Router>,
+        paused: bool,
+        actions: &mut Vec<Action>,
+    ) -> Result<bool, String> {
+        if self.held {
+            return Ok(false);
+        }
+        actions.extend(self.queue.take_tasks(router).map(Action::Route));
+        let in_flight = &self.in_flight;
+        if in_flight.len() >= Threshold::PiecesUnderWay.get() || in_flight.iter().any(|window| window.spans_cores) {
+            return Ok(false);
+        }
+        let may_run = |next: &Window| next.parts.is_empty() || !paused && (!next.together || in_flight.is_empty());
+        let Some(window) = self.queue.pop_if(router, may_run)? else { return Ok(false) };
+        self.last_window += 1;
+        self.db = window.end.db;
+        self.in_flight.push_back(InFlight {
+            number: self.last_window,
+            bytes: window.stream.clone(),
+            wants_ack: window.wants_ack,
+            spans_cores: window.together,
+            applied: window.parts.is_empty(),
+        });
+        if !window.parts.is_empty() {
+            actions.push(Action::Apply(self.last_window, window));
+        }
+        Ok(true)
+    }
+
+    pub fn mark_applied(&mut self, number: u64) {
+        if let Some(window) = self.in_flight.iter_mut().find(|window| window.number == number) {
+            window.applied = true;
+        }
+    }
+
+    /// Appends the leading applied windows to the stream. Returns whether one of them requested an acknowledgement.
+    pub fn commit(&mut self, log: &SharedLog) -> bool {
+        let mut wants_ack = false;
+        while let Some(window) = self.in_flight.pop_front_if(|window| window.applied) {
+            lock(log).append(&window.bytes);
+            wants_ack |= window.wants_ack;
+        }
+        wants_ack
+    }
+
+    pub fn is_read_paused(&self) -> bool {
+        self.read_paused
+    }
+
+    /// Records that a new connection starts unpaused.
+    pub fn reset_backpressure(&mut self) {
+        self.read_paused = false;
+    }
+
+    /// Pauses or resumes reading from `link`, according to the queue's size.
+    pub fn update_backpressure(&mut self, link: LinkId, actions: &mut Vec<Action>) {
+        let pause = self.queue.waiting() > Threshold::LinkInput.get();
+        if self.read_paused != pause {
+            RarePath::ReplicationReadPaused.reached_if(pause);
+            self.read_paused = pause;
+            actions.push(Action::Pause(link, pause));
+        }
+    }
+
+    /// Panics unless the windows in flight are bounded and ordered, and one that spans cores is alone.
+    pub fn check_invariants(&self) {
+        let windows = &self.in_flight;
+        assert!(windows.len() <= Threshold::PiecesUnderWay.get());
+        assert!(windows.iter().is_sorted_by(|one, next| one.number < next.number));
+        assert!(
+            windows.len() == 1 || windows.iter().all(|window| !window.spans_cores),
+            "a multi-core window is not alone"
+        );
+        assert!(windows.front().is_none_or(|window| !window.applied), "an executed window is missing from the offset");
+    }
+}

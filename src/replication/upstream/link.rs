@@ -1,0 +1,615 @@
+//! The state machine of a replica's link to its primary.
+
+use super::applier::Applier;
+use super::disk_ack::{AfterFsync, DiskAck};
+use super::handshake::{Handshake, Step};
+use super::transfer::Transfer;
+use super::wire::{send_command, take_line};
+use crate::base::ids::Db;
+use crate::contract::topology::NodeId;
+use crate::replication::apply_queue::{Framing, QueuedFrame};
+use crate::replication::divergence::Divergence;
+use crate::replication::options::{Load, Options};
+use crate::replication::router::Router;
+use crate::replication::{Action, LinkId};
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// The longest delay before retrying after a snapshot failed to load.
+const MAX_BACKOFF_MS: u64 = 60_000;
+
+enum State {
+    Idle,
+    Connecting,
+    Handshake,
+    /// +FULLRESYNC has announced a snapshot at this replication ID and offset.
+    AwaitingSnapshot(String, u64),
+    Receiving(Transfer),
+    /// The snapshot is complete. It is loaded even if the link closes, because the old data may have been flushed.
+    Loading,
+    Up,
+}
+
+/// How the snapshot replaces the old data. See [`Load`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoadMode {
+    /// The old data is served while the snapshot is written to a file, and flushed before that is loaded.
+    Spooled,
+    /// The old data is flushed at once.
+    Direct,
+    /// The old data remains until the load completes, and is served if it has the same replication ID.
+    Swap { serves: bool },
+}
+
+/// The progress of a spooled snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Spool {
+    /// The file is incomplete or absent.
+    Incomplete,
+    /// The old data is flushed once every core has stopped serving it.
+    AwaitingFlush,
+    Flushed,
+}
+
+/// The outcome of reading lines from the primary.
+pub(super) enum Event {
+    /// More input is needed.
+    Pending,
+    SendPsync,
+    PsyncReply(String),
+    /// The snapshot's preamble was read.
+    BeginLoad(LoadMode),
+    /// The buffered input after the preamble.
+    SnapshotData(Bytes),
+}
+
+/// The primary that this node replicates.
+pub struct Upstream {
+    host: String,
+    port: u16,
+    state: State,
+    link: Option<LinkId>,
+    handshake: Handshake,
+    applier: Applier,
+    disk_ack: DiskAck,
+    /// The time of the last input.
+    last_seen: u64,
+    down_since: Option<u64>,
+    /// The earliest time of the next connection attempt.
+    retry_at: u64,
+    /// The last load error, and the number of consecutive failures before it.
+    load_failure: Option<(String, u32)>,
+    /// Whether the link to this primary has ever been up.
+    was_up: bool,
+    /// Whether the data matches the replication ID and offset, which a partial resynchronization requires.
+    consistent: bool,
+    /// Whether the old data was flushed and has not been replaced yet.
+    flushed: bool,
+    load_mode: LoadMode,
+    spool: Spool,
+    /// The local key count, for `repl-diskless-load on-empty-db`.
+    keys: Option<u64>,
+    /// Unparsed input of the handshake.
+    input: Vec<u8>,
+    /// The stream received while the snapshot is loading.
+    buffered_stream: Vec<Bytes>,
+    /// The replication ID and offset of the snapshot being loaded.
+    target: Option<(String, u64)>,
+    /// Whether this node becomes a primary once the received commands are applied.
+    promoting: bool,
+    /// Whether the promotion deletes all keys.
+    discards_data: bool,
+}
+
+// Status.
+impl Upstream {
+    /// Returns the primary's host.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Returns the primary's port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Returns whether the stream is being received.
+    pub fn is_up(&self) -> bool {
+        matches!(self.state, State::Up)
+    }
+
+    /// Returns whether the data is being replaced and cannot be served.
+    pub fn is_loading(&self) -> bool {
+        match self.load_mode {
+            LoadMode::Spooled => self.spool != Spool::Incomplete,
+            LoadMode::Direct | LoadMode::Swap { serves: false } => self.target.is_some() && self.is_synchronising(),
+            LoadMode::Swap { serves: true } => false,
+        }
+    }
+
+    /// Returns whether a snapshot is loading while the old data is served.
+    pub fn is_loading_beside(&self) -> bool {
+        self.target.is_some() && self.is_synchronising() && self.load_mode == LoadMode::Swap { serves: true }
+    }
+
+    /// Returns whether a full resynchronization is in progress.
+    pub fn is_synchronising(&self) -> bool {
+        matches!(self.state, State::AwaitingSnapshot(..) | State::Receiving(_) | State::Loading)
+    }
+
+    /// Returns the link's state as ROLE reports it.
+    pub fn state_name(&self) -> &'static str {
+        match self.state {
+            State::Idle => "connect",
+            State::Connecting => "connecting",
+            State::Handshake => "handshake",
+            State::AwaitingSnapshot(..) | State::Receiving(_) | State::Loading => "sync",
+            State::Up => "connected",
+        }
+    }
+
+    /// Returns the snapshot's length, or 0 if it is unknown, and the bytes received.
+    pub fn progress(&self) -> (u64, u64) {
+        match &self.state {
+            State::Receiving(transfer) => (transfer.length().unwrap_or(0), transfer.received()),
+            _ => (0, 0),
+        }
+    }
+
+    /// Returns the milliseconds since the last input.
+    pub fn silence(&self, now: u64) -> u64 {
+        now.saturating_sub(self.last_seen)
+    }
+
+    /// Returns the milliseconds since the link went down or, if it is up, since the last input. `None` if it was never up.
+    pub fn silent_for(&self, now: u64) -> Option<u64> {
+        self.was_up.then(|| self.down_for(now).unwrap_or_else(|| self.silence(now)))
+    }
+
+    /// Returns the milliseconds since the link went down, or `None` if it is up.
+    pub fn down_for(&self, now: u64) -> Option<u64> {
+        self.down_since.map(|since| now.saturating_sub(since))
+    }
+
+    /// Returns the bytes of the stream that are received but not yet applied.
+    pub fn unexecuted(&self) -> usize {
+        self.applier.pending_bytes()
+    }
+
+    pub(super) fn link(&self) -> Option<LinkId> {
+        self.link
+    }
+
+    pub(in crate::replication) fn is_link(&self, link: LinkId) -> bool {
+        self.link == Some(link)
+    }
+
+    pub(in crate::replication) fn is_consistent(&self) -> bool {
+        self.consistent
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.flushed
+    }
+
+    pub(super) fn is_promoting(&self) -> bool {
+        self.promoting
+    }
+
+    pub(super) fn discards_data(&self) -> bool {
+        self.discards_data
+    }
+
+    /// Returns whether the link is closed and every complete command has been applied.
+    pub(super) fn is_drained(&self) -> bool {
+        self.link.is_none() && !self.applier.has_in_flight() && !self.applier.has_queued()
+    }
+
+    /// Returns the selected database after the last dispatched command.
+    pub(in crate::replication) fn db(&self) -> Db {
+        self.applier.db()
+    }
+
+    pub(in crate::replication) fn check_invariants(&self) {
+        self.applier.check_invariants();
+    }
+}
+
+// Connection and role changes.
+impl Upstream {
+    pub(super) fn new(host: String, port: u16, now: u64) -> Upstream {
+        Upstream {
+            host,
+            port,
+            state: State::Idle,
+            link: None,
+            handshake: Handshake::default(),
+            applier: Applier::default(),
+            disk_ack: DiskAck::default(),
+            last_seen: now,
+            down_since: Some(now),
+            retry_at: now,
+            load_failure: None,
+            was_up: false,
+            consistent: true,
+            flushed: false,
+            load_mode: LoadMode::Spooled,
+            spool: Spool::Incomplete,
+            keys: None,
+            input: Vec::new(),
+            buffered_stream: Vec::new(),
+            target: None,
+            promoting: false,
+            discards_data: false,
+        }
+    }
+
+    /// Closes the link and returns the upstream for another primary.
+    pub(super) fn switch_to(mut self, host: String, port: u16, now: u64, actions: &mut Vec<Action>) -> Upstream {
+        self.abort(actions);
+        Upstream {
+            consistent: self.consistent,
+            flushed: self.flushed,
+            applier: self.applier.for_new_primary(),
+            ..Upstream::new(host, port, now)
+        }
+    }
+
+    /// Starts a promotion. A link that is up is drained first.
+    pub(super) fn promote(&mut self, actions: &mut Vec<Action>) {
+        if !self.is_up() {
+            self.abort(actions);
+        } else if !self.promoting {
+            actions.extend(self.link.map(Action::HearOut));
+        }
+        self.promoting = true;
+    }
+
+    /// Starts a promotion that drops the queued commands and deletes all keys.
+    pub(super) fn promote_and_discard(&mut self, actions: &mut Vec<Action>) {
+        self.abort(actions);
+        self.applier.clear_queue();
+        (self.promoting, self.discards_data, self.consistent) = (true, true, false);
+    }
+
+    fn abort(&mut self, actions: &mut Vec<Action>) {
+        if matches!((&self.state, self.load_mode), (State::Loading, LoadMode::Swap { .. })) {
+            // The snapshot may already have replaced the data.
+            self.consistent = false;
+        }
+        if self.is_synchronising() {
+            actions.push(Action::AbortLoad);
+        }
+        actions.extend(self.link.take().map(Action::Close));
+        self.state = State::Idle;
+    }
+
+    pub(super) fn mark_inconsistent(&mut self) {
+        self.consistent = false;
+    }
+
+    /// Connects if a retry is due and the previous connection's commands have been applied.
+    pub(super) fn connect_if_due(&mut self, link: LinkId, now: u64, actions: &mut Vec<Action>) {
+        let is_idle = matches!(self.state, State::Idle) && !self.promoting && !self.applier.is_held();
+        if !is_idle || !self.is_drained() || now < self.retry_at {
+            return;
+        }
+        self.state = State::Connecting;
+        self.link = Some(link);
+        self.last_seen = now;
+        self.retry_at = now + 1000;
+        self.applier.reset_backpressure();
+        self.input.clear();
+        self.buffered_stream.clear();
+        actions.push(Action::Connect(link, self.host.clone(), self.port));
+    }
+
+    /// Handles the loss of the connection. Returns whether the state was reset, which is deferred while a snapshot loads.
+    pub(super) fn disconnected(&mut self, reason: &str, now: u64, actions: &mut Vec<Action>) -> bool {
+        self.link = None;
+        if matches!(self.state, State::Loading) && self.target.is_some() {
+            log::warn!("The link to the primary closed: {reason}. Its snapshot is complete and will be loaded.");
+            return false;
+        }
+        if self.promoting {
+            log::info!("The link to the former master is closed: {reason}");
+        } else if self.is_up() {
+            log::warn!("Connection with master lost: {reason}");
+            log::info!("Reconnecting to MASTER {}:{}", self.host, self.port);
+        } else {
+            log::warn!("Connection with the master {}:{} failed: {reason}", self.host, self.port);
+        }
+        if self.is_up() || self.is_synchronising() {
+            // The primary may have closed the link only to announce a new replication ID.
+            self.retry_at = now;
+        }
+        if self.is_synchronising() {
+            if self.load_mode != LoadMode::Spooled && !matches!(self.state, State::Loading) {
+                let (_, read) = self.progress();
+                log::warn!("Internal error in RDB reading offset {read}: the link was lost");
+            }
+            actions.push(Action::AbortLoad);
+        }
+        self.reset_disk_ack();
+        self.spool = Spool::Incomplete;
+        self.state = State::Idle;
+        self.target = None;
+        self.down_since.get_or_insert(now);
+        self.input.clear();
+        self.buffered_stream.clear();
+        true
+    }
+
+    /// Returns the error to log if the primary has been silent for longer than `timeout`.
+    pub(super) fn timed_out(&self, timeout: u64, now: u64) -> Option<&'static str> {
+        if self.link.is_none() || self.silence(now) <= timeout || self.applier.is_read_paused() {
+            return None;
+        }
+        match self.state {
+            State::Idle | State::Loading => None,
+            State::Connecting | State::Handshake => Some("Timeout connecting to the MASTER..."),
+            State::AwaitingSnapshot(..) | State::Receiving(_) => Some(
+                "Timeout receiving bulk data from MASTER... If the problem persists try to set the 'repl-timeout' \
+                 parameter in redis.conf to a larger value.",
+            ),
+            State::Up => Some("MASTER timeout: no data nor PING received..."),
+        }
+    }
+}
+
+// Handshake and full resynchronization.
+impl Upstream {
+    pub(super) fn start_handshake(&mut self, options: &Options, now: u64, actions: &mut Vec<Action>) {
+        log::info!("MASTER <-> REPLICA sync started");
+        self.last_seen = now;
+        self.state = State::Handshake;
+        self.keys = None;
+        if options.load == Load::DirectIfEmpty {
+            actions.push(Action::CountKeys);
+        }
+        if options.stall_timeout.is_some() {
+            actions.extend(self.link.map(|link| Action::SetStallTimeout(link, options.stall_timeout)));
+        }
+        self.handshake.start(|args| send_command(self.link, args, actions));
+    }
+
+    pub(super) fn set_key_count(&mut self, keys: u64) {
+        self.keys = Some(keys);
+    }
+
+    pub(super) fn expect_primary(&mut self, id: NodeId) {
+        self.handshake.expect_primary(id);
+    }
+
+    /// Advances a verification over the cluster bus. Returns whether PSYNC must be sent now.
+    pub(super) fn verify_over_bus(&mut self, last_ping: u64, answered: u64) -> bool {
+        matches!(self.state, State::Handshake) && self.handshake.verify_over_bus(last_ping, answered)
+    }
+
+    /// Sends PSYNC. It resumes from `position` only if the data is consistent.
+    pub(super) fn send_psync(&mut self, position: Option<(&str, u64)>, failover: bool, actions: &mut Vec<Action>) {
+        let position = position.filter(|_| self.consistent);
+        self.handshake.send_psync(position, failover, |args| send_command(self.link, args, actions));
+    }
+
+    /// Buffers input from the primary, or returns it if it is snapshot data.
+    pub(super) fn receive(&mut self, bytes: Bytes, now: u64) -> Option<Bytes> {
+        self.last_seen = now;
+        debug_assert!(bytes.is_empty() || !self.is_up(), "the stream comes in frames");
+        match self.state {
+            _ if bytes.is_empty() => {}
+            State::Receiving(_) => return Some(bytes),
+            State::Loading => self.buffered_stream.push(bytes),
+            _ => self.input.extend_from_slice(&bytes),
+        }
+        None
+    }
+
+    /// Processes buffered lines until the caller must act. `own_id` is this node's replication ID. An error is the reason to
+    /// close the connection.
+    pub(super) fn next_event(
+        &mut self,
+        options: &Options,
+        own_id: &str,
+        actions: &mut Vec<Action>,
+    ) -> Result<Event, String> {
+        if matches!(self.state, State::Receiving(_)) {
+            return Ok(Event::SnapshotData(std::mem::take(&mut self.input).into()));
+        }
+        while matches!(self.state, State::Handshake | State::AwaitingSnapshot(..))
+            && let Some(line) = take_line(&mut self.input)?
+        {
+            if let State::AwaitingSnapshot(id, offset) = &self.state {
+                let transfer = Transfer::from_preamble(&line)?;
+                self.target = Some((id.clone(), *offset));
+                self.begin_transfer(transfer, options.load, id == own_id);
+                return Ok(Event::BeginLoad(self.load_mode));
+            }
+            match self.handshake.handle_reply(&line, options, |args| send_command(self.link, args, actions))? {
+                Step::Wait => {}
+                Step::SendPsync => return Ok(Event::SendPsync),
+                Step::HandlePsyncReply => return Ok(Event::PsyncReply(line)),
+            }
+        }
+        Ok(Event::Pending)
+    }
+
+    pub(super) fn expect_snapshot(&mut self, id: &str, offset: u64) {
+        log::info!("Full resync from master: {id}:{offset}");
+        self.state = State::AwaitingSnapshot(id.to_owned(), offset);
+    }
+
+    fn begin_transfer(&mut self, transfer: Transfer, load: Load, same_history: bool) {
+        self.load_mode = match load {
+            Load::Beside => LoadMode::Swap { serves: same_history },
+            Load::DirectIfEmpty if self.keys == Some(0) => LoadMode::Direct,
+            Load::DirectIfEmpty | Load::Spooled => LoadMode::Spooled,
+        };
+        let sink = if self.load_mode == LoadMode::Spooled { "disk" } else { "parser" };
+        match transfer.length() {
+            Some(length) => log::info!("MASTER <-> REPLICA sync: receiving {length} bytes from master to {sink}"),
+            None => log::info!("MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {sink}"),
+        }
+        self.state = State::Receiving(transfer);
+    }
+
+    /// Passes snapshot data to the loader. Returns whether it completed the transfer.
+    pub(super) fn receive_snapshot(&mut self, bytes: Bytes, actions: &mut Vec<Action>) -> bool {
+        let State::Receiving(transfer) = &mut self.state else { return false };
+        let is_complete = transfer.receive(bytes, &mut self.buffered_stream, actions);
+        if is_complete {
+            self.state = State::Loading;
+            actions.push(Action::EndLoad);
+        }
+        is_complete
+    }
+
+    /// Records that the spool file is complete. Returns false if the load has been aborted.
+    pub(super) fn spool_complete(&mut self) -> bool {
+        let is_loading = matches!(self.state, State::Loading);
+        if is_loading {
+            self.spool = Spool::AwaitingFlush;
+        }
+        is_loading
+    }
+
+    /// Returns true, once, if a spooled snapshot needs the old data flushed.
+    pub(super) fn take_flush_request(&mut self) -> bool {
+        let is_requested = self.spool == Spool::AwaitingFlush;
+        if is_requested {
+            self.spool = Spool::Flushed;
+        }
+        is_requested
+    }
+
+    pub(super) fn flush_old_data(&mut self, actions: &mut Vec<Action>) {
+        (self.consistent, self.flushed) = (false, true);
+        log::info!("MASTER <-> REPLICA sync: Flushing old data");
+        actions.push(Action::Empty);
+        log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
+    }
+
+    /// Prevents the primary from timing out during a long load.
+    pub(super) fn send_keepalive(&self, actions: &mut Vec<Action>) {
+        if matches!(self.state, State::Loading) {
+            actions.extend(self.link.map(|link| Action::Send(link, "\n".into())));
+        }
+    }
+
+    /// Records a successful load. Returns the snapshot's replication ID and offset, unless the load had been aborted.
+    pub(super) fn load_succeeded(&mut self, db: Db) -> Option<(String, u64)> {
+        self.spool = Spool::Incomplete;
+        let position = self.target.take().filter(|_| matches!(self.state, State::Loading))?;
+        log::info!("MASTER <-> REPLICA sync: Finished with success");
+        self.applier.clear_queue();
+        self.applier.select(db);
+        self.flushed = false;
+        Some(position)
+    }
+
+    /// Records a failed load. Returns the message to log and the retry delay in ms, unless the load had been aborted.
+    ///
+    /// Snapshots are expensive for the primary and the next will probably fail too, so the delay grows exponentially.
+    pub(super) fn load_failed(&mut self, reason: String) -> Option<(String, u64)> {
+        (self.spool, self.target) = (Spool::Incomplete, None);
+        if !self.is_synchronising() {
+            return None;
+        }
+        let failures = self.load_failure.as_ref().map_or(0, |(_, failures)| failures + 1);
+        let delay = (1000 << failures.min(6)).min(MAX_BACKOFF_MS);
+        let message = if self.load_failure.as_ref().is_some_and(|(previous, _)| *previous == reason) {
+            format!("loading its snapshot failed again; next try in {} s", delay / 1000)
+        } else {
+            format!("Failed trying to load the MASTER synchronization DB: {reason}")
+        };
+        self.load_failure = Some((reason, failures));
+        Some((message, delay))
+    }
+
+    pub(super) fn defer_retry(&mut self, until: u64) {
+        self.retry_at = until;
+    }
+}
+
+// Streaming.
+impl Upstream {
+    /// Marks the link as up and switches it to frames, starting with the buffered input.
+    pub(super) fn start_streaming(&mut self, framing: Framing, actions: &mut Vec<Action>) {
+        self.state = State::Up;
+        self.was_up = true;
+        self.load_failure = None;
+        self.down_since = None;
+        self.consistent = true;
+        let mut input = std::mem::take(&mut self.buffered_stream);
+        input.push(std::mem::take(&mut self.input).into());
+        match self.link {
+            Some(link) => actions.push(Action::StartFraming(link, framing, self.db(), input)),
+            None => self.applier.push_unframed(input, &framing.router),
+        }
+    }
+
+    pub(super) fn applier(&self) -> &Applier {
+        &self.applier
+    }
+
+    pub(super) fn applier_mut(&mut self) -> &mut Applier {
+        &mut self.applier
+    }
+
+    pub(super) fn receive_frame(&mut self, frame: QueuedFrame, now: u64) {
+        self.last_seen = now;
+        self.applier.push(frame);
+    }
+
+    /// Dispatches the next window of a live or closed stream, and returns whether it did. Fails on a protocol error.
+    pub(super) fn dispatch_next(
+        &mut self,
+        router: &Arc<Router>,
+        clients_paused: bool,
+        actions: &mut Vec<Action>,
+    ) -> Result<bool, String> {
+        if !matches!(self.state, State::Up | State::Idle) {
+            return Ok(false);
+        }
+        // A promotion must neither wait for CLIENT PAUSE to end nor lose the commands received during it.
+        self.applier.dispatch_next(router, clients_paused && !self.promoting, actions).inspect_err(|_| {
+            self.consistent = false;
+            self.applier.clear_queue();
+        })
+    }
+
+    pub(super) fn update_backpressure(&mut self, actions: &mut Vec<Action>) {
+        if let Some(link) = self.link {
+            self.applier.update_backpressure(link, actions);
+        }
+    }
+
+    /// Sends REPLCONF ACK if the link is up. A diverged replica reports only the offset up to which its data is complete.
+    pub(super) fn send_ack(&self, offset: u64, divergence: &Divergence, is_heir: bool, actions: &mut Vec<Action>) {
+        if !self.is_up() {
+            return;
+        }
+        let complete = |offset| divergence.complete_offset(offset).to_string();
+        let (offset, on_disk) = (complete(offset), self.disk_ack.offset().map(complete));
+        let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
+        args.extend(on_disk.iter().flat_map(|on_disk| [b"FACK", on_disk.as_bytes()]));
+        if is_heir {
+            args.extend([&b"HEIR"[..], b"1"]);
+        }
+        send_command(self.link, &args, actions);
+    }
+
+    pub(super) fn request_fsync(&mut self, offset: u64, actions: &mut Vec<Action>) {
+        if self.is_up() && self.disk_ack.request(offset) {
+            actions.push(Action::SyncLog(offset));
+        }
+    }
+
+    pub(super) fn fsync_complete(&mut self, offset: u64) -> AfterFsync {
+        self.disk_ack.complete(offset)
+    }
+
+    pub(in crate::replication) fn reset_disk_ack(&mut self) {
+        self.disk_ack = DiskAck::default();
+    }
+}
