@@ -41,7 +41,7 @@ pub enum Completion {
     /// The memory of a [`Ring::receive_into`] is back. The receive's end follows.
     Landed(Socket, Box<Landing>),
     /// The socket's receive has ended: by the peer's end of stream (`Ok`), by an error, or because it
-    /// has no more room (`ENOBUFS`). It is no longer armed.
+    /// must be armed again (`ENOBUFS`, `ECANCELED`).
     ReceiveEnded(Socket, io::Result<()>),
     /// A planned send of the last turn took only this many bytes (0: none); or failed.
     SendShort(u32, io::Result<usize>),

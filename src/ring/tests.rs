@@ -7,7 +7,10 @@ use std::net::TcpStream;
 
 /// A ring with one adopted socket and its peer.
 fn pair(backend: Backend) -> (Ring, Socket, TcpStream) {
-    let options = RingOptions { entries: 64, rings: 1, sockets: 16, buffers: 8, buffer_size: 1024 };
+    pair_with(backend, RingOptions { entries: 64, rings: 1, sockets: 16, buffers: 8, buffer_size: 1024 })
+}
+
+fn pair_with(backend: Backend, options: RingOptions) -> (Ring, Socket, TcpStream) {
     let mut ring = Ring::with_backend(backend, options).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -43,6 +46,41 @@ fn what_a_peer_writes_is_received_and_its_end_is_told(backend: Backend) {
     drop(peer);
     let ended = turn(&mut ring, &SendBuffer::default()).pop();
     assert!(matches!(ended, Some(Completion::ReceiveEnded(from, Ok(()))) if from == socket), "{ended:?}");
+}
+
+/// The kernel reads a limited number of buffers per wakeup, so the reset arrives while input is unread.
+#[test]
+fn reset_behind_unread_input_ends_a_multishot_receive() {
+    for size in (1..40).map(|step| step * 1000) {
+        let options = RingOptions { entries: 1024, rings: 1, sockets: 16, buffers: 1024, buffer_size: 64 };
+        let (mut ring, socket, mut peer) = pair_with(Backend::IoUring { multishot: true }, options);
+        let (mut received, mut is_over, mut events) = (0, false, Vec::new());
+        ring.receive(socket);
+        ring.turn(&SendBuffer::default(), Wait::Poll).unwrap();
+        peer.write_all(&vec![0; size]).unwrap();
+        socket2::SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(peer);
+        for _ in 0..2000 {
+            ring.turn(&SendBuffer::default(), Wait::AtMost(Duration::from_millis(5))).unwrap();
+            ring.completions(&mut events).unwrap();
+            for event in events.drain(..) {
+                match event {
+                    Completion::Received(_, buffer, length) => {
+                        received += length;
+                        ring.release(buffer);
+                    }
+                    Completion::ReceiveEnded(_, Err(error)) if error.kind() != io::ErrorKind::ConnectionReset => {
+                        ring.receive(socket)
+                    }
+                    _ => is_over = true,
+                }
+            }
+            if is_over {
+                break;
+            }
+        }
+        assert_eq!((received, is_over), (size, true));
+    }
 }
 
 fn a_planned_send_that_fits_completes_in_silence(backend: Backend) {

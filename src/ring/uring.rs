@@ -28,6 +28,8 @@ pub(super) struct Uring {
     landings: Landings,
     can_install: bool,
     multishot: bool,
+    /// For each slot, the generation of a socket that may use multishot receives: one whose peer has not hung up.
+    connected: Vec<Option<u32>>,
     overflows: Overflows,
     /// A fatal error of an early submission, which the next turn returns.
     failure: Option<io::Error>,
@@ -44,12 +46,17 @@ enum Op {
     Wake = 5,
     Watch = 6,
     Install = 7,
+    Hangup = 8,
 }
 
 const GENERATION_BITS: u32 = 24;
 
 fn user_data(op: Op, generation: u32, low: u32) -> u64 {
     (op as u64) << 56 | u64::from(generation & ((1 << GENERATION_BITS) - 1)) << 32 | u64::from(low)
+}
+
+fn socket_of(data: u64) -> Socket {
+    Socket { slot: data as u32, generation: (data >> 32) as u32 & ((1 << GENERATION_BITS) - 1) }
 }
 
 impl Uring {
@@ -64,6 +71,7 @@ impl Uring {
             landings: Landings::default(),
             can_install,
             multishot,
+            connected: Vec::new(),
             overflows: Overflows::default(),
             failure: None,
         })
@@ -83,11 +91,25 @@ impl Uring {
     }
 
     pub fn adopt(&mut self, socket: Socket, fd: OwnedFd) -> io::Result<()> {
-        self.uring.submitter().register_files_update(socket.slot, &[fd.as_raw_fd()]).map(drop)
+        self.uring.submitter().register_files_update(socket.slot, &[fd.as_raw_fd()])?;
+        if self.multishot {
+            // A multishot receive can miss a reset that follows unread data, and would then never end.
+            self.connected.resize(self.connected.len().max(socket.slot as usize + 1), None);
+            self.connected[socket.slot as usize] = Some(socket.generation);
+            let poll = opcode::PollAdd::new(types::Fixed(socket.slot), libc::POLLRDHUP as u32);
+            self.push(poll.build().user_data(user_data(Op::Hangup, socket.generation, socket.slot)));
+        }
+        Ok(())
+    }
+
+    /// Limits a socket to single receives. Returns false if it already was.
+    fn end_multishot(&mut self, socket: Socket) -> bool {
+        let generation = self.connected.get_mut(socket.slot as usize);
+        generation.is_some_and(|it| it.take_if(|generation| *generation == socket.generation).is_some())
     }
 
     pub fn receive(&mut self, socket: Socket) {
-        if !self.multishot {
+        if self.connected.get(socket.slot as usize) != Some(&Some(socket.generation)) {
             return self.receive_once(socket);
         }
         self.push_receive(socket, opcode::RecvMulti::new(types::Fixed(socket.slot), BufferPool::GROUP).build());
@@ -146,6 +168,9 @@ impl Uring {
     }
 
     pub fn close(&mut self, socket: Socket) {
+        if self.end_multishot(socket) {
+            self.cancel(user_data(Op::Hangup, socket.generation, socket.slot));
+        }
         let entry = opcode::Close::new(types::Fixed(socket.slot)).build().user_data(user_data(Op::Ignore, 0, 0));
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
@@ -204,7 +229,7 @@ impl Uring {
 
     pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
         self.drain_queue(out);
-        // This terminates: the loop adds no requests and publishes no receive buffers.
+        // This terminates: the loop adds at most one cancellation per socket, and publishes no receive buffers.
         while self.uring.submission().cq_overflow() {
             self.overflows.completions += 1;
             self.enter(Wait::Poll)?;
@@ -225,9 +250,18 @@ impl Uring {
         // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
         // the owned sends are separate fields, so split the borrow by hand.
         let Uring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
+        let mut hangups = Vec::new();
         for entry in uring.completion() {
+            if (entry.user_data() >> 56) as u8 == Op::Hangup as u8 {
+                hangups.push(socket_of(entry.user_data()));
+            }
             overflows.buffers += u64::from(entry.result() == -libc::ENOBUFS);
             decode(&entry, buffers, owned, owned_free, landings, out);
+        }
+        for socket in hangups {
+            if self.end_multishot(socket) {
+                self.stop_receiving(socket);
+            }
         }
     }
 
@@ -310,7 +344,7 @@ fn decode(
 ) {
     let data = entry.user_data();
     let (op, low) = ((data >> 56) as u8, data as u32);
-    let socket = Socket { slot: low, generation: (data >> 32) as u32 & ((1 << GENERATION_BITS) - 1) };
+    let socket = socket_of(data);
     let result = match entry.result() {
         error if error < 0 => Err(io::Error::from_raw_os_error(-error)),
         count => Ok(count as usize),

@@ -130,11 +130,12 @@ impl DataCore {
             }
             Completion::ReceiveEnded(socket, result) => {
                 self.sockets.receive_ended(&mut self.ring, socket);
-                let lacks_buffers = result.is_err_and(|error| error.raw_os_error() == Some(libc::ENOBUFS));
-                if lacks_buffers {
+                let is_open =
+                    result.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::ECANCELED)));
+                if is_open {
                     self.sockets.receive(&mut self.ring, socket);
                 }
-                lacks_buffers
+                is_open
             }
             Completion::Sent(socket, _, result) => {
                 self.sockets.sent(&mut self.ring, socket);
