@@ -296,7 +296,7 @@ impl Replica {
                     }
                     used += consumed;
                 }
-                Parsed::Incomplete { .. } => break self.input.len() <= limits::MAX_INLINE,
+                Parsed::Incomplete { .. } => break input.len() <= limits::MAX_INLINE,
                 Parsed::Error(_) => break false,
             }
         };
