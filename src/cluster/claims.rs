@@ -129,6 +129,8 @@ impl Claim {
             }
             if owner == Some(view.me) {
                 lost.push(slot);
+            } else if owner.is_some() && view.myself().replicaof == Some(claimer) {
+                migration.catch_up.add(slot);
             }
             view.assign(slot, claimer);
             view.pending.slots_moved();

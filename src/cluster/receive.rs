@@ -206,6 +206,9 @@ impl Cluster {
     fn apply_slots(&mut self, sender: NodeIx, header: &Header) {
         let (agrees, claim) = Claim::from_header(&self.view, sender, header);
         self.apply_claim(claim);
+        if self.view.myself().replicaof == Some(sender) {
+            self.migration.catch_up.primary_reported(header);
+        }
         check_conflicts(&mut self.view, &mut self.bus, sender, header, agrees);
     }
 

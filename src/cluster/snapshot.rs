@@ -38,6 +38,7 @@ impl View {
             importing: open(Direction::Importing),
             down: self.state.down(),
             foreign_nodes: self.foreign_nodes,
+            unsynced: migration.catch_up.slots(),
             visible_imports: may_import_atomically.then(|| migration.inherited.per_key_imports()),
         }
     }

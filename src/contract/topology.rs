@@ -211,6 +211,8 @@ pub struct Topology {
     pub foreign_nodes: usize,
     /// Set on a replica whose primary supports atomic imports: the slots that the primary imports key by key instead.
     pub visible_imports: Option<Vec<Slot>>,
+    /// On a replica, the primary's new slots whose keys may not have arrived yet, in ascending order.
+    pub unsynced: Vec<Slot>,
 }
 
 impl Topology {
@@ -322,6 +324,7 @@ mod tests {
             down: None,
             foreign_nodes: 0,
             visible_imports: None,
+            unsynced: Vec::new(),
         }
     }
 

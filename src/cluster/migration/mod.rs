@@ -11,9 +11,10 @@
 //!
 //! SETSLOT STABLE reverts Migrating and Importing. Transitions marked `*` wait for [`replica_sync`], so that a promoted replica
 //! resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot until the source shard has released it.
-//! `strays` handles keys left in a Remote slot.
+//! `strays` handles keys left in a Remote slot, and `catch_up` a replica that lacks the keys of its primary's new slots.
 
 pub(super) mod arrivals;
+mod catch_up;
 pub mod handover;
 mod inherited;
 pub mod replica_sync;
@@ -40,6 +41,7 @@ pub(super) struct Migration {
     pub inherited: inherited::Inherited,
     pub announcements: arrivals::Announcements,
     pub strays: strays::Strays,
+    pub catch_up: catch_up::CatchUp,
 }
 
 impl Migration {
@@ -160,6 +162,7 @@ impl Migration {
     /// Runs the work that any event can unblock.
     pub fn poll(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.handover.supersede_old_target(view, now);
+        view.pending.publish |= self.catch_up.update(view);
         for owner in self.strays.owners_to_query(view, now) {
             bus.ping_again(view, owner, now);
         }

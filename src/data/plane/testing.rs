@@ -534,6 +534,7 @@ pub fn topology() -> Topology {
         down: None,
         foreign_nodes: 0,
         visible_imports: None,
+        unsynced: Vec::new(),
     }
 }
 

@@ -249,7 +249,8 @@ impl Routes {
             self.service_when_down(slot_access)?;
         }
         let mine = topology.is_mine(slot);
-        let reads_copy = slot_access.readonly && !slot_access.write && topology.is_my_primarys(slot);
+        let reads_primarys = !slot_access.write && topology.is_my_primarys(slot);
+        let reads_copy = reads_primarys && slot_access.readonly && topology.unsynced.binary_search(&slot).is_err();
         let leaving = (mine || reads_copy) && topology.migrating_to(slot).is_some() && !slot_access.channels;
         let coming = !mine && topology.importing_from(slot).is_some();
         if slot_access.migrates && (leaving || coming) {
@@ -267,8 +268,7 @@ impl Routes {
                 "CLUSTERDOWN Hash slot {number} is changing hands, and its new owner does not answer"
             )));
         }
-        let reads = (slot_access.readonly || slot_access.channels) && !slot_access.write;
-        if mine || reads && topology.is_my_primarys(slot) {
+        if mine || reads_copy || reads_primarys && slot_access.channels {
             return Ok(SlotService::Full);
         }
         if owner.port == 0 && owner.flags.any(NodeFlags::NO_ADDRESS) {

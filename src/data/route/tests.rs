@@ -54,6 +54,7 @@ fn topology() -> Topology {
         down: None,
         foreign_nodes: 0,
         visible_imports: None,
+        unsynced: Vec::new(),
     }
 }
 
@@ -114,6 +115,10 @@ fn a_replica_serves_reads_of_those_who_want_them() {
     assert_eq!(of(12, SlotAccess { readonly: true, ..READ }), Ok(SlotService::Full));
     assert_eq!(of(12, SlotAccess { readonly: true, ..WRITE }), Err("MOVED 12 h:2".into()));
     assert_eq!(of(12, CHANNELS), Ok(SlotService::Full));
+    let lagging = Topology { unsynced: vec![Slot::new(12).unwrap()], ..topology };
+    let of = |slot_access| served(&settings(), &lagging, 12, slot_access);
+    assert_eq!(of(SlotAccess { readonly: true, ..READ }), Err("MOVED 12 h:2".into()));
+    assert_eq!(of(CHANNELS), Ok(SlotService::Full));
 }
 
 #[test]

@@ -228,3 +228,20 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
         assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.view.nodes.find(network.id(3)));
     }
 }
+
+#[test]
+fn lagging_replica_withholds_a_new_slot() {
+    let mut network = on_its_way();
+    let set_offset = |network: &mut Network, member: usize, offset| {
+        let cluster = &mut network.members[member].cluster;
+        cluster.replication(crate::cluster::Replication { offset, link_up: true, ..cluster.view.replication });
+        network.run(1000);
+        network.members[4].cluster.topology().unsynced
+    };
+    set_offset(&mut network, 1, 900_000);
+    let target = network.id(1);
+    ok(&mut network, 1, &format!("CLUSTER SETSLOT 0 NODE {target}"));
+    assert_eq!(set_offset(&mut network, 4, 899_999), [Slot::new(0).unwrap()]);
+    assert_eq!(set_offset(&mut network, 1, 950_000).len(), 1);
+    assert_eq!(set_offset(&mut network, 4, 900_000), [], "later writes are not waited for");
+}

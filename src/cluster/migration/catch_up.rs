@@ -1,0 +1,41 @@
+//! Slots that a replica's primary has gained, but whose keys the replica may not have yet.
+//!
+//! The cluster bus can overtake the replication stream. The replica redirects reads of such a slot until it has reached the offset
+//! in a header that claims the slot. It would otherwise return nil for keys that were never deleted.
+
+use crate::cluster::slots::has_slot;
+use crate::cluster::view::View;
+use crate::cluster::wire::Header;
+use crate::slot::Slot;
+use std::collections::BTreeMap;
+
+/// The offset that each slot needs, or `u64::MAX` while that is unknown.
+#[derive(Debug, Default)]
+pub struct CatchUp(BTreeMap<Slot, u64>);
+
+impl CatchUp {
+    /// Records that the primary has taken `slot` from another node.
+    pub fn add(&mut self, slot: Slot) {
+        self.0.insert(slot, u64::MAX);
+    }
+
+    /// Takes a header of the primary. Its offset decreases only if it restarts, and the lower one counts then.
+    pub fn primary_reported(&mut self, header: &Header) {
+        let claimed = self.0.iter_mut().filter(|(slot, _)| has_slot(&header.slots, **slot));
+        claimed.for_each(|(_, offset)| *offset = header.offset.min(*offset));
+    }
+
+    /// Forgets the slots that have arrived or moved on. Returns whether there were any.
+    pub fn update(&mut self, view: &View) -> bool {
+        let (before, primary) = (self.0.len(), view.myself().replicaof);
+        let reached = view.replication.link_up.then_some(view.replication.offset);
+        self.0
+            .retain(|slot, offset| primary.is_some() && view.slots.owner(*slot) == primary && reached < Some(*offset));
+        self.0.len() < before
+    }
+
+    /// Returns the slots in ascending order.
+    pub fn slots(&self) -> Vec<Slot> {
+        self.0.keys().copied().collect()
+    }
+}
