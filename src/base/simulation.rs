@@ -190,6 +190,8 @@ rare_paths! {
     AofBackpressure,
     /// An AOF write waits for an fsync in progress.
     AofWritePostponed,
+    /// Under `appendfsync always`, the fsync thread synced an append.
+    AofFsyncDeferred,
     /// A write to the AOF failed.
     AofWriteFailed,
     /// An fsync of the AOF failed.

@@ -13,6 +13,7 @@
 //! Invariant: a base gets into the log only if the files behind it begin exactly at its cut. The thread sees to that itself: the
 //! bus core may hear of a failure after it has handed over the base.
 
+mod deferred;
 mod shared;
 mod thread;
 

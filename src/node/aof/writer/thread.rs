@@ -1,5 +1,6 @@
 //! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
 
+use super::deferred::Deferred;
 use super::{Event, Incr, Sizes, Task};
 use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
@@ -59,6 +60,7 @@ pub(super) struct Thread {
     /// The number of the last append, until it is written, postponed or has failed. Then it is `taken`, unless it has failed.
     appended: Option<u64>,
     taken: Option<u64>,
+    deferred: Deferred,
     /// Syncs under way.
     syncing: usize,
     /// Who waits for one.
@@ -125,6 +127,7 @@ impl Thread {
             buffer: Buffer::default(),
             appended: None,
             taken: None,
+            deferred: Deferred::default(),
             syncing: 0,
             tickets: Tickets::default(),
             synced_at: Instant::now(),
@@ -260,6 +263,10 @@ impl Thread {
             Task::Sync(ticket) => self.tickets.asked.push(ticket),
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
+                match &result {
+                    Err(error) if !self.deferred.is_empty() => exit_after_failed_sync(error),
+                    _ => self.taken = self.deferred.end_sync().max(self.taken),
+                }
                 self.report_sync(result, tickets);
             }
             Task::End => self.close(),
@@ -379,16 +386,21 @@ impl Thread {
     /// Writes what waits, unless a sync is under way and that is not urgent (`force`); then its clients' replies may
     /// leave.
     fn flush(&mut self, force: bool) {
-        if self.appended.is_none() && self.buffer.is_empty() {
-            return;
-        }
+        let defers = self.policy == Fsync::Always
+            && !self.spared
+            && (!self.deferred.is_empty() || !force && self.buffer.size > Threshold::InlineCommit.get());
         if self.file.is_none() {
             self.buffer.clear();
-        } else if force || !self.postpones() {
+        } else if !self.buffer.is_empty() && (force || !self.postpones()) {
             self.write();
+        }
+        let is_unsynced = self.synced != self.size || !self.deferred.is_empty();
+        if self.policy == Fsync::Always && !self.spared && is_unsynced && (force || !defers) {
+            self.sync_at_once();
         }
         match self.appended.take() {
             Some(number) if self.failing => self.tell_soon(Event::Unwritten(number)),
+            Some(number) if defers => self.deferred.push(number),
             number => self.taken = number.or(self.taken),
         }
     }
@@ -421,7 +433,6 @@ impl Thread {
             Ok(()) => {
                 self.taken(written);
                 self.fail(None);
-                self.sync_at_once();
             }
             Err(error) => {
                 RarePath::AofWriteFailed.reached();
@@ -447,26 +458,19 @@ impl Thread {
     }
 
     fn sync_at_once(&mut self) {
-        if self.policy != Fsync::Always || self.spared {
-            return;
-        }
         if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
-            RarePath::AofFsyncFailed.reached();
-            give_up(&format!(
-                "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
-            ));
+            exit_after_failed_sync(&error);
         }
         self.synced = self.size;
         self.synced_at = Instant::now();
     }
 
     fn sync_if_due(&mut self) {
-        let due = self.synced != self.size && !self.spared && self.syncing == 0;
-        match self.policy {
-            Fsync::EverySecond if due && self.synced_at.elapsed() >= Duration::from_secs(1) => self.begin_sync(),
-            // It was not always so.
-            Fsync::Always if due => self.sync_at_once(),
-            _ => {}
+        let is_periodic = self.policy == Fsync::EverySecond && self.synced != self.size && !self.spared;
+        let is_due = !self.deferred.is_empty() || is_periodic && self.synced_at.elapsed() >= Duration::from_secs(1);
+        if is_due && self.syncing == 0 {
+            RarePath::AofFsyncDeferred.reached_if(!self.deferred.is_empty());
+            self.begin_sync();
         }
     }
 
@@ -477,12 +481,16 @@ impl Thread {
 
     /// Has the other thread sync the file, and answer the tickets that this satisfies.
     fn begin_sync(&mut self) {
+        self.deferred.begin_sync();
         if let Some(file) = self.file.clone() {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
             let tickets = if self.is_whole() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
             // The other thread lives as long as this one.
             let _ = self.to_sync.send((file, tickets));
+        } else {
+            // The file was fsynced when it was closed.
+            self.taken = self.deferred.end_sync().max(self.taken);
         }
     }
 
@@ -570,6 +578,11 @@ fn write_as_much(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io:
         }
     }
     (written, Ok(()))
+}
+
+fn exit_after_failed_sync(error: &io::Error) -> ! {
+    RarePath::AofFsyncFailed.reached();
+    give_up(&format!("Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."))
 }
 
 /// There is no way on: what was promised can't be kept.
