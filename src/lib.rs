@@ -29,6 +29,7 @@
 //! | the event loops | [`cores::data_core`], [`cores::bus`] |
 //! | a write's path to the AOF and replicas | [`data::plane::replication`], [`replication::commit`], [`cores::commit`], [`node::aof`] |
 //! | a replica's path from the socket to the stores | [`cores::stream`], [`replication::apply_queue`], [`replication::upstream`] |
+//! | saving and loading | [`node::snapshot_file`], [`node::loader`], [`data::load`] |
 //! | gossip, failover, slot ownership | [`cluster`] |
 //! | startup; CONFIG, SAVE, slot migration | [`node::boot`]; [`node::controller`] |
 //! | directives; metrics and the status page | [`node::config::table`]; [`node::http`] |

@@ -1,34 +1,34 @@
 //! The checksum of Redis's serialised data: CRC-64 with the polynomial of Jones.
 
-use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use crc_fast::{CrcAlgorithm, Digest};
 
-static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9;
 
 /// The checksum of bytes that come in pieces.
 #[derive(Clone)]
-pub struct Checksum(Digest<'static, u64, Table<16>>);
+pub struct Checksum(Box<Digest>);
 
 impl Default for Checksum {
     fn default() -> Self {
-        Checksum(CRC.digest())
+        Checksum(Box::new(Digest::new(CrcAlgorithm::Crc64Redis)))
     }
 }
 
 impl Checksum {
-    /// Goes on with `bytes`.
+    /// Appends `bytes`.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The checksum so far.
+    /// Returns the checksum so far.
     pub fn value(&self) -> u64 {
-        self.0.clone().finalize()
+        self.0.finalize()
     }
 }
 
-/// The checksum of `bytes`.
+/// Returns the checksum of `bytes`.
 pub fn checksum(bytes: &[u8]) -> u64 {
-    CRC.checksum(bytes)
+    crc_fast::checksum(CrcAlgorithm::Crc64Redis, bytes)
 }
 
 /// Returns the checksum of two concatenated strings, given their checksums and the `length` of the second.
@@ -53,7 +53,7 @@ const fn multiply(mut one: u64, mut other: u64) -> u64 {
     let mut product = 0;
     while one != 0 {
         product ^= other * (one >> 63);
-        (one, other) = (one << 1, (other >> 1) ^ (CRC_64_REDIS.poly.reverse_bits() * (other & 1)));
+        (one, other) = (one << 1, (other >> 1) ^ (POLYNOMIAL.reverse_bits() * (other & 1)));
     }
     product
 }

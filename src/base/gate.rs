@@ -69,7 +69,7 @@ mod tests {
         let (continuation, second) = (first.clone(), gate.enter());
         gate.wait('b');
         drop(first);
-        assert_eq!(gate.release(), []);
+        assert!(gate.release().is_empty());
         drop(continuation);
         assert_eq!((gate.release(), gate.release()), (vec!['a'], vec![]));
         let _third = gate.enter();

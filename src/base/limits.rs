@@ -111,6 +111,9 @@ pub const FLUSH_OUTPUT: usize = 1024 * 1024;
 /// Memory of the per-turn arena that is kept from turn to turn.
 pub const KEEP_ARENA: usize = 4 * 1024 * 1024;
 
+/// Connections that core 0 accepts from a shared port in one turn. If there are more, the other cores help.
+pub const ACCEPT_BURST: usize = 32;
+
 /// Messages taken in a turn, for each thread there is.
 pub const MESSAGES_PER_TURN: usize = 64;
 
@@ -144,11 +147,17 @@ pub const BACKLOG_BLOCK: usize = 16 * 1024;
 /// Bytes of its primary's stream, not handed to the cores yet, from which a replica does not read on.
 pub const LINK_INPUT: usize = 2 * 1024 * 1024;
 
+/// The same while the replica loads a snapshot. Only a disk-based sync sends the stream that early.
+pub const EARLY_INPUT: usize = 256 << 20;
+
 /// Bytes that a replica still reads of its primary when it is promoted: more than the sockets of both sides hold.
 pub const LAST_WORDS: usize = 64 * 1024 * 1024;
 
 /// Bytes that wait for the socket of a replica, from which it gets no more.
 pub const LINK_OUTPUT: usize = 256 * 1024;
+
+/// Bytes of the stream that wait in memory during a full sync, before the rest is spooled to disk.
+pub const SPOOL_FROM: usize = 32 << 20;
 
 /// Unsent bytes of a slot migration at which backpressure starts.
 pub const EXPORT_WINDOW: usize = 8 * LINK_OUTPUT;
@@ -166,14 +175,20 @@ pub const WRITTEN_AT_ONCE: usize = if cfg!(test) { 600 } else { 128 * 1024 };
 /// Bytes of one piece of memory that are given back to the system at once.
 pub const FREED_AT_ONCE: usize = 1 << 20;
 
-/// Parts of a snapshot that each core may make before those it made are taken.
-pub const PARTS_AHEAD: usize = 16;
+/// Bytes of a snapshot that a core collects over several steps, and delivers as one chunk.
+pub const SNAPSHOT_CHUNK: usize = 512 * 1024;
+
+/// Chunks that each core may have in flight.
+pub const PARTS_AHEAD: usize = 3;
 
 /// Bytes of AOF commands that are split into windows at once.
 pub const AOF_READ_BATCH: usize = 64 * 1024;
 
 /// Bytes read at once from a snapshot file.
 pub const LOAD_PIECE: usize = 1 << 20;
+
+/// Bytes of a snapshot file that are written at once with `O_DIRECT`.
+pub const DIRECT_BLOCK: usize = 2 << 20;
 
 /// Pieces of a primary's snapshot that may wait for the loader thread.
 pub const LOAD_QUEUE: usize = 32;
@@ -269,7 +284,13 @@ pub const NEXT_STEP_NS: u64 = 1_500_000;
 /// Bytes, about, that MIGRATE serialises in one turn and sends within one timeout. Source: Redis 7.0 `migrateCommand`.
 pub const MIGRATE_PIECE: usize = 64 * 1024;
 
-/// Bytes of a core's snapshot that may wait to be taken away; beyond, the snapshot is lost.
+/// A core's snapshot may keep this fraction of the store's size in old data, before writers wait.
+pub const SNAPSHOT_SHARE: usize = 16;
+
+/// The minimum of that budget, in bytes.
+pub const SNAPSHOT_BUDGET: usize = 4 << 20;
+
+/// Bytes by which a core may exceed that budget while its snapshot frees nothing.
 pub const SNAPSHOT_WAITING: usize = 256 * 1024 * 1024;
 
 /// Bytes, about, that a store keeps of fields which its hashes share.

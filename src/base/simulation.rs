@@ -74,6 +74,8 @@ thresholds! {
     LinkInput: LINK_INPUT >= 1,
     /// Also the size of a send, so it bounds throughput.
     LinkOutput: LINK_OUTPUT >= 64,
+    SpoolFrom: SPOOL_FROM >= 1,
+    AcceptBurst: ACCEPT_BURST >= 1,
     MaxUnsent: MAX_UNSENT >= 1,
     PublishAhead: PUBLISH_AHEAD >= 1,
     ProxyWindow: PROXY_WINDOW >= 1,
@@ -91,6 +93,9 @@ thresholds! {
     SnapshotPart: SNAPSHOT_PART >= 1024,
     WrittenAtOnce: WRITTEN_AT_ONCE >= 64,
     PartsAhead: PARTS_AHEAD >= 1,
+    SnapshotChunk: SNAPSHOT_CHUNK >= 64,
+    /// The whole budget and `SNAPSHOT_WAITING` scale with it.
+    SnapshotBudget: SNAPSHOT_BUDGET >= 16,
     /// `replication` asserts more than one.
     PiecesUnderWay: PIECES_UNDER_WAY >= 2,
     /// A turn applies at least one window.
@@ -117,6 +122,8 @@ thresholds! {
     LoadPiece: LOAD_PIECE >= 16,
     /// The loader wakes the bus core after each half.
     LoadQueue: LOAD_QUEUE >= 2,
+    /// It bounds throughput.
+    DirectBlock: DIRECT_BLOCK >= 512,
 }
 
 impl Threshold {
@@ -204,8 +211,16 @@ rare_paths! {
     AofRewriteFailed,
     /// A snapshot serialized a value because it was about to change.
     SnapshotPreservedValue,
+    /// Writes are held because a snapshot has exceeded its memory budget.
+    SnapshotBackpressure,
     /// A snapshot step ended inside a large value.
     SnapshotValueInPieces,
+    /// A snapshot file bypassed the page cache.
+    DirectWrite,
+    /// The start of an RDB record straddled two blocks.
+    RecordAcrossBlocks,
+    /// An empty replica loaded a snapshot while storing it.
+    LoadedWhileReceiving,
     /// A primary accepted a partial resynchronization.
     PartialResync,
     /// A primary refused a partial resynchronization for lack of backlog.
@@ -214,6 +229,10 @@ rare_paths! {
     DisklessFullSync,
     /// A primary began to write a snapshot file for a replica.
     DiskFullSync,
+    /// A primary spooled the stream for a synchronizing replica.
+    StreamSpooled,
+    /// A data core helped to accept a burst of connections.
+    AcceptShared,
     /// A replica was disconnected for exceeding its output limit.
     ReplicaOutputLimit,
     /// A replica stopped reading its primary's stream because its cores are behind.

@@ -214,6 +214,8 @@ pub struct Settings {
     pub rdb_skip_unsupported_keys: bool,
     /// `rdb-key-save-delay`, in microseconds a key; less than 0: one for so many keys.
     pub rdb_key_save_delay: i64,
+    /// `snapshot-memory-budget`.
+    pub snapshot_memory_budget: usize,
     /// `key-load-delay`, the same.
     pub key_load_delay: i64,
     /// Whether writes are logged to disk.
@@ -389,6 +391,7 @@ impl Default for Settings {
             rdb_skip_unsupported_keys: false,
             rdb_checksum: true,
             rdb_key_save_delay: 0,
+            snapshot_memory_budget: 0,
             key_load_delay: 0,
             appendonly: false,
             appendfsync: Fsync::EverySecond,

@@ -7,13 +7,14 @@ use crate::data::plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
-use socket2::Socket;
+use socket2::SockRef;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
 
 /// Maximum consecutive accepts per listener. Turns are long during a connection storm, and an overflow of the listen
 /// backlog costs a client a second.
-const AT_ONCE: usize = 512;
+pub(crate) const AT_ONCE: usize = 512;
 
 /// Descriptors that data cores leave free for snapshots, the AOF, nodes.conf and the server log.
 pub const SPARE_DESCRIPTORS: u64 = 32;
@@ -27,7 +28,7 @@ pub(crate) fn is_spare(fd: &impl AsRawFd) -> bool {
 /// A set of listeners behind one pollable descriptor.
 pub struct Acceptor {
     epoll: OwnedFd,
-    listeners: Vec<(Socket, ListenerKind)>,
+    listeners: Vec<(Arc<OwnedFd>, ListenerKind)>,
 }
 
 impl Acceptor {
@@ -51,10 +52,9 @@ impl Acceptor {
             let _ = epoll::delete(&self.epoll, &listener);
         }
         for ClientListener { listener, kind } in listeners {
-            let listener = Socket::from(listener);
-            listener.set_nonblocking(true)?;
+            SockRef::from(&listener).set_nonblocking(true)?;
             epoll::add(&self.epoll, &listener, EventData::new_u64(0), EventFlags::IN)?;
-            self.listeners.push((listener, kind));
+            self.listeners.push((listener.into(), kind));
         }
         Ok(())
     }
@@ -70,30 +70,41 @@ impl Acceptor {
     ///
     /// If accepting fails, for example without free descriptors. The caller should retry later.
     pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, ListenerKind)) -> io::Result<()> {
-        let mut trouble = Ok(());
+        self.for_each_listener(|listener, kind| accept(listener, AT_ONCE, |fd| on_accept(fd, kind)).map(drop))
+    }
+
+    /// Calls `accept` for each listener. Removes those that were shut down for replacement, and returns any other error.
+    pub(crate) fn for_each_listener(
+        &mut self,
+        mut accept: impl FnMut(&Arc<OwnedFd>, ListenerKind) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut result = Ok(());
         self.listeners.retain(|(listener, kind)| {
-            for _ in 0..AT_ONCE {
-                match listener.accept() {
-                    Ok((socket, _)) => on_accept(socket.into(), *kind),
-                    Err(error) if ended_before_accepted(&error) => {}
-                    Err(error) => match error.kind() {
-                        ErrorKind::WouldBlock => break,
-                        // The listener was shut down for replacement.
-                        ErrorKind::InvalidInput => {
-                            let _ = epoll::delete(&self.epoll, listener);
-                            return false;
-                        }
-                        _ => {
-                            trouble = Err(error);
-                            break;
-                        }
-                    },
+            match accept(listener, *kind) {
+                Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                    let _ = epoll::delete(&self.epoll, listener);
+                    return false;
                 }
+                Err(error) => result = Err(error),
+                Ok(()) => {}
             }
             true
         });
-        trouble
+        result
     }
+}
+
+/// Accepts up to `most` connections. Returns whether more may be pending.
+pub(crate) fn accept(listener: &OwnedFd, most: usize, mut on_accept: impl FnMut(OwnedFd)) -> io::Result<bool> {
+    for _ in 0..most {
+        match SockRef::from(listener).accept() {
+            Ok((socket, _)) => on_accept(socket.into()),
+            Err(error) if ended_before_accepted(&error) => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
 }
 
 /// Returns whether an error affects only one connection, so that accepting can continue. Such connections must not lock

@@ -42,7 +42,6 @@ pub struct DataCore {
     accept_paused: bool,
     /// Whether accepting failed and must be tried again.
     accept_failed: bool,
-    next_core: u16,
     /// The rings of the data cores, to wake them.
     rings: Vec<RawFd>,
     bus_waker: Waker,
@@ -70,8 +69,8 @@ pub struct DataCore {
     /// A time by which the writes behind this turn's replies were in the core's log, or `u64::MAX` if they are not yet.
     logged_by: u64,
     stopping: bool,
-    clients_reported: usize,
-    connections: Vec<usize>,
+    /// This core's part of the node's client count.
+    clients_counted: usize,
     policy: WaitPolicy,
     /// Sockets to close once this turn's replies have left.
     to_close: Vec<Socket>,
@@ -111,7 +110,6 @@ pub struct Parts {
 impl DataCore {
     /// Creates a data core.
     pub fn new(parts: Parts) -> DataCore {
-        let cores = parts.rings.len();
         DataCore {
             plane: parts.plane,
             ring: parts.ring,
@@ -120,7 +118,6 @@ impl DataCore {
             acceptor: parts.acceptor,
             accept_paused: true,
             accept_failed: false,
-            next_core: 0,
             rings: parts.rings,
             bus_waker: parts.bus_waker,
             wake_socket: parts.wake_socket,
@@ -140,8 +137,7 @@ impl DataCore {
             idle_since: u64::MAX,
             logged_by: u64::MAX,
             stopping: false,
-            clients_reported: 0,
-            connections: vec![0; cores],
+            clients_counted: 0,
             policy: WaitPolicy::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
@@ -345,23 +341,18 @@ impl DataCore {
                 _ => {}
             }
             match message {
-                Message::Adopt(new) => {
-                    self.adopt(*new);
-                    // Core 0 counted this client in advance, so report the count even if it was rejected.
-                    self.clients_reported = usize::MAX;
-                }
+                Message::Accept(listener, kind) => self.help_accept(&listener, kind),
+                Message::Adopt(new) => self.adopt_admitted(*new),
                 Message::Relocate(connection) => self.take_connection(from, *connection),
                 Message::Attach(link, ring) => {
                     self.port.attach(*link);
                     self.rings.push(ring);
-                    self.connections.push(0);
                     return Ok(false);
                 }
                 Message::Listen(share) => self.acceptor.replace(share),
                 Message::Notice(Notice::Stop) => self.stopping = true,
                 Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
                 Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
-                Message::Notice(Notice::Clients(count)) => self.connections[usize::from(from.0)] = count,
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
@@ -411,17 +402,6 @@ impl DataCore {
         }
         self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
         self.plane.tick(&self.bump)
-    }
-
-    /// Reports the client count to core 0, which enforces `maxclients`.
-    fn report_client_count(&mut self) {
-        let clients = self.plane.clients.len();
-        if self.plane.core().0 == 0 {
-            self.connections[0] = clients;
-        } else if clients != self.clients_reported {
-            self.clients_reported = clients;
-            self.plane.outbox.queue().push((ThreadId(0), Message::Notice(Notice::Clients(clients))));
-        }
     }
 
     /// Executes the plane's pending actions.

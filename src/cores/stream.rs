@@ -4,5 +4,6 @@
 //! them ([`replica_links`](super::bus::replica_links)).
 
 pub mod reader;
+pub mod spool;
 pub mod transport;
 pub mod writer;

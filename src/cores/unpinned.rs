@@ -1,29 +1,61 @@
-//! Background threads that the bus core starts. They would otherwise inherit its CPU, and compete with gossip for it.
+//! Places background threads. They would otherwise inherit the bus core's CPU, and compete with gossip for it.
 
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use crate::base::lock::lock;
+use rustix::thread::{CpuSet, sched_setaffinity};
 use std::io;
-use std::sync::OnceLock;
+use std::sync::Mutex;
 
-/// The CPUs of the process, if the bus core is pinned.
-static CPUS: OnceLock<CpuSet> = OnceLock::new();
-
-/// Remembers the CPUs of this thread, which is about to be pinned.
-pub fn remember_cpus() {
-    if let Ok(cpus) = sched_getaffinity(None) {
-        CPUS.get_or_init(|| cpus);
-    }
+/// The CPUs for background threads. An empty list leaves a thread's affinity as it is.
+#[derive(Debug, PartialEq)]
+pub struct Placement {
+    /// For any thread.
+    pub general: Vec<usize>,
+    /// For each data core, those of its NUMA node.
+    pub near: Vec<Vec<usize>>,
 }
 
-/// Starts a detached thread that may run on all those CPUs.
+static PLACEMENT: Mutex<Placement> = Mutex::new(Placement { general: Vec::new(), near: Vec::new() });
+
+/// Sets the CPUs of the threads that start from now on.
+pub fn configure(placement: Placement) {
+    *lock(&PLACEMENT) = placement;
+}
+
+/// Makes the calling thread a background thread.
+pub fn enter() {
+    restrict(&lock(&PLACEMENT).general);
+}
+
+/// Starts a detached background thread.
 ///
 /// # Errors
 /// If the thread cannot be created.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let run = move || {
-        if let Some(Err(error)) = CPUS.get().map(|cpus| sched_setaffinity(None, cpus)) {
-            log::debug!("A background thread shares the bus core's CPU: {error}");
-        }
+        enter();
         work();
     };
     std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+}
+
+/// Starts one on the NUMA node of a data core, which then holds the memory that it touches first.
+///
+/// # Errors
+/// If the thread cannot be created.
+pub fn spawn_near(core: usize, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let cpus = lock(&PLACEMENT).near.get(core).cloned().unwrap_or_default();
+    spawn(name, move || {
+        restrict(&cpus);
+        work();
+    })
+}
+
+fn restrict(cpus: &[usize]) {
+    let mut set = CpuSet::new();
+    cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU).for_each(|cpu| set.set(*cpu));
+    if !cpus.is_empty()
+        && let Err(error) = sched_setaffinity(None, &set)
+    {
+        log::debug!("Setting the CPUs of a background thread failed: {error}");
+    }
 }

@@ -1,23 +1,31 @@
-//! From a stream to stores: what a node loads at its start, and a replica at a full sync.
+//! Builds new stores from an RDB stream, at startup and in a full sync. The stores that serve are not touched.
 //!
-//! A [`Loader`] makes new stores, one for each data core, and touches none that serve: so it can run on any thread, and
-//! the stores change hands when all is there.
+//! ```text
+//! blocks -> Splitter: record boundaries, slots, checksum -> a ShardLoader per data core -> Loaded
+//! ```
+//!
+//! [`Loader`] runs these steps on one thread, and `node::load` on many.
 
-use crate::base::escape;
-use crate::base::ids::{CoreId, Db};
-use crate::base::user_data;
+mod batch;
+mod carry;
+mod shard;
+mod splitter;
+
+use crate::base::ids::Db;
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
-use crate::data::rdb::read::{Item, Leniency, Reader, Record};
-use crate::data::rdb::value::Built;
-use crate::data::rdb::{Error, shown};
-use crate::data::store::{Deadline, Store, StoreOptions};
-use crate::data::types::value::Object;
+use crate::data::rdb::Error;
+use crate::data::rdb::parser::Parser;
+use crate::data::rdb::read::Leniency;
+use crate::data::store::Store;
 use crate::slot::owner::OwnerMap;
-use std::sync::Arc;
+pub use batch::Batch;
+use bytes::Bytes;
+pub use shard::ShardLoader;
+pub use splitter::Splitter;
 
-/// Empty keys that the log names, of all that a file has; and as many of those left out.
-const KEYS_TOLD: u64 = 10;
+/// How many empty or unsupported keys are logged by name.
+const KEYS_LOGGED: u64 = 10;
 
 /// What the stores are to be like.
 #[derive(Clone)]
@@ -43,7 +51,12 @@ pub fn leniency(settings: &Settings) -> Leniency {
     Leniency { any_version: settings.rdb_any_version, skips: settings.rdb_skip_unsupported_keys }
 }
 
+fn parser(plan: &Plan, settings: &Settings) -> Parser {
+    Parser::new(settings.encodings, plan.hasher).lenient(leniency(settings))
+}
+
 /// What was loaded.
+#[derive(Default)]
 pub struct Loaded {
     /// The stores, by core.
     pub stores: Vec<Store>,
@@ -80,116 +93,50 @@ pub struct Facts {
     pub diverged: bool,
 }
 
-/// See the module's description.
+/// Loads a stream on the caller's thread.
 pub struct Loader {
-    plan: Plan,
-    databases: usize,
-    reader: Reader,
-    loaded: Loaded,
+    splitter: Splitter,
+    shards: Vec<ShardLoader>,
+    received: u64,
+    rest: Vec<u8>,
 }
 
 impl Loader {
-    /// A loader that has got nothing yet.
+    /// Starts a stream.
     pub fn new(plan: Plan, settings: &Settings) -> Loader {
-        let store = |core| {
-            let seed = plan.seed ^ core as u64;
-            let options = StoreOptions { databases: settings.databases, hasher: plan.hasher, seed };
-            let mut store = Store::new(options);
-            store.configure(settings);
-            store
-        };
-        Loader {
-            databases: settings.databases,
-            reader: Reader::new(settings.encodings, plan.hasher, settings.rdb_checksum).lenient(leniency(settings)),
-            loaded: Loaded {
-                stores: (0..plan.cores).map(store).collect(),
-                functions: Vec::new(),
-                facts: Facts::default(),
-                keys: 0,
-                expired: Vec::new(),
-                empty: 0,
-                skipped: 0,
-            },
-            plan,
-        }
+        let shards = (0..plan.cores).map(|core| ShardLoader::new(core, plan.clone(), settings)).collect();
+        Loader { splitter: Splitter::new(&plan, settings), shards, received: 0, rest: Vec::new() }
     }
 
-    /// Takes the next bytes; true: that was all, [`finish`](Loader::finish) it. After an error the loader is of no more use.
+    /// Loads the next bytes, and returns whether the stream has ended. After an error, the loader must not be used again.
     pub fn push(&mut self, bytes: &[u8]) -> Result<bool, Error> {
-        self.reader.push(bytes);
-        while let Some(item) = self.reader.item()? {
-            match item {
-                Item::Aux(name, value) => self.loaded.facts.learn(&name, &value),
-                Item::Function(source) => self.loaded.functions.push(source),
-                Item::Record(record) => self.insert(record)?,
-                Item::Skipped(db, key, what) => {
-                    self.loaded.skipped += 1;
-                    if self.loaded.skipped <= KEYS_TOLD {
-                        log::warn!("Left out key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
-                    }
-                }
-                Item::End => return Ok(true),
-            }
+        let (batches, result) = self.splitter.push(&Bytes::copy_from_slice(bytes));
+        self.shards.iter_mut().zip(&batches).try_for_each(|(shard, batch)| shard.push(batch))?;
+        if result == Ok(true) {
+            self.rest.extend_from_slice(&bytes[self.splitter.position().saturating_sub(self.received) as usize..]);
         }
-        Ok(false)
+        self.received += bytes.len() as u64;
+        result
     }
 
-    /// Bytes loaded so far.
+    /// Returns the number of bytes loaded.
     pub fn position(&self) -> u64 {
-        self.reader.position()
+        self.splitter.position()
     }
 
-    /// Keys loaded so far.
+    /// Returns the number of keys loaded.
     pub fn keys(&self) -> u64 {
-        self.loaded.keys
+        self.shards.iter().map(ShardLoader::keys).sum()
     }
 
-    /// Returns what came after the end.
+    /// Returns the bytes after the end of the stream.
     pub fn rest(&self) -> &[u8] {
-        self.reader.rest()
+        &self.rest
     }
 
-    /// Returns what was loaded, if the end was reached.
+    /// Returns what was loaded, if the stream has ended.
     pub fn finish(self) -> Result<Loaded, Error> {
-        if self.reader.is_ended() { Ok(self.loaded) } else { Err(Error::Truncated) }
-    }
-
-    fn insert(&mut self, record: Record) -> Result<(), Error> {
-        let Record { db, key: bytes, value, deadline, idle, frequency } = record;
-        if db.index() >= self.databases {
-            return Err(Error::Databases(self.databases));
-        }
-        let Built::Value(value) = value else {
-            if self.loaded.empty < KEYS_TOLD {
-                log::info!("Loading RDB: skipping empty key: {}", user_data::show(escape::line(&bytes[..])));
-            }
-            self.loaded.empty += 1;
-            return Ok(());
-        };
-        let now = self.plan.now;
-        if !self.plan.keep_expired && deadline.is_some_and(|deadline| deadline < now) {
-            self.loaded.expired.push((db, bytes));
-            return Ok(());
-        }
-        let key = self.plan.hasher.key(&bytes);
-        let CoreId(core) = self.plan.owners.of(key.slot);
-        let store = &mut self.loaded.stores[usize::from(core)];
-        // With time 0 nothing is past its deadline.
-        if !self.plan.replace && store.peek(db, &key, 0).is_some() {
-            return Err(Error::Duplicate { db, key: bytes });
-        }
-        let deadline = deadline.map_or(Deadline::Clear, Deadline::At);
-        let handle = match value {
-            Object::String(value) => store.set_string_owned(db, &key, Arc::unwrap_or_clone(value), deadline, now),
-            object => store.set_object(db, &key, object, deadline, now),
-        };
-        match (store.clock.is_lfu(), frequency, idle) {
-            (true, Some(frequency), _) => store.set_frequency(handle, frequency, now),
-            (false, _, Some(idle)) => store.set_idle_seconds(handle, idle, now),
-            _ => {}
-        }
-        self.loaded.keys += 1;
-        Ok(())
+        self.splitter.finish(self.shards)
     }
 }
 
@@ -208,3 +155,6 @@ impl Facts {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -96,6 +96,27 @@ impl<const N: usize> SharedStats<N> {
     }
 }
 
+/// A count that threads raise only up to a limit.
+#[derive(Clone, Default)]
+pub struct Quota(Arc<AtomicU64>);
+
+impl Quota {
+    /// Adds one, unless that would exceed `limit`. Returns whether it did.
+    pub fn try_take(&self, limit: usize) -> bool {
+        self.0
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit as u64).then(|| count + 1))
+            .is_ok()
+    }
+
+    /// Changes the caller's part of the count.
+    #[inline]
+    pub fn replace(&self, old: usize, new: usize) {
+        if old != new {
+            self.0.fetch_add((new as u64).wrapping_sub(old as u64), Ordering::Relaxed);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -21,7 +21,6 @@ use crate::cores::bus::driver;
 use crate::cores::bus::driver::Signal;
 use crate::cores::clock;
 use crate::cores::commit::GroupCommit;
-use crate::cores::unpinned;
 use crate::cores::wake::{self, Waker};
 use crate::data::key::KeyHasher;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
@@ -112,6 +111,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let usable = std::thread::available_parallelism().map_or(1, NonZero::get).min(cpus.len()).max(1);
     let cores = config.data_cores(usable);
+    config.fit_to_machine(usable);
     let owners = OwnerMap::new(cores, config.has_core_ports());
     let mut random = Xoshiro256PlusPlus::seed_from_u64(os_seed()?);
     open_files::raise_limits(&mut config);
@@ -222,7 +222,6 @@ fn registry(config: &Config) -> &'static Registry {
 }
 
 fn pin_bus_core(cpu: usize) {
-    unpinned::remember_cpus();
     if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
         log::warn!("The bus core can't be pinned to CPU {cpu}: not permitted. Running unpinned.");
     }

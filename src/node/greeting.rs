@@ -19,7 +19,7 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     );
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
     log::info!("{}", node_state(config, users));
-    for warning in unread_log(config).into_iter().chain(config.memory_warning()) {
+    for warning in unread_log(config).into_iter().chain(config.memory_warning()).chain(config.capacity_warning()) {
         log::warn!("{warning}");
     }
     if cores > cpus {

@@ -1,32 +1,32 @@
-//! Loads a snapshot into new stores beside the bus core's thread and the data cores, which go on meanwhile.
+//! Loads a primary's snapshot into new stores on background threads.
 //!
 //! ```text
-//! with a spool:  bytes -> file, whole and sound -> Kept: the old data may go -> new stores -> the file gets its name
-//! without:       bytes -> new stores
+//! with a spool:    bytes -> file, verified -> Kept: the old data may go -> new stores -> rename the file
+//! and no old data: bytes -> file and new stores at once -> Kept -> rename the file
+//! without a spool: bytes -> new stores
 //! ```
 //!
-//! The bytes go to the thread over a bounded channel; it rings the bus core's bell when there is room again and when it has
-//! something to tell. When the value is dropped the thread ends, and what it had kept or loaded is deleted there.
+//! The bytes reach the thread through a bounded channel. It wakes the bus core when there is room again, and for each event.
+//! Dropping the handle ends the threads, which delete what they have written and built.
 
+use super::bulk_file::{BulkFile, Policy};
 use super::folder;
-use crate::base::simulation::Threshold;
+use super::load::{Pool, load_file};
+use super::progress::ProgressLog;
+use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::settings::Settings;
 use crate::cores::unpinned;
 use crate::cores::wake::Waker;
-use crate::data::load::{Loaded, Loader, Plan, leniency};
-use crate::data::rdb::check::Check;
-use crate::node::snapshot_file::microseconds;
+use crate::data::load::{Loaded, Plan, Splitter};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Seek};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, channel, sync_channel};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-/// Bytes after which what was kept so far is synced. Source: Redis 7.0 `REPL_MAX_WRITTEN_BEFORE_FSYNC`.
-const SYNC_EVERY: usize = 8 << 20;
+const CANCELLED: &str = "loading was cancelled";
 
 /// The file in which a snapshot is kept until it is whole.
 pub struct Spool {
@@ -34,6 +34,8 @@ pub struct Spool {
     pub unfinished: PathBuf,
     /// The name that it gets when it was loaded; none: it goes.
     pub path: Option<PathBuf>,
+    /// Whether the node has no keys, so that the snapshot can be loaded while it arrives.
+    pub is_node_empty: bool,
 }
 
 /// What the thread has to tell.
@@ -76,23 +78,26 @@ impl SnapshotLoader {
         let wanted = Arc::new(());
         let kept = spool.map(|spool| Kept::create(spool, Arc::downgrade(&wanted))).transpose()?;
         unpinned::spawn("loader", move || {
+            let (mut progress, mut received) = (ProgressLog::start(), 0);
             let mut incoming = incoming.iter().enumerate().map(|(count, bytes)| {
+                received += bytes.len() as u64;
+                progress.report("Receiving the primary's snapshot", received >> 20, 0, "MiB");
                 if count % (Threshold::LoadQueue.get() / 2) == 0 {
                     waker.ring();
                 }
                 bytes
             });
-            let (loader, delay) = (Loader::new(plan, &settings), settings.key_load_delay);
+
             let tell = |event| {
                 // Nobody listens any more if the snapshot is not wanted.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
             let result = match kept {
-                Some(kept) => kept.load(&mut incoming, (loader, delay), Check::new(leniency(&settings)), &tell),
-                None => load(incoming.map(Ok), loader, delay).map(|loaded| (loaded, false)),
+                Some(kept) => kept.load(&mut incoming, &plan, &settings, &tell),
+                None => load(incoming, &plan, &settings).map(|loaded| (loaded, false)),
             };
-            tell(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(loaded, saved)));
+            tell(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
         })?;
         Ok(SnapshotLoader {
             bytes: Some(bytes),
@@ -161,29 +166,19 @@ impl SnapshotLoader {
     }
 }
 
-/// Loads what comes; each key takes `delay` µs longer than it needs.
-fn load(
-    pieces: impl Iterator<Item = io::Result<Bytes>>,
-    mut loader: Loader,
-    delay: i64,
-) -> Result<Box<Loaded>, String> {
-    for piece in pieces {
-        let before = loader.keys();
-        let over = loader.push(&piece.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
-        let sleep = microseconds((loader.keys() - before) as usize, delay);
-        if sleep > 0 {
-            std::thread::sleep(Duration::from_micros(sleep));
-        }
-        if over {
+fn load(blocks: impl Iterator<Item = Bytes>, plan: &Plan, settings: &Settings) -> Result<Loaded, String> {
+    let mut pool = Pool::start(plan, settings)?;
+    for block in blocks {
+        if pool.push(&block)? {
             break;
         }
     }
-    loader.finish().map(Box::new).map_err(|error| error.to_string())
+    pool.finish()
 }
 
 /// A snapshot in a file. It goes with this value, unless it got its name.
 struct Kept {
-    file: File,
+    file: Arc<File>,
     spool: Spool,
     /// Whether it is wanted still.
     wanted: Weak<()>,
@@ -192,29 +187,43 @@ struct Kept {
 impl Kept {
     fn create(spool: Spool, wanted: Weak<()>) -> io::Result<Kept> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&spool.unfinished)?;
-        Ok(Kept { file, spool, wanted })
+        Ok(Kept { file: file.into(), spool, wanted })
     }
 
-    /// Keeps what comes until an empty piece says that all is there, loads it after the next one, and gives the file its name:
-    /// from then on the disk has the new data, before that the old. Returns whether it has the name, too.
+    /// Stores the snapshot and loads it. An empty block marks its end, and another that the old data is gone. Also returns whether
+    /// the file has replaced the node's RDB file.
     fn load(
         mut self,
         incoming: &mut impl Iterator<Item = Bytes>,
-        (loader, delay): (Loader, i64),
-        check: Check,
+        plan: &Plan,
+        settings: &Settings,
         tell: &impl Fn(Event),
-    ) -> Result<(Box<Loaded>, bool), String> {
-        let unwanted = || "loading was cancelled".to_owned();
-        self.keep(incoming, check)?;
+    ) -> Result<(Loaded, bool), String> {
+        // The old data is deleted only for a snapshot that is intact.
+        let strict = Settings { rdb_checksum: true, ..settings.clone() };
+        let (loaded, size) = if self.spool.is_node_empty && settings.key_load_delay == 0 {
+            RarePath::LoadedWhileReceiving.reached();
+            let mut pool = Pool::start(plan, &strict)?;
+            let size = self.store(incoming, false, |block| pool.push(block))?;
+            (Some(pool.finish()?), size)
+        } else {
+            let mut splitter = Splitter::new(plan, &strict);
+            let size = self.store(incoming, true, |block| splitter.push(block).1.map_err(|error| error.to_string()))?;
+            splitter.finish([]).map_err(|error| error.to_string())?;
+            (None, size)
+        };
         tell(Event::Kept);
-        incoming.next().ok_or_else(unwanted)?;
-        let file = &mut self.file;
-        let read = std::iter::from_fn(|| {
-            let mut piece = vec![0; Threshold::LoadPiece.get()];
-            file.read(&mut piece).map(|length| (length > 0).then(|| Bytes::from(piece).slice(..length))).transpose()
-        });
-        let loaded = load(read, loader, delay)?;
-        self.wanted.upgrade().ok_or_else(unwanted)?;
+        incoming.next().ok_or(CANCELLED)?;
+        let mut log = ProgressLog::start();
+        let mut progress = |bytes: u64| {
+            log.report("Loading the primary's snapshot", bytes >> 20, size >> 20, "MiB");
+            self.wanted.upgrade().map(drop).ok_or_else(|| CANCELLED.to_owned())
+        };
+        let loaded = match loaded {
+            Some(loaded) => loaded,
+            None => load_file(&self.file, plan, settings, &mut progress)?.0,
+        };
+        progress(size)?;
         let saved = self.give_name().unwrap_or_else(|error| {
             log::error!("Cannot replace the local RDB file with the primary's snapshot: {error}");
             false
@@ -222,24 +231,24 @@ impl Kept {
         Ok((loaded, saved))
     }
 
-    fn keep(&mut self, incoming: &mut impl Iterator<Item = Bytes>, mut check: Check) -> Result<(), String> {
+    /// Passes each block to `parse`, and writes it to the file. Returns the file's size.
+    fn store(
+        &self,
+        incoming: &mut impl Iterator<Item = Bytes>,
+        is_read_soon: bool,
+        mut parse: impl FnMut(&Bytes) -> Result<bool, String>,
+    ) -> Result<u64, String> {
         let failed = |error: io::Error| format!("cannot write the snapshot to disk: {error}");
-        let mut unsynced = 0;
+        let (mut file, mut size) = (BulkFile::new(self.file.clone(), Policy { syncs: true, is_read_soon }), 0);
         loop {
-            let piece = incoming.next().ok_or("loading was cancelled")?;
-            if piece.is_empty() {
-                break;
+            let block = incoming.next().ok_or(CANCELLED)?;
+            if block.is_empty() {
+                return file.finish().and_then(|()| (&*self.file).rewind()).map(|()| size).map_err(failed);
             }
-            check.push(&piece).map_err(|error| error.to_string())?;
-            self.file.write_all(&piece).map_err(failed)?;
-            unsynced += piece.len();
-            if unsynced > SYNC_EVERY {
-                unsynced = 0;
-                self.file.sync_data().map_err(failed)?;
-            }
+            parse(&block)?;
+            file.append(&block).map_err(failed)?;
+            size += block.len() as u64;
         }
-        check.finish().map_err(|error| error.to_string())?;
-        self.file.sync_all().and_then(|()| self.file.rewind()).map_err(failed)
     }
 
     fn give_name(&mut self) -> io::Result<bool> {

@@ -3,6 +3,7 @@
 //! Both take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
 
 use crate::base::{heap, pages};
+use crate::cores::unpinned;
 use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use std::io;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ const RATE: u64 = 500_000;
 /// # Errors
 /// If it cannot be spawned.
 pub fn start(gauge: HeapGauge) -> io::Result<()> {
-    std::thread::Builder::new().name("memory".into()).spawn(move || run(&gauge)).map(drop)
+    unpinned::spawn("memory", move || run(&gauge))
 }
 
 /// Returns the process's RSS in bytes.

@@ -2,12 +2,14 @@
 
 pub mod aof;
 pub mod boot;
+pub mod bulk_file;
 pub mod config;
 pub mod controller;
 pub mod folder;
 pub mod greeting;
 pub mod http;
 pub mod listeners;
+mod load;
 pub mod loader;
 pub mod log;
 pub mod memory_monitor;
@@ -15,6 +17,7 @@ pub mod nodes_file;
 pub mod open_files;
 pub mod pid_file;
 pub mod pinning;
+mod progress;
 pub mod resolver;
 pub mod saver;
 pub mod service;

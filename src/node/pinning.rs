@@ -7,12 +7,16 @@
 //! Nodes find each other by names of sockets that lead nowhere, one for each CPU: the kernel gives each to one process, and
 //! takes it back when that ends.
 
+mod topology;
+
 use super::config::Config;
+use crate::cores::unpinned;
 use core_affinity::CoreId;
 use std::io::ErrorKind;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::process::{Command, Stdio};
+use topology::Topology;
 
 /// The argument by which this program tries to pin itself, and says by its end whether it could.
 pub const TRIAL: &str = "--try-to-pin-a-thread";
@@ -28,6 +32,7 @@ pub struct Pinning {
     claims: Vec<UnixListener>,
     /// The CPUs that data cores may be pinned to; none: they are not pinned.
     usable: Vec<CoreId>,
+    topology: Topology,
 }
 
 impl Pinning {
@@ -38,6 +43,8 @@ impl Pinning {
         if !config.flag("pin-cores") || cpus.is_empty() {
             return Pinning::none(cores);
         }
+        let topology = Topology::read("/sys/devices/system".as_ref(), &Vec::from_iter(cpus.iter().map(|cpu| cpu.id)));
+        let cpus = &Vec::from_iter(topology.order().iter().map(|&id| CoreId { id }));
         let all: Vec<CoreId> =
             if list.is_empty() { cpus.to_vec() } else { list.into_iter().map(|id| CoreId { id }).collect() };
         if by_name {
@@ -47,10 +54,11 @@ impl Pinning {
                 bus,
                 claims: Vec::new(),
                 usable: all,
+                topology,
             };
         }
         match Pinning::claim(&all, cores) {
-            Ok(pinning) => Pinning { usable: all, ..pinning },
+            Ok(pinning) => Pinning { usable: all, topology, ..pinning },
             Err(reason) => {
                 log::info!("The cores are not pinned to CPUs: {reason}. To override, set pin-cores yes or cpu-list.");
                 Pinning::none(cores)
@@ -69,6 +77,12 @@ impl Pinning {
             self.data.push(cpu);
         }
         self.data[core]
+    }
+
+    /// Places the background threads that start from now on around the pinned cores.
+    pub fn place_background_threads(&self) {
+        let data = Vec::from_iter(self.data.iter().flatten().map(|cpu| cpu.id));
+        unpinned::configure(self.topology.background(&data, self.bus));
     }
 
     fn none(cores: usize) -> Pinning {

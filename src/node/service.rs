@@ -52,6 +52,11 @@ pub fn tell_stopping(config: &Config) {
     tell(config, "STOPPING=1\n");
 }
 
+/// Asks for another minute to stop in, because the final save is making progress.
+pub fn extend_timeout(config: &Config) {
+    tell(config, "EXTEND_TIMEOUT_USEC=60000000\n");
+}
+
 /// Returns whether a service manager started the node and wants to hear from it.
 fn is_supervised(config: &Config) -> bool {
     match config.choice("supervised") {

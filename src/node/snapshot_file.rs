@@ -4,26 +4,23 @@
 //! It is written under another name, and gets its own only when all of it is on the disk: whatever happens, there is
 //! either the old snapshot or the new one.
 
-use crate::base::simulation::Threshold;
 use crate::contract::settings::Settings;
+use crate::cores::unpinned;
 use crate::cores::wake::Waker;
 use crate::data::key::KeyHasher;
-use crate::data::load::{Loaded, Loader, Plan};
+use crate::data::load::{Loaded, Plan};
 use crate::data::rdb::checksum::Checksum;
 use crate::data::rdb::rewrite::Rewriter;
 use crate::data::rdb::write;
+use crate::node::bulk_file::{BulkFile, Policy};
 use crate::node::folder;
+use crate::node::load::load_file;
+pub use crate::node::load::microseconds;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
-
-/// The same where every key is waited at.
-const SLOW_PIECE: usize = 1 << 10;
-/// Bytes after which what was written so far is synced. Source: Redis 7.0 `REDIS_AUTOSYNC_BYTES`.
-const SYNC_EVERY: usize = 4 << 20;
 
 /// How the file is written.
 #[derive(Clone, Copy)]
@@ -52,8 +49,8 @@ pub struct Destination {
     pub keeps_name: bool,
     /// How it is written.
     pub format: Format,
-    /// Whether it is synced piece by piece.
-    pub syncs: bool,
+    /// How it is cached and fsynced.
+    pub policy: Policy,
 }
 
 /// What is written next.
@@ -88,7 +85,7 @@ impl SnapshotWriter {
         let (outgoing, results) = channel();
         // Here, not by the thread: who ends the node finds all files there that he has to remove.
         let file = File::create(&destination.unfinished);
-        std::thread::Builder::new().name("snapshot".into()).spawn(move || {
+        unpinned::spawn("snapshot", move || {
             let tell = |written| {
                 let listened = outgoing.send(Ok(written)).is_ok();
                 waker.ring();
@@ -123,35 +120,27 @@ impl SnapshotWriter {
 }
 
 fn write_file(
-    mut file: File,
+    file: File,
     destination: &Destination,
     incoming: &Receiver<Next>,
     tell: impl Fn(Written) -> bool,
 ) -> io::Result<()> {
-    let Destination { unfinished, path, keeps_name, format, syncs } = destination;
+    let Destination { unfinished, path, keeps_name, format, policy } = destination;
     let mut form = Form::new(*format);
-    let mut unsynced = 0;
-    file.write_all(&form.beginning())?;
+    let mut file = BulkFile::new(file.into(), *policy);
+    file.append(&form.beginning())?;
     loop {
         match incoming.recv() {
-            Ok(Next::Bytes(bytes)) => {
-                let bytes = form.convert(bytes)?;
-                file.write_all(&bytes)?;
-                unsynced += bytes.len();
-            }
+            Ok(Next::Bytes(bytes)) => file.append(&form.convert(bytes)?)?,
             Ok(Next::End) => break,
             Err(_) => return Err(ErrorKind::Interrupted.into()),
-        }
-        if *syncs && unsynced > SYNC_EVERY {
-            unsynced = 0;
-            file.sync_data()?;
         }
         if !tell(Written::Piece) {
             return Err(ErrorKind::Interrupted.into());
         }
     }
-    file.write_all(&form.end())?;
-    file.sync_all()?;
+    file.append(&form.end())?;
+    file.finish()?;
     // One that was given up meanwhile is of data that is no more.
     if !tell(Written::Piece) {
         return Err(ErrorKind::Interrupted.into());
@@ -217,23 +206,10 @@ pub fn load_from(
     settings: &Settings,
     progress: impl Fn(u64),
 ) -> Result<(Loaded, u64), String> {
-    let mut loader = Loader::new(plan, settings);
-    let delay = settings.key_load_delay;
-    let mut piece = vec![0; if delay == 0 { Threshold::LoadPiece.get() } else { SLOW_PIECE }];
-    let mut keys = 0;
-    loop {
-        let length = file.read(&mut piece).map_err(|error| error.to_string())?;
-        let over = loader.push(&piece[..length]).map_err(|error| error.to_string())?;
-        progress(loader.position());
-        let more = loader.keys() - std::mem::replace(&mut keys, loader.keys());
-        if delay != 0 {
-            std::thread::sleep(Duration::from_micros(microseconds(more as usize, delay)));
-        }
-        if over || length == 0 {
-            let end = loader.position();
-            return loader.finish().map(|loaded| (loaded, end)).map_err(|error| error.to_string());
-        }
-    }
+    load_file(file, &plan, settings, |bytes| {
+        progress(bytes);
+        Ok(())
+    })
 }
 
 /// Deletes the files in `dir` that this process has begun and not ended, also those that it has given up: it ends, and the
@@ -274,7 +250,7 @@ impl SnapshotReader {
     /// When there is no thread to be had.
     pub fn start(path: PathBuf, plan: Plan, settings: Arc<Settings>, waker: Waker) -> io::Result<SnapshotReader> {
         let (outgoing, events) = channel();
-        std::thread::Builder::new().name("loader".into()).spawn(move || {
+        unpinned::spawn("loader", move || {
             let tell = |event| {
                 // Nobody listens any more when the node ends.
                 let _ = outgoing.send(event);
@@ -301,16 +277,6 @@ fn read(path: &Path, plan: Plan, settings: &Settings, tell: &impl Fn(Read)) -> R
     match load_from(&mut file, plan, settings, |bytes| tell(Read::Progress(bytes))) {
         Ok((loaded, _)) => Read::All(Some(Box::new(loaded))),
         Err(error) => Read::Failed(error),
-    }
-}
-
-/// Returns how long `keys` keys take if one takes `delay` µs, or, below 0, so many of them take one.
-pub fn microseconds(keys: usize, delay: i64) -> u64 {
-    let (keys, each) = (keys as u64, delay.unsigned_abs());
-    match delay {
-        0 => 0,
-        1.. => keys.saturating_mul(each),
-        _ => keys / each,
     }
 }
 

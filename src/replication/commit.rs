@@ -35,6 +35,7 @@ use disk::DiskFeed;
 use followers::Followers;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 /// The handle by which threads share the log.
@@ -480,6 +481,48 @@ impl CommitLog {
     /// Returns the requests whose batches are sequenced, with the offset by which a replica has those.
     pub fn take_requests(&mut self) -> Vec<(ConfirmRequest, u64)> {
         self.acks.take_sequenced()
+    }
+}
+
+/// The spools of replicas in a full sync.
+impl CommitLog {
+    /// If over `memory` bytes wait in memory for a replica, adds up to `most` of them to `out`. Returns the unsent offsets that
+    /// precede them, or `None` if the replica has caught up or is gone.
+    pub fn read_for_spool(
+        &self,
+        link: LinkId,
+        memory: u64,
+        most: usize,
+        out: &mut VecDeque<Bytes>,
+    ) -> Option<Range<u64>> {
+        let unsent = self.followers.get(link)?.spool_range()?;
+        if self.stream.end() - unsent.end > memory {
+            self.stream.read(unsent.end, most, out);
+        }
+        Some(unsent)
+    }
+
+    /// Records that a replica has acknowledged something, so its spool may end once it has caught up.
+    pub fn mark_loaded(&mut self, link: LinkId) {
+        self.followers.get_mut(link).into_iter().for_each(|follower| follower.mark_loaded());
+    }
+
+    /// Records that a replica's spool has the stream up to `offset`.
+    pub fn mark_spooled(&mut self, link: LinkId, offset: u64) {
+        self.followers.get_mut(link).into_iter().for_each(|follower| follower.spooled = offset);
+        self.trim();
+    }
+
+    /// Returns the bytes that wait in a replica's spool.
+    pub fn spooled(&self, link: LinkId) -> u64 {
+        self.followers.get(link).map_or(0, |follower| follower.spooled.saturating_sub(follower.taken))
+    }
+
+    /// Takes up to `most` offsets that the writer must read from the spool. If there are none, it must [`pull`](Self::pull).
+    pub fn pull_spooled(&mut self, link: LinkId, most: usize) -> Option<Range<u64>> {
+        let follower = self.followers.get_mut(link).filter(|it| it.has_sink() && it.taken < it.spooled)?;
+        let end = follower.spooled.min(follower.taken + most as u64);
+        Some(std::mem::replace(&mut follower.taken, end)..end)
     }
 }
 

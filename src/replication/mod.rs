@@ -76,6 +76,8 @@ pub enum Action {
     Send(LinkId, Bytes),
     /// Start sending the replication stream, after the pending output.
     Follow(LinkId),
+    /// Spool the stream for a replica whose full sync has started.
+    SpoolStream(LinkId),
     /// Read this range of the spool file, then call [`Replication::kept_read`].
     ReadKept(LinkId, u64, usize),
     /// Append to the spool file, for replicas that need the snapshot's length first. Then call [`Replication::kept`].
@@ -461,6 +463,7 @@ impl Replication {
         self.feed_replicas();
         self.poll_waiters();
         self.enforce_output_limits();
+        self.replicas.sample_offset(self.offset(), now);
         self.publish_state();
         self.advance();
     }

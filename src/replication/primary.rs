@@ -10,6 +10,7 @@
 //!
 //! `Replicas` and `Waiters` own the state. This file passes events to them and applies the effects on the rest of the node.
 
+mod lag;
 mod reconnect;
 mod replica;
 mod replicas;
@@ -117,6 +118,9 @@ impl Replication {
         let Some(replica) = self.replicas.get_mut(link) else { return };
         if !replica.receive(bytes, &self.replica_command_error, self.now, &mut self.actions) {
             return self.close_replica(link, "protocol error");
+        }
+        if replica.last_ack().is_some() {
+            self.log().mark_loaded(link);
         }
         self.feed_replicas();
         self.poll_waiters();
@@ -316,6 +320,11 @@ impl Replication {
         self.feed_replicas();
     }
 
+    /// Returns the bytes of a snapshot that wait for the slowest replica.
+    pub fn unsent_snapshot_bytes(&self) -> usize {
+        self.replicas.iter().map(Replica::in_flight).max().unwrap_or(0)
+    }
+
     /// Returns the number of the current snapshot for replicas.
     pub fn snapshot_number(&self) -> Option<u64> {
         self.replicas.snapshot_number()
@@ -323,8 +332,24 @@ impl Replication {
 
     /// Disconnects the recipients of a snapshot that a flush has invalidated.
     pub fn snapshot_lost(&mut self, number: u64) {
+        self.close_recipients(number, "its snapshot was invalidated", |replica| {
+            matches!(replica.state(), State::Receiving | State::Spooling)
+        });
+    }
+
+    /// Disconnects the recipients that keep a snapshot from making progress.
+    pub fn snapshot_stalled(&mut self, number: u64) {
+        let is_blocked = |replica: &Replica| replica.state() == State::Receiving && replica.in_flight() > 0;
+        let has_blocked = self.replicas.iter().any(is_blocked);
+        match has_blocked {
+            true => self.close_recipients(number, "it has stopped reading its snapshot", is_blocked),
+            false => self.snapshot_lost(number),
+        }
+    }
+
+    fn close_recipients(&mut self, number: u64, reason: &str, matches: impl Fn(&Replica) -> bool) {
         if self.snapshot_number() == Some(number) {
-            self.close_replicas(|replica| matches!(replica.state(), State::Receiving | State::Spooling));
+            self.replicas.links(matches).into_iter().for_each(|link| self.close_replica(link, reason));
         }
     }
 

@@ -44,6 +44,11 @@ impl Replication {
         field("repl_backlog_histlen", &(offset - start));
         field("replica_diverged", &u8::from(self.divergence.is_diverged()));
         field("replica_apply_errors", &self.divergence.errors());
+        for (number, replica) in self.replicas.iter().enumerate() {
+            let ((bytes, ms), spooled) =
+                (self.replicas.lag(replica, offset, self.now), self.log().spooled(replica.link));
+            field(&format!("replica_lag{number}"), &format_args!("bytes={bytes},ms={ms},spooled={spooled}"));
+        }
         out
     }
 

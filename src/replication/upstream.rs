@@ -235,6 +235,11 @@ impl Replication {
         self.actions.extend(self.upstream_link().map(|link| Action::SetStallTimeout(link, self.options.stall_timeout)));
     }
 
+    /// Returns whether this replica was empty when it connected.
+    pub fn has_no_keys(&self) -> bool {
+        self.upstream.as_ref().is_some_and(Upstream::has_no_keys)
+    }
+
     /// Records the result of [`Action::CountKeys`].
     pub fn counted(&mut self, keys: u64) {
         if let Some(upstream) = &mut self.upstream {
@@ -263,6 +268,7 @@ impl Replication {
             self.snapshot_received(bytes);
         } else if !is_empty {
             self.process_upstream_input();
+            self.upstream.iter_mut().for_each(|upstream| upstream.update_backpressure(&mut self.actions));
         }
     }
 
@@ -423,6 +429,7 @@ impl Replication {
         let framing = self.framing();
         if let Some(upstream) = &mut self.upstream {
             upstream.start_streaming(framing, &mut self.actions);
+            upstream.update_backpressure(&mut self.actions);
         }
         self.acknowledge();
         self.publish_state();

@@ -20,6 +20,7 @@ mod data_cores;
 mod divergence;
 mod failover;
 mod first_moments;
+mod full_sync;
 mod generated;
 mod group_commit;
 mod http;

@@ -277,3 +277,15 @@ fn a_client_that_dies_in_the_middle_leaves_nothing_locked() {
         assert_eq!(client.run(&format!("MGET {}", KEYS.join(" "))).strings(), ["2"; 8]);
     }
 }
+
+#[test]
+fn maxclients_is_exact_when_all_cores_accept() {
+    let node = Node::start(&["--data-cores", "4", "--maxclients", "150"]);
+    let mut first = node.connect();
+    eventually("one client is left", || first.run("INFO clients").contains("connected_clients:1\r"));
+    node.freeze();
+    let mut clients = Vec::from_iter((0..200).map(|_| node.connect()));
+    node.signal("CONT");
+    let replies = clients.iter_mut().filter_map(|client| client.try_call(&["PING"]).ok());
+    assert_eq!(replies.filter(|reply| reply.contains("PONG")).count(), 149);
+}

@@ -14,6 +14,7 @@ use crate::cores::bus::socket::{SharedStream, dial};
 use crate::cores::bus::tls::Tls;
 use crate::cores::commit::GroupCommit;
 use crate::cores::stream::reader::{Input, Reader};
+use crate::cores::stream::spool::SpoolOptions;
 use crate::cores::stream::transport::Transport;
 use crate::cores::stream::writer::Writer;
 use crate::replication::LinkId;
@@ -51,6 +52,8 @@ pub enum StreamCommand {
     Send(LinkId, Bytes),
     /// Send the replication stream after everything so far.
     Follow(LinkId),
+    /// Spool that stream to disk until the replica has caught up.
+    Spool(LinkId, SpoolOptions),
     /// Deliver frames from now on, starting on this database with these bytes.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
     /// Change the framing.
@@ -184,6 +187,7 @@ impl Streams {
                 stream.ends.get()?.writer.queue(bytes);
                 stream.is_dirty.set(true);
             }
+            StreamCommand::Spool(link, options) => self.all.get(&link)?.ends.get()?.writer.clone().start_spool(options),
             StreamCommand::Follow(link) => {
                 let stream = self.all.get(&link)?;
                 let writer = stream.ends.get()?.writer.clone();

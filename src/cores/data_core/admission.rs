@@ -1,13 +1,17 @@
 //! Accepts or rejects new connections, and assigns them to cores.
+//!
+//! Only core 0 polls the shared ports, so that a connection wakes one thread. During a burst, all cores accept from them.
 
 use super::{ACCEPT_TOKEN, DataCore};
-use crate::cores::acceptor::is_spare;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::cores::acceptor::{AT_ONCE, accept, is_spare};
 use crate::cores::sockets::client_of;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
 use crate::ring::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 const FULL: &str = "-ERR max number of clients reached\r\n";
@@ -24,17 +28,18 @@ impl DataCore {
 
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
-        let mut new = Vec::new();
-        let rejected = &mut self.plane.stats.counters.rejected_connections;
-        let on_accept = |fd, kind| {
-            if is_spare(&fd) {
-                // Close it before the next accept, or a burst would take all spare descriptors.
-                *rejected += 1;
-                return refuse(describe(fd, kind), FULL);
+        let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
+        let result = self.acceptor.for_each_listener(|listener, kind| {
+            // Each request for help that is still queued holds a reference.
+            let may_ask = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
+            let most = if may_ask { Threshold::AcceptBurst.get() } else { AT_ONCE };
+            if accept(listener, most, |fd| new.extend(screen(&mut self.plane, fd, kind)))? && may_ask {
+                let requests = (1..cores as u16).map(|core| (ThreadId(core), Message::Accept(listener.clone(), kind)));
+                self.plane.outbox.queue().extend(requests);
             }
-            new.push((fd, kind));
-        };
-        match self.acceptor.open(on_accept) {
+            Ok(())
+        });
+        match result {
             Ok(()) => self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN),
             Err(error) => {
                 // Retry on the next tick. Connections stay in the listen backlog.
@@ -45,24 +50,41 @@ impl DataCore {
         new.into_iter().for_each(|(fd, kind)| self.accepted(kind, fd));
     }
 
+    /// Accepts a share of a burst on one of core 0's listeners.
+    pub(super) fn help_accept(&mut self, listener: &OwnedFd, kind: ListenerKind) {
+        RarePath::AcceptShared.reached();
+        // Core 0 gets the same error, and handles it.
+        _ = accept(listener, (AT_ONCE / self.plane.options.owners.active()).max(Threshold::AcceptBurst.get()), |fd| {
+            screen(&mut self.plane, fd, kind).into_iter().for_each(|(fd, kind)| self.accepted(kind, fd))
+        });
+    }
+
     /// Serves a connection here, or assigns it round-robin.
     fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
-        let new = Box::new(describe(fd, kind));
-        let me = self.plane.core().0 as u16;
-        let core = if kind.is_shared { self.next_core % self.plane.options.owners.active() as u16 } else { me };
-        if kind.is_shared {
-            self.next_core = core + 1;
-            let clients: usize = self.connections.iter().sum();
-            if clients >= self.plane.settings.maxclients {
-                return self.refuse_as_full(*new);
-            }
-            self.connections[core as usize] += 1;
+        let (new, options) = (describe(fd, kind), &self.plane.options);
+        if !kind.is_shared {
+            return self.adopt(new);
         }
-        if core == me {
-            self.adopt(*new);
+        let core = ThreadId((options.common.connections.take() % options.owners.active() as u64) as u16);
+        if !options.common.admitted.try_take(self.plane.settings.maxclients) {
+            self.refuse_as_full(new);
+        } else if core == self.plane.core().into() {
+            self.adopt_admitted(new);
         } else {
-            self.plane.outbox.queue().push((ThreadId(core), Message::Adopt(new)));
+            self.plane.outbox.queue().push((core, Message::Adopt(Box::new(new))));
         }
+    }
+
+    /// Serves a connection that already counts toward `maxclients`.
+    pub(super) fn adopt_admitted(&mut self, new: NewClient) {
+        self.clients_counted += 1;
+        self.adopt(new);
+    }
+
+    /// Updates this core's part of the node's client count.
+    pub(super) fn report_client_count(&mut self) {
+        let clients = self.plane.clients.len();
+        self.plane.options.common.admitted.replace(std::mem::replace(&mut self.clients_counted, clients), clients);
     }
 
     pub(super) fn adopt(&mut self, new: NewClient) {
@@ -104,6 +126,16 @@ impl DataCore {
         self.sockets.close(&mut self.ring, socket);
         false
     }
+}
+
+/// Rejects a connection that has taken a spare descriptor. This must precede the next accept, or a burst would take them all.
+fn screen(plane: &mut Plane, fd: OwnedFd, kind: ListenerKind) -> Option<(OwnedFd, ListenerKind)> {
+    if !is_spare(&fd) {
+        return Some((fd, kind));
+    }
+    plane.stats.counters.rejected_connections += 1;
+    refuse(describe(fd, kind), FULL);
+    None
 }
 
 /// Returns whether protected mode rejects a client.

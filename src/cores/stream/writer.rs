@@ -6,6 +6,7 @@
 //!
 //! After a failed write, the socket is shut down. Whoever reads it reports the end, after the input that had arrived.
 
+use super::spool::{Spool, SpoolOptions};
 use super::transport::Transport;
 use crate::base::lock::{lock, wait_until};
 use crate::base::simulation::Threshold;
@@ -64,6 +65,7 @@ pub struct Writer {
     commit: Arc<GroupCommit>,
     state: Mutex<State>,
     changed: Condvar,
+    spool: Spool,
 }
 
 impl Writer {
@@ -72,9 +74,29 @@ impl Writer {
     /// # Errors
     /// If its thread cannot be spawned.
     pub fn start(link: LinkId, transport: Arc<Transport>, commit: Arc<GroupCommit>) -> io::Result<Arc<Writer>> {
-        let writer = Arc::new(Writer { link, transport, commit, state: Mutex::default(), changed: Condvar::new() });
+        let writer = Arc::new(Writer {
+            link,
+            transport,
+            commit,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            spool: Spool::default(),
+        });
         let thread = writer.clone();
         unpinned::spawn("link-writer", move || thread.run()).map(|()| writer)
+    }
+
+    /// Starts spooling the stream of a replica that is in a full sync.
+    pub fn start_spool(self: Arc<Writer>, options: SpoolOptions) {
+        let started = unpinned::spawn("stream-spool", move || {
+            if let Err(error) = self.spool.run(self.link, &options, &self.commit) {
+                log::warn!(
+                    "A full sync failed, because its writes cannot be spooled: {error}. Check the disk of 'dir'."
+                );
+                self.close();
+            }
+        });
+        started.unwrap_or_else(|error| log::warn!("The writes during a full sync cannot be spooled: {error}"));
     }
 
     /// Queues bytes for the next [`flush`](Self::flush).
@@ -152,12 +174,11 @@ impl Writer {
             state.has_log &= piece.queued > 0;
         }
         drop(state);
-        if piece.wire.is_empty() {
-            self.commit.update(|log| log.pull(self.link, most, &mut piece.wire));
-        }
+        let pulled = if piece.wire.is_empty() { self.pull(most, may_wait, &mut piece.wire) } else { Ok(()) };
+        let needs_thread = pulled.is_err();
         let is_from_log = piece.queued == 0 && !piece.wire.is_empty();
         let sealed = if is_new && !piece.wire.is_empty() { self.transport.seal(&mut piece.wire) } else { Ok(()) };
-        let result = sealed.and_then(|()| self.write(&mut piece.wire, may_wait));
+        let result = pulled.and(sealed).and_then(|()| self.write(&mut piece.wire, may_wait));
         let has_log = result.is_ok() && is_from_log && self.commit.update(|log| log.mark_sent(self.link));
         if let Err(error) = &result
             && error.kind() != io::ErrorKind::WouldBlock
@@ -168,8 +189,24 @@ impl Writer {
         }
         let mut state = lock(&self.state);
         state.sent += if result.is_ok() { piece.queued } else { 0 };
-        (state.has_log, state.piece) = (state.has_log || has_log, piece);
+        (state.has_log, state.piece) = (state.has_log || has_log || needs_thread, piece);
         state
+    }
+
+    /// Takes the next part of the stream. Fails with `WouldBlock` if that is on disk, unless the caller `may_wait`.
+    fn pull(&self, most: usize, may_wait: bool, wire: &mut VecDeque<Bytes>) -> io::Result<()> {
+        let spooled = self.commit.update(|log| {
+            let spooled = log.pull_spooled(self.link, if may_wait { most } else { 0 });
+            if spooled.is_none() {
+                log.pull(self.link, most, wire);
+            }
+            spooled
+        });
+        match spooled {
+            Some(offsets) if may_wait => self.spool.read(offsets, wire),
+            Some(_) => Err(io::ErrorKind::WouldBlock.into()),
+            None => Ok(()),
+        }
     }
 
     fn write(&self, wire: &mut VecDeque<Bytes>, may_wait: bool) -> io::Result<()> {

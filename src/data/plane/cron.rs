@@ -182,9 +182,17 @@ impl Plane {
 
     /// Runs one maintenance step on this core's store, which must be present. Returns whether more remains.
     fn maintain_store(&mut self) -> bool {
-        if self.replication.snapshots.has_requests() {
-            let part = self.replication.snapshots.next_part(&mut self.stores, &self.settings, self.options.clock);
+        let snapshots = &mut self.replication.snapshots;
+        if snapshots.has_requests()
+            && let Some(part) = snapshots.step(&mut self.stores, &self.settings, self.options.clock)
+        {
             self.outbox.send(ThreadId::BUS, Message::Snapshot(part));
+        }
+        let budget = Some(self.settings.snapshot_memory_budget)
+            .filter(|bytes| *bytes > 0)
+            .map(|bytes| bytes / self.options.owners.active());
+        if let Some(is_full) = snapshots.update_backpressure(self.stores.home_mut(), budget, self.now.mono_ns) {
+            self.outbox.notify(ThreadId::BUS, Notice::SnapshotFull(is_full));
         }
         let is_defragmenting = !self.cron.paused && self.defragment();
         if !self.cron.has_more() && !self.memory.evictor.is_due() {

@@ -4,6 +4,7 @@ use crate::base::ids::CoreId;
 use crate::contract::settings::Settings;
 use crate::contract::topology::Topology;
 use crate::data::plane::Plane;
+use crate::data::plane::holds::Reason;
 use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::shard::has_slot;
@@ -74,6 +75,7 @@ impl Plane {
             // Handled by the driver or the bus core.
             Message::Attach(..)
             | Message::Adopt(_)
+            | Message::Accept(..)
             | Message::Relocate(_)
             | Message::Listen(_)
             | Message::Resolve(..) => {}
@@ -131,9 +133,10 @@ impl Plane {
             | Notice::LogBarrier(_)
             | Notice::Written(_)
             | Notice::WasStopped(_) => {}
+            Notice::SnapshotFull(is_full) => self.hold_new_writes(Reason::SnapshotFull, is_full),
             Notice::Routed | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
-            Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::Clients(_) => {}
+            Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) => {}
         }
     }
 

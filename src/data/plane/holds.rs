@@ -27,6 +27,8 @@ pub enum Reason {
     Halt,
     /// The AOF does not keep up. All cores have this hold.
     LogFull,
+    /// A snapshot exceeds its memory budget. All cores have this hold.
+    SnapshotFull,
     /// Another thread does not keep up with this core's messages.
     MeshFull,
     /// Other cores were asked to evict keys.

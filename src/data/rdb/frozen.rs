@@ -2,12 +2,13 @@
 //!
 //! It is made by copying the value, which shares its pieces with the copy (`data/types/segments.rs`): that takes a count
 //! for each of the branches of a hash, set or sorted set; next to nothing for a list, stream or string. Whoever
-//! changes a piece that is still shared copies it first, a few hundred elements at most (but all of a string).
+//! changes a piece that is still shared copies it first, a few hundred elements at most. A string has an `Undo` instead.
 //! Nothing of it is ever walked twice, and one step writes no more than its budget and one element.
 
 use super::commands::{Batch, StreamCursor, command};
 use super::encode::{put_length, put_string, work_of};
 use super::stream::StreamWriter;
+use super::undo::Undo;
 use super::write::{self, Style};
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -18,7 +19,7 @@ use crate::data::types::set::Set;
 use crate::data::types::stream::Stream;
 use crate::data::types::value::Value;
 use crate::data::types::zset::StoredElements;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 /// Returns the most bytes of a string in one command.
@@ -35,7 +36,7 @@ pub struct Frozen {
 }
 
 enum Content {
-    String(Arc<Vec<u8>>),
+    String(Arc<Vec<u8>>, Undo),
     List(List),
     Set(Box<Dict<()>>),
     Hash(Box<Dict<Bytes>>),
@@ -73,7 +74,7 @@ impl Content {
                 let element = elements.get(number as u32);
                 batch.push_scored(element.member(), element.score);
             }
-            Content::Set(_) | Content::Hash(_) | Content::Zset(_) | Content::String(_) | Content::Stream(..) => {
+            Content::Set(_) | Content::Hash(_) | Content::Zset(_) | Content::String(..) | Content::Stream(..) => {
                 return None;
             }
         }
@@ -104,12 +105,28 @@ impl Frozen {
 
     /// The same of a long string, which is shared.
     pub fn of_string(bytes: &Arc<Vec<u8>>) -> Option<Frozen> {
-        let content = || Content::String(bytes.clone());
-        (bytes.capacity() > Threshold::WrittenAtOnce.get()).then(|| Frozen {
-            content: content(),
-            written: 0,
-            begun: false,
+        (bytes.capacity() > Threshold::WrittenAtOnce.get()).then(|| Frozen::of_edited(bytes, Undo::new(bytes)))
+    }
+
+    /// Freezes the former content of a string.
+    pub(in crate::data) fn of_edited(bytes: &Arc<Vec<u8>>, undo: Undo) -> Frozen {
+        Frozen { content: Content::String(bytes.clone(), undo), written: 0, begun: false }
+    }
+
+    /// If this shares `string`, releases it so that its `ranges` can be edited in place. Returns the memory that this has cost so
+    /// far, and [`end_edit`](Self::end_edit) must follow.
+    pub(in crate::data) fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> Option<usize> {
+        let Content::String(bytes, undo) = &mut self.content else { return None };
+        (Arc::ptr_eq(bytes, string) && undo.save(string, ranges)).then(|| {
+            *bytes = Arc::default();
+            undo.heap_bytes()
         })
+    }
+
+    /// Shares the edited string again.
+    pub(in crate::data) fn end_edit(&mut self, string: Arc<Vec<u8>>) {
+        let Content::String(bytes, _) = &mut self.content else { unreachable!("only strings are edited") };
+        *bytes = string;
     }
 
     /// Writes on, without the byte that tells the form, until that has taken `budget` (`work_of`) or all of it is
@@ -135,16 +152,16 @@ impl Frozen {
         let end = out.len().saturating_add(budget);
         match &mut self.content {
             Content::Stream(stream, writer) => writer.1.write(out, key, stream, end).is_continue(),
-            Content::String(bytes) if bytes.len() <= string_chunk() => {
-                command(out, &[b"SET", key, bytes]);
-                true
-            }
-            Content::String(bytes) => {
+            Content::String(bytes, undo) => {
                 // Backwards, so that the receiver allocates the string once.
-                let left = &bytes[..bytes.len() - self.written];
-                let start = left.len().saturating_sub(string_chunk());
-                command(out, &[b"SETRANGE", key, start.to_string().as_bytes(), &left[start..]]);
-                self.written += left.len() - start;
+                let (end, mut chunk) = (undo.length() - self.written, Vec::new());
+                let start = end.saturating_sub(string_chunk());
+                undo.restore(bytes, start..end, &mut chunk);
+                match chunk.len() == undo.length() {
+                    true => command(out, &[b"SET", key, &chunk]),
+                    false => command(out, &[b"SETRANGE", key, start.to_string().as_bytes(), &chunk]),
+                }
+                self.written += chunk.len();
                 start == 0
             }
             content => {
@@ -163,7 +180,7 @@ impl Frozen {
     fn begin(&self, out: &mut Vec<u8>, style: Style) {
         match &self.content {
             // Compressing it can't be done in steps, so it is not compressed.
-            Content::String(bytes) => put_length(out, bytes.len() as u64),
+            Content::String(_, undo) => put_length(out, undo.length() as u64),
             Content::List(list) => put_length(out, list.node_count() as u64),
             Content::Set(dict) => put_length(out, dict.len() as u64),
             Content::Hash(dict) => put_length(out, dict.len() as u64),
@@ -184,11 +201,10 @@ impl Frozen {
         let number = self.written;
         self.written += 1;
         let more = match &mut self.content {
-            Content::String(bytes) => {
-                let end = bytes.len().min(number + budget);
-                out.extend_from_slice(&bytes[number..end]);
-                self.written = end;
-                end < bytes.len()
+            Content::String(bytes, undo) => {
+                self.written = undo.length().min(number + budget);
+                undo.restore(bytes, number..self.written, out);
+                self.written < undo.length()
             }
             Content::List(list) => {
                 let node = list.node(number);
@@ -228,7 +244,7 @@ impl Frozen {
     /// written, or wanted no more.
     pub fn release(&mut self, budget: usize) -> bool {
         match &mut self.content {
-            Content::String(bytes) => {
+            Content::String(bytes, _) => {
                 let Some(bytes) = Arc::get_mut(bytes) else { return false };
                 let kept = bytes.len().saturating_sub(limits::FREED_AT_ONCE);
                 bytes.truncate(kept);

@@ -32,6 +32,7 @@ impl From<Error> for Fault {
 }
 
 /// Bytes with a position.
+#[derive(Clone)]
 pub struct Input<'b> {
     bytes: &'b [u8],
     at: usize,
@@ -66,14 +67,18 @@ impl<'b> Input<'b> {
     }
 
     /// The next `length` bytes.
+    #[inline(always)]
     pub fn take(&mut self, length: usize) -> Result<&'b [u8], Fault> {
-        let end = self.at.checked_add(length).ok_or(Error::Corrupt("a length beyond all bounds"))?;
-        let taken = self.bytes.get(self.at..end).ok_or(Fault::Short(end))?;
+        let Some(end) = self.at.checked_add(length) else {
+            return Err(Error::Corrupt("a length beyond all bounds").into());
+        };
+        let Some(taken) = self.bytes.get(self.at..end) else { return Err(Fault::Short(end)) };
         self.at = end;
         Ok(taken)
     }
 
     /// The next bytes, as many as `N`.
+    #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
         let mut array = [0; N];
         array.copy_from_slice(self.take(N)?);
@@ -81,11 +86,13 @@ impl<'b> Input<'b> {
     }
 
     /// The next byte.
+    #[inline(always)]
     pub fn byte(&mut self) -> Result<u8, Fault> {
         Ok(self.array::<1>()?[0])
     }
 
     /// A length.
+    #[inline(always)]
     pub fn length(&mut self) -> Result<u64, Fault> {
         match self.length_or_form()? {
             Ok(length) => Ok(length),
@@ -94,6 +101,7 @@ impl<'b> Input<'b> {
     }
 
     /// A length, or the form of a string that is not plain bytes.
+    #[inline(always)]
     fn length_or_form(&mut self) -> Result<Result<u64, u8>, Fault> {
         let first = self.byte()?;
         let low = first & 0x3f;
@@ -108,19 +116,27 @@ impl<'b> Input<'b> {
     }
 
     /// A string.
+    #[inline(always)]
     pub fn string(&mut self) -> Result<Cow<'b, [u8]>, Fault> {
-        let value = match self.length_or_form()? {
-            Ok(length) => return Ok(Cow::Borrowed(self.take(checked(length)?)?)),
-            Err(LZF) => return self.compressed().map(Cow::Owned),
-            Err(INT_8) => i32::from(i8::from_le_bytes(self.array()?)),
-            Err(INT_16) => i32::from(i16::from_le_bytes(self.array()?)),
-            Err(INT_32) => i32::from_le_bytes(self.array()?),
-            Err(_) => return Err(Error::Corrupt("Unknown RDB string encoding type").into()),
+        match self.length_or_form()? {
+            Ok(length) => Ok(Cow::Borrowed(self.take(checked(length)?)?)),
+            Err(form) => self.encoded(form).map(Cow::Owned),
+        }
+    }
+
+    fn encoded(&mut self, form: u8) -> Result<Vec<u8>, Fault> {
+        let value = match form {
+            LZF => return self.compressed(),
+            INT_8 => i32::from(i8::from_le_bytes(self.array()?)),
+            INT_16 => i32::from(i16::from_le_bytes(self.array()?)),
+            INT_32 => i32::from_le_bytes(self.array()?),
+            _ => return Err(Error::Corrupt("Unknown RDB string encoding type").into()),
         };
-        Ok(Cow::Owned(itoa::Buffer::new().format(value).as_bytes().to_vec()))
+        Ok(itoa::Buffer::new().format(value).as_bytes().to_vec())
     }
 
     /// Returns how many bytes of a string follow, in whichever form it is.
+    #[inline(always)]
     pub fn text_length(&mut self) -> Result<u64, Fault> {
         Ok(match self.length_or_form()? {
             Ok(length) => checked(length)? as u64,
@@ -145,6 +161,18 @@ impl<'b> Input<'b> {
         lzf_rust::decompress_into_vec(bytes, checked(length)?).map_err(|_| INVALID.into())
     }
 
+    /// Reads an expiry time in milliseconds. -1 means none, and other negative times have passed.
+    #[inline(always)]
+    pub fn expiry(&mut self) -> Result<Option<u64>, Fault> {
+        let time = i64::from_le_bytes(self.array()?);
+        Ok((time != -1).then_some(u64::try_from(time).unwrap_or(0)))
+    }
+
+    /// Returns the bytes that were read.
+    pub fn consumed(&self) -> &'b [u8] {
+        &self.bytes[..self.at]
+    }
+
     /// A 64-bit float as it is in memory.
     pub fn float(&mut self) -> Result<f64, Fault> {
         Ok(f64::from_le_bytes(self.array()?))
@@ -164,6 +192,7 @@ impl<'b> Input<'b> {
 }
 
 /// A string's length if it can be one.
+#[inline(always)]
 fn checked(length: u64) -> Result<usize, Error> {
     if length > LONGEST { Err(Error::Corrupt("a string longer than can be")) } else { Ok(length as usize) }
 }

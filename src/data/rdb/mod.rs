@@ -18,12 +18,16 @@ pub mod commands;
 pub mod dump;
 mod encode;
 pub mod frozen;
-mod input;
+pub(super) mod head;
+pub(super) mod input;
+mod item;
+pub(super) mod parser;
 pub mod read;
 pub mod rewrite;
 pub mod shape;
 mod stream;
 mod template;
+pub(super) mod undo;
 pub mod value;
 pub mod version;
 pub mod write;
@@ -47,6 +51,8 @@ pub const VERSION: u16 = version::Version::REDIS_7_0.0;
 mod opcode {
     /// The field names that compact hashes share (Redis 8.10).
     pub const HASH_TEMPLATE: u8 = 242;
+    /// Lower bytes are value types.
+    pub const FIRST: u8 = HASH_TEMPLATE;
     /// What modules have attached to the next key.
     pub const KEY_META: u8 = 243;
     /// An unfinished atomic slot import (Valkey 9).

@@ -46,6 +46,7 @@ const GROUPS_5: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3, Each(&[ID])]
 const PRODUCERS: Part = Each(&[Text, Each(&[Text, Lengths(2)])]);
 
 /// Returns what the value of a key in the form `kind` consists of; none: that is not known.
+#[inline]
 pub fn of(kind: u8) -> Option<&'static [Part]> {
     Some(match kind {
         kind::STRING | kind::HASH_ZIPMAP | kind::LIST_ZIPLIST | kind::SET_INTSET => &[Text],

@@ -103,6 +103,15 @@ pub enum Deadline {
     At(u64),
 }
 
+/// How much of a value is about to change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// A part of it, in place.
+    Part,
+    /// It is replaced or deleted.
+    Whole,
+}
+
 /// What a store is made with.
 #[derive(Clone, Copy)]
 pub struct StoreOptions {

@@ -3,7 +3,7 @@
 use super::entry::{self, HEADER, Header, LONG_KEY, LONGEST_KEY, NUMBER, OUTSIDE, RAW, VOLATILE, VOLATILE_PART};
 use super::lookup::key_at;
 use super::table::{Place, SlotTable};
-use super::{Deadline, Handle, Store};
+use super::{Deadline, Extent, Handle, Store};
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::cells::arena;
@@ -92,7 +92,10 @@ impl Store {
     /// Sets or clears the deadline of `key`; false: no such key.
     pub fn set_deadline(&mut self, db: Db, key: &Key<'_>, deadline: Option<u64>, now: u64) -> bool {
         let Some((place, handle)) = self.locate_live(db, key, now) else { return false };
-        self.written(db, key);
+        if self.observed {
+            self.told_of(db, key);
+            self.before_expiry_change(db, key.slot.index(), handle);
+        }
         let old = Header::read(self.arena.memory(), handle);
         let handle = self.reshape(db, place, handle, old, old.with(VOLATILE, deadline.is_some()));
         if let Some(deadline) = deadline {
@@ -177,7 +180,7 @@ impl Store {
     pub(super) fn written(&mut self, db: Db, key: &Key<'_>) {
         if self.observed {
             self.told_of(db, key);
-            self.before_change(db, key);
+            self.before_change(db, key, Extent::Whole);
         }
     }
 
@@ -185,7 +188,7 @@ impl Store {
     #[inline(always)]
     pub(super) fn before_edit(&mut self, db: Db, key: &Key<'_>) {
         if self.observed {
-            self.before_change(db, key);
+            self.before_change(db, key, Extent::Part);
         }
     }
 
@@ -309,6 +312,7 @@ impl Store {
         let (flags, key_len) = if long { (flags | LONG_KEY, NUMBER) } else { (flags, key.bytes.len()) };
         let header = Header::new(kind, flags, self.clock.new_key(now), key_len, length);
         let handle = self.arena.allocate(header.class());
+        self.after_create(handle);
         let memory = self.arena.memory_mut();
         header.write(memory, handle);
         let start = arena::offset(handle) + header.key_start();
@@ -352,6 +356,7 @@ impl Store {
             (false, false) => {}
         }
         SlotTable::replace(self.arena.memory_mut(), place, moved);
+        self.after_relocate(handle, moved);
         self.arena.free(handle, old.class());
         moved
     }

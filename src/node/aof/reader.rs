@@ -9,6 +9,7 @@ use crate::base::ids::Db;
 use crate::base::limits;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::settings::Settings;
+use crate::cores::unpinned;
 use crate::cores::wake::Waker;
 use crate::data::command::foreign::Foreign;
 use crate::data::load::{Loaded, Loader, Plan};
@@ -76,7 +77,7 @@ impl LogReader {
     /// When there is no thread to be had.
     pub fn start(request: Request, waker: Waker) -> io::Result<LogReader> {
         let (events, incoming) = sync_channel(WAITING);
-        std::thread::Builder::new().name("loader".into()).spawn(move || {
+        unpinned::spawn("loader", move || {
             let tell = Tell { events, waker };
             let last = match read(request, &tell) {
                 Ok(directory) => Event::End(Box::new(directory)),

@@ -21,6 +21,7 @@ use super::directory::{Directory, Names, Outcome};
 use crate::base::lock::lock;
 use crate::contract::settings::Fsync;
 use crate::cores::commit::GroupCommit;
+use crate::cores::unpinned;
 use crate::replication::commit::SharedLog;
 use crate::replication::commit::disk::DiskSink;
 use bytes::Bytes;
@@ -144,14 +145,17 @@ impl LogWriter {
         let shared =
             Arc::new(Shared::new(Thread::new(directory, files, outgoing, sizes.clone(), commit.clone()), commit));
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
-        std::thread::Builder::new().name("aof-sync".into()).spawn(move || {
+        unpinned::spawn("aof-sync", move || {
             for (file, tickets) in to_sync {
                 let result = file.sync_data();
                 let Some(shared) = synced.upgrade() else { break };
                 shared.give(Task::Synced(result, tickets));
             }
         })?;
-        let thread = std::thread::Builder::new().name("aof".into()).spawn(move || worker.run())?;
+        let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
+            unpinned::enter();
+            worker.run();
+        })?;
         Ok(LogWriter { shared, events, sizes, thread: Some(thread) })
     }
 

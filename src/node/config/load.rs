@@ -73,6 +73,7 @@ impl Loader<'_> {
         let Some((name, words)) = words.split_first() else { return Ok(()) };
         let Some(row) = table::find(name) else { return Err(unknown(name)) };
         self.config.named.insert(row.name);
+        self.config.sizing.record(row.name, words);
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         match row.kind {
             Kind::Line(order) => self.order(row, order, &words),

@@ -1,6 +1,86 @@
 //! Defaults that follow from the machine's shape.
 
+use super::Config;
+use super::memory::usable_memory;
+use super::value::Value;
 use crate::base::limits::MAX_CORES;
+use crate::contract::settings::OutputLimit;
+
+const MIB: u64 = 1 << 20;
+/// What one data core can hold of keys and short values.
+const CORE_CAPACITY: u64 = 30 << 30;
+
+const BACKLOG: &str = "repl-backlog-size";
+const SPOOL: &str = "repl-sync-spool-size";
+/// Only its replica class is derived.
+const LIMITS: &str = "client-output-buffer-limit";
+
+/// The inputs of the derived settings.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sizing {
+    /// The CPUs and the memory of the process, once the node has started.
+    machine: Option<(usize, u64)>,
+    /// The settings that were given a value, and are no longer derived.
+    explicit: Vec<&'static str>,
+}
+
+impl Sizing {
+    /// Records that a directive was set to `words`.
+    pub fn record(&mut self, name: &'static str, words: &[impl AsRef<[u8]>]) {
+        let is_replica = |word: &[u8]| word.eq_ignore_ascii_case(b"replica") || word.eq_ignore_ascii_case(b"slave");
+        let overrides = self.is_explicit(name) == Some(false)
+            && (name != LIMITS || words.iter().any(|word| is_replica(word.as_ref())));
+        self.explicit.extend(overrides.then_some(name));
+    }
+
+    /// Returns `None` for a setting that is never derived.
+    pub fn is_explicit(&self, name: &str) -> Option<bool> {
+        [BACKLOG, SPOOL, LIMITS].contains(&name).then(|| self.explicit.contains(&name))
+    }
+}
+
+impl Config {
+    /// Derives the sizes of the replication buffers from the node's memory and cores, from now on.
+    pub fn fit_to_machine(&mut self, cpus: usize) {
+        self.sizing.machine = Some((cpus, usable_memory()));
+        self.derive_sizes();
+    }
+
+    /// Returns the number of data cores, and the memory for data.
+    fn node_size(&self) -> Option<(u64, u64)> {
+        let (cpus, memory) = self.sizing.machine?;
+        Some((self.data_cores(cpus) as u64, if self.maxmemory() > 0 { self.maxmemory() } else { memory }))
+    }
+
+    /// Gives each data core what one Valkey process has, as far as memory allows, and never less than Redis's defaults.
+    pub(super) fn derive_sizes(&mut self) {
+        let Some((cores, memory)) = self.node_size() else { return };
+        let is_derived = |name| self.sizing.is_explicit(name) == Some(false);
+        if is_derived(BACKLOG) {
+            self.values.insert(BACKLOG, Value::Number(((memory / 200 / MIB).clamp(1, 10 * cores) * MIB).into()));
+        }
+        if is_derived(LIMITS)
+            && let Some(Value::OutputLimits([_, replica, _])) = self.values.get_mut(LIMITS)
+        {
+            let hard = (memory / 16 / MIB).clamp(256, 256 * cores) * MIB;
+            *replica = OutputLimit { hard, soft: hard / 4, ..*replica };
+        }
+        if is_derived(SPOOL) {
+            // A limit below Redis's default asks for early disconnections, and without a limit every sync converges.
+            let [_, OutputLimit { hard, soft, .. }, _] = self.output_limits();
+            let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB);
+            self.values.insert(SPOOL, Value::Number(if spools { ((memory / MIB).max(4096) * MIB).into() } else { 0 }));
+        }
+    }
+
+    /// Returns a warning if the data cores may be unable to use the node's memory.
+    pub fn capacity_warning(&self) -> Option<String> {
+        let (cores, memory) = self.node_size()?;
+        let needed = memory.div_ceil(CORE_CAPACITY);
+        (cores < needed).then(|| format!("A data core holds at most 30 GiB of keys and of strings up to 2 KiB, and then rejects writes. To fill {} GiB \
+                 with those, set data-cores to at least {needed}.", memory >> 30))
+    }
+}
 
 /// Returns how many data cores suit a machine of `cpus` CPUs: all but one, which is left to the bus core and
 /// the kernel; on one or two CPUs one.
@@ -11,6 +91,44 @@ pub fn data_cores(cpus: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn node(text: &str, cpus: usize, gib: u64) -> Config {
+        let mut config = Config::default();
+        config.load_text(text.as_bytes()).unwrap();
+        config.sizing.machine = Some((cpus, gib << 30));
+        config.derive_sizes();
+        config
+    }
+
+    fn mebibytes(config: &Config) -> [u64; 3] {
+        [config.number(BACKLOG), config.settings().output_limit_replica.hard, config.number(SPOOL)]
+            .map(|size| size / MIB)
+    }
+
+    #[test]
+    fn buffers_follow_memory_and_cores_unless_they_are_set() {
+        assert_eq!(mebibytes(&node("", 33, 256)), [320, 8192, 262_144]);
+        assert_eq!(mebibytes(&node("maxmemory 100mb", 33, 256)), [1, 256, 4096]);
+        assert_eq!(mebibytes(&node("client-output-buffer-limit normal 1 1 1", 5, 8)), [40, 512, 8192]);
+        let stock = "repl-backlog-size 1mb\nclient-output-buffer-limit Replica 256mb 64mb 60";
+        assert_eq!(mebibytes(&node(stock, 33, 256)), [1, 256, 262_144]);
+        assert_eq!(mebibytes(&node("client-output-buffer-limit slave 32mb 0 0", 33, 256)), [320, 32, 0]);
+    }
+
+    #[test]
+    fn rewrite_keeps_only_explicit_sizes() {
+        let old = "client-output-buffer-limit pubsub 1 1 1\nclient-output-buffer-limit normal 1 1 1\n";
+        let mut config = node(old, 33, 256);
+        config.load_text(b"repl-backlog-size 1mb").unwrap();
+        let text = String::from_utf8(config.rewritten(old.as_bytes(), false, Vec::new())).unwrap();
+        assert_eq!(mebibytes(&node(&text, 5, 8)), [1, 512, 8192], "{text}");
+    }
+
+    #[test]
+    fn too_few_cores_for_the_memory_get_a_warning() {
+        assert!(node("", 5, 128).capacity_warning().unwrap().ends_with("at least 5."));
+        assert_eq!(node("maxmemory 100gb", 5, 128).capacity_warning(), None);
+    }
 
     #[test]
     fn one_cpu_is_left_where_there_is_one_to_leave() {

@@ -34,6 +34,11 @@ pub fn cgroup_limit() -> Option<u64> {
     LIMIT.filter(|limit| *limit < ceiling)
 }
 
+/// Returns the memory that the process may use, or 0 if it is unknown.
+pub fn usable_memory() -> u64 {
+    cgroup_limit().unwrap_or_else(physical_memory)
+}
+
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
@@ -68,7 +73,7 @@ impl Config {
     /// Returns `maxmemory` in bytes.
     pub fn maxmemory(&self) -> u64 {
         match self.value("maxmemory") {
-            Value::Percent(percent) => cgroup_limit().unwrap_or_else(physical_memory) / 100 * u64::from(*percent),
+            Value::Percent(percent) => usable_memory() / 100 * u64::from(*percent),
             _ => self.number("maxmemory"),
         }
     }

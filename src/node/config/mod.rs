@@ -63,6 +63,7 @@ pub struct Config {
     renames: Vec<(Vec<u8>, Vec<u8>)>,
     /// What `user` lines say.
     users: Vec<user::Declared>,
+    sizing: machine::Sizing,
 }
 
 impl Default for Config {
@@ -74,6 +75,7 @@ impl Default for Config {
             file: None,
             renames: Vec::new(),
             users: Vec::new(),
+            sizing: Default::default(),
         }
     }
 }

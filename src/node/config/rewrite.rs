@@ -57,6 +57,8 @@ impl Config {
     fn lines(&self, row: &Directive) -> Vec<(Vec<u8>, bool)> {
         let (value, default) = (self.value(row.name), row.default_value());
         let lines = value.lines(row.kind).into_iter().map(|line| [row.name.as_bytes(), b" ", &line].concat());
+        // A derived size is left out, so that it follows the next machine.
+        let is_explicit = self.sizing.is_explicit(row.name);
         match (value, &default) {
             // In a cluster the roles are in nodes.conf.
             (Value::ReplicaOf(_), _) if self.flag("cluster-enabled") => Vec::new(),
@@ -67,9 +69,16 @@ impl Config {
             _ if row.name == "dir" => lines.map(|line| (line, true)).collect(),
             (Value::OutputLimits(limits), Value::OutputLimits(defaults)) => {
                 let changed = limits.iter().zip(defaults).map(|(limit, default)| limit != default);
-                lines.zip(changed).collect()
+                let mut lines = Vec::from_iter(lines.zip(changed));
+                if is_explicit == Some(true) {
+                    lines[1].1 = true
+                } else {
+                    _ = lines.remove(1)
+                }
+                lines
             }
-            _ => lines.map(|line| (line, *value != default)).collect(),
+            _ if is_explicit == Some(false) => Vec::new(),
+            _ => lines.map(|line| (line, *value != default || is_explicit.is_some())).collect(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::directive::{Directive, Meaning};
 use super::load::refuse;
+use super::machine::Sizing;
 use super::value::Value;
 use super::{Config, no_effect, table};
 use crate::node::config::value::Kind;
@@ -19,7 +20,7 @@ pub struct Caller {
 /// What a CONFIG SET changed. The node puts it into effect, or gives it back to [`Config::undo`].
 #[derive(Debug)]
 #[must_use]
-pub struct Changes(Vec<(&'static str, Value)>);
+pub struct Changes(Vec<(&'static str, Value)>, Sizing);
 
 impl Changes {
     /// The parameters whose value is another one now, or may be read again, by the names of their rows.
@@ -45,13 +46,14 @@ impl Config {
     /// After an error nothing is changed.
     pub fn set(&mut self, args: &[&[u8]], caller: Caller) -> Result<Changes, Error> {
         let assignments = self.assignments(args, caller)?;
-        let mut changes = Changes(Vec::new());
+        let mut changes = Changes(Vec::new(), self.sizing.clone());
         for assignment in &assignments {
             if let Err(refusal) = self.assign(assignment, &mut changes) {
                 self.undo(changes);
                 return Err(failed(assignment.name.as_bytes(), &refusal));
             }
         }
+        self.derive_sizes();
         self.warn_of(&changes);
         Ok(changes)
     }
@@ -59,6 +61,8 @@ impl Config {
     /// Takes back what [`set`](Config::set) changed, for when it cannot be put into effect.
     pub fn undo(&mut self, changes: Changes) {
         self.values.extend(changes.0);
+        self.sizing = changes.1;
+        self.derive_sizes();
     }
 
     /// Looks all names up and checks that all of them may be set; the first that may not is told.
@@ -113,6 +117,7 @@ impl Config {
         let old = self.values.get(row.name).filter(|_| row.kind != Kind::Save);
         let value = row.read_value(&words, old)?;
         refuse(row, &value)?;
+        self.sizing.record(row.name, &words);
         if *self.value(row.name) != value || row.of_file {
             let before = self.put(row, value);
             if !changes.contains(row.name) {

@@ -70,6 +70,7 @@ impl Config {
             key_load_delay: self.number("key-load-delay"),
             appendonly: self.flag("appendonly"),
             appendfsync: self.appendfsync(),
+            snapshot_memory_budget: self.number("snapshot-memory-budget"),
             rdb_key_save_delay: self.number("rdb-key-save-delay"),
             replica_read_only: self.flag("replica-read-only"),
             replica_serve_stale_data: self.flag("replica-serve-stale-data"),
@@ -214,7 +215,7 @@ impl Config {
         }
     }
 
-    fn output_limits(&self) -> [OutputLimit; 3] {
+    pub(super) fn output_limits(&self) -> [OutputLimit; 3] {
         match self.value("client-output-buffer-limit") {
             Value::OutputLimits(limits) => *limits,
             _ => Default::default(),

@@ -38,6 +38,10 @@ impl ChunkQueue {
         Some(chunk)
     }
 
+    pub fn bytes(&self) -> usize {
+        self.chunks.iter().map(|(_, chunk)| chunk.bytes.len()).sum()
+    }
+
     /// Queues a chunk. `key_delay` is the value of `rdb-key-save-delay`.
     pub fn push(&mut self, chunk: SnapshotPart, key_delay: i64, now: u64) {
         self.due = self.due.max(now * 1000) + microseconds(chunk.step.keys, key_delay);

@@ -53,6 +53,8 @@ pub(crate) enum Then {
     Counted,
     /// Record the key count of this snapshot.
     Keys(u64),
+    /// Record the key count of this snapshot, for its progress reports.
+    SnapshotKeys(u64),
     /// Reconcile the populated slots with nodes.conf at startup.
     Populated,
     /// Log the key count at startup.
@@ -119,6 +121,7 @@ impl Controller {
                 }
             }
             Then::Counted => self.with_replication(outgoing, |replication| replication.counted(sum)),
+            Then::SnapshotKeys(number) => self.snapshot.set_key_count(number, sum),
             Then::Keys(number) => self.rdb.set_key_count(number, sum),
             Then::Populated => self.on_populated_slots(slots(&answers), outgoing),
             Then::StartupKeys => {
@@ -175,9 +178,9 @@ impl Controller {
         self.throttle_streams(outgoing);
     }
 
-    /// Derives from CLIENT PAUSE and AOF backpressure whether the primary's stream and slot imports have to wait.
+    /// Derives from CLIENT PAUSE and backpressure whether the primary's stream and slot imports have to wait.
     pub(super) fn throttle_streams(&mut self, outgoing: &mut Outgoing) {
-        let is_full = self.aof.applies_backpressure();
+        let is_full = self.applies_backpressure();
         let is_paused = is_full || self.stream_paused_until.is_some();
         self.migrations.imports.set_throttled(is_full);
         self.advance_imports(outgoing);

@@ -28,7 +28,7 @@ impl Controller {
             && !self.loading.is_loading()
             && !self.full_sync.is_active()
             && self.migrations.is_idle()
-            && !self.aof.applies_backpressure()
+            && !self.applies_backpressure()
             && !self.shutdown.is_active()
     }
 

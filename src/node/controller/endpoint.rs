@@ -91,6 +91,9 @@ impl Controller {
             waiting: waiting as u64,
             unexpected_errors: self.apply_errors.count(),
             ends_in: self.shutdown.remaining_ms(now().mono_ms),
+            snapshot_bytes: (self.chunks.bytes()
+                + self.rdb.unwritten_bytes()
+                + self.replication.unsent_snapshot_bytes()) as u64,
             migration_bytes: self.migrations.buffered_bytes(),
             certificates: if self.config.uses_tls() { self.identity.certificates() } else { Default::default() },
             ..self.memory.report()

@@ -3,6 +3,7 @@
 use super::requester::Requester;
 use super::{Controller, apply_errors};
 use crate::cores::bus::driver::Outgoing;
+use crate::cores::unpinned;
 use crate::data::plane::message::query::Answer;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 
@@ -21,7 +22,7 @@ impl Controller {
             Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
             Message::Answer(number, Answer::Stores(old)) => {
                 // Freeing a large dataset would stall the bus core.
-                if let Err(error) = std::thread::Builder::new().name("freeing".into()).spawn(move || drop(old)) {
+                if let Err(error) = unpinned::spawn("freeing", move || drop(old)) {
                     log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
                 }
                 self.on_installed(number, Ok(()), outgoing);
@@ -45,6 +46,7 @@ impl Controller {
             | Message::GlobalOp(..)
             | Message::Resolved(..)
             | Message::Adopt(..)
+            | Message::Accept(..)
             | Message::Relocate(..)
             | Message::Listen(..)
             | Message::Attach(..) => debug_assert!(false, "{from:?} sent the bus core a message for a data core"),
@@ -55,6 +57,11 @@ impl Controller {
         match notice {
             Notice::Routed => self.routed(outgoing),
             Notice::Load(samples) => self.resizer.balancer().add(&samples),
+            Notice::SnapshotFull(is_full) => {
+                if self.snapshot.set_full(from, is_full, super::now().mono_ms) {
+                    self.cores.notify(|| Notice::SnapshotFull(is_full), outgoing);
+                }
+            }
             Notice::FlushedAll => self.on_flushall(outgoing),
             Notice::ResetChangeCount(owed) => self.rdb.reset_changes(from, owed, outgoing),
             Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),
@@ -96,7 +103,6 @@ impl Controller {
             | Notice::Written(..)
             | Notice::HoldWrites(..)
             | Notice::Stop
-            | Notice::Clients(..)
             | Notice::Lines(..)
             | Notice::MonitorsGone(..)
             | Notice::Relocated(..)

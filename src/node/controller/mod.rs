@@ -155,6 +155,7 @@ pub struct Controller {
     /// The end of CLIENT PAUSE, in monotonic ms.
     stream_paused_until: Option<u64>,
     chunks: ChunkQueue,
+    snapshot: rdb::monitor::SnapshotMonitor,
     confirmer: Confirmer,
     shutdown: Shutdown,
     log_drain: LogDrain,
@@ -210,6 +211,7 @@ impl Controller {
             pause: WritePause::default(),
             stream_paused_until: None,
             chunks: ChunkQueue::default(),
+            snapshot: Default::default(),
             confirmer: Confirmer::default(),
             shutdown: Shutdown::default(),
             log_drain,
@@ -395,7 +397,7 @@ impl ControlPlane for Controller {
     }
 
     fn before_sending(&mut self, outgoing: &mut Outgoing) {
-        if self.aof.applies_backpressure() != self.migrations.imports.is_throttled() {
+        if self.applies_backpressure() != self.migrations.imports.is_throttled() {
             self.throttle_streams(outgoing);
         }
         self.answer_confirmations(outgoing);

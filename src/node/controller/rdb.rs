@@ -7,6 +7,7 @@
 //! A core runs one snapshot at a time, so files, full syncs and slot exports exclude each other.
 
 pub(super) mod header;
+pub(super) mod monitor;
 pub(super) mod state;
 
 use super::{Controller, FOR_SLOTS, Handled, Requester, now, seconds};
@@ -16,6 +17,7 @@ use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::store::Progress;
 use crate::node::controller::rdb::state::{FOR_FILE, Purpose, Save, has_save_points};
+use crate::node::service;
 use crate::resp::Error;
 
 impl Controller {
@@ -96,7 +98,32 @@ impl Controller {
         !self.is_snapshotting() && !self.loading.is_loading() && !self.replication.is_emptied()
     }
 
+    /// Returns whether the AOF or a snapshot makes writes wait.
+    pub(super) fn applies_backpressure(&self) -> bool {
+        self.aof.applies_backpressure() || self.snapshot.applies_backpressure()
+    }
+
+    /// Frees the writers from a snapshot whose receiver has stalled.
+    fn cut_off_receiver(&mut self, number: u64, outgoing: &mut Outgoing) {
+        log::warn!(
+            "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."
+        );
+        if self.rdb.current().is_some_and(|save| save.number == number) {
+            self.restart_save(outgoing);
+        } else if self.migrations.slots_of_snapshot(number).is_some() {
+            self.with_export(outgoing, |_, _, _| Err("the target has stopped reading the snapshot".into()));
+        } else {
+            self.with_replication(outgoing, |replication| replication.snapshot_stalled(number));
+        }
+    }
+
     pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
+        if let Some(number) = self.snapshot.take_stalled(now().mono_ms) {
+            self.cut_off_receiver(number, outgoing);
+        }
+        if self.snapshot.take_progress() && self.shutdown.is_active() {
+            service::extend_timeout(&self.config);
+        }
         self.rdb.reply_to_flushall(outgoing);
         if has_save_points(&self.config) && self.may_snapshot() {
             self.rdb.poll_save_points(seconds(), &mut self.cores, outgoing);
@@ -139,12 +166,12 @@ impl Controller {
     /// Restarts a snapshot that a core had to drop, or fails it after repeated attempts.
     fn restart_save(&mut self, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
-            return self.postpone_rewrite("the data was flushed or replaced meanwhile", outgoing);
+            return self.postpone_rewrite("the data was replaced, or the disk has stalled", outgoing);
         }
         if !self.rdb.may_restart() {
             return self.end_save(Err("the data changes faster than it can be written".to_owned()), outgoing);
         }
-        log::info!("Restarting the snapshot: the data was replaced, or changed faster than it could be written");
+        log::info!("Restarting the snapshot: the data was replaced, or the disk has stalled");
         self.cancel_save(outgoing).into_iter().for_each(|save| self.queue_save(save.purpose, outgoing));
     }
 
@@ -167,6 +194,7 @@ impl Controller {
     }
 
     pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
+        self.snapshot.record_chunk(chunk.number, chunk.step.keys, now().mono_ms);
         if chunk.number & FOR_SLOTS != 0 {
             return self.with_export(outgoing, |export, _, outgoing| export.push_chunk(chunk, outgoing));
         }

@@ -17,6 +17,7 @@ use crate::contract::settings::Fsync;
 use crate::cores::bus::driver::{ControlPlane, Outgoing};
 use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::cores::clock;
+use crate::cores::stream::spool::SpoolOptions;
 use crate::data::command::spec::flag;
 use crate::data::plane::message::client_filter::ClientFilter;
 use crate::data::plane::message::query::{Query, StoreQuery};
@@ -188,6 +189,10 @@ impl Controller {
                 self.cores.ask_all(&Query::SetState(Arc::new(node_state)), Then::StateApplied, outgoing);
             }
             Action::Cut(number) => {
+                self.snapshot.begin(number);
+                if number & FOR_SLOTS == 0 {
+                    self.cores.count_keys(Then::SnapshotKeys(number), outgoing);
+                }
                 let order = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(order))));
             }
@@ -205,6 +210,9 @@ impl Controller {
             }
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::Follow(link) => outgoing.streams.push(StreamCommand::Follow(link)),
+            Action::SpoolStream(link) => {
+                outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::Spool(link, it)))
+            }
             Action::ReadKept(link, from, count) => self.give_spool(spool::Task::Read(link, from, count)),
             Action::Keep(bytes) => self.give_spool(spool::Task::Append(bytes)),
             Action::ForgetKept => self.spool = None,
@@ -396,7 +404,7 @@ impl Controller {
     }
 
     fn begin_load(&mut self, spooled: bool, outgoing: &mut Outgoing) {
-        let spool = spooled.then(|| full_sync::spool(&self.config, self.aof.is_off()));
+        let spool = spooled.then(|| full_sync::spool(&self.config, self.aof.is_off(), self.replication.has_no_keys()));
         if let Err(error) = self.full_sync.begin(self.load_plan(true), &self.config, spool, &self.waker) {
             self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
         }
@@ -514,6 +522,14 @@ impl Controller {
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
         }
     }
+}
+
+/// Returns how to spool the stream during a full sync, unless that is disabled.
+fn spool_options(config: &Config) -> Option<SpoolOptions> {
+    let (disk, limit) = (config.number("repl-sync-spool-size"), config.settings().output_limit_replica);
+    let limits = [limit.soft, limit.hard].into_iter().filter(|limit| *limit > 0);
+    let memory = limits.map(|limit| limit / 4).fold(Threshold::SpoolFrom.get() as u64, u64::min);
+    (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
 }
 
 /// Returns `repl-backlog-size`. Its minimum stands for one block.

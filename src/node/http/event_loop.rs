@@ -6,6 +6,7 @@
 use super::refusal::Refusal;
 use super::request::{self, Request};
 use super::{Connector, TIMEOUT, answer};
+use crate::cores::unpinned;
 use crate::cores::wake::{self, WakeSocket};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
@@ -72,7 +73,7 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
     let shared = Arc::new((Mutex::new(queue), connector, waker, done));
     for _ in 0..WORKERS {
         let shared = Arc::clone(&shared);
-        std::thread::Builder::new().name("http".into()).spawn(move || {
+        unpinned::spawn("http", move || {
             let (queue, connector, waker, done) = &*shared;
             let next = || queue.lock().ok()?.recv().ok();
             while let Some(job) = next() {
@@ -83,7 +84,7 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
     }
     let (wake_stream, connections) = (wake.to_stream()?, BTreeMap::new());
     let event_loop = EventLoop { listeners, stop, connections, next_id: 0, jobs, responses, wake, wake_stream };
-    std::thread::Builder::new().name("http".into()).spawn(move || event_loop.run())?;
+    unpinned::spawn("http", move || event_loop.run())?;
     Ok(handle)
 }
 

@@ -5,6 +5,7 @@
 use super::Sink;
 use crate::base::simulation::RarePath;
 use crate::replication::LinkId;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// How close to the end of the stream a replica counts as caught up.
@@ -16,23 +17,43 @@ pub(super) struct Follower {
     pub taken: u64,
     /// The offset up to which its socket has.
     sent: u64,
+    /// The offset up to which the stream is on disk, if that is beyond `taken`.
+    pub spooled: u64,
     /// Its writer, once the stream may be sent.
     sink: Option<Arc<dyn Sink>>,
     /// Whether the writer has stopped, and has to be driven again.
     pub is_idle: bool,
     is_lagging: bool,
+    /// Whether it has loaded its snapshot, and whether it has caught up since.
+    is_loaded: bool,
+    was_current: bool,
 }
 
 impl Follower {
     /// Starts sending the stream, which ends at `end`.
     pub fn attach(&mut self, sink: Arc<dyn Sink>, end: u64) {
-        (self.sink, self.is_lagging) = (Some(sink), end - self.sent > SMALL_GAP);
+        self.sink = Some(sink);
+        self.update_lag(end);
     }
 
     /// Records that the socket has accepted all that the writer took.
     pub fn caught_up(&mut self, end: u64) {
         self.sent = self.taken;
-        self.is_lagging &= end - self.sent > SMALL_GAP;
+        self.update_lag(end);
+    }
+
+    fn update_lag(&mut self, end: u64) {
+        self.is_lagging &= end - self.sent > SMALL_GAP || self.sent < self.spooled;
+        self.was_current |= self.is_loaded && !self.is_lagging;
+    }
+
+    pub fn mark_loaded(&mut self) {
+        (self.is_loaded, self.was_current) = (true, self.was_current || !self.is_lagging);
+    }
+
+    /// Returns the unsent offsets that the backlog need not keep, or `None` once it needs no spool.
+    pub fn spool_range(&self) -> Option<Range<u64>> {
+        (!self.was_current || self.sent < self.spooled).then(|| self.sent..self.taken.max(self.spooled))
     }
 
     pub fn block(&mut self) {
@@ -68,7 +89,17 @@ pub(super) struct Followers {
 impl Followers {
     pub fn add(&mut self, link: LinkId, offset: u64) {
         debug_assert!(self.get(link).is_none());
-        self.all.push(Follower { link, taken: offset, sent: offset, sink: None, is_idle: true, is_lagging: true });
+        self.all.push(Follower {
+            link,
+            taken: offset,
+            sent: offset,
+            sink: None,
+            is_idle: true,
+            is_lagging: true,
+            spooled: 0,
+            is_loaded: false,
+            was_current: false,
+        });
     }
 
     pub fn remove(&mut self, link: LinkId, was_online: bool, end: u64) {
@@ -99,7 +130,7 @@ impl Followers {
 
     /// Returns the lowest offset that one of them still needs.
     pub fn needed(&self) -> u64 {
-        self.all.iter().map(|follower| follower.sent).min().unwrap_or(u64::MAX)
+        self.all.iter().map(|follower| follower.sent.max(follower.spooled)).min().unwrap_or(u64::MAX)
     }
 
     /// Returns the offset up to which all that keep up have the stream in their sockets.

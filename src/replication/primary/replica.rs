@@ -37,6 +37,8 @@ pub struct Replica {
     state: State,
     /// The highest acknowledged offset.
     acked: u64,
+    /// The offset of its snapshot, if it got one.
+    snapshot_offset: Option<u64>,
     /// The highest offset acknowledged as fsynced to its AOF.
     on_disk: u64,
     last_ack: Option<Ack>,
@@ -59,6 +61,7 @@ impl Replica {
             info,
             state: State::Waiting,
             acked: 0,
+            snapshot_offset: None,
             on_disk: 0,
             last_ack: None,
             last_seen: now,
@@ -127,6 +130,11 @@ impl Replica {
         self.state
     }
 
+    /// Returns the offset from which it lacks the stream, if that is known.
+    pub(super) fn position(&self) -> Option<u64> {
+        self.last_ack.map(|ack| ack.offset).or(self.snapshot_offset)
+    }
+
     pub(super) fn on_disk(&self) -> u64 {
         self.on_disk
     }
@@ -191,6 +199,7 @@ impl Replica {
         now: u64,
         actions: &mut Vec<Action>,
     ) {
+        self.snapshot_offset = Some(facts.offset);
         let mut bytes = Vec::new();
         if !self.info.is_old {
             bytes.extend_from_slice(format!("+FULLRESYNC {} {}\r\n", facts.id, facts.offset).as_bytes());
@@ -332,13 +341,30 @@ impl Replica {
     /// Updates the soft limit's timer. Returns whether it exceeds `client-output-buffer-limit`.
     pub(super) fn check_output_limit(&mut self, options: &Options, now: u64, log: &SharedLog) -> bool {
         let limit = options.output_limit;
-        let pending = lock(log).unsent(self.link).unwrap_or(0) + self.in_flight as u64;
+        // Flow control bounds the chunks of a snapshot, so only the stream counts.
+        let (unsent, spooled) = {
+            let log = lock(log);
+            (log.unsent(self.link).unwrap_or(0), log.spooled(self.link))
+        };
+        let pending = unsent - spooled;
         let over_soft = limit.soft > 0 && pending > limit.soft;
         let since = self.over_soft_since.unwrap_or(now);
         self.over_soft_since = over_soft.then_some(since);
         let over_hard = limit.hard > 0 && pending > limit.hard.max(options.backlog_size);
         let is_exceeded = over_hard || over_soft && now - since > limit.soft_seconds * 1000;
         RarePath::ReplicaOutputLimit.reached_if(is_exceeded);
+        if is_exceeded {
+            let remedy = match (self.state, spooled) {
+                (State::Online, 0) => "Raise the limit",
+                (_, 0) => "Its full sync cannot finish at this write rate. Raise the limit, set repl-sync-spool-size",
+                _ => "Its spool is full, or the disk is too slow. Raise repl-sync-spool-size",
+            };
+            log::warn!(
+                "Replica {} exceeds client-output-buffer-limit: {pending} bytes wait in memory, and {spooled} on disk. \
+                 {remedy}, or use a faster network or replica.",
+                self.name()
+            );
+        }
         is_exceeded
     }
 }

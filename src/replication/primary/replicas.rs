@@ -1,5 +1,6 @@
 //! The connected replicas, their shared snapshot, and the part of the stream that is retained for them.
 
+use super::lag::OffsetAges;
 use super::reconnect::{Reservation, resume_offset};
 use super::replica::{Replica, State};
 use super::snapshot::{Part, Snapshot};
@@ -21,6 +22,7 @@ pub(in crate::replication) struct Replicas {
     /// The start of `repl-backlog-ttl`.
     idle_since: u64,
     pinged_at: u64,
+    ages: OffsetAges,
 }
 
 /// The snapshot that the longest-waiting replica needs.
@@ -94,6 +96,16 @@ impl Replicas {
         let (limit, end) = (options.output_limit.hard, lock(log).stream().end());
         let offsets = self.iter().filter_map(|replica| resume_offset(replica, log)).chain(self.reservation.offset(now));
         offsets.filter(|offset| limit == 0 || end.saturating_sub(*offset) <= limit).min()
+    }
+
+    pub fn sample_offset(&mut self, offset: u64, now: u64) {
+        self.ages.record(offset, now);
+    }
+
+    /// Returns how far a replica is behind offset `end`, in bytes and in milliseconds.
+    pub fn lag(&self, replica: &Replica, end: u64, now: u64) -> (u64, u64) {
+        let position = replica.position().unwrap_or(end);
+        (end.saturating_sub(position), self.ages.age(position, now))
     }
 
     pub fn restart_backlog_ttl(&mut self, now: u64) {
@@ -195,6 +207,10 @@ impl Replicas {
             let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, facts.offset);
             debug_assert!(has_stream, "the log has stopped at the cut");
             replica.begin_full_sync(facts, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
+            // A client of SYNC never acknowledges, so its spool would not end.
+            actions.extend(
+                (replica.needs_stream() && !replica.info().is_old).then_some(Action::SpoolStream(replica.link)),
+            );
             spools |= replica.state() == State::Spooling;
         }
         snapshot.cut(header, spools, actions);

@@ -139,13 +139,12 @@ impl Snapshot {
         self.unwritten -= count;
     }
 
-    /// Requests more parts from the cores, unless a replica or the spool file is backlogged.
+    /// Requests a new part for each one that the slowest replica and the spool file have taken.
     pub fn request_parts(&mut self, replicas: &[Replica], actions: &mut Vec<Action>) {
-        let limit = Threshold::LinkOutput.get();
-        let is_slow = |replica: &Replica| replica.state() == State::Receiving && replica.in_flight() > limit;
-        if self.unwritten <= limit && !replicas.iter().any(is_slow) {
-            actions.extend(self.credits.drain(..).map(|core| Action::Proceed(core, self.number)));
-        }
+        let receivers = replicas.iter().filter(|replica| replica.state() == State::Receiving);
+        let queued = receivers.map(Replica::in_flight).fold(self.unwritten, usize::max);
+        let count = self.credits.len().saturating_sub(queued / Threshold::SnapshotChunk.get());
+        actions.extend(self.credits.drain(..count).map(|core| Action::Proceed(core, self.number)));
     }
 
     /// Cancels the remaining work and deletes the spool file.

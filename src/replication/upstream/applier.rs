@@ -1,6 +1,7 @@
 //! Dispatches the primary's stream to the data cores in windows, and appends the applied windows to this node's stream.
 
 use crate::base::ids::Db;
+use crate::base::limits;
 use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
@@ -33,6 +34,8 @@ pub(super) struct Applier {
     held: bool,
     /// Whether reading from the primary is paused because the queue is full.
     read_paused: bool,
+    /// The stream received while the snapshot is loading, and its size.
+    early: (Vec<Bytes>, usize),
 }
 
 impl Applier {
@@ -144,6 +147,16 @@ impl Applier {
         wants_ack
     }
 
+    /// Keeps a part of the stream until the snapshot is loaded.
+    pub fn push_early(&mut self, bytes: Bytes) {
+        self.early.1 += bytes.len();
+        self.early.0.push(bytes);
+    }
+
+    pub fn take_early(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.early).0
+    }
+
     pub fn is_read_paused(&self) -> bool {
         self.read_paused
     }
@@ -155,7 +168,8 @@ impl Applier {
 
     /// Pauses or resumes reading from `link`, according to the queue's size.
     pub fn update_backpressure(&mut self, link: LinkId, actions: &mut Vec<Action>) {
-        let pause = self.queue.waiting() > Threshold::LinkInput.get();
+        let pause = self.queue.waiting() > Threshold::LinkInput.get()
+            || self.early.1 > Threshold::LinkInput.scale(limits::EARLY_INPUT);
         if self.read_paused != pause {
             RarePath::ReplicationReadPaused.reached_if(pause);
             self.read_paused = pause;

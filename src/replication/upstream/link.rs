@@ -87,12 +87,10 @@ pub struct Upstream {
     flushed: bool,
     load_mode: LoadMode,
     spool: Spool,
-    /// The local key count, for `repl-diskless-load on-empty-db`.
+    /// The local key count at the start of the handshake.
     keys: Option<u64>,
     /// Unparsed input of the handshake.
     input: Vec<u8>,
-    /// The stream received while the snapshot is loading.
-    buffered_stream: Vec<Bytes>,
     /// The replication ID and offset of the snapshot being loaded.
     target: Option<(String, u64)>,
     /// Whether this node becomes a primary once the received commands are applied.
@@ -188,6 +186,10 @@ impl Upstream {
         self.consistent
     }
 
+    pub(super) fn has_no_keys(&self) -> bool {
+        self.keys == Some(0)
+    }
+
     pub(super) fn is_flushed(&self) -> bool {
         self.flushed
     }
@@ -237,7 +239,6 @@ impl Upstream {
             spool: Spool::Incomplete,
             keys: None,
             input: Vec::new(),
-            buffered_stream: Vec::new(),
             target: None,
             promoting: false,
             discards_data: false,
@@ -300,7 +301,7 @@ impl Upstream {
         self.retry_at = now + 1000;
         self.applier.reset_backpressure();
         self.input.clear();
-        self.buffered_stream.clear();
+        self.applier.take_early();
         actions.push(Action::Connect(link, self.host.clone(), self.port));
     }
 
@@ -336,7 +337,7 @@ impl Upstream {
         self.target = None;
         self.down_since.get_or_insert(now);
         self.input.clear();
-        self.buffered_stream.clear();
+        self.applier.take_early();
         true
     }
 
@@ -364,7 +365,7 @@ impl Upstream {
         self.last_seen = now;
         self.state = State::Handshake;
         self.keys = None;
-        if options.load == Load::DirectIfEmpty {
+        if options.load != Load::Beside {
             actions.push(Action::CountKeys);
         }
         if options.stall_timeout.is_some() {
@@ -399,7 +400,7 @@ impl Upstream {
         match self.state {
             _ if bytes.is_empty() => {}
             State::Receiving(_) => return Some(bytes),
-            State::Loading => self.buffered_stream.push(bytes),
+            State::Loading => self.applier.push_early(bytes),
             _ => self.input.extend_from_slice(&bytes),
         }
         None
@@ -442,7 +443,7 @@ impl Upstream {
     fn begin_transfer(&mut self, transfer: Transfer, load: Load, same_history: bool) {
         self.load_mode = match load {
             Load::Beside => LoadMode::Swap { serves: same_history },
-            Load::DirectIfEmpty if self.keys == Some(0) => LoadMode::Direct,
+            Load::DirectIfEmpty if self.has_no_keys() => LoadMode::Direct,
             Load::DirectIfEmpty | Load::Spooled => LoadMode::Spooled,
         };
         let sink = if self.load_mode == LoadMode::Spooled { "disk" } else { "parser" };
@@ -456,7 +457,9 @@ impl Upstream {
     /// Passes snapshot data to the loader. Returns whether it completed the transfer.
     pub(super) fn receive_snapshot(&mut self, bytes: Bytes, actions: &mut Vec<Action>) -> bool {
         let State::Receiving(transfer) = &mut self.state else { return false };
-        let is_complete = transfer.receive(bytes, &mut self.buffered_stream, actions);
+        let mut rest = Vec::new();
+        let is_complete = transfer.receive(bytes, &mut rest, actions);
+        rest.into_iter().for_each(|bytes| self.applier.push_early(bytes));
         if is_complete {
             self.state = State::Loading;
             actions.push(Action::EndLoad);
@@ -540,7 +543,7 @@ impl Upstream {
         self.load_failure = None;
         self.down_since = None;
         self.consistent = true;
-        let mut input = std::mem::take(&mut self.buffered_stream);
+        let mut input = self.applier.take_early();
         input.push(std::mem::take(&mut self.input).into());
         match self.link {
             Some(link) => actions.push(Action::StartFraming(link, framing, self.db(), input)),

@@ -46,6 +46,8 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("batch-wait-us", &["0", "500"]),
     ("core-balancing", &["yes", "no"]),
     ("repl-backlog-size", &["16kb", "16kb", "1mb"]),
+    ("repl-sync-spool-size", &["1gb", "1gb", "16kb", "0"]),
+    ("snapshot-memory-budget", &["0", "0", "1"]),
     ("repl-diskless-sync", &["yes", "no"]),
     ("repl-diskless-sync-delay", &["0", "0", "1"]),
     ("repl-diskless-load", &["disabled", "on-empty-db", "swapdb"]),

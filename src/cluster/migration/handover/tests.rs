@@ -104,7 +104,7 @@ fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
     let body = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
     network.inject(0, Packet { header, body }, "10.0.0.2");
     network.run(100);
-    assert_eq!(ends(&network), []);
+    assert!(ends(&network).is_empty());
     take(&mut network, &[7]);
     network.run(100);
     assert_eq!(ends(&network).first(), Some(&true));

@@ -162,7 +162,7 @@ fn two_operators_who_open_one_slot_take_turns() {
         });
         network.run(200);
     }
-    assert_eq!(waiting, []);
+    assert!(waiting.is_empty());
 }
 
 #[test]

@@ -22,9 +22,8 @@ pub fn setbit(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if old.is_none() || was_on != on {
         announce_new(exec, &key);
         let (db, now) = (exec.db, exec.now);
-        exec.store(key.slot).edit_string(db, &key, byte + 1, now, |bytes| {
-            bytes[byte] = bytes[byte] & !mask | if on { mask } else { 0 };
-        });
+        let new = old.unwrap_or(0) & !mask | if on { mask } else { 0 };
+        exec.store(key.slot).set_range(db, &key, byte, &[new], now);
         exec.changed(1);
         exec.notify(Class::STRING, "setbit", &key);
     }

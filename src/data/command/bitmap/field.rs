@@ -109,15 +109,15 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
     let key = exec.key(key);
     let (db, now) = (exec.db, exec.now);
     let length = current(exec.stores, db, &key, now)?.map(<[u8]>::len);
-    let written = steps.iter().filter(|step| step.action != Action::Get).map(|step| step.field.bytes());
-    let needed = written.max().unwrap_or(0);
-    let grows = length.is_none_or(|length| length < needed);
+    let written = steps.iter().filter(|step| step.action != Action::Get);
+    let ranges: SmallVec<[_; 4]> = written.map(|step| (step.field.offset / 8) as usize..step.field.bytes()).collect();
+    let grows = length.is_none_or(|length| ranges.iter().any(|range| length < range.end));
     if length.is_none() {
         announce_new(exec, &key);
     }
     let reply = &mut exec.reply;
     reply.array(steps.len());
-    let changes = exec.stores.of(key.slot).edit_string_if(db, &key, needed, now, |bytes| {
+    let changes = exec.stores.of(key.slot).edit_ranges(db, &key, &ranges, now, |bytes| {
         let changes = steps.iter().filter(|step| step.perform(bytes, grows, reply)).count();
         (changes, changes > 0 || grows)
     });

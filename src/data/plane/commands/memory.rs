@@ -40,7 +40,11 @@ impl Sums {
         let (scripts, interpreters) =
             (report.scripts.bytes + report.scripts.library_bytes, report.scripts.interpreter_bytes);
         let (log, node) = (report.saves.log.buffer, &report.node);
-        let exempt = node.stream_bytes + log + report.store.snapshot_bytes + node.migration_bytes.iter().sum::<u64>();
+        let exempt = node.stream_bytes
+            + log
+            + report.store.snapshot_bytes
+            + report.node.snapshot_bytes
+            + node.migration_bytes.iter().sum::<u64>();
         let overhead = report.census.bytes + exempt + node.link_bytes + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
@@ -128,7 +132,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "mem_aof_buffer", report.saves.log.buffer);
     field(out, "mem_cluster_slot_import", report.node.migration_bytes[0]);
     field(out, "mem_cluster_slot_export", report.node.migration_bytes[1]);
-    field(out, "mem_snapshot", report.store.snapshot_bytes);
+    field(out, "mem_snapshot", report.store.snapshot_bytes + report.node.snapshot_bytes);
     field(out, "cgroup_memory_limit", report.node.cgroup_limit);
     field(out, "mem_allocator", "slots");
     field(out, "active_defrag_running", report.store.stats.defrag.effort);

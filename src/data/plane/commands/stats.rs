@@ -46,6 +46,7 @@ impl Plane {
             && let (None, Some(store)) = (&self.scripts.job, self.stores.at(self.options.core))
         {
             self.stats.store.update(store);
+            self.stats.store.snapshot_bytes += self.replication.snapshots.buffered_bytes() as u64;
         }
         self.stats.counters.hops += self.outbox.take_forwarded();
         self.note_memory(self.stats.census().bytes);

@@ -51,6 +51,11 @@ pub static CAUSES: [Cause; COUNT] = [
     cause(Source::Hold(Reason::StateChange), "state_change", SLOW_WORK),
     cause(Source::Hold(Reason::Halt), "core_reassignment", SLOW_WORK),
     cause(Source::Hold(Reason::LogFull), "aof_backpressure", "Check whether the AOF's disk is slow or full."),
+    cause(
+        Source::Hold(Reason::SnapshotFull),
+        "snapshot_backpressure",
+        "Check the snapshot's disk or link, or raise snapshot-memory-budget.",
+    ),
     cause(Source::Hold(Reason::MeshFull), "queue_backpressure", "Check whether a thread lacks CPU time."),
     cause(Source::Hold(Reason::Eviction), "eviction", SLOW_WORK),
     cause(Source::Hold(Reason::BusyScript), "busy_script", "Use SCRIPT KILL or FUNCTION KILL."),
@@ -59,7 +64,7 @@ pub static CAUSES: [Cause; COUNT] = [
     cause(Source::Tick, "unresponsive_core", "Look for a long command, and check the AOF's disk."),
 ];
 
-const COUNT: usize = 13;
+const COUNT: usize = 14;
 
 /// A cause that delays commands now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

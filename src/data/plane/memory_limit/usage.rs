@@ -15,7 +15,7 @@ use crate::data::script::texts::Texts;
 use crate::data::store::Rank;
 use crate::data::subscribers::Subscribers;
 use crate::mesh::shared_stats::Counts;
-use crate::mesh::shared_stats::{Permit, Sequence, SharedStats};
+use crate::mesh::shared_stats::{Permit, Quota, Sequence, SharedStats};
 use std::ops::Add;
 
 /// State shared by all data cores.
@@ -31,6 +31,10 @@ pub struct SharedState {
     pub awaited: AwaitedSlots,
     /// Approximate client count per core.
     pub clients: Counts,
+    /// The clients that count toward `maxclients`.
+    pub admitted: Quota,
+    /// Numbers the connections of shared ports, which go to the cores in turn.
+    pub connections: Sequence,
     /// Which cores have subscribers for what.
     pub subscribers: Subscribers,
     /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
@@ -57,6 +61,8 @@ impl Default for SharedState {
             holds: HoldBoard::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
+            admitted: Quota::default(),
+            connections: Sequence::default(),
             clients: Counts::new(MAX_CORES),
             scripts: Texts::default(),
             trackers: Connected::default(),

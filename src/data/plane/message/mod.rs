@@ -112,6 +112,8 @@ pub enum Message {
     Resolved(u64, Vec<std::net::SocketAddr>),
     /// An accepted connection for the receiver to serve.
     Adopt(Box<NewClient>),
+    /// Asks for help with a burst of connections on this listener.
+    Accept(Arc<OwnedFd>, ListenerKind),
     /// Transfers a connection from the sender.
     Relocate(Box<Relocated>),
     /// Replaces the receiver's listeners.
@@ -308,10 +310,10 @@ pub enum Notice {
     PauseCron(bool),
     /// Turns AOF backpressure on or off.
     HoldWrites(bool),
+    /// To the bus core: whether the sender's snapshot exceeds its memory budget. From it: whether that of any core does.
+    SnapshotFull(bool),
     /// Stops the receiver.
     Stop,
-    /// The number of clients of the whole node, for `maxclients`.
-    Clients(usize),
     /// The sender's MONITOR output.
     Lines(Arc<[Line]>),
     /// This core has no MONITOR clients left.

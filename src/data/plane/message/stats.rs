@@ -399,6 +399,8 @@ pub struct NodeReport {
     pub heap: crate::base::heap::HeapStats,
     /// Bytes buffered by slot imports and by slot exports.
     pub migration_bytes: [u64; 2],
+    /// Bytes of snapshot chunks that wait for a file or a replica.
+    pub snapshot_bytes: u64,
     /// The cgroup's memory limit, or 0.
     pub cgroup_limit: u64,
     /// Peak size of the bus core's buffers.

@@ -226,7 +226,7 @@ mod tests {
     fn lines_wait_for_older_ones_of_other_cores() {
         let mut monitors = Monitors { fresh: vec![line(2), line(4)], ..Monitors::default() };
         let times = |lines: Vec<Line>| lines.iter().map(|line| line.at).collect::<Vec<_>>();
-        assert_eq!(times(monitors.take_due(true)), []);
+        assert!(times(monitors.take_due(true)).is_empty());
         monitors.fresh = vec![line(1), line(5), line(3)];
         assert_eq!(times(monitors.take_due(true)), [1, 2, 3, 4]);
         assert_eq!(times(monitors.take_due(true)), [5]);

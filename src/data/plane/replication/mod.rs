@@ -8,6 +8,7 @@ pub mod confirmations;
 pub mod node_state;
 pub mod psync;
 pub mod snapshot;
+mod snapshot_budget;
 pub mod sync_group;
 pub mod write_log;
 

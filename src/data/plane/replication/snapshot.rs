@@ -1,10 +1,11 @@
 //! Produces this core's snapshot parts on request.
 //!
-//! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. One is produced
-//! per turn, after the replies, which bounds the added latency and guarantees progress under load.
+//! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. A part takes
+//! many steps. One runs per turn, after the replies, which bounds the added latency and guarantees progress under load.
 //!
-//! Parts are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
+//! Steps are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
+use super::snapshot_budget::SnapshotBudget;
 use crate::base::checksum::checksum;
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -14,7 +15,7 @@ use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::rdb::write;
 use crate::data::rdb::write::{Style, Usage};
 use crate::data::script::functions::Libraries;
-use crate::data::store::{Progress, Store, Stores};
+use crate::data::store::{Progress, Step, Store, Stores};
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
@@ -30,6 +31,11 @@ pub struct Snapshots {
     over: bool,
     /// When the previous part was produced (ns), if the next was already requested.
     behind_since: Option<u64>,
+    /// The bytes and the key count of the next part.
+    part: (Vec<u8>, usize),
+    /// Whether the last part ended inside a record. The other cores' parts wait for its end.
+    is_open: bool,
+    budget: SnapshotBudget,
 }
 
 /// Approximate worst-case cost per byte, with compression or page faults.
@@ -80,6 +86,7 @@ impl Snapshots {
     pub(crate) fn request(&mut self, number: u64) {
         if self.number != number {
             (self.number, self.count, self.over, self.behind_since) = (number, 0, false, None);
+            (self.part, self.is_open) = Default::default();
         }
         self.count += usize::from(!self.over);
     }
@@ -88,8 +95,13 @@ impl Snapshots {
     pub(crate) fn abandon(&mut self, store: &mut Store, number: u64) {
         store.snapshot_abandon(number);
         if self.number == number {
-            self.count = 0;
+            (self.count, self.part) = Default::default();
         }
+    }
+
+    /// Returns the bytes of the part that is being collected.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.part.0.len()
     }
 
     /// Returns whether requests are outstanding.
@@ -97,20 +109,60 @@ impl Snapshots {
         self.count > 0
     }
 
-    /// Produces a requested part from this core's store.
-    pub(crate) fn next_part(&mut self, stores: &mut Stores, settings: &Settings, clock: fn() -> u64) -> SnapshotPart {
-        let mut bytes = std::mem::take(&mut self.functions);
+    /// Returns whether writers have to wait for the snapshot, if that has changed.
+    #[inline]
+    pub(crate) fn update_backpressure(&mut self, store: &Store, budget: Option<usize>, now_ns: u64) -> Option<bool> {
+        self.budget.update(store.snapshot_waiting(), budget.unwrap_or_else(|| store.snapshot_budget()), now_ns)
+    }
+
+    /// Runs one step on this core's store. Returns a requested part once it is complete.
+    pub(crate) fn step(
+        &mut self,
+        stores: &mut Stores,
+        settings: &Settings,
+        clock: fn() -> u64,
+    ) -> Option<SnapshotPart> {
         // With `rdb-key-save-delay`, use minimal parts so that progress is visible.
-        let budget = if settings.rdb_key_save_delay == 0 { self.size_at(clock()) } else { 0 };
+        let (budget, size) = if settings.rdb_key_save_delay == 0 {
+            (self.size_at(clock()), Threshold::SnapshotChunk.get())
+        } else {
+            (0, 0)
+        };
+        let ((bytes, keys), store) = (&mut self.part, stores.home_mut());
+        if bytes.is_empty() {
+            *bytes = std::mem::take(&mut self.functions);
+            bytes.reserve(size + size / 4);
+        }
+        let waiting = store.snapshot_waiting();
         let step = match self.number & snapshot_kind::NO_DATA {
-            0 => stores.home_mut().snapshot_step(budget, &mut bytes),
+            0 => store.snapshot_step(budget, bytes),
             _ => Progress::Complete.into(),
         };
+        let now = clock();
+        if store.snapshot_waiting() < waiting {
+            self.budget.record_progress(waiting, now);
+        }
+        *keys += step.keys;
+        (self.over, self.behind_since) = (step.progress != Progress::More, Some(now));
+        let is_complete = if step.is_open && !self.is_open {
+            bytes.len() >= 2 * size
+        } else {
+            bytes.len() >= size || self.is_open && !step.is_open
+        };
+        if !is_complete && !self.over {
+            return None;
+        }
+        let (bytes, keys) = std::mem::take(&mut self.part);
         let checksum = if self.number & snapshot_kind::CHECKSUMMED != 0 { checksum(&bytes) } else { 0 };
-        self.over = step.progress != Progress::More;
         self.count = if self.over { 0 } else { self.count - 1 };
-        self.behind_since = (self.count > 0).then(clock);
-        SnapshotPart { number: self.number, core: stores.home_core(), bytes, checksum, step }
+        (self.is_open, self.behind_since) = (step.is_open, (self.count > 0).then_some(now));
+        Some(SnapshotPart {
+            number: self.number,
+            core: stores.home_core(),
+            bytes,
+            checksum,
+            step: Step { keys, ..step },
+        })
     }
 }
 

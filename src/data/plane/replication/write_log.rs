@@ -99,8 +99,12 @@ impl Plane {
 
     /// Turns write backpressure from the AOF on or off. The bus core holds replicated and imported writes itself.
     pub fn set_aof_backpressure(&mut self, is_on: bool) {
+        self.hold_new_writes(Reason::LogFull, is_on);
+    }
+
+    pub(crate) fn hold_new_writes(&mut self, reason: Reason, is_on: bool) {
         let scope = holds::Scope::Admission(flag::WRITE | flag::MAY_REPLICATE);
-        if is_on { self.hold(Reason::LogFull, scope) } else { self.lift(Reason::LogFull) }
+        if is_on { self.hold(reason, scope) } else { self.lift(reason) }
     }
 
     /// Returns the batch that current replies must wait for, or 0 if none.

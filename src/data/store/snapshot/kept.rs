@@ -1,12 +1,10 @@
 //! What a snapshot has still to write of databases and slots that were emptied meanwhile. Their entries stay where they are
 //! until it has come past them, and are freed then.
 
-use crate::base::hash::HashSet;
 use crate::base::ids::Db;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::lazy_free::Doomed;
-use crate::slot::Slot;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Which databases and slots have only keys that are younger than the snapshot, and what it keeps of the older ones.
 pub struct Emptied {
@@ -28,8 +26,6 @@ pub struct Kept {
     /// The first slot that was not written when they were taken out, and those behind it that have nothing to write.
     first: usize,
     younger: BTreeSet<usize>,
-    /// Keys that need not be written, by slot.
-    done: BTreeMap<usize, HashSet<Box<[u8]>>>,
     /// How far writing has come: table, line, and place in that.
     table: usize,
     line: usize,
@@ -82,17 +78,16 @@ impl Emptied {
     }
 
     /// Keeps the tables of database `db`, by its first number, of which all slots before `first` are written.
-    pub fn keep_database(&mut self, db: Db, first: usize, done: BTreeMap<usize, HashSet<Box<[u8]>>>, doomed: Doomed) {
+    pub fn keep_database(&mut self, db: Db, first: usize, doomed: Doomed) {
         let younger = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
         self.databases.insert(db);
-        self.kept.push(Kept { doomed, db, first, younger, done, table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { doomed, db, first, younger, table: 0, line: 0, place: 0 });
     }
 
     /// Keeps the tables of a slot.
-    pub fn keep_slot(&mut self, db: Db, slot: usize, done: Option<HashSet<Box<[u8]>>>, doomed: Doomed) {
+    pub fn keep_slot(&mut self, db: Db, slot: usize, doomed: Doomed) {
         self.slots.insert((db, slot));
-        let done = done.into_iter().map(|done| (slot, done)).collect();
-        self.kept.push(Kept { doomed, db, first: slot, younger: BTreeSet::new(), done, table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { doomed, db, first: slot, younger: BTreeSet::new(), table: 0, line: 0, place: 0 });
     }
 }
 
@@ -113,11 +108,9 @@ impl Kept {
         None
     }
 
-    /// Returns whether the entry with this key is to be written.
-    pub fn wants(&self, key: &[u8]) -> bool {
-        let slot = Slot::of_key(key).index();
-        let is_done = || self.done.get(&slot).is_some_and(|done| done.contains(key));
-        slot >= self.first && !self.younger.contains(&slot) && !is_done()
+    /// Returns whether the entries of a slot are to be written.
+    pub fn wants(&self, slot: usize) -> bool {
+        slot >= self.first && !self.younger.contains(&slot)
     }
 
     /// Gives up what was kept, to be freed.

@@ -4,6 +4,7 @@ use super::super::model_tests::store;
 use super::super::{Collection, Deadline, StoreOptions};
 use super::*;
 use crate::contract::settings::{EncodingLimits, IdempotencyLimits};
+use crate::data::key::Key;
 use crate::data::key::KeyHasher;
 use crate::data::rdb::dump;
 use crate::data::rdb::read::{Item, Reader};
@@ -17,6 +18,7 @@ use crate::data::types::stream::{Group, Id, NodeLimits, Pending, Stream};
 use crate::data::types::value::{Object, Value};
 use crate::data::types::zset::Zset;
 use proptest::prelude::*;
+use std::collections::BTreeMap;
 
 type Content = BTreeMap<(Db, Vec<u8>), (Object, Option<u64>)>;
 
@@ -72,6 +74,8 @@ fn name(number: u16) -> Vec<u8> {
 enum Change {
     Set(u16, usize),
     Append(u16),
+    /// Overwrites a range of one of a few keys.
+    Patch(u16, usize, usize),
     /// Puts an element into a collection of one of the types, or takes one out.
     Element(usize, u16, bool),
     Deadline(u16, Option<u64>),
@@ -88,21 +92,23 @@ enum Change {
 fn changes() -> impl Strategy<Value = Vec<Change>> {
     let key = || 0..400_u16;
     let change = prop_oneof![
-        6 => (key(), 0..3000_usize).prop_map(|(key, length)| Change::Set(key, length)),
-        2 => key().prop_map(Change::Append),
-        8 => (0..10_usize, key(), 0..4_u8).prop_map(|(key, member, what)| Change::Element(key, member, what > 0)),
-        2 => (key(), prop::option::of(0..100_u64)).prop_map(|(key, at)| Change::Deadline(key, at)),
-        4 => key().prop_map(Change::Remove),
-        2 => (key(), key()).prop_map(|(from, to)| Change::Rename(from, to)),
-        1 => Just(Change::Expire),
-        1 => Just(Change::Evict),
-        1 => prop_oneof![
-            prop::option::of((0..2_u32).prop_map(Db)).prop_map(Change::Flush),
-            key().prop_map(Change::FlushSlot),
-            Just(Change::Swap),
-        ],
-        3 => (0..3000_usize).prop_map(Change::Step),
-    ];
+            6 => (key(), 0..3000_usize).prop_map(|(key, length)| Change::Set(key, length)),
+            2 => key().prop_map(Change::Append),
+    6 => (0..6_u16, 0..20_000_usize, 1..200_usize).prop_map(|(key, at, length)| Change::Patch(key, at, length)),
+    2 => (0..6_u16, prop::option::of(40..100_u64)).prop_map(|(key, at)| Change::Deadline(key, at)),
+            8 => (0..10_usize, key(), 0..4_u8).prop_map(|(key, member, what)| Change::Element(key, member, what > 0)),
+            2 => (key(), prop::option::of(0..100_u64)).prop_map(|(key, at)| Change::Deadline(key, at)),
+            4 => key().prop_map(Change::Remove),
+            2 => (key(), key()).prop_map(|(from, to)| Change::Rename(from, to)),
+            1 => Just(Change::Expire),
+            1 => Just(Change::Evict),
+            1 => prop_oneof![
+                prop::option::of((0..2_u32).prop_map(Db)).prop_map(Change::Flush),
+                key().prop_map(Change::FlushSlot),
+                Just(Change::Swap),
+            ],
+            3 => (0..3000_usize).prop_map(Change::Step),
+        ];
     prop::collection::vec(change, 0..if cfg!(miri) { 30 } else { 300 })
 }
 
@@ -192,6 +198,9 @@ fn apply(store: &mut Store, hasher: KeyHasher, db: Db, change: Change, out: &mut
             store.set_string(db, &hasher.key(&name(key)), &vec![b'n'; length], Deadline::Keep, 50);
         }
         Change::Append(key) => _ = store.append(db, &hasher.key(&name(key)), b"more", 50),
+        Change::Patch(key, at, length) => {
+            _ = store.set_range(db, &hasher.key(&name(key)), at, &vec![at as u8; length], 50)
+        }
         Change::Element(number, member, is_in) => change_element(store, hasher, number, member, is_in),
         Change::Deadline(key, at) => _ = store.set_deadline(db, &hasher.key(&name(key)), at, 50),
         Change::Remove(key) => _ = store.remove(db, &hasher.key(&name(key)), 50),
@@ -342,4 +351,26 @@ fn memory_is_counted_right_when_a_string_grows_that_it_has() {
     let _ = store.append(Db(0), &key, b"makes a copy", 1);
     store.remove(Db(0), &key, 1);
     assert_eq!(store.used.heap, 0);
+}
+
+#[test]
+fn small_changes_copy_no_large_value() {
+    let (mut store, hasher) = store(1);
+    let names = Vec::from_iter((0..8).map(|number| format!("{number}").into_bytes()));
+    let keys = || names.iter().map(|name| hasher.key(name));
+    keys().for_each(|key| _ = store.set_string(Db(0), &key, &[b'o'; 500_000], Deadline::Clear, 1));
+    let address = |store: &mut Store, key| store.peek(Db(0), &key, 1).map(|it| store.string(it).unwrap().as_ptr());
+    let (beginning, mut out, mut round) = (content(&store), Vec::new(), 0);
+    store.snapshot_begin(1, Style::default(), 1);
+    while store.snapshot_step(100_000, &mut out).progress == Progress::More {
+        round += 1;
+        for key in keys() {
+            let before = address(&mut store, key);
+            store.set_deadline(Db(0), &key, (round % 2 == 1).then_some(99), 1);
+            store.set_range(Db(0), &key, round * 77_777 % 499_000, b"new", 1);
+            assert_eq!(address(&mut store, key), before);
+        }
+        assert!(store.snapshot_bytes() < 50_000, "{}", store.snapshot_bytes());
+    }
+    assert!(round >= 32 && told(&out) == beginning);
 }

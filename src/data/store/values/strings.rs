@@ -7,6 +7,8 @@ use crate::data::store::entry::{self, Header, OUTSIDE, RAW};
 use crate::data::store::write::{Content, fits};
 use crate::data::store::{Deadline, Handle, Store};
 use crate::data::types::value::{Kind, Object, Value};
+use std::ops::Range;
+use std::slice;
 use std::sync::Arc;
 
 /// The longest string Redis embeds in its object. Source: `OBJ_ENCODING_EMBSTR_SIZE_LIMIT`.
@@ -22,17 +24,16 @@ impl Store {
             self.set_string(db, key, tail, Deadline::Clear, now);
             return tail.len();
         };
-        self.edit_string(db, key, length + tail.len(), now, |bytes| bytes[length..].copy_from_slice(tail));
-        length + tail.len()
+        self.set_range(db, key, length, tail, now)
     }
 
     /// Overwrites a part of the string at `key`, with zeroes before it where there was nothing; returns the new
     /// length. The caller has checked that it is a string, and the length.
     pub fn set_range(&mut self, db: Db, key: &Key<'_>, offset: usize, part: &[u8], now: u64) -> usize {
         let end = offset + part.len();
-        self.edit_string(db, key, end, now, |bytes| {
+        self.edit_ranges(db, key, slice::from_ref(&(offset..end)), now, |bytes| {
             bytes[offset..end].copy_from_slice(part);
-            bytes.len()
+            (bytes.len(), true)
         })
     }
 
@@ -61,6 +62,27 @@ impl Store {
     ) -> R {
         self.before_edit(db, key);
         let (result, changed) = self.change_string(db, key, least, now, edit);
+        if changed {
+            self.edited(db, key);
+        }
+        result
+    }
+
+    /// Like [`edit_string_if`](Self::edit_string_if), for an edit that stays within `ranges`. A snapshot then copies only those.
+    pub fn edit_ranges<R>(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        ranges: &[Range<usize>],
+        now: u64,
+        edit: impl FnOnce(&mut [u8]) -> (R, bool),
+    ) -> R {
+        let is_released = self.has_snapshot() && self.before_patch(db, key, ranges, now);
+        let length = ranges.iter().map(|range| range.end).max().unwrap_or(0);
+        let (result, changed) = self.change_string(db, key, length, now, edit);
+        if is_released {
+            self.after_patch(db, key);
+        }
         if changed {
             self.edited(db, key);
         }

@@ -7,13 +7,13 @@ pub mod record;
 use super::EncodingConfig;
 use super::dict::{Bytes, Dict};
 use super::listpack::{Entry, Listpack, Place};
+use crate::base::hash::HashSet;
 use crate::base::heap::{Defrag, Relocator};
 use crate::base::random::Random;
 use crate::data::key::KeyHasher;
 use expiring::Expiring;
 use record::Record;
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 /// A hash.
 #[derive(Clone, Debug)]
@@ -103,8 +103,10 @@ impl Hash {
         if length == 0 || length % 2 == 1 {
             return None;
         }
-        let mut fields = HashSet::with_capacity(length / 2);
-        let unique = listpack.iter().step_by(2).all(|field| fields.insert(field.to_vec()));
+        let mut fields = HashSet::with_capacity_and_hasher(length / 2, Default::default());
+        let text = |field| if let Entry::Bytes(bytes) = field { Cow::Borrowed(bytes) } else { field.to_vec().into() };
+        let unique = listpack.iter().step_by(2).all(|field| fields.insert(text(field)));
+        drop(fields);
         unique.then_some(Hash::Listpack(listpack))
     }
 

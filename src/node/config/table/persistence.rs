@@ -18,6 +18,13 @@ pub(super) const ROWS: &[Directive] = &[
         "Save a snapshot after the given seconds if at least the given number of changes occurred.",
     ),
     text("dbfilename", "dump.rdb", "The name of the snapshot file.").check(snapshot_name).protected(),
+    memory(
+        "snapshot-memory-budget",
+        0,
+        LONG,
+        "0",
+        "Memory for the old values of a snapshot, before writes wait; 0 is a sixteenth of the data.",
+    ),
     flag("rdbcompression", "yes", "Compress strings in snapshots."),
     flag("rdbchecksum", "yes", "End snapshots with a checksum, and verify it.").immutable(),
     choice("rdb-version", VERSIONS, "0", "RDB version to write; 0 picks the oldest that can represent the data.")

@@ -49,8 +49,15 @@ pub(super) const ROWS: &[Directive] = &[
         "refuse",
         "Reject or attempt ack-policy and read-policy in a cluster with Redis or Valkey nodes.",
     ),
-    memory("repl-backlog-size", 1, LONG, "1mb", "Size of the backlog for partial resynchronization.")
+    memory("repl-backlog-size", 1, LONG, "1mb", "Size of the backlog. If unset, it grows with the node.")
         .clamped(limits::BACKLOG_BLOCK as _, LONG),
+    memory(
+        "repl-sync-spool-size",
+        0,
+        LONG,
+        "0",
+        "Disk space for the writes during a full sync, per replica; 0 is off. If unset, it grows with the node.",
+    ),
     number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without replicas before the backlog is freed; 0 is never."),
     number("repl-timeout", 1, INT, "60", "Timeout of replication links, in seconds."),
     number("repl-ping-replica-period", 1, INT, "10", "Seconds between a primary's pings to its replicas.")

@@ -126,6 +126,7 @@ impl Starter {
         let CoreTemplate { registry, sockets, tiny_io, backend, .. } = self.template;
         let group_commit = self.template.group_commit.clone();
         let (cpu, identity) = (self.template.pinning.cpu_of(core), self.template.identity.clone());
+        self.template.pinning.place_background_threads();
         let ((waker, wake_socket), bus_waker) = (wake::waker()?, self.template.bus_waker.try_clone()?);
         let (mut acceptor, own_waker) = (Acceptor::new()?, waker.try_clone()?);
         let ((ring_tx, ring_rx), (launch_tx, launch_rx)) = (mpsc::channel(), mpsc::channel());

@@ -18,6 +18,7 @@ use crate::node::controller::windows::FROM_DISK;
 use crate::node::controller::windows::router;
 use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
 use crate::node::folder;
+use crate::node::progress::ProgressLog;
 use crate::node::snapshot_file::{Read, SnapshotReader};
 use crate::replication::apply_queue::{ApplyQueue, RouteTask};
 use crate::replication::router::{Router, Window};
@@ -117,6 +118,7 @@ struct Load {
     source: Source,
     facts: LoadFacts,
     began_ns: u64,
+    progress: ProgressLog,
     /// The global operation that installs the new stores.
     replacing: Option<QueryId>,
     queue: ApplyQueue,
@@ -284,6 +286,7 @@ impl LoadState {
             source,
             facts: LoadFacts { began: seconds(), ..LoadFacts::default() },
             began_ns: clock::monotonic_ns(),
+            progress: ProgressLog::start(),
             replacing: None,
             queue: ApplyQueue::default(),
             router,
@@ -338,7 +341,10 @@ impl LoadState {
             };
             match event? {
                 reader::Event::Total(bytes) => load.facts.total = bytes,
-                reader::Event::Progress(bytes) => load.facts.loaded = bytes,
+                reader::Event::Progress(bytes) => {
+                    load.facts.loaded = bytes;
+                    load.progress.report("Loading the dataset", bytes >> 20, load.facts.total >> 20, "MiB");
+                }
                 reader::Event::Offset(offset) => self.log_offset = Some(offset),
                 reader::Event::Frame(frame) => load.queue.push(frame),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),

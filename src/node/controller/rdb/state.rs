@@ -12,6 +12,7 @@ use crate::data::plane::message::stats::{SaveFacts, SaveProgress};
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::rdb::write;
 use crate::data::store::Progress;
+use crate::node::bulk_file::Policy;
 use crate::node::config::Config;
 use crate::node::config::value::Value;
 use crate::node::controller::rdb::header::header;
@@ -64,8 +65,8 @@ pub struct Save {
     pub is_snapshot: bool,
     /// Cores that have not sent their last chunk.
     missing: usize,
-    /// For each queued write, the core to ask for another chunk when it completes.
-    written: VecDeque<Option<CoreId>>,
+    /// For each queued write, its size, and the core to ask for another chunk when it completes.
+    written: VecDeque<(usize, Option<CoreId>)>,
     keys: u64,
     total_keys: u64,
     position: Option<SnapshotFacts>,
@@ -264,8 +265,8 @@ impl RdbState {
         if let Some(slots) = imports {
             write::aux(&mut bytes, "slot-imports", slots.to_string().as_bytes());
         }
+        save.written.push_back((bytes.len(), None));
         writer.push(bytes);
-        save.written.push_back(None);
         let cores =
             (0..save.missing as u16).flat_map(|core| std::iter::repeat_n(ThreadId(core), Threshold::PartsAhead.get()));
         outgoing.messages.extend(cores.map(|core| (core, Message::Notice(Notice::MakePart(save.number)))));
@@ -277,9 +278,9 @@ impl RdbState {
         let save = self.find(chunk.number)?;
         let (writer, progress) = (save.writer.as_ref()?, chunk.step.progress);
         if progress != Progress::Lost {
-            writer.push(chunk.bytes);
             save.keys += chunk.step.keys as u64;
-            save.written.push_back((progress == Progress::More).then_some(chunk.core));
+            save.written.push_back((chunk.bytes.len(), (progress == Progress::More).then_some(chunk.core)));
+            writer.push(chunk.bytes);
         }
         if progress == Progress::Complete {
             save.missing -= 1;
@@ -296,7 +297,7 @@ impl RdbState {
         loop {
             match save.writer.as_ref()?.result()? {
                 Ok(Written::Piece) => {
-                    if let Some(Some(core)) = save.written.pop_front() {
+                    if let Some((_, Some(core))) = save.written.pop_front() {
                         outgoing.notify(core.into(), Notice::MakePart(save.number));
                     }
                 }
@@ -310,6 +311,10 @@ impl RdbState {
     pub fn may_restart(&mut self) -> bool {
         self.restarts += 1;
         self.restarts <= MAX_RESTARTS
+    }
+
+    pub fn unwritten_bytes(&self) -> usize {
+        self.save.iter().flat_map(|save| &save.written).map(|(size, _)| size).sum()
     }
 
     pub fn discard(&mut self) -> Option<Save> {
@@ -389,7 +394,10 @@ impl RdbState {
                 path: snapshot_path(config),
                 keeps_name: true,
                 format: Format::Snapshot { checked },
-                syncs: config.flag("rdb-save-incremental-fsync"),
+                policy: Policy {
+                    syncs: config.flag("rdb-save-incremental-fsync"),
+                    is_read_soon: is_last || self.purpose() == Some(Purpose::Reload),
+                },
             };
         }
         let stamp = config.flag("aof-timestamp-enabled").then(seconds);
@@ -402,7 +410,7 @@ impl RdbState {
             path: dir.join(format!("temp-rewriteaof-bg-{name}.aof")),
             keeps_name: false,
             format,
-            syncs: config.flag("aof-rewrite-incremental-fsync"),
+            policy: Policy { syncs: config.flag("aof-rewrite-incremental-fsync"), is_read_soon: false },
         }
     }
 

@@ -108,8 +108,8 @@ impl FullSync {
 }
 
 /// Returns the paths for a primary's snapshot. It replaces this node's RDB file, unless `rdb-del-sync-files` applies.
-pub fn spool(config: &Config, is_aof_off: bool) -> Spool {
+pub fn spool(config: &Config, is_aof_off: bool, is_node_empty: bool) -> Spool {
     let is_temporary = config.flag("rdb-del-sync-files") && !has_save_points(config) && is_aof_off;
     let unfinished = config.dir().join(format!("temp-{}.{}.rdb", clock::unix_us(), std::process::id()));
-    Spool { unfinished, path: (!is_temporary).then(|| snapshot_path(config)) }
+    Spool { unfinished, is_node_empty, path: (!is_temporary).then(|| snapshot_path(config)) }
 }

@@ -16,9 +16,9 @@ use crate::contract::replica_info::snapshot_kind;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
+use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::SnapshotPart;
-use crate::data::plane::message::{Message, Notice};
 use crate::data::store::Progress;
 use crate::node::config::Config;
 use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
@@ -311,7 +311,7 @@ impl Export {
     pub fn push_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) -> ExportResult {
         match chunk.step.progress {
             _ if chunk.number != self.number || self.stage != Stage::Snapshotting => return Ok(None),
-            Progress::Lost => return Err("the data was replaced, or changes too fast".into()),
+            Progress::Lost => return Err("the data was replaced".into()),
             Progress::Complete => self.missing -= 1,
             Progress::More => self.owed.push(chunk.core),
         }
@@ -342,7 +342,7 @@ impl Export {
             self.push_changes(db, commands.ok_or("all keys were deleted")?);
         }
         let limit = config.settings().output_limit_replica.hard as usize;
-        if limit > 0 && self.bytes > limit {
+        if limit > 0 && self.bytes - self.snapshot.iter().map(Vec::len).sum::<usize>() > limit {
             return Err("the slots change faster than they can be sent".into());
         }
         Ok(self.transmit(outgoing))
@@ -363,20 +363,19 @@ impl Export {
             return None;
         }
         self.feed(Threshold::ExportWindow.get(), outgoing);
-        if self.stage != Stage::Snapshotting || !self.snapshot.is_empty() {
+        if self.stage != Stage::Snapshotting {
             return None;
         }
-        if self.in_flight < Threshold::ExportWindow.get() {
-            let requests =
-                self.owed.drain(..).map(|core| (core.into(), Message::Notice(Notice::MakePart(self.number))));
-            outgoing.messages.extend(requests);
+        let queued = self.in_flight + self.snapshot.iter().map(Vec::len).sum::<usize>();
+        let count = self.owed.len().saturating_sub(queued / Threshold::SnapshotChunk.get());
+        self.owed.drain(..count).for_each(|core| outgoing.notify(core.into(), Notice::MakePart(self.number)));
+        if self.missing > 0 || !self.snapshot.is_empty() {
+            return None;
         }
-        if self.missing == 0 {
-            self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
-            self.enter(Stage::Replicating);
-            self.feed(Threshold::ExportWindow.get(), outgoing);
-        }
-        (self.missing == 0).then_some(ExportEvent::SnapshotSent)
+        self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
+        self.enter(Stage::Replicating);
+        self.feed(Threshold::ExportWindow.get(), outgoing);
+        Some(ExportEvent::SnapshotSent)
     }
 
     /// Pauses and drains writes to the slots if the target's lag is within the limit. -1 means any lag.

@@ -140,6 +140,13 @@ replace! {
         Ok(write(fd, bytes(buffer, length), Some(offset as usize))? as isize)
     }
 
+    // A disk fills up without warning here, so that writes fail.
+    fn statvfs64(path: *const c_char, status: *mut libc::statvfs64) -> c_int {
+        status.write_bytes(0, 1);
+        ((*status).f_bavail, (*status).f_frsize) = (1 << 20, 4096);
+        Ok(0)
+    }
+
     fn lseek64(fd: c_int, distance: i64, from: c_int) -> i64 {
         call(|kernel| {
             let OpenFile { inode, offset, .. } = *kernel.process().file(fd)?;

@@ -43,7 +43,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
                 "{command} has waited for over {} s without a hold",
                 NOTABLE_DELAY / SECOND
             );
-            assert!(is_write || !has_only_backpressure(&info), "AOF backpressure delays {command}");
+            assert!(is_write || !has_only_backpressure(&info), "backpressure delays {command}");
         }
         return Ok(());
     }
@@ -55,5 +55,6 @@ fn holds(session: &Session<'_>) -> Result<Fields, Lost> {
 }
 
 fn has_only_backpressure(info: &Fields) -> bool {
-    info.get("active_holds") == "1" && !info.get("hold_aof_backpressure").is_empty()
+    info.get("active_holds") == "1"
+        && ["aof", "snapshot"].iter().any(|it| !info.get(&format!("hold_{it}_backpressure")).is_empty())
 }

@@ -1,0 +1,158 @@
+//! Moves the stream that waits for a synchronizing replica from memory to unnamed files, until the replica has caught up.
+//!
+//! The [commit log](crate::replication::commit) frees bytes only after they are in a file, and tells the link's writer which ones to
+//! read from there. Nothing is fsynced: the files end with the connection.
+
+use crate::base::lock::lock;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::cores::commit::GroupCommit;
+use crate::replication::LinkId;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const POLL: Duration = Duration::from_millis(20);
+/// A full spool has about so many files. Each is deleted once it has been sent.
+const SEGMENTS: u64 = 8;
+
+/// Where and how much to spool.
+#[derive(Debug)]
+pub struct SpoolOptions {
+    /// The directory of the files.
+    pub dir: PathBuf,
+    /// Their maximum size in bytes.
+    pub disk: u64,
+    /// The bytes that stay in memory.
+    pub memory: u64,
+}
+
+/// A file with a range of the stream.
+#[derive(Clone)]
+struct Segment {
+    offsets: Range<u64>,
+    file: Arc<File>,
+}
+
+/// One thread appends and deletes, and another reads. The lock is not held during I/O.
+#[derive(Default)]
+pub(super) struct Spool(Mutex<VecDeque<Segment>>);
+
+impl Spool {
+    /// Spools for the replica on `link` until it has caught up or is gone.
+    ///
+    /// After an error the connection must be closed, which frees the disk. If nothing is spooled, memory is used instead.
+    pub fn run(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
+        match self.follow(link, options, commit) {
+            Err(error) if self.delete_before(0) == 0 => log::warn!(
+                "Cannot spool the writes during a full sync, so they wait in memory: {error}. Check the disk of 'dir'."
+            ),
+            result => result?,
+        }
+        self.delete_before(u64::MAX);
+        Ok(())
+    }
+
+    fn follow(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
+        let (mut chunks, mut has_warned) = (VecDeque::new(), false);
+        let most = (4 * Threshold::LinkOutput.get()).min(options.disk.div_ceil(SEGMENTS) as usize);
+        while let Some(unsent) = commit.update(|log| log.read_for_spool(link, options.memory, most, &mut chunks)) {
+            let (used, size) = (self.delete_before(unsent.start), chunks.iter().map(|it| it.len() as u64).sum::<u64>());
+            let limit = if used + size > 0 { options.disk.min(disk_share(used, free_space(options)?)?) } else { 0 };
+            if size > 0 && used + size <= limit {
+                RarePath::StreamSpooled.reached();
+                self.append(unsent.end..unsent.end + size, chunks.drain(..), limit / SEGMENTS, options)?;
+                commit.update(|log| log.mark_spooled(link, unsent.end + size));
+                continue;
+            }
+            if size > 0 && !std::mem::replace(&mut has_warned, true) {
+                let remedy = if limit < options.disk {
+                    "It may use half of the free disk space: free some"
+                } else {
+                    "Raise repl-sync-spool-size"
+                };
+                log::warn!(
+                    "The spool of a full sync is full at {used} bytes, so further writes wait in memory. {remedy}."
+                );
+            }
+            chunks.clear();
+            std::thread::sleep(POLL);
+        }
+        Ok(())
+    }
+
+    /// Reads a range of the stream.
+    pub fn read(&self, mut offsets: Range<u64>, out: &mut VecDeque<Bytes>) -> io::Result<()> {
+        while !offsets.is_empty() {
+            let segment = lock(&self.0).iter().find(|segment| segment.offsets.contains(&offsets.start)).cloned();
+            let segment = segment.ok_or_else(|| io::Error::other("the replica was removed"))?;
+            let mut bytes = vec![0; (offsets.end.min(segment.offsets.end) - offsets.start) as usize];
+            let read = segment.file.read_exact_at(&mut bytes, offsets.start - segment.offsets.start);
+            read.inspect_err(|error| log::warn!("Reading the spool of a full sync failed: {error}"))?;
+            offsets.start += bytes.len() as u64;
+            out.push_back(bytes.into());
+        }
+        Ok(())
+    }
+
+    /// Deletes the files that end by `offset`. Returns the size of the others.
+    fn delete_before(&self, offset: u64) -> u64 {
+        let pop = || lock(&self.0).pop_front_if(|segment| segment.offsets.end <= offset);
+        std::iter::from_fn(pop).for_each(drop);
+        lock(&self.0).iter().map(|segment| segment.offsets.end - segment.offsets.start).sum()
+    }
+
+    fn append(
+        &self,
+        offsets: Range<u64>,
+        mut chunks: impl Iterator<Item = Bytes>,
+        file_size: u64,
+        options: &SpoolOptions,
+    ) -> io::Result<()> {
+        let fits = |last: &Segment| last.offsets.end == offsets.start && offsets.start - last.offsets.start < file_size;
+        let last = lock(&self.0).back().cloned().filter(fits);
+        let file = match last {
+            Some(last) => last.file,
+            None => tempfile::tempfile_in(&options.dir)?.into(),
+        };
+        let mut writer = BufWriter::with_capacity(64 * 1024, &*file);
+        chunks.try_for_each(|chunk| writer.write_all(&chunk))?;
+        writer.into_inner()?;
+        let mut segments = lock(&self.0);
+        match segments.back_mut().filter(|last| Arc::ptr_eq(&last.file, &file)) {
+            Some(last) => last.offsets.end = offsets.end,
+            None => segments.push_back(Segment { offsets, file }),
+        }
+        Ok(())
+    }
+}
+
+fn free_space(options: &SpoolOptions) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(&options.dir)?;
+    Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Returns how large a spool of `used` bytes may grow. Fails if it must give its space back: the AOF may need the same disk.
+fn disk_share(used: u64, free: u64) -> io::Result<u64> {
+    if free < used / 2 {
+        return Err(io::Error::other(format!("the disk is filling up, and the spool has {used} bytes of it")));
+    }
+    Ok((used + free) / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_spool_yields_to_other_files() {
+        let shares =
+            [(0, 0), (0, 200), (100, 100), (100, 50), (100, 49)].map(|(used, free)| disk_share(used, free).ok());
+        assert_eq!(shares, [Some(0), Some(100), Some(100), Some(75), None]);
+    }
+}

@@ -1,0 +1,54 @@
+//! Parses blocks in place, and copies only the item that straddles two of them.
+
+use crate::data::rdb::Error;
+use crate::data::rdb::input::{Fault, Input};
+
+/// The start of an incomplete item.
+#[derive(Default)]
+pub(super) struct Carry {
+    bytes: Vec<u8>,
+    /// The length that is needed for the next attempt.
+    wanted: usize,
+}
+
+impl Carry {
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Runs `parse` on the next bytes, and advances `rest`. Returns `None` if it needs the next block.
+    pub fn step<T>(
+        &mut self,
+        rest: &mut &[u8],
+        mut parse: impl FnMut(&mut Input<'_>) -> Result<T, Fault>,
+    ) -> Result<Option<T>, Error> {
+        loop {
+            let (carried, block) = (self.bytes.len(), *rest);
+            if carried > 0 {
+                // At least doubling keeps an item with many parts from being parsed a quadratic number of times.
+                let count = self.wanted.saturating_sub(carried).max(carried).min(block.len());
+                self.bytes.extend_from_slice(&block[..count]);
+                *rest = &block[count..];
+                if self.bytes.len() < self.wanted {
+                    return Ok(None);
+                }
+            }
+            let mut input = Input::new(if carried > 0 { &self.bytes } else { block });
+            let (result, used) = (parse(&mut input), input.position());
+            match used.checked_sub(carried) {
+                Some(used) => (self.bytes, *rest) = (Vec::new(), &block[used..]),
+                None => _ = self.bytes.drain(..used),
+            }
+            self.wanted = 0;
+            match result {
+                Ok(value) => return Ok(Some(value)),
+                Err(Fault::Bad(error)) => return Err(error),
+                Err(Fault::Short(needed)) => self.wanted = needed - used,
+            }
+            if carried == 0 {
+                self.bytes = std::mem::take(rest).to_vec();
+                return Ok(None);
+            }
+        }
+    }
+}

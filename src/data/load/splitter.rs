@@ -1,0 +1,177 @@
+//! The serial step of a load: finds the records of an RDB stream and their slots, and verifies its checksum.
+//!
+//! Each core gets a valid stream of its own records, as ranges of the shared blocks. No value is decompressed or copied here.
+
+use super::batch::Batch;
+use super::carry::Carry;
+use super::shard::ShardLoader;
+use super::{KEYS_LOGGED, Loaded, Plan, parser};
+use crate::base::checksum::Checksum;
+use crate::base::prefetch::prefetch;
+use crate::base::simulation::RarePath;
+use crate::base::user_data;
+use crate::contract::settings::Settings;
+use crate::data::rdb::head::Head;
+use crate::data::rdb::input::{Fault, Input};
+use crate::data::rdb::parser::{Parser, Scope};
+use crate::data::rdb::read::Item;
+use crate::data::rdb::{Error, shown};
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use bytes::Bytes;
+
+/// How many bytes ahead a block is prefetched. Another CPU has read it, and each record's address depends on the last.
+const PREFETCH: usize = 1024;
+
+/// Splits a stream by data core.
+pub struct Splitter {
+    cores: usize,
+    owners: OwnerMap,
+    parser: Parser,
+    carry: Carry,
+    /// The scope of what is being parsed.
+    scope: Scope,
+    /// The attributes of a key that has not come yet.
+    attributes: Vec<u8>,
+    checksum: Option<Checksum>,
+    /// Bytes that were pushed, that were parsed, and that the checksum covers.
+    received: u64,
+    position: u64,
+    covered: u64,
+    records: u64,
+    /// What belongs to no core.
+    loaded: Loaded,
+}
+
+impl Splitter {
+    /// Starts a stream.
+    pub fn new(plan: &Plan, settings: &Settings) -> Splitter {
+        Splitter {
+            cores: plan.cores,
+            owners: plan.owners.clone(),
+            parser: parser(plan, settings).looking(),
+            carry: Carry::default(),
+            scope: Scope::LaterKeys,
+            attributes: Vec::new(),
+            checksum: settings.rdb_checksum.then(Checksum::default),
+            received: 0,
+            position: 0,
+            covered: u64::MAX,
+            records: 0,
+            loaded: Loaded::default(),
+        }
+    }
+
+    /// Returns each core's part of the next block, and whether the stream has ended. The parts precede an error.
+    pub fn push(&mut self, block: &Bytes) -> (Vec<Batch>, Result<bool, Error>) {
+        let mut batches = Vec::from_iter((0..self.cores).map(|_| Batch::default()));
+        let result = self.split(block, &mut batches).and_then(|()| self.verify(block));
+        (batches, result.map(|()| self.parser.is_ended()))
+    }
+
+    /// Returns the number of bytes that were parsed.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the number of records so far.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// Combines the results of the cores, in their order.
+    ///
+    /// # Errors
+    /// The stream has not ended.
+    pub fn finish(mut self, shards: impl IntoIterator<Item = ShardLoader>) -> Result<Loaded, Error> {
+        shards.into_iter().for_each(|shard| shard.finish(&mut self.loaded));
+        if self.parser.is_ended() { Ok(self.loaded) } else { Err(Error::Truncated) }
+    }
+
+    fn verify(&mut self, block: &[u8]) -> Result<(), Error> {
+        let Some(checksum) = &mut self.checksum else { return Ok(()) };
+        checksum.update(&block[..self.covered.saturating_sub(self.received).min(block.len() as u64) as usize]);
+        self.received += block.len() as u64;
+        if self.parser.is_ended() { self.parser.verify(checksum) } else { Ok(()) }
+    }
+
+    fn split(&mut self, block: &Bytes, batches: &mut [Batch]) -> Result<(), Error> {
+        let (mut rest, mut carry) = (&block[..], std::mem::take(&mut self.carry));
+        RarePath::RecordAcrossBlocks.reached_if(!carry.is_empty());
+        while !self.parser.is_ended() {
+            if carry.is_empty() && self.parser.expects_opcode() && self.attributes.is_empty() {
+                rest = &block[self.split_ordinary(block, block.len() - rest.len(), batches)..];
+            }
+            match carry.step(&mut rest, |input| self.step(input, block, batches))? {
+                Some(Some(item)) => self.record(item),
+                Some(None) => {}
+                None => break,
+            }
+        }
+        self.carry = carry;
+        Ok(())
+    }
+
+    /// Routes the records from `start` on that need no parser. Returns their end.
+    #[inline(never)]
+    fn split_ordinary(&mut self, block: &Bytes, start: usize, batches: &mut [Batch]) -> usize {
+        // The owner and the start of the current run of records.
+        let (bytes, mut at, mut run) = (&block[..], start, None);
+        while let Some(head) = Head::parse(&bytes[at..]) {
+            bytes.get(at + PREFETCH..).and_then(<[u8]>::first_chunk::<65>).into_iter().for_each(|ahead| {
+                prefetch(&ahead[0]);
+                prefetch(&ahead[64]);
+            });
+            let core = self.owners.of(Slot::of_key(&head.key)).index();
+            if let Some((other, first)) = run.take_if(|(other, _): &mut (usize, usize)| *other != core) {
+                batches[other].push_range(block, first..at);
+            }
+            run.get_or_insert((core, at));
+            let Some(size) = head.record_size() else {
+                at += head.attributes_size;
+                break;
+            };
+            (at, self.records) = (at + size, self.records + 1);
+        }
+        run.into_iter().for_each(|(core, first)| batches[core].push_range(block, first..at));
+        self.position += (at - start) as u64;
+        at
+    }
+
+    /// Runs the parser once, and routes the bytes that it has consumed.
+    fn step(&mut self, input: &mut Input<'_>, block: &Bytes, batches: &mut [Batch]) -> Result<Option<Item>, Fault> {
+        let is_opcode = self.parser.expects_opcode();
+        if is_opcode {
+            self.scope = Parser::scope(input.clone())?;
+        }
+        let (result, bytes) = (self.parser.step(input), input.consumed());
+        self.position += bytes.len() as u64;
+        match self.scope {
+            Scope::File if self.parser.is_past_data() => self.covered = self.covered.min(self.position),
+            Scope::File => {}
+            Scope::LaterKeys => batches.iter_mut().for_each(|batch| batch.push(block, bytes)),
+            Scope::NextKey => self.attributes.extend_from_slice(bytes),
+            Scope::Key(slot) => {
+                let batch = &mut batches[self.owners.of(slot).index()];
+                batch.push(block, &std::mem::take(&mut self.attributes));
+                batch.push(block, bytes);
+                self.records += u64::from(is_opcode && result.is_ok());
+            }
+        }
+        result
+    }
+
+    fn record(&mut self, item: Item) {
+        match item {
+            Item::Aux(name, value) => self.loaded.facts.learn(&name, &value),
+            Item::Function(source) => self.loaded.functions.push(source),
+            Item::Skipped(db, key, what) => {
+                self.loaded.skipped += 1;
+                if self.loaded.skipped <= KEYS_LOGGED {
+                    log::warn!("Left out key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
+                }
+            }
+            Item::Record(_) | Item::End => {}
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Decides when the old data that a core's snapshot keeps makes writers wait.
+//!
+//! Above the budget, writers may add only what the snapshot frees. If it frees nothing for a second, waiting does not help: the
+//! receiver has stalled, or is taking one huge value. Writers may then use a reserve.
+
+use crate::base::limits;
+use crate::base::simulation::Threshold;
+
+const PATIENCE_NS: u64 = 1_000_000_000;
+
+#[derive(Default)]
+pub struct SnapshotBudget {
+    /// The limit in bytes, while it is raised above the budget.
+    raised: usize,
+    /// While writers wait: the time of the last progress.
+    waiting_since: Option<u64>,
+}
+
+impl SnapshotBudget {
+    /// Records that a step has freed some of `used` bytes.
+    pub fn record_progress(&mut self, used: usize, now_ns: u64) {
+        self.raised = self.raised.min(used);
+        self.waiting_since = self.waiting_since.map(|_| now_ns);
+    }
+
+    /// Returns whether writers have to wait, if that has changed.
+    #[inline]
+    pub fn update(&mut self, used: usize, budget: usize, now_ns: u64) -> Option<bool> {
+        let before = self.waiting_since;
+        if used <= budget {
+            self.raised = 0;
+        } else if before.is_some_and(|since| now_ns >= since + PATIENCE_NS) {
+            self.raised = budget + Threshold::SnapshotBudget.scale(limits::SNAPSHOT_WAITING);
+        }
+        let waits = used > budget.max(self.raised);
+        self.waiting_since = waits.then(|| before.unwrap_or(now_ns));
+        (waits != before.is_some()).then_some(waits)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writers_wait_only_while_that_helps() {
+        let (mut state, second) = (SnapshotBudget::default(), PATIENCE_NS);
+        assert_eq!([100, 150].map(|used| state.update(used, 100, 0)), [None, Some(true)]);
+        state.record_progress(150, second);
+        assert_eq!(state.update(140, 100, second), None);
+        assert_eq!(state.update(140, 100, 2 * second), Some(false), "a stall opens the reserve");
+        assert_eq!(state.update(900, 100, 3 * second), None);
+        state.record_progress(900, 3 * second);
+        assert_eq!(state.update(901, 100, 3 * second), Some(true), "progress closes it");
+        assert_eq!(state.update(101 + limits::SNAPSHOT_WAITING, 100, 9 * second), None, "it is bounded");
+        assert_eq!(state.update(0, 0, 9 * second), Some(false));
+    }
+}

@@ -1,0 +1,75 @@
+//! The fast path of loading: parses the start of an ordinary record in place. Anything else, including an error, is left to the
+//! [`parser`](super::parser).
+
+use super::input::Input;
+use super::shape::{self, Part};
+use super::{kind, opcode};
+use std::borrow::Cow;
+
+/// What a file says about a key besides its value.
+#[derive(Clone, Copy, Default)]
+pub struct Attributes {
+    pub expiry: Option<u64>,
+    pub idle: Option<u64>,
+    pub frequency: Option<u8>,
+}
+
+/// A record up to its value.
+pub struct Head<'b> {
+    pub attributes: Attributes,
+    /// The size of the attributes in bytes.
+    pub attributes_size: usize,
+    pub key: Cow<'b, [u8]>,
+    kind: u8,
+    value: Input<'b>,
+}
+
+impl<'b> Head<'b> {
+    /// Parses the start of `bytes`.
+    #[inline(always)]
+    pub fn parse(bytes: &'b [u8]) -> Option<Head<'b>> {
+        let (mut input, mut attributes) = (Input::new(bytes), Attributes::default());
+        // At most three attributes precede the type.
+        for _ in 0..4 {
+            let attributes_size = input.position();
+            match input.byte().ok()? {
+                kind @ ..opcode::FIRST => {
+                    return Some(Head { attributes, attributes_size, key: string(&mut input)?, kind, value: input });
+                }
+                opcode::DEADLINE_MS => attributes.expiry = input.expiry().ok()?,
+                opcode::IDLE => attributes.idle = Some(input.length().ok()?),
+                opcode::FREQ => attributes.frequency = Some(input.byte().ok()?),
+                _ => break,
+            }
+        }
+        None
+    }
+
+    /// Returns the size of the record, if its value is one RDB string that is complete.
+    #[inline(always)]
+    pub fn record_size(&self) -> Option<usize> {
+        // Higher types depend on the file's version.
+        let is_packed = || self.kind <= kind::SET_LISTPACK && matches!(shape::of(self.kind), Some([Part::Text]));
+        let mut input = (self.kind == kind::STRING || is_packed()).then(|| self.value.clone())?;
+        let length = input.text_length().ok()?;
+        input.take(length as usize).ok().map(|_| input.position())
+    }
+
+    /// Returns the value of a complete string key, and the size of the record.
+    #[inline(always)]
+    pub fn string(&mut self) -> Option<(Cow<'b, [u8]>, usize)> {
+        if self.kind == kind::STRING { Some((string(&mut self.value)?, self.value.position())) } else { None }
+    }
+}
+
+/// Reads a string. The common forms avoid a call, which would keep the input out of registers.
+#[inline(always)]
+fn string<'b>(input: &mut Input<'b>) -> Option<Cow<'b, [u8]>> {
+    let mut general = input.clone();
+    let length = match input.byte().ok()? {
+        length @ ..0x40 => usize::from(length),
+        high @ 0x40..0x80 => usize::from(high & 0x3f) << 8 | usize::from(input.byte().ok()?),
+        _ => return general.string().ok().inspect(|_| input.rewind(general.position())),
+    };
+    input.take(length).ok().map(Cow::Borrowed)
+}

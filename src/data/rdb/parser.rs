@@ -1,0 +1,286 @@
+//! The grammar of an RDB file, as a state machine that keeps no input.
+
+use super::checksum::Checksum;
+use super::input::{Fault, Input};
+use super::item::{Item, Leniency, Record};
+use super::shape::{self, Part, Passage};
+use super::stream::supplement;
+use super::template::Templates;
+use super::value::{Builder, Built};
+use super::version::{HEADER, Version};
+use super::{Error, kind, module_name, opcode};
+use crate::base::ids::Db;
+use crate::base::limits::SLOTS;
+use crate::contract::settings::EncodingLimits;
+use crate::data::key::KeyHasher;
+use crate::data::types::EncodingConfig;
+use crate::data::types::value::Object;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+
+/// Parses one opcode or value per step.
+pub(in crate::data) struct Parser {
+    limits: EncodingLimits,
+    hasher: KeyHasher,
+    leniency: Leniency,
+    /// Whether values are skipped instead of built.
+    looks: bool,
+    /// The file's checksum, or 0 if it has none.
+    trailer: u64,
+    version: Version,
+    state: State,
+    templates: Templates,
+    /// The slots of all import records so far.
+    imports: Box<SlotSet>,
+    db: Db,
+    /// What was said about the next key.
+    deadline: Option<u64>,
+    idle: Option<u64>,
+    frequency: Option<u8>,
+    supplement: Option<Vec<u8>>,
+}
+
+enum State {
+    Header,
+    Opcode,
+    Value(Vec<u8>, Builder),
+    /// Something that nothing is made of, and the item that tells of it.
+    Passing(Passage, Option<Item>),
+    Checksum,
+    Ended,
+}
+
+/// Which keys an opcode and its operands apply to.
+#[derive(Clone, Copy)]
+pub(in crate::data) enum Scope {
+    /// None: it describes the file.
+    File,
+    /// All that follow.
+    LaterKeys,
+    /// The next one.
+    NextKey,
+    /// It is a key of this slot.
+    Key(Slot),
+}
+
+impl Parser {
+    pub fn new(limits: EncodingLimits, hasher: KeyHasher) -> Parser {
+        Parser {
+            limits,
+            hasher,
+            leniency: Leniency::default(),
+            looks: false,
+            trailer: 0,
+            version: Version(0),
+            state: State::Header,
+            templates: Templates::default(),
+            imports: Box::default(),
+            db: Db(0),
+            deadline: None,
+            idle: None,
+            frequency: None,
+            supplement: None,
+        }
+    }
+
+    pub fn lenient(self, leniency: Leniency) -> Parser {
+        Parser { leniency, ..self }
+    }
+
+    /// Makes it skip values, and return no records.
+    pub fn looking(self) -> Parser {
+        Parser { looks: true, ..self }
+    }
+
+    /// Returns the selected database.
+    pub fn db(&self) -> Db {
+        self.db
+    }
+
+    pub fn expects_opcode(&self) -> bool {
+        matches!(self.state, State::Opcode)
+    }
+
+    /// Returns whether it has read attributes of the next key.
+    pub fn has_attributes(&self) -> bool {
+        self.deadline.is_some() || self.idle.is_some() || self.frequency.is_some() || self.supplement.is_some()
+    }
+
+    /// Returns whether it has read all that the checksum covers.
+    pub fn is_past_data(&self) -> bool {
+        matches!(self.state, State::Checksum | State::Ended)
+    }
+
+    pub fn is_ended(&self) -> bool {
+        matches!(self.state, State::Ended)
+    }
+
+    /// Compares the file's checksum, if it has one, with that of its bytes.
+    pub fn verify(&self, checksum: &Checksum) -> Result<(), Error> {
+        let (expected, got) = (checksum.value(), self.trailer);
+        if got == 0 || got == expected { Ok(()) } else { Err(Error::Checksum { expected, got }) }
+    }
+
+    /// Returns the scope of the opcode at the start of `input`.
+    pub fn scope(mut input: Input<'_>) -> Result<Scope, Fault> {
+        Ok(match input.byte()? {
+            opcode::DEADLINE_SECONDS | opcode::DEADLINE_MS | opcode::FREQ | opcode::IDLE => Scope::NextKey,
+            opcode::AUX if *input.string()? == *supplement::NAME => Scope::NextKey,
+            opcode::SELECT_DB | opcode::HASH_TEMPLATE => Scope::LaterKeys,
+            opcode::FIRST.. => Scope::File,
+            _ => Scope::Key(Slot::of_key(&input.string()?)),
+        })
+    }
+
+    /// Reads one thing. When the input is too short for it, the position is where it is to be tried again.
+    pub fn step(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
+        let start = input.position();
+        let result = match &mut self.state {
+            State::Value(_, builder) => {
+                let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
+                let mut built = builder.read(input, &self.templates, encoding)?;
+                if let (Some(value), Built::Value(Object::Stream(stream))) = (self.supplement.take(), &mut built) {
+                    supplement::apply(stream, &value)?;
+                }
+                return Ok(self.record(built).filter(|_| !self.looks));
+            }
+            State::Passing(passage, item) => {
+                passage.read(input)?;
+                let item = item.take();
+                self.state = State::Opcode;
+                return Ok(item);
+            }
+            State::Header => self.header(input),
+            State::Opcode => self.opcode(input),
+            State::Checksum => self.end(input),
+            State::Ended => Ok(None),
+        };
+        if result.is_err() {
+            input.rewind(start);
+        }
+        result
+    }
+
+    fn header(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
+        self.version = Version::of_header(input.take(HEADER)?, self.leniency.any_version)?;
+        self.state = State::Opcode;
+        Ok(None)
+    }
+
+    fn opcode(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
+        match input.byte()? {
+            opcode::AUX => match (input.string()?.into_owned(), input.string()?.into_owned()) {
+                (name, value) if name == supplement::NAME => self.supplement = Some(value),
+                (name, value) => return Ok(Some(Item::Aux(name, value))),
+            },
+            opcode::FUNCTION2 => return Ok(Some(Item::Function(input.string()?.into_owned()))),
+            opcode::FUNCTION => return Err(Error::Corrupt("Pre-release function format not supported.").into()),
+            opcode::MODULE_AUX => {
+                let module = module_name(input.length()?);
+                self.pass_or(Error::Module(module), &[Part::Marked])?;
+            }
+            opcode::KEY_META if !self.version.is_valkey() => {
+                let error = Error::Corrupt("The RDB file contains what modules have attached to keys");
+                self.pass_or(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
+            }
+            opcode::SLOT_IMPORT if self.version.is_valkey() => return self.slot_import(input).map(Some),
+            opcode::HASH_TEMPLATE if !self.version.is_valkey() => self.templates.define(input)?,
+            opcode::SLOT_INFO => _ = (input.length()?, input.length()?, input.length()?),
+            opcode::DEADLINE_SECONDS => {
+                let seconds = i32::from_le_bytes(input.array()?);
+                self.deadline = Some(u64::try_from(seconds).unwrap_or(0) * 1000);
+            }
+            opcode::DEADLINE_MS => self.deadline = input.expiry()?,
+            opcode::FREQ => self.frequency = Some(input.byte()?),
+            opcode::IDLE => self.idle = Some(input.length()?),
+            opcode::SELECT_DB => {
+                self.db = u32::try_from(input.length()?)
+                    .map(Db)
+                    .map_err(|_| Error::Corrupt("a database beyond all bounds"))?;
+            }
+            opcode::RESIZE_DB => _ = (input.length()?, input.length()?),
+            opcode::END => {
+                self.state = if self.version.ends_with_checksum() { State::Checksum } else { State::Ended };
+                return Ok(self.is_ended().then_some(Item::End));
+            }
+            byte => {
+                let (kind, key) = (kind::of(byte, self.version), input.string()?.into_owned());
+                self.state = self.value(kind, key, input)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a job name and its slot ranges. Returns the auxiliary field in which coreslot records the same.
+    fn slot_import(&mut self, input: &mut Input<'_>) -> Result<Item, Fault> {
+        input.string()?;
+        let mut total = 0;
+        for _ in 0..input.length()? {
+            let (first, last) = (input.length()?, input.length()?);
+            if first > last || last >= SLOTS as u64 || total + (last - first) >= SLOTS as u64 {
+                return Err(Error::Corrupt("invalid slot range in a slot import record").into());
+            }
+            total += last - first + 1;
+            (first as u16..=last as u16).filter_map(Slot::new).for_each(|slot| _ = self.imports.insert(slot));
+        }
+        Ok(Item::Aux(b"slot-imports".to_vec(), self.imports.to_string().into_bytes()))
+    }
+
+    /// Returns what is to be done with a value in the form `kind`.
+    fn value(&mut self, kind: u8, key: Vec<u8>, input: &mut Input<'_>) -> Result<State, Fault> {
+        let db = self.db;
+        match (unsupported(kind, input)?, shape::of(kind)) {
+            (Some(what), Some(parts)) if self.leniency.skips => {
+                (self.deadline, self.idle, self.frequency) = (None, None, None);
+                Ok(State::Passing(Passage::over(parts), Some(Item::Skipped(db, key, what))))
+            }
+            (Some(what), _) => Err(Error::Unsupported { db, key, what }.into()),
+            (None, Some(parts)) if self.looks => Ok(State::Passing(Passage::over(parts), None)),
+            (None, _) => Ok(State::Value(key, Builder::new(kind)?)),
+        }
+    }
+
+    /// Passes over a record that has no place here, if that is allowed.
+    fn pass_or(&mut self, error: Error, parts: &'static [Part]) -> Result<(), Error> {
+        if !self.leniency.skips {
+            return Err(error);
+        }
+        self.state = State::Passing(Passage::over(parts), None);
+        Ok(())
+    }
+
+    fn record(&mut self, value: Built) -> Option<Item> {
+        let State::Value(key, _) = std::mem::replace(&mut self.state, State::Opcode) else { return None };
+        Some(Item::Record(Record {
+            db: self.db,
+            key,
+            value,
+            deadline: self.deadline.take(),
+            idle: self.idle.take(),
+            frequency: self.frequency.take(),
+        }))
+    }
+
+    fn end(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
+        self.trailer = u64::from_le_bytes(input.array()?);
+        self.state = State::Ended;
+        Ok(Some(Item::End))
+    }
+}
+
+/// Returns what a value in the form `kind`, which is next, is called if it can't be held here.
+fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
+    let start = input.position();
+    Ok(match kind {
+        kind::ARRAY => Some("an array".into()),
+        kind::MODULE | kind::MODULE_2 => {
+            let module = module_name(input.length()?);
+            input.rewind(start);
+            Some(match module.as_str() {
+                "vectorset" => "a vector set".into(),
+                _ => format!("of the module type '{module}'"),
+            })
+        }
+        _ => None,
+    })
+}

@@ -1,0 +1,91 @@
+//! What a snapshot knows about entries that its walk has not passed yet, by their cells.
+
+use crate::data::rdb::undo::Undo;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Words in a page of the bitmap, which covers 256 KiB of the arena.
+const WORDS: usize = 512;
+
+/// The former state of an entry that has had only small changes.
+pub struct Former {
+    pub expiry: Option<u64>,
+    pub undo: Option<Box<Undo>>,
+}
+
+impl Former {
+    fn bytes(&self) -> usize {
+        2 * size_of::<(u32, Former)>() + self.undo.as_ref().map_or(0, |undo| size_of::<Undo>() + undo.heap_bytes())
+    }
+}
+
+#[derive(Default)]
+pub struct Notes {
+    /// A bit for each entry that is serialized already, or is newer than the snapshot. It takes at most 1/64 of the arena.
+    done: Vec<Option<Box<[u64; WORDS]>>>,
+    pages: usize,
+    former: BTreeMap<u32, Former>,
+    former_bytes: usize,
+}
+
+/// Returns the page, word and mask of a cell's bit.
+fn bit(cell: u32) -> (usize, usize, u64) {
+    (cell as usize / 64 / WORDS, cell as usize / 64 % WORDS, 1 << (cell % 64))
+}
+
+impl Notes {
+    pub fn is_done(&self, cell: u32) -> bool {
+        let (page, word, mask) = bit(cell);
+        matches!(self.done.get(page), Some(Some(page)) if page[word] & mask != 0)
+    }
+
+    pub fn set_done(&mut self, cell: u32, is_done: bool) {
+        if self.is_done(cell) == is_done {
+            return;
+        }
+        let (page, word, mask) = bit(cell);
+        self.done.resize(self.done.len().max(page + 1), None);
+        self.pages += usize::from(self.done[page].is_none());
+        self.done[page].get_or_insert_with(|| Box::new([0; WORDS]))[word] ^= mask;
+    }
+
+    /// Follows an entry to another cell.
+    pub fn relocate(&mut self, from: u32, to: u32) {
+        self.set_done(to, self.is_done(from));
+        if let Some(former) = self.former.remove(&from) {
+            self.former.insert(to, former);
+        }
+    }
+
+    /// Saves an entry's expiry time, unless an earlier one is saved.
+    pub fn save_expiry(&mut self, cell: u32, expiry: Option<u64>) {
+        self.update(cell, expiry, |_| ());
+    }
+
+    /// Saves `ranges` of an entry's string. Returns false if the value should be serialized instead.
+    pub fn save_ranges(&mut self, cell: u32, expiry: Option<u64>, string: &[u8], ranges: &[Range<usize>]) -> bool {
+        self.update(cell, expiry, |former| {
+            former.undo.get_or_insert_with(|| Undo::new(string).into()).save(string, ranges)
+        })
+    }
+
+    fn update<T>(&mut self, cell: u32, expiry: Option<u64>, change: impl FnOnce(&mut Former) -> T) -> T {
+        let mut former = self.take_former(cell).unwrap_or(Former { expiry, undo: None });
+        let result = change(&mut former);
+        self.former_bytes += former.bytes();
+        self.former.insert(cell, former);
+        result
+    }
+
+    pub fn take_former(&mut self, cell: u32) -> Option<Former> {
+        self.former.remove(&cell).inspect(|former| self.former_bytes -= former.bytes())
+    }
+
+    pub fn former_bytes(&self) -> usize {
+        self.former_bytes
+    }
+
+    pub fn bitmap_bytes(&self) -> usize {
+        self.pages * size_of::<[u64; WORDS]>() + size_of_val(&self.done[..])
+    }
+}

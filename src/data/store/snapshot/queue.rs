@@ -1,0 +1,234 @@
+//! The keys that a snapshot has captured and not delivered yet, and the memory that they take.
+
+use super::notes::Former;
+use super::{Extent, Store};
+use crate::base::ids::Db;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::data::rdb::commands;
+use crate::data::rdb::frozen::Frozen;
+use crate::data::rdb::write::{self, Record, Style};
+use crate::data::types::value::{Kind, Value};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// About what one change copies of a frozen collection.
+const COPIED_PIECE: usize = 16 * 1024;
+
+/// A value that is serialized in several steps.
+struct Large {
+    frame: Frame,
+    value: Frozen,
+    kind: Kind,
+    cell: u32,
+    /// Its memory, and an estimate of how much of that the store no longer shares.
+    size: usize,
+    unshared: usize,
+}
+
+enum Frame {
+    /// The start of the RDB record, until it is written.
+    Record(Vec<u8>),
+    /// The database, key and expiry time for commands. Other keys' commands may come in between.
+    Commands(Db, Box<[u8]>, Option<u64>),
+}
+
+#[derive(Default)]
+pub struct Queue {
+    style: Style,
+    /// Whether the output is commands rather than RDB records.
+    as_commands: bool,
+    /// The time of the snapshot, in Unix milliseconds.
+    now: u64,
+    /// Runs of whole records, each of which selects its database. `selected` is that at the end of the open one.
+    sealed: VecDeque<Vec<u8>>,
+    sealed_bytes: usize,
+    open: Vec<u8>,
+    selected: Option<Db>,
+    large: VecDeque<Large>,
+    /// The serial numbers of those by cell, and that of the first.
+    numbers: BTreeMap<u32, usize>,
+    first: usize,
+    /// The sum of their unshared bytes, and the same with at most `max_charge` for each.
+    unshared: usize,
+    charged: usize,
+    max_charge: usize,
+    /// The keys captured since the last report.
+    keys: usize,
+}
+
+impl Queue {
+    /// One value takes at most a quarter of the `budget`, so that deleting a huge key does not stop all writes.
+    pub fn new(style: Style, now: u64, budget: usize) -> Queue {
+        Queue { style, now, max_charge: budget / 4, ..Queue::default() }
+    }
+
+    pub fn use_commands(&mut self) {
+        self.as_commands = true;
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.sealed_bytes + self.open.capacity() + self.unshared
+    }
+
+    /// Returns the bytes that count toward the budget.
+    pub fn charged_bytes(&self) -> usize {
+        self.sealed_bytes + self.open.len() + self.charged
+    }
+
+    pub fn has_large(&self) -> bool {
+        !self.large.is_empty()
+    }
+
+    /// Returns whether the output so far ends inside a record.
+    pub fn is_in_record(&self) -> bool {
+        matches!(self.large.front(), Some(Large { frame: Frame::Record(head), .. }) if head.is_empty())
+    }
+
+    pub fn take_key_count(&mut self) -> usize {
+        std::mem::take(&mut self.keys)
+    }
+
+    /// Serializes or freezes an entry, as it was at the start. Returns the work, in bytes.
+    pub fn capture(&mut self, store: &Store, db: Db, cell: u32, former: Option<Former>) -> usize {
+        let handle = store.handle(cell);
+        let Former { expiry, undo } = former.unwrap_or_else(|| Former { expiry: store.deadline(handle), undo: None });
+        let (idle, frequency) = (store.idle_seconds(handle, self.now), store.frequency(handle, self.now));
+        let mut restored = Vec::new();
+        let mut record =
+            Record { key: store.key_of(handle), value: store.value(handle), deadline: expiry, idle, frequency };
+        self.keys += 1;
+        let frozen = match (store.outside(handle), undo) {
+            (None, _) => None,
+            (Some(at), _) if at.kind != Kind::String => Frozen::of(record.value),
+            (Some(at), None) => Frozen::of_string(store.objects.string(at.number)),
+            (Some(at), Some(undo)) if undo.length() > Threshold::WrittenAtOnce.get() => {
+                Some(Frozen::of_edited(store.objects.string(at.number), *undo))
+            }
+            (Some(at), Some(undo)) => {
+                undo.restore(store.objects.string(at.number), 0..undo.length(), &mut restored);
+                record.value = Value::Bytes(&restored);
+                None
+            }
+        };
+        let Some(value) = frozen else { return self.serialize(db, &record) };
+        let frame = if self.as_commands {
+            Frame::Commands(db, record.key.into(), expiry)
+        } else {
+            let mut head = Vec::new();
+            write::select(&mut head, db);
+            write::record_head(&mut head, &record, self.style);
+            Frame::Record(head)
+        };
+        self.numbers.insert(cell, self.first + self.large.len());
+        self.large.push_back(Large {
+            frame,
+            value,
+            kind: store.kind(handle),
+            cell,
+            size: store.memory_usage(handle),
+            unshared: 0,
+        });
+        0
+    }
+
+    fn serialize(&mut self, db: Db, record: &Record<'_>) -> usize {
+        let (out, selects) = (&mut self.open, self.selected.replace(db) != Some(db));
+        let before = out.len();
+        if self.as_commands {
+            if selects {
+                commands::select(out, db);
+            }
+            commands::put_value(out, record.key, record.value);
+            commands::put_expiry(out, record.key, record.deadline);
+            return out.len() - before;
+        }
+        if selects {
+            write::select(out, db);
+        }
+        write::record(out, record, self.style);
+        (out.len() - before).max(write::work_of_value(record.value, self.style.compressed))
+    }
+
+    /// Accounts for a change of an entry that has been captured.
+    pub(super) fn record_change(&mut self, cell: u32, extent: Extent) {
+        if self.open.len() >= Threshold::SnapshotPart.get() {
+            self.sealed_bytes += self.open.len();
+            self.sealed.push_back(self.open.clone());
+            self.open.clear();
+            self.selected = None;
+        }
+        let Some(index) = self.numbers.get(&cell).map(|number| number - self.first) else { return };
+        let large = &self.large[index];
+        let unshared = match (extent, large.kind) {
+            (Extent::Whole, _) | (_, Kind::String) => large.size,
+            // These usually change at their ends.
+            (Extent::Part, Kind::List | Kind::Stream) => large.unshared.max(COPIED_PIECE),
+            (Extent::Part, _) => large.unshared + COPIED_PIECE,
+        };
+        self.set_unshared(index, unshared.min(large.size));
+    }
+
+    fn set_unshared(&mut self, index: usize, bytes: usize) {
+        let before = std::mem::replace(&mut self.large[index].unshared, bytes);
+        self.unshared = self.unshared - before + bytes;
+        self.charged = self.charged - before.min(self.max_charge) + bytes.min(self.max_charge);
+    }
+
+    /// Returns whether `string` is being serialized, and can now be edited in place. If so, `end_edit` must follow.
+    pub fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> bool {
+        let cost = self.large.front_mut().and_then(|large| large.value.begin_edit(string, ranges));
+        cost.inspect(|bytes| self.set_unshared(0, *bytes)).is_some()
+    }
+
+    pub fn end_edit(&mut self, string: Arc<Vec<u8>>) {
+        self.large[0].value.end_edit(string);
+    }
+
+    /// Delivers the next run of whole records, unless a large one is unfinished. Returns its size.
+    pub fn deliver_records(&mut self, out: &mut Vec<u8>) -> usize {
+        let before = out.len();
+        if self.is_in_record() {
+            return 0;
+        }
+        if let Some(run) = self.sealed.pop_front() {
+            self.sealed_bytes -= run.len();
+            out.extend(run);
+        } else {
+            out.append(&mut self.open);
+            self.selected = None;
+        }
+        out.len() - before
+    }
+
+    /// Delivers about `budget` bytes of the first large value. Returns it once it is complete, to be freed.
+    pub fn deliver_large(&mut self, out: &mut Vec<u8>, budget: usize) -> Option<Frozen> {
+        let Large { frame, value, .. } = self.large.front_mut()?;
+        let is_complete = match frame {
+            Frame::Record(head) => {
+                out.append(head);
+                value.write(out, budget, self.style).1
+            }
+            Frame::Commands(db, key, expiry) => {
+                commands::select(out, *db);
+                let is_complete = value.write_commands(out, key, budget);
+                commands::put_expiry(out, key, expiry.filter(|_| is_complete));
+                is_complete
+            }
+        };
+        if !is_complete {
+            RarePath::SnapshotValueInPieces.reached();
+            return None;
+        }
+        self.set_unshared(0, 0);
+        let large = self.large.pop_front()?;
+        self.numbers.remove(&large.cell);
+        self.first += 1;
+        Some(large.value)
+    }
+
+    /// Returns the values that were not delivered, to be freed.
+    pub fn into_frozen(self) -> impl Iterator<Item = Frozen> {
+        self.large.into_iter().map(|large| large.value)
+    }
+}

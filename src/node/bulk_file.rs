@@ -1,0 +1,168 @@
+//! Writes a large file sequentially, at little CPU cost.
+//!
+//! Filling the page cache costs more CPU than serializing the data, and Linux does it for one writer of a file at a time. So only
+//! the start of the file is cached. The rest is copied into aligned buffers, which a thread writes with `O_DIRECT`, if the file
+//! system supports that.
+
+use crate::base::pages::Pages;
+use crate::base::simulation::{RarePath, Threshold};
+use crate::cores::unpinned;
+use crate::node::config::memory::usable_memory;
+use rustix::fs::{OFlags, fcntl_setfl};
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+/// Bytes between incremental fsyncs. Source: Redis 7.0 `REDIS_AUTOSYNC_BYTES`.
+const SYNC_EVERY: usize = 4 << 20;
+/// The same with `O_DIRECT`, which some file systems accept and ignore.
+const SYNC_DIRECT_EVERY: usize = 64 << 20;
+
+/// How a file is written.
+#[derive(Clone, Copy)]
+pub struct Policy {
+    /// Whether it is fsynced incrementally.
+    pub syncs: bool,
+    /// Whether it is about to be loaded. Up to an eighth of the memory then caches it.
+    pub is_read_soon: bool,
+}
+
+/// A file that is being written.
+pub struct BulkFile {
+    output: Output,
+    /// The bytes that still go through the page cache.
+    cached: usize,
+    direct: Option<Direct>,
+}
+
+impl BulkFile {
+    /// Starts writing an empty file.
+    pub fn new(file: Arc<File>, policy: Policy) -> BulkFile {
+        let cached = if policy.is_read_soon { usable_memory() as usize / 8 } else { 0 };
+        let output = Output { file, syncs: policy.syncs, unsynced: 0, is_direct: false };
+        BulkFile { output, cached: cached.max(1).next_multiple_of(Threshold::DirectBlock.get()), direct: None }
+    }
+
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// This write or an earlier one has failed.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let (cached, rest) = bytes.split_at(self.cached.min(bytes.len()));
+        self.cached -= cached.len();
+        self.output.write(cached)?;
+        match &mut self.direct {
+            _ if rest.is_empty() => Ok(()),
+            Some(direct) => direct.append(rest),
+            None => self.direct.insert(Direct::start(self.output.clone())?).append(rest),
+        }
+    }
+
+    /// Writes the rest, and fsyncs the file.
+    ///
+    /// # Errors
+    /// A write or the fsync has failed.
+    pub fn finish(mut self) -> io::Result<()> {
+        if let Some(direct) = self.direct {
+            direct.free_buffer()?;
+            self.output.set_direct(false);
+            self.output.write(&direct.buffer[..direct.filled])?;
+        }
+        self.output.file.sync_all()
+    }
+}
+
+#[derive(Clone)]
+struct Output {
+    file: Arc<File>,
+    syncs: bool,
+    unsynced: usize,
+    is_direct: bool,
+}
+
+impl Output {
+    fn set_direct(&mut self, is_direct: bool) {
+        let flags = if is_direct { OFlags::DIRECT } else { OFlags::empty() };
+        self.is_direct = fcntl_setfl(&self.file, flags).is_ok() && is_direct;
+    }
+
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        self.unsynced += bytes.len();
+        while self.is_direct && !bytes.is_empty() {
+            match self.file.write(bytes) {
+                Ok(count @ 1..) => bytes = &bytes[count..],
+                Err(error) if !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => {
+                    return Err(error);
+                }
+                // The device needs another alignment, or a short write has broken it.
+                _ => self.set_direct(false),
+            }
+        }
+        self.file.write_all(bytes)?;
+        if self.syncs && self.unsynced > if self.is_direct { SYNC_DIRECT_EVERY } else { SYNC_EVERY } {
+            self.unsynced = 0;
+            self.file.sync_data()?;
+        }
+        Ok(())
+    }
+}
+
+/// Two buffers: one is filled while the thread writes the other.
+struct Direct {
+    buffer: Pages,
+    filled: usize,
+    full: Sender<Pages>,
+    free: Receiver<io::Result<Pages>>,
+}
+
+impl Direct {
+    fn start(mut output: Output) -> io::Result<Direct> {
+        RarePath::DirectWrite.reached();
+        let allocate = || Pages::reserve(Threshold::DirectBlock.get(), Threshold::DirectBlock.get());
+        let ((full, incoming), (written, free)) = (channel::<Pages>(), channel());
+        _ = written.send(allocate());
+        output.set_direct(true);
+        unpinned::spawn("file-writer", move || {
+            incoming.into_iter().for_each(|buffer| _ = written.send(output.write(&buffer).map(|()| buffer)));
+        })?;
+        Ok(Direct { buffer: allocate()?, filled: 0, full, free })
+    }
+
+    /// Waits for the write in flight.
+    fn free_buffer(&self) -> io::Result<Pages> {
+        self.free.recv().map_err(io::Error::other)?
+    }
+
+    fn append(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let count = (&mut self.buffer[self.filled..]).write(bytes)?;
+            (self.filled, bytes) = (self.filled + count, &bytes[count..]);
+            if self.filled == self.buffer.len() {
+                let next = self.free_buffer()?;
+                // The next wait notices a thread that has died.
+                _ = self.full.send(std::mem::replace(&mut self.buffer, next));
+                self.filled = 0;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_around_the_block_size_are_intact() {
+        let block = Threshold::DirectBlock.get();
+        let pattern = Vec::from_iter(0..251).repeat(4 * block / 251);
+        for size in [0, block, block + 1, 2 * block, 3 * block + 777] {
+            let named = tempfile::NamedTempFile::new().unwrap();
+            let mut file = BulkFile::new(named.reopen().unwrap().into(), Policy { syncs: true, is_read_soon: false });
+            pattern[..size].chunks(1_000_003).for_each(|chunk| file.append(chunk).unwrap());
+            file.finish().unwrap();
+            assert!(std::fs::read(named.path()).unwrap() == pattern[..size], "{size} bytes");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Watches the running snapshot, whether it is for a file, a replica or a slot export: its progress and its backpressure.
+
+use crate::base::simulation::RarePath;
+use crate::data::plane::message::ThreadId;
+use crate::node::progress::ProgressLog;
+
+/// A receiver that makes writers wait, and takes nothing for this long, is cut off.
+const STALL_MS: u64 = 5000;
+
+/// Times are monotonic milliseconds.
+#[derive(Default)]
+pub struct SnapshotMonitor {
+    /// The cores that exceed their budget.
+    full: Vec<ThreadId>,
+    /// The time of the last chunk, or the start of backpressure if that is later.
+    quiet_since: u64,
+    has_advanced: bool,
+    number: u64,
+    keys: u64,
+    /// 0 if it is unknown.
+    total_keys: u64,
+    log: Option<ProgressLog>,
+}
+
+impl SnapshotMonitor {
+    pub fn begin(&mut self, number: u64) {
+        (self.number, self.keys, self.total_keys, self.log) = (number, 0, 0, Some(ProgressLog::start()));
+    }
+
+    pub fn set_key_count(&mut self, number: u64, keys: u64) {
+        if number == self.number {
+            self.total_keys = keys;
+        }
+    }
+
+    pub fn record_chunk(&mut self, number: u64, keys: usize, now: u64) {
+        let Some(log) = self.log.as_mut().filter(|_| number == self.number) else { return };
+        (self.keys, self.quiet_since, self.has_advanced) = (self.keys + keys as u64, now, true);
+        log.report("Snapshot in progress", self.keys, self.total_keys, "keys");
+    }
+
+    /// Returns whether a chunk has arrived since the last call.
+    pub fn take_progress(&mut self) -> bool {
+        std::mem::take(&mut self.has_advanced)
+    }
+
+    pub fn applies_backpressure(&self) -> bool {
+        !self.full.is_empty()
+    }
+
+    /// Takes a core's report. Returns whether it starts or ends backpressure.
+    pub fn set_full(&mut self, core: ThreadId, is_full: bool, now: u64) -> bool {
+        let before = self.applies_backpressure();
+        if !before {
+            RarePath::SnapshotBackpressure.reached_if(is_full);
+            self.quiet_since = now;
+        }
+        self.full.retain(|other| *other != core);
+        self.full.extend(is_full.then_some(core));
+        before != self.applies_backpressure()
+    }
+
+    /// Returns the snapshot's number if its receiver has to be cut off.
+    pub fn take_stalled(&mut self, now: u64) -> Option<u64> {
+        self.quiet_since =
+            Some(now).filter(|now| self.applies_backpressure() && *now >= self.quiet_since + STALL_MS)?;
+        Some(self.number)
+    }
+}

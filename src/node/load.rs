@@ -1,0 +1,50 @@
+//! The threads of a [load](crate::data::load).
+
+mod blocks;
+mod pool;
+
+use crate::base::simulation::Threshold;
+use crate::contract::settings::Settings;
+use crate::data::load::{Loaded, Plan};
+use blocks::Blocks;
+pub(super) use pool::Pool;
+use std::fs::File;
+use std::time::{Duration, Instant};
+
+/// Each report of progress wakes the bus core.
+const REPORT_EVERY: Duration = Duration::from_millis(100);
+/// The size of a read under `key-load-delay`.
+const SLOW_PIECE: usize = 1 << 10;
+
+/// Loads a file from its position, and also returns the size of its RDB data. Stops if `progress` fails.
+pub(super) fn load_file(
+    file: &File,
+    plan: &Plan,
+    settings: &Settings,
+    mut progress: impl FnMut(u64) -> Result<(), String>,
+) -> Result<(Loaded, u64), String> {
+    let size = if settings.key_load_delay == 0 { Threshold::LoadPiece.get() } else { SLOW_PIECE };
+    let mut blocks = Blocks::start(file, size, plan.cores).map_err(|error| error.to_string())?;
+    let (mut pool, mut reported) = (Pool::start(plan, settings)?, Instant::now());
+    loop {
+        let block = blocks.read().map_err(|error| error.to_string())?;
+        let (is_over, end) = (pool.push(&block)?, pool.position());
+        if is_over || reported.elapsed() > REPORT_EVERY {
+            reported = Instant::now();
+            progress(end)?;
+        }
+        if is_over || block.is_empty() {
+            return pool.finish().map(|loaded| (loaded, end));
+        }
+    }
+}
+
+/// Returns how long `keys` keys take if one takes `delay` µs, or, below 0, so many of them take one.
+pub fn microseconds(keys: usize, delay: i64) -> u64 {
+    let (keys, each) = (keys as u64, delay.unsigned_abs());
+    match delay {
+        0 => 0,
+        1.. => keys.saturating_mul(each),
+        _ => keys / each,
+    }
+}

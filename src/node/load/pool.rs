@@ -1,0 +1,112 @@
+//! Runs a [load](crate::data::load) with one thread per data core. The caller's thread splits the stream.
+
+use super::microseconds;
+use crate::base::simulation::Threshold;
+use crate::contract::settings::Settings;
+use crate::cores::unpinned;
+use crate::data::load::{Batch, Loaded, Plan, ShardLoader, Splitter};
+use crate::data::rdb::Error;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+/// A file that is sorted by slot has long runs for one core. To keep the others busy, the splitter may run ahead by up to this
+/// fraction of what it has read.
+const LOOKAHEAD: u64 = 32;
+const THREAD_DIED: &str = "a loader thread died";
+
+struct Worker {
+    batches: Sender<Batch>,
+    /// The stream positions of its unfinished batches.
+    pending: VecDeque<u64>,
+    /// Delivers the store once `batches` is closed.
+    shard: Receiver<ShardLoader>,
+}
+
+/// A load in progress. Dropping it ends the threads, which free what they have built.
+pub struct Pool {
+    splitter: Splitter,
+    workers: Vec<Worker>,
+    results: Receiver<(usize, Result<(), Error>)>,
+    /// `key-load-delay`.
+    delay: i64,
+}
+
+impl Pool {
+    pub fn start(plan: &Plan, settings: &Settings) -> Result<Pool, String> {
+        let (report, results) = channel();
+        let start = |core: usize| {
+            let ((batches, incoming), (deliver, shard)) = (channel(), channel());
+            let (mut loader, report) = (ShardLoader::new(core, plan.clone(), settings), report.clone());
+            let work = move || {
+                for batch in incoming {
+                    let result = loader.push(&batch);
+                    if result.is_err() | report.send((core, result)).is_err() {
+                        return;
+                    }
+                }
+                _ = deliver.send(loader);
+            };
+            unpinned::spawn_near(core, &format!("load-{core}"), work)
+                .map_err(|error| format!("cannot start a loader thread: {error}"))?;
+            Ok(Worker { batches, pending: VecDeque::new(), shard })
+        };
+        let workers = (0..plan.cores).map(start).collect::<Result<_, String>>()?;
+        Ok(Pool { splitter: Splitter::new(plan, settings), workers, results, delay: settings.key_load_delay })
+    }
+
+    /// Loads the next block, and returns whether the stream has ended.
+    pub fn push(&mut self, block: &Bytes) -> Result<bool, String> {
+        let (position, records) = (self.position(), self.splitter.records());
+        let (batches, result) = self.splitter.push(block);
+        for (worker, batch) in self.workers.iter_mut().zip(batches).filter(|(_, batch)| !batch.is_empty()) {
+            // A thread that has ended has reported why.
+            _ = worker.batches.send(batch);
+            worker.pending.push_back(position);
+        }
+        if self.delay != 0 {
+            let keys = (self.splitter.records() - records) as usize;
+            std::thread::sleep(Duration::from_micros(microseconds(keys, self.delay)));
+        }
+        // An error of a worker is earlier in the stream than one of the splitter.
+        self.wait_while(if result.is_ok() { Pool::is_ahead } else { Pool::is_busy })?;
+        result.map_err(|error| error.to_string())
+    }
+
+    /// Returns the number of bytes that were split.
+    pub fn position(&self) -> u64 {
+        self.splitter.position()
+    }
+
+    /// Waits for the stores.
+    pub fn finish(mut self) -> Result<Loaded, String> {
+        self.wait_while(Pool::is_busy)?;
+        let receivers = Vec::from_iter(self.workers.into_iter().map(|worker| worker.shard));
+        let shards = receivers.iter().map(Receiver::recv).collect::<Result<Vec<_>, _>>().or(Err(THREAD_DIED))?;
+        self.splitter.finish(shards).map_err(|error| error.to_string())
+    }
+
+    fn is_busy(&self) -> bool {
+        self.workers.iter().any(|worker| !worker.pending.is_empty())
+    }
+
+    fn is_ahead(&self) -> bool {
+        let has_idle = self.workers.iter().any(|worker| worker.pending.is_empty());
+        let window = ((self.workers.len() + 2) * Threshold::LoadPiece.get()) as u64;
+        let window = window + if has_idle { self.position() / LOOKAHEAD } else { 0 };
+        self.workers.iter().filter_map(|worker| worker.pending.front()).any(|oldest| self.position() - oldest > window)
+    }
+
+    fn wait_while(&mut self, condition: fn(&Pool) -> bool) -> Result<(), String> {
+        loop {
+            let (core, result) = match self.results.try_recv() {
+                Ok(report) => report,
+                Err(_) if condition(self) => self.results.recv().or(Err(THREAD_DIED))?,
+                Err(_) => return Ok(()),
+            };
+            result.map_err(|error| error.to_string())?;
+            self.workers[core].pending.pop_front();
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The machine's physical cores and NUMA nodes, from sysfs. Where that is missing, each CPU is a core of the only node.
+
+use crate::cores::unpinned::Placement;
+use crate::node::config::value::cpus;
+use std::path::Path;
+
+/// The CPUs that this process may use.
+#[derive(Default)]
+pub struct Topology {
+    /// One CPU of each physical core, then their SMT siblings.
+    order: Vec<usize>,
+    /// The CPUs of each NUMA node.
+    nodes: Vec<Vec<usize>>,
+}
+
+impl Topology {
+    /// Reads `system`, which is normally /sys/devices/system.
+    pub fn read(system: &Path, allowed: &[usize]) -> Topology {
+        let list =
+            |file: &str| cpus(std::fs::read(system.join(file)).unwrap_or_default().trim_ascii()).unwrap_or_default();
+        let mut order = allowed.to_vec();
+        order.sort_by_cached_key(|cpu| {
+            let siblings = list(&format!("cpu/cpu{cpu}/topology/thread_siblings_list"));
+            siblings.iter().filter(|sibling| *sibling < cpu && allowed.contains(sibling)).count()
+        });
+        let nodes = list("node/online").into_iter().map(|node| list(&format!("node/node{node}/cpulist"))).collect();
+        Topology { order, nodes }
+    }
+
+    /// Returns the CPUs in the order in which cores take them.
+    pub fn order(&self) -> &[usize] {
+        &self.order
+    }
+
+    /// Returns where background threads run. They avoid the bus core's CPU, unless all others have a data core: the bus core is
+    /// mostly idle, and a data core that shares its CPU delays the whole node.
+    pub fn background(&self, data: &[usize], bus: Option<usize>) -> Placement {
+        let has_spare = self.order.iter().any(|cpu| !data.contains(cpu) && Some(*cpu) != bus);
+        let general = Vec::from_iter(self.order.iter().copied().filter(|cpu| !has_spare || Some(*cpu) != bus));
+        let near = |cpu: &usize| {
+            let node = self.nodes.iter().find(|node| node.contains(cpu));
+            node.into_iter().flatten().copied().filter(|cpu| general.contains(cpu)).collect()
+        };
+        Placement { near: data.iter().map(near).collect(), general }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(cores: &[&str], nodes: &[&str], allowed: &[usize]) -> Topology {
+        let system = tempfile::tempdir().unwrap();
+        let write = |file: String, text: &str| {
+            let path = system.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, format!("{text}\n")).unwrap();
+        };
+        for siblings in cores {
+            for cpu in cpus(siblings.as_bytes()).unwrap() {
+                write(format!("cpu/cpu{cpu}/topology/thread_siblings_list"), siblings);
+            }
+        }
+        for (node, list) in nodes.iter().enumerate() {
+            write(format!("node/node{node}/cpulist"), list);
+            write("node/online".into(), &format!("0-{node}"));
+        }
+        Topology::read(system.path(), allowed)
+    }
+
+    #[test]
+    fn physical_cores_precede_their_siblings() {
+        let all = [0, 1, 2, 3, 4, 5];
+        assert_eq!(machine(&["0-1", "2-3", "4-5"], &[], &all).order(), [0, 2, 4, 1, 3, 5]);
+        assert_eq!(machine(&["0,3", "1,4", "2,5"], &[], &all).order(), all);
+        assert_eq!(machine(&["0-1", "2-3", "4", "5"], &[], &all).order(), [0, 2, 4, 5, 1, 3], "a hybrid processor");
+        assert_eq!(machine(&["0-1", "2-3", "4-5"], &[], &[1, 2, 3, 5]).order(), [1, 2, 5, 3], "a cpuset");
+        assert_eq!(machine(&[], &[], &all).order(), all, "no sysfs");
+    }
+
+    #[test]
+    fn loaders_stay_on_their_node_and_off_the_bus_cpu() {
+        // The last node has only memory.
+        let topology = machine(&[], &["0,2,4", "1,3,5", ""], &[0, 1, 2, 3, 4]);
+        let expected = Placement { general: vec![0, 1, 3, 4], near: vec![vec![0, 4], vec![1, 3]] };
+        assert_eq!(topology.background(&[0, 1], Some(2)), expected);
+        assert_eq!(topology.background(&[0, 1, 2, 3], Some(4)).general, [0, 1, 2, 3, 4]);
+    }
+}
