@@ -80,3 +80,21 @@ fn the_aof_and_a_redis_replica_get_each_write_once_and_in_order() {
         }
     }
 }
+
+#[test]
+fn a_killed_client_gets_no_reply_after_a_discarded_one() {
+    let args = ["--data-cores", "1", "--appendonly", "yes", "--enable-debug-command", "yes"];
+    let node = Node::start(&args);
+    let (mut control, mut victim) = (node.connect(), node.connect());
+    control.run("SETRANGE large 50000000 x");
+    victim.begin("GET large");
+    victim.peek();
+    control.run("DEBUG AOF-FLUSH-SLEEP 2000000");
+    victim.begin("SET small 1");
+    let pause = || std::thread::sleep(std::time::Duration::from_millis(300));
+    pause();
+    control.begin("CLIENT KILL TYPE normal");
+    pause();
+    let received = victim.read_to_end();
+    assert!(received.len() > 50_000_000 || !received.ends_with(b"+OK\r\n"), "a reply follows a truncated one");
+}

@@ -88,18 +88,21 @@ impl DataCore {
             let length = segment.end - segment.start + attached;
             self.plane.stats.counters.writes += 1;
             self.plane.stats.counters.net_output += length as u64;
+            let is_truncated = self.plane.output.truncated.contains(&segment.client);
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
                 client.segment = crate::data::plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
                 let has_parcels = attached > 0 || client.backlog.parcels.is_some();
-                if self.plane.enforce_output_limit(segment.client.index, length) {
+                if is_truncated || self.plane.enforce_output_limit(segment.client.index, length) {
+                    self.plane.output.truncated.insert(segment.client);
                     continue;
                 }
                 if has_parcels {
                     self.send_with_strings(segment, &mut attachments, attached);
                     continue;
                 }
-            } else if attached > 0 {
+            } else if is_truncated || attached > 0 {
+                self.truncate(socket);
                 continue;
             }
             let part = self.secure.seal(socket, &mut self.send_buffer.bytes, segment.start..segment.end);
@@ -153,11 +156,20 @@ impl DataCore {
         }
     }
 
+    /// Drops the remaining replies of a closed client, after one could not be sent.
+    fn truncate(&mut self, socket: Socket) {
+        if self.sockets.is_usable(socket) {
+            self.plane.output.truncated.insert(client_of(socket));
+        }
+    }
+
     /// Handles a short or failed send.
     fn sent_short(&mut self, index: u32, result: io::Result<usize>) {
         let send = *self.send_buffer.sends.get(index as usize).expect("a short send is reported in its own turn");
         self.plane.stats.counters.short_sends += 1;
-        let Some(client) = self.plane.clients.get_mut(client_of(send.socket)) else { return };
+        let Some(client) = self.plane.clients.get_mut(client_of(send.socket)) else {
+            return self.truncate(send.socket);
+        };
         match result {
             Ok(taken) if self.send_buffer.has_strings(index as usize) => {
                 client.backlog.add_parcels(self.send_buffer.rest_of(index as usize, taken))
@@ -210,6 +222,7 @@ impl DataCore {
                 self.to_close.push(socket);
                 continue;
             }
+            self.plane.output.truncated.remove(&client_of(socket));
             self.handoffs.take_spare(socket);
             self.end_session(socket);
             self.sockets.close(&mut self.ring, socket);

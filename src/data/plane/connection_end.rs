@@ -36,6 +36,9 @@ impl Plane {
 
     /// Closes a client once its work in flight finishes, discarding its remaining input and replies.
     pub fn close(&mut self, at: ClientSlot) {
+        if self.clients[at].backlog.bytes() > 0 {
+            self.output.truncated.insert(self.clients[at].reference);
+        }
         if self.has_begun(at) {
             self.scripts.leave_debugger(self.clients[at].reference);
             self.clients[at].silence();

@@ -4,6 +4,7 @@
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
+use crate::base::hash::HashSet;
 use crate::base::ids::ClientRef;
 use crate::base::limits;
 use crate::base::parcel::{Parcel, interleave};
@@ -18,6 +19,8 @@ pub struct Output {
     pub replies: Out,
     /// Clients to close once they have their replies.
     pub closing: Vec<ClientRef>,
+    /// Closed clients that have lost a reply. They must get no later one, or they would take it for the lost one.
+    pub truncated: HashSet<ClientRef>,
     /// Pending driver actions.
     pub actions: Vec<Action>,
     /// Sink for replies suppressed by CLIENT REPLY OFF and SKIP.
