@@ -146,3 +146,20 @@ fn a_replica_says_that_it_is_one_while_it_loads() {
     assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
     assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);
 }
+
+#[test]
+fn nothing_is_evicted_while_the_aof_is_replayed() {
+    let mut node = start("3", &["--appendonly", "yes"]);
+    let mut client = node.connect();
+    client.run("SETRANGE {a}large 50000000 x");
+    client.run("SET {a}counter 0 EX 1000");
+    for _ in 0..100 {
+        client.call(&["EVAL", "for i=1,200 do redis.call('incr',KEYS[1]) end", "1", "{a}counter"]);
+    }
+    client.run("SET {a}large small");
+    assert!(node.terminate().success());
+    let limit = ["--maxmemory", "20mb", "--maxmemory-policy", "volatile-random", "--hz", "500"];
+    start_again(&mut node, &[&["--appendonly", "yes", "--data-cores", "3"], &limit[..]].concat());
+    assert_eq!(node.connect().run("GET {a}counter").text(), "$5\r\n20000\r\n");
+    assert_eq!(info(&node, "evicted_keys"), "0");
+}

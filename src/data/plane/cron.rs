@@ -217,7 +217,7 @@ impl Plane {
         self.propagate_removed();
         self.cron.more_to_expire |= self.serve_timers();
         if self.memory.evictor.is_due() {
-            self.with_evictor(|evictor, node| evictor.run_background(node));
+            self.evict_in_background();
         }
         let took = (self.options.clock)().saturating_sub(started);
         self.stats.counters.longest_cron_ns = self.stats.counters.longest_cron_ns.max(took);

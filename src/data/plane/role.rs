@@ -91,9 +91,9 @@ impl Role {
         self.state.replica || self.state.loading || self.is_in_import_mode()
     }
 
-    /// Returns whether `replica-ignore-maxmemory` is in effect.
+    /// Returns whether eviction is off. While loading, it would not be logged, and would corrupt keys that the AOF changes later.
     pub fn ignores_maxmemory(&self) -> bool {
-        self.state.replica && self.settings.replica_ignore_maxmemory
+        self.state.loading || self.state.replica && self.settings.replica_ignore_maxmemory
     }
 
     /// Returns whether replies wait for their writes to be committed.

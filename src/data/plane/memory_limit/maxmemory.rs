@@ -16,6 +16,15 @@ impl Plane {
         self.memory.evictor.set_due(self.may_evict());
     }
 
+    /// Takes a scheduled step, unless a pause, a load or a role change has begun since.
+    pub(crate) fn evict_in_background(&mut self) {
+        if self.may_evict() {
+            self.with_evictor(|evictor, memory| evictor.run_background(memory));
+        } else {
+            self.memory.evictor.set_due(false);
+        }
+    }
+
     fn may_evict(&self) -> bool {
         self.settings.maxmemory != 0 && !self.holds.pauses_all_writes() && !self.role.ignores_maxmemory()
     }
