@@ -342,7 +342,8 @@ impl DataCore {
             }
             match message {
                 Message::Accept(listener, kind) => self.help_accept(&listener, kind),
-                Message::Adopt(new) => self.adopt_admitted(*new),
+                Message::Adopt(new) => self.adopt(*new),
+                Message::Admitted(new) => self.adopt_admitted(*new),
                 Message::Relocate(connection) => self.take_connection(from, *connection),
                 Message::Attach(link, ring) => {
                     self.port.attach(*link);

@@ -112,7 +112,8 @@ impl Quota {
     #[inline]
     pub fn replace(&self, old: usize, new: usize) {
         if old != new {
-            self.0.fetch_add((new as u64).wrapping_sub(old as u64), Ordering::Relaxed);
+            let total = self.0.fetch_add((new as u64).wrapping_sub(old as u64), Ordering::Relaxed);
+            debug_assert!(total >= old as u64, "a part was never added to the count");
         }
     }
 }

@@ -286,3 +286,14 @@ fn replica_addresses_cannot_forge_or_repeat_series() {
         assert!(seen.insert(series) && value.parse::<f64>().is_ok(), "{line}");
     }
 }
+
+#[test]
+fn requests_do_not_distort_the_client_count() {
+    let (node, port) = start(&[]);
+    assert!(node.connect().run(&format!("CONFIG SET http-port {port}")).contains("OK"));
+    for _ in 0..10 {
+        assert!(get(port, "/readyz").starts_with("HTTP/1.1 200"));
+        assert!(get(port, "/metrics").contains("connected_clients"));
+    }
+    eventually("only this client is left", || node.connect().run("INFO clients").contains("connected_clients:1\r"));
+}

@@ -71,7 +71,7 @@ impl DataCore {
         } else if core == self.plane.core().into() {
             self.adopt_admitted(new);
         } else {
-            self.plane.outbox.queue().push((core, Message::Adopt(Box::new(new))));
+            self.plane.outbox.queue().push((core, Message::Admitted(Box::new(new))));
         }
     }
 

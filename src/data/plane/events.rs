@@ -75,6 +75,7 @@ impl Plane {
             // Handled by the driver or the bus core.
             Message::Attach(..)
             | Message::Adopt(_)
+            | Message::Admitted(_)
             | Message::Accept(..)
             | Message::Relocate(_)
             | Message::Listen(_)

@@ -46,6 +46,7 @@ impl Controller {
             | Message::GlobalOp(..)
             | Message::Resolved(..)
             | Message::Adopt(..)
+            | Message::Admitted(..)
             | Message::Accept(..)
             | Message::Relocate(..)
             | Message::Listen(..)

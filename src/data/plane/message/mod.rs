@@ -110,8 +110,10 @@ pub enum Message {
     Resolve(u64, Box<(String, u16)>),
     /// The result of the `Resolve` with this ID.
     Resolved(u64, Vec<std::net::SocketAddr>),
-    /// An accepted connection for the receiver to serve.
+    /// A connection that does not count toward `maxclients` yet.
     Adopt(Box<NewClient>),
+    /// A connection that another core has accepted and counted.
+    Admitted(Box<NewClient>),
     /// Asks for help with a burst of connections on this listener.
     Accept(Arc<OwnedFd>, ListenerKind),
     /// Transfers a connection from the sender.
