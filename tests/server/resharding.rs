@@ -343,3 +343,24 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
     assert_eq!(heir.run("DBSIZE").int(), 0);
     eventually("the killed source has lost them, too", || source.connect().run("DBSIZE").int() == 0);
 }
+
+#[test]
+fn the_keys_of_a_slot_that_is_lost_during_a_load_stay_deleted() {
+    let args = [&ARGS[..], &["--appendonly", "yes"]].concat();
+    let [mut loser, taker] = [Node::start(&args), Node::start(&ARGS)];
+    Node::form_cluster(&[&loser, &taker], 2);
+    let (mut client, mut operator) = (loser.connect(), taker.connect());
+    let slot = client.run("CLUSTER KEYSLOT {b}").int();
+    (0..200).for_each(|number| ok(&mut client, &format!("SET {{b}}{number} value")));
+    ok(&mut client, "CONFIG SET key-load-delay 15000");
+    client.begin("DEBUG LOADAOF");
+    eventually("the load has begun", || loser.log().contains("Reading RDB base file"));
+    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", loser.id()));
+    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} NODE {}", taker.id()));
+    assert_eq!(client.reply(), "+OK\r\n");
+    let count = format!("CLUSTER COUNTKEYSINSLOT {slot}");
+    eventually("the keys are deleted", || client.run(&count).int() == 0);
+    assert!(loser.terminate().success());
+    loser.restart(&args);
+    assert_eq!(loser.connect().run(&count).int(), 0);
+}

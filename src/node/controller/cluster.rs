@@ -158,6 +158,7 @@ impl Controller {
             Action::Send(link, packet) => outgoing.push_link(LinkCommand::Send(link, packet)),
             Action::Close(link) => outgoing.push_link(LinkCommand::Close(link)),
             Action::DropSlots(slots) => {
+                self.schedule_slot_deletions(outgoing);
                 self.migrations.imports.lost.delete(&slots, self.is_cluster_replica(), &mut self.cores, outgoing)
             }
             Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),

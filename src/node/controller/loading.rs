@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Clients get LOADING meanwhile. DEBUG RELOAD pauses writes instead, and serves reads from the old data. The primary's
-//! stream, full syncs and slot imports also wait, because the load would undo their changes.
+//! stream, full syncs, slot imports and the deletion of lost slots also wait, because the load would undo their changes.
 //!
 //! After the initial load, startup reconciles slots, compares offsets with the replicas, and assumes the node's role.
 
@@ -34,6 +34,7 @@ impl Controller {
         const IMPORTING: &str = "ERR Slots are being imported: try again when they have arrived";
         let emptied = self.replication.is_emptied().then_some(NO_DATA_YET);
         self.loading.queue_reload(reload, requester, emptied.or(self.migrations.has_imports().then_some(IMPORTING)))?;
+        self.schedule_slot_deletions(outgoing);
         // The reload needs every shard, so a requesting transaction must release its locks.
         outgoing.notify(requester.core, Notice::ReleaseLocks(requester.id));
         self.pause.set(Holder::Reload, INDEFINITELY, &mut self.cores, outgoing);
@@ -72,6 +73,7 @@ impl Controller {
 
     /// Starts the initial load, and reports a slow load to the data cores.
     pub(crate) fn tick_loading(&mut self, outgoing: &mut Outgoing) {
+        self.schedule_slot_deletions(outgoing);
         if self.loading.became_slow(self.config.number("loading-process-events-interval-bytes")) {
             return self.publish_disk_state(outgoing);
         }
@@ -79,6 +81,15 @@ impl Controller {
             (Startup::Data, Phase::Requested) => self.publish_disk_state(outgoing),
             (Startup::Data, _) if !self.loading.is_running() => self.reconcile_slots(outgoing),
             _ => {}
+        }
+    }
+
+    /// Suspends the deletion of lost slots during a load, and resumes it once the data cores log again.
+    pub(super) fn schedule_slot_deletions(&mut self, outgoing: &mut Outgoing) {
+        if self.loading.is_loading() || self.loading.reload().is_some() {
+            self.migrations.imports.lost.suspend();
+        } else if self.replication.is_settled() {
+            self.migrations.imports.lost.resume(self.is_cluster_replica(), &mut self.cores, outgoing);
         }
     }
 
@@ -177,6 +188,8 @@ impl Controller {
         let interrupted = interrupted.unwrap_or_else(|reason| self.fatal(&reason));
         let new_name = || self.replication.new_name();
         self.migrations.imports.recover(&mut slots, &interrupted, &driver.cluster, new_name, &mut self.cores, outgoing);
+        let lost = self.migrations.imports.lost.waiting();
+        slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
         // An AOF without an offset has lost it, or dates from before the shard was strict.

@@ -1,6 +1,8 @@
 //! Batches the deletion of slots that this node has lost, or whose import is starting or has failed.
 //!
 //! Invariant: a slot's deletion reaches the cores before any topology in which this node owns or imports it.
+//!
+//! Deletions are suspended during a load. They would not be logged, and the load could bring the keys back.
 
 use crate::contract::topology::Topology;
 use crate::cores::bus::driver::Outgoing;
@@ -16,15 +18,31 @@ const BATCH_SLOTS: usize = 16;
 pub struct LostSlots {
     waiting: VecDeque<Slot>,
     in_flight: VecDeque<Vec<Slot>>,
+    is_suspended: bool,
 }
 
 impl LostSlots {
     /// Queues `slots`, and starts a batch unless one is in flight.
     pub fn delete(&mut self, slots: &[Slot], is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         self.waiting.extend(slots);
-        if self.in_flight.is_empty() {
+        if self.in_flight.is_empty() && !self.is_suspended {
             self.send(BATCH_SLOTS, is_replica, cores, outgoing);
         }
+    }
+
+    /// Starts no batch until [`resume`](Self::resume).
+    pub fn suspend(&mut self) {
+        self.is_suspended = true;
+    }
+
+    pub fn resume(&mut self, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        self.is_suspended = false;
+        self.delete(&[], is_replica, cores, outgoing);
+    }
+
+    /// Returns the slots whose deletion has not started.
+    pub fn waiting(&self) -> SlotSet {
+        self.waiting.iter().copied().collect()
     }
 
     /// Sends all queued deletions at once if the `next` topology needs one of their slots.
