@@ -5,12 +5,13 @@ import json
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from math import isnan
 from pathlib import Path
 from statistics import median
+from typing import TypeVar
 
 from lib.load import Generator, Sample, Scenario, split_cpus
 from lib.node import Connection, Node, end_on_sigterm
@@ -21,6 +22,7 @@ SERVER_CPUS, LOAD_CPUS = split_cpus(None, None)
 
 # Figures by setup, then by what they are.
 Table = dict[str, dict[str, float]]
+Server = TypeVar("Server")
 
 
 @dataclass(frozen=True)
@@ -49,6 +51,17 @@ def make_parser(description: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--rounds", type=int, default=5, help="turns that each setup gets (%(default)s)")
     parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the raw result")
     return parser
+
+
+def alternate(
+    servers: Mapping[str, Server], rounds: int, run: Callable[[Server], dict[str, float]]
+) -> dict[str, list[dict[str, float]]]:
+    """Runs each server once per round, and returns the samples by server name."""
+    samples: dict[str, list[dict[str, float]]] = {name: [] for name in servers}
+    for _ in range(rounds):
+        for name, server in servers.items():
+            samples[name].append(run(server))
+    return samples
 
 
 def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int, lone: Sequence[str] = ()) -> Table:

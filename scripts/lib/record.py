@@ -1,9 +1,11 @@
 """Where a measurement comes from: date, commit, machine. Shared by the scripts that leave raw results in benches/results."""
 
 import datetime
+import json
 import os
 import platform
 import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 
 from lib.node import ROOT
@@ -15,6 +17,14 @@ def origin() -> dict[str, object]:
     """What every raw result begins with."""
     date = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H%MZ")
     return {"date": date, "commit": commit(), "host": host()}
+
+
+def save(result: Mapping[str, object], folder: Path, *kinds: str, indent: int | None = 1) -> Path:
+    """Writes a result that contains `origin()` to DATE-COMMIT-KINDS.json, and returns the path."""
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / f"{'-'.join([str(result['date']), str(result['commit']), *kinds])}.json"
+    path.write_text(json.dumps(result, indent=indent) + "\n")
+    return path
 
 
 def git(*args: str) -> str:

@@ -56,11 +56,17 @@ def print_table(result: Result, ruler: str | None = None) -> None:
                 print(f"{scenario:12s} {server:26s}{cpu} {row['ops']:11,.0f}{late}")
 
 
-def draw(result: Result, path: Path) -> list[Path]:
-    """Writes three PNGs beside `path` (a result file): throughput, CPU per request, latency. Returns their paths."""
+def load_pyplot() -> Any:
     require("matplotlib").use("Agg")
     pyplot = require("matplotlib.pyplot")
     pyplot.rcParams.update({"font.size": 10, "axes.spines.top": False, "axes.spines.right": False, "axes.axisbelow": True})
+    pyplot.rcParams["svg.hashsalt"] = "coreslot"  # makes SVG files reproducible
+    return pyplot
+
+
+def draw(result: Result, path: Path) -> list[Path]:
+    """Writes three PNGs beside `path` (a result file): throughput, CPU per request, latency. Returns their paths."""
+    pyplot = load_pyplot()
     figures = medians(result)
     pictures = [
         ("throughput", [("ops", "requests per second (higher is better)")]),

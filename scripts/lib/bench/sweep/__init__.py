@@ -1,0 +1,1 @@
+"""`scripts/bench --sweep`: latency against offered load, and throughput against cores."""

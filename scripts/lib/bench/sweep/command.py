@@ -1,0 +1,83 @@
+"""Validates the options of `scripts/bench --sweep`, and runs its parts."""
+
+import argparse
+import ipaddress
+import os
+import shlex
+import shutil
+import socket
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from lib.bench.sweep import latency
+from lib.bench.sweep.hosts import Host, format_cpus, place
+from lib.bench.sweep.testbed import LOOPBACK, Testbed, log
+from lib.load import Scenario
+from lib.node import ROOT
+from lib.record import origin, save
+
+PARTS = {"latency": latency.WORKLOADS}
+
+
+def find_valkey() -> str:
+    if command := os.environ.get("VALKEY") or shutil.which("valkey-server"):
+        program, *arguments = shlex.split(command)
+        if not (path := shutil.which(program)):
+            raise RuntimeError(f"cannot run {program}: set $VALKEY to the path of valkey-server")
+        return shlex.join([os.path.abspath(path), *arguments])
+    installed = subprocess.run([ROOT / "scripts/check/newer-servers"], stdout=subprocess.PIPE, text=True)
+    if installed.returncode:
+        raise RuntimeError("cannot install Valkey: put valkey-server on PATH, or set $VALKEY")
+    return shlex.quote(f"{installed.stdout.strip()}/valkey-server")
+
+
+def check_address(text: str) -> None:
+    advice = "give the IP address of this host that the load generator can reach"
+    try:
+        address = ipaddress.ip_address(text)
+        if address.is_unspecified:
+            raise ValueError("a wildcard would expose the servers on every network")
+        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6) as probe:
+            probe.bind((text, 0))
+    except (OSError, ValueError) as error:
+        raise RuntimeError(f"--address {text}: {error}; {advice}") from error
+    if not address.is_loopback:
+        log(f"the servers accept clients on {text} without a password: use a trusted network")
+
+
+def choose_workloads(part: str, only: Sequence[str]) -> dict[str, list[Scenario]]:
+    """Returns the workloads of each part. `only` holds workload names or commands."""
+    parts = {name: workloads for name, workloads in PARTS.items() if part in (name, "all")}
+    names = {each: {each.name, each.name.split()[0]} for workloads in parts.values() for each in workloads}
+    known = set[str]().union(*names.values())
+    if unknown := {*only} - known:
+        raise RuntimeError(f"--only {','.join(sorted(unknown))}: choose from {', '.join(sorted(known))}")
+    return {name: [each for each in workloads if not only or names[each] & {*only}] for name, workloads in parts.items()}
+
+
+def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
+    """Returns the result file. It is saved after each part, so that a later failure does not lose it."""
+    workloads, address = choose_workloads(args.sweep, args.only), args.address or LOOPBACK
+    check_address(address)
+    local, load_host = Host(), Host(args.load_prefix or "")
+    remote = load_host.topology() if load_host.boot_id() != local.boot_id() else None
+    placement = place(local.topology(), remote, args.server_cpus, args.load_cpus)
+    log(f"server CPUs {format_cpus(placement.server_cpus)}; load generator CPUs {format_cpus(placement.load_cpus)}")
+    # Servers start in their own directories.
+    valkey, coreslot = find_valkey(), shlex.quote(os.path.abspath(str(shutil.which(build_coreslot()))))
+    kind = "sweep" if args.sweep == "all" else f"sweep-{args.sweep}"
+    with load_host.temporary_directory() as directory:
+        testbed = Testbed(coreslot, valkey, address, load_host, directory, placement, args.keys, args.size)
+        if placement.shares_with_generator(placement.server_cpus):
+            testbed.warn(
+                "the servers and the generator share CPUs; use disjoint --server-cpus and --load-cpus, or --load-prefix"
+            )
+        testbed.build_generator()
+        result: dict[str, Any] = {**origin(), "kind": "sweep", "keys": args.keys, "value_bytes": args.size}
+        result |= {"placement": vars(placement), "versions": testbed.versions, "warnings": testbed.warnings}
+        if chosen := workloads.get("latency"):
+            result["latency"] = latency.measure(testbed, chosen, args.rounds or 5, args.seconds or 1)
+            path = save(result, args.out, kind)
+    return path

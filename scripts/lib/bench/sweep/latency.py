@@ -1,0 +1,147 @@
+"""Open-loop latency on one core, at fractions of Valkey's unpipelined peak."""
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from statistics import median
+from typing import Any
+
+from lib.bench.sweep.hosts import Placement
+from lib.bench.sweep.testbed import CONNECTIONS, GENERATOR_LIMIT, LOOPBACK, Ranges, Testbed, log
+from lib.cluster import fields, wait_until
+from lib.contest import alternate, take_medians
+from lib.load import Scenario
+from lib.node import SLOTS, Node
+
+BASELINE = "Valkey"
+PERCENTS = (5, 10, 20, 40, 60, 80)
+WORKLOADS = (Scenario("GET", False, 1, CONNECTIONS), Scenario("SET with a replica and the AOF", True, 1, CONNECTIONS))
+DURABLE = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
+# The divisors of CONNECTIONS that suffice to saturate one core.
+THREAD_COUNTS = (1, 2, 5)
+
+
+@dataclass(frozen=True)
+class Cpus:
+    primary: int
+    replica: int
+    generator: list[int]
+    # "generator", "primary" or None.
+    replica_shares_with: str | None
+
+
+def choose_cpus(placement: Placement) -> Cpus:
+    """Gives the replica its own CPU if there is one. Otherwise it shares the generator's, to leave the primary a core."""
+    (primary, *spare), load = placement.server_cpus, placement.load_cpus
+    replica = spare[0] if spare else load[-1] if placement.same_machine else primary
+    if placement.same_machine:
+        load = [cpu for cpu in load if cpu != replica] or load
+    load = load[: max(count for count in THREAD_COUNTS if count <= len(load))]
+    shared = "generator" if placement.same_machine and replica in load else "primary" if replica == primary else None
+    return Cpus(primary, replica, load, shared)
+
+
+@dataclass
+class Shard:
+    primary: Node
+    replica: Node | None = None
+
+    def ranges(self) -> Ranges:
+        return [(self.primary.port, 0, SLOTS - 1)]
+
+    def replica_lag(self) -> int:
+        """Returns the bytes that the replica has yet to apply."""
+        assert self.replica
+        primary, replica = (fields(node.call("INFO", "replication")) for node in (self.primary, self.replica))
+        if replica["master_link_status"] != "up":
+            raise RuntimeError(f"the replica is disconnected:\n{self.replica.log_tail()}")
+        return max(0, int(primary["master_repl_offset"]) - int(replica["slave_repl_offset"]))
+
+    def settle(self) -> None:
+        """Completes replication and disk writes, which would otherwise delay the next server's run."""
+        if not self.replica:
+            return
+        wait_until("the replica catches up", lambda: self.replica_lag() == 0)
+        for node in (self.primary, self.replica):
+            wait_until("the AOF is synced", partial(sync_aof, node))
+
+
+def sync_aof(node: Node) -> bool:
+    """Returns False while a rewrite is pending, as it is after a full synchronization."""
+    info = fields(node.call("INFO", "persistence"))
+    for path in node.folder.rglob("*.aof"):
+        with path.open("rb") as file:
+            os.fdatasync(file)
+    return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
+
+
+def start_shards(stack: ExitStack, testbed: Testbed, cpus: Cpus, replicated: bool) -> dict[str, Shard]:
+    servers: dict[str, tuple[Callable[[list[int], Sequence[str]], Node], list[str]]] = {
+        "coreslot, io_uring": (testbed.start_coreslot, []),
+        "coreslot, epoll": (testbed.start_coreslot, ["--io-backend", "epoll"]),
+        BASELINE: (testbed.start_valkey, []),
+    }
+    shards = {}
+    for name, (start, extra) in servers.items():
+        extra += [*DURABLE, "--repl-diskless-sync-delay", "0"] * replicated
+        shard = Shard(stack.enter_context(start([cpus.primary], extra)))
+        if name.endswith("io_uring") and fields(shard.primary.call("INFO", "server"))["multiplexing_api"] != "io_uring":
+            testbed.warn("io_uring is unavailable, so only epoll is measured; see docs/platforms.md")
+            shard.primary.kill()
+            continue
+        if replicated:
+            shard.replica = stack.enter_context(
+                start([cpus.replica], [*extra, "--replicaof", LOOPBACK, str(shard.primary.port)])
+            )
+        testbed.note_version(shard.primary)
+        testbed.fill(shard.ranges())
+        shards[name] = shard
+    for shard in shards.values():
+        shard.settle()
+    return shards
+
+
+def measure_workload(testbed: Testbed, cpus: Cpus, workload: Scenario, rounds: int, seconds: float) -> list[dict[str, Any]]:
+    # A polling generator would starve a server on its CPU.
+    yields = testbed.placement.same_machine and cpus.primary in cpus.generator
+    yields |= workload.write and cpus.replica_shares_with == "generator"
+
+    def run(shard: Shard, rate: int = 0) -> dict[str, float]:
+        sample = testbed.generate(shard.ranges(), workload, cpus.generator, seconds, rate, yields)
+        if shard.replica:
+            sample["replica_lag_bytes"] = shard.replica_lag()
+        shard.settle()
+        return sample
+
+    rows, late = [], []
+    with ExitStack() as stack:
+        shards = start_shards(stack, testbed, cpus, replicated=workload.write)
+        peaks = [run(shards[BASELINE]) for _ in range(rounds)]
+        peak = median(sample["ops"] for sample in peaks)
+        log(f"{workload.name}: Valkey's peak is {peak:,.0f} requests/s")
+        if median(sample["generator_busy"] for sample in peaks) > GENERATOR_LIMIT:
+            testbed.warn(f"{workload.name}: the generator may limit Valkey's peak; add --load-cpus or use --load-prefix")
+        for percent in PERCENTS:
+            rate = max(1, round(peak * percent / 100))
+            samples = alternate(shards, rounds, partial(run, rate=rate))
+            point = {"workload": workload.name, "peak": peak, "percent": percent, "rate": rate}
+            rows += [{**point, "server": name, "rounds": each} for name, each in samples.items()]
+            medians = take_medians(samples)
+            figures = "; ".join(f"{name} {row['p50_us']:.0f}/{row['p99_us']:.0f}" for name, row in medians.items())
+            log(f"{workload.name} at {percent}%, p50/p99 in us: {figures}")
+            if any(row["send_delay_p50_us"] > row["p50_us"] / 2 for row in medians.values()):
+                late.append(f"{percent}%")
+    if late:
+        advice = "add --load-cpus or use --load-prefix"
+        testbed.warn(f"{workload.name} at {', '.join(late)}: most of the median latency is the generator's own delay; {advice}")
+    return rows
+
+
+def measure(testbed: Testbed, workloads: Sequence[Scenario], rounds: int, seconds: float) -> dict[str, Any]:
+    cpus = choose_cpus(testbed.placement)
+    runs = len(workloads) * rounds * (3 * len(PERCENTS) + 1)
+    log(f"latency: {runs} runs of {seconds:g} s; primary on CPU {cpus.primary}, replica on CPU {cpus.replica}")
+    rows = [row for workload in workloads for row in measure_workload(testbed, cpus, workload, rounds, seconds)]
+    return {"rounds": rounds, "seconds": seconds, "connections": CONNECTIONS, "cpus": vars(cpus), "results": rows}

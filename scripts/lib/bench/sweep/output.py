@@ -1,0 +1,88 @@
+"""The tables and SVG plots of a sweep."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from lib.bench.summary import print_table, tabulate
+from lib.report import Result, in_order, load_pyplot, short
+
+# Color, marker and line style.
+STYLES = {
+    "coreslot, io_uring": ("#2f62c4", "o", "-"),
+    "coreslot, epoll": ("#18794e", "s", "-"),
+    "Valkey": ("#d1495b", "^", "--"),
+}
+
+
+def print_tables(result: Result) -> None:
+    for metric in ("p50", "p99") if "latency" in result else ():
+        cells = (
+            (f"{row['workload']}, {row['percent']}% ({row['rate']:,}/s)", row["server"], sample[f"{metric}_us"])
+            for row in result["latency"]["results"]
+            for sample in row["rounds"]
+        )
+        print_table(f"{metric} latency, us", tabulate(cells))
+    for warning in result["warnings"]:
+        print(f"\nwarning: {warning}")
+
+
+def median_of(row: Result, metric: str) -> float:
+    return float(median(sample[metric] for sample in row["rounds"]))
+
+
+def plot_lines(axes: Any, rows: Sequence[Result], x: str, metric: str) -> None:
+    for server, (color, marker, line) in STYLES.items():
+        if points := [(row[x], median_of(row, metric)) for row in rows if row["server"] == server]:
+            axes.plot(*zip(*points, strict=True), color=color, marker=marker, linestyle=line, markersize=5, label=server)
+    axes.grid(color="#e5e5e5")
+
+
+def scale_latency_axis(axes: Any, values: Sequence[float]) -> None:
+    """Uses a logarithmic scale if the highest point would flatten the others."""
+    low, high = min(values), max(values)
+    if high > 8 * low:
+        steps = (1, 2, 5) if high < 300 * low else (1,)
+        axes.set(yscale="log", yticks=[step * 10**power for power in range(8) for step in steps], ylim=(low / 1.5, high * 1.5))
+        axes.set_ylabel(f"{axes.get_ylabel()}, log scale")
+        axes.minorticks_off()
+    else:
+        axes.set_ylim(0, high * 1.1)
+    axes.yaxis.set_major_formatter("{x:,.0f}")
+
+
+def draw_latency(part: Result) -> tuple[Any, str]:
+    workloads = in_order(part, "workload")
+    figure, grid = load_pyplot().subplots(len(workloads), 2, figsize=(9, 1.3 + 2.7 * len(workloads)), squeeze=False)
+    for workload, panels in zip(workloads, grid, strict=True):
+        rows = [row for row in part["results"] if row["workload"] == workload]
+        for metric, axes in zip(("p50", "p99"), panels, strict=True):
+            plot_lines(axes, rows, "percent", f"{metric}_us")
+            axes.set_title(f"{workload}: {metric}", loc="left")
+            axes.set_xlabel(f"offered load (% of Valkey's peak, {short(rows[0]['peak'])} requests/s)")
+            axes.set(xticks=in_order(part, "percent"), ylabel="latency (µs)")
+            scale_latency_axis(axes, [median_of(row, f"{metric}_us") for row in rows])
+    caption = f"Lower is better. One core, Poisson arrivals on {part['connections']} connections."
+    if (shared := part["cpus"]["replica_shares_with"]) and workloads != ["GET"]:
+        caption += f" The replica shares the {shared}'s CPU."
+    return figure, caption
+
+
+def draw(result: Result, path: Path) -> list[Path]:
+    """Writes one SVG per part next to `path`, and returns their paths."""
+    written = []
+    for name, draw_part in {"latency": draw_latency}.items():
+        if not (part := result.get(name)):
+            continue
+        figure, caption = draw_part(part)
+        host, inch = result["host"], 1 / figure.get_figheight()
+        where = "the same" if result["placement"]["same_machine"] else "another"
+        caption += f"\nMedians of {part['rounds']} round(s) of {part['seconds']:g} s; load generator on {where} host."
+        caption += f"\n{host['cpu']}, {host['cpus']} CPUs. Valkey {result['versions']['valkey']}, commit {result['commit']}."
+        figure.text(0.015, 0.1 * inch, caption, fontsize=8.5, color="#555555")
+        figure.legend(*figure.axes[0].get_legend_handles_labels(), loc="upper center", ncol=4, frameon=False)
+        figure.tight_layout(rect=(0, 0.55 * inch, 1, 1 - 0.35 * inch))
+        written.append(path.with_name(f"{path.stem.removesuffix(f'-{name}')}-{name}.svg"))
+        figure.savefig(written[-1], metadata={"Date": None})
+    return written
