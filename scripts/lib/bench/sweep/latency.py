@@ -8,10 +8,10 @@ from functools import partial
 from statistics import median
 from typing import Any
 
+from lib.bench.contest import alternate, take_medians
 from lib.bench.sweep.hosts import Placement
 from lib.bench.sweep.testbed import CONNECTIONS, GENERATOR_LIMIT, LOOPBACK, Ranges, Testbed, log
 from lib.cluster import fields, wait_until
-from lib.contest import alternate, take_medians
 from lib.load import Scenario
 from lib.node import SLOTS, Node
 

@@ -5,8 +5,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from lib.bench.summary import print_table, tabulate
-from lib.report import Result, in_order, load_pyplot, short
+from lib.report import Result, in_order, load_pyplot, print_markdown, short, tabulate
 
 # Color, marker and line style.
 STYLES = {
@@ -23,7 +22,7 @@ def print_tables(result: Result) -> None:
             for row in result["latency"]["results"]
             for sample in row["rounds"]
         )
-        print_table(f"{metric} latency, us", tabulate(cells))
+        print_markdown(f"{metric} latency, us", tabulate(cells))
     for warning in result["warnings"]:
         print(f"\nwarning: {warning}")
 
