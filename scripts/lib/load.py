@@ -89,6 +89,19 @@ class Sample:
         return asdict(self)
 
 
+def memtier_command(program: str, address: str, port: int, scenario: Scenario, threads: int, keys: int, size: int) -> list[str]:
+    command = [program, "-s", address, "-p", str(port), "-t", str(threads)]
+    command += ["-c", str(scenario.clients // threads), "--pipeline", str(scenario.pipeline), "--hide-histogram"]
+    command += ["--key-prefix", scenario.prefix, "--key-maximum", str(scenario.keys or keys)]
+    command += [] if "--data-size-list" in scenario.options else ["-d", str(scenario.size or size)]
+    for line in scenario.commands:
+        # Of commands that belong together, each client's go through its own keys in step.
+        pattern = "P" if len(scenario.commands) > 1 and "MULTI" not in scenario.commands else "R"
+        command += ["--command", line, "--command-key-pattern", pattern]
+    command += [] if scenario.commands else ["--ratio", "1:0" if scenario.write else "0:1"]
+    return command
+
+
 class Generator:
     """A load generator pinned to `cpus` (None: not pinned), with `keys` keys and values of `size` bytes."""
 
@@ -141,15 +154,7 @@ class Generator:
 
     def _memtier(self, port: int, scenario: Scenario, more: list[str]) -> Any:
         threads = min(self.threads, scenario.clients)
-        command = [str(self.memtier), "-s", "127.0.0.1", "-p", str(port), "-t", str(threads)]
-        command += ["-c", str(scenario.clients // threads), "--pipeline", str(scenario.pipeline), "--hide-histogram"]
-        command += ["--key-prefix", scenario.prefix, "--key-maximum", str(scenario.keys or self.keys)]
-        command += [] if "--data-size-list" in scenario.options else ["-d", str(scenario.size or self.size)]
-        for line in scenario.commands:
-            # Of commands that belong together, each client's go through its own keys in step.
-            pattern = "P" if len(scenario.commands) > 1 and "MULTI" not in scenario.commands else "R"
-            command += ["--command", line, "--command-key-pattern", pattern]
-        command += [] if scenario.commands else ["--ratio", "1:0" if scenario.write else "0:1"]
+        command = memtier_command(str(self.memtier), "127.0.0.1", port, scenario, threads, self.keys, self.size)
         command += [*more, *scenario.options] + ["--cluster-mode"] * self.cluster
         with tempfile.TemporaryDirectory() as folder:
             out = os.path.join(folder, "out.json")

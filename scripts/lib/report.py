@@ -183,8 +183,7 @@ def draw_shares(result: Row, path: Path) -> list[Path]:
     shares = find_shares(result["results"])
     if not shares:
         return []
-    require("matplotlib").use("Agg")
-    pyplot: Any = require("matplotlib.pyplot")
+    pyplot = load_pyplot()
     names = list(dict.fromkeys(row["scenario"].split()[0] for row, _ in shares))
     figure, axes = pyplot.subplots(figsize=(7.5, 1.6 + 0.2 * len(names)))
     for pipeline, colour in PIPELINE_COLOURS.items():
@@ -202,7 +201,6 @@ def draw_shares(result: Row, path: Path) -> list[Path]:
     axes.set(xlim=(0, None), ylim=(len(names) - 0.5, -0.5))
     axes.set_title("CPU for a request, as a share of Valkey's (less is better; strokes: goals)", loc="left", fontsize=10)
     axes.grid(color="#eeeeee")
-    axes.spines[["top", "right"]].set_visible(False)
     figure.legend(loc="lower center", ncol=3, frameon=False)
     figure.tight_layout(rect=(0, 0.35 / figure.get_figheight(), 1, 1))
     picture = path.with_name(f"{path.stem}-shares.png")

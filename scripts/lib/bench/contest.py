@@ -1,11 +1,10 @@
 """Runs servers in alternating rounds under one load, so that drift of the machine affects them equally."""
 
 import argparse
-import json
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from math import isnan
@@ -15,9 +14,9 @@ from typing import Any, TypeVar
 
 from lib.bench import profile
 from lib.cluster import fields
-from lib.load import Generator, Sample, Scenario, split_cpus
+from lib.load import Generator, Scenario, split_cpus
 from lib.node import Connection, Node, end_on_sigterm, free_port, node_command, peer_command
-from lib.record import RESULTS, origin
+from lib.record import RESULTS, origin, save
 
 OWN = "coreslot"
 Row = dict[str, Any]
@@ -88,10 +87,8 @@ class Contest:
         self, suite: str, nodes: Sequence[Node], scenario: Scenario, reach: Callable[[Node], Any] = lambda node: node
     ) -> None:
         """Has the servers take turns under one load."""
-        samples: dict[str, list[Row]] = {node.name: [] for node in nodes}
-        for _ in range(self.rounds):
-            for node in nodes:
-                samples[node.name].append(self.generator.run(reach(node), scenario).as_json())
+        servers = {node.name: reach(node) for node in nodes}
+        samples = alternate(servers, self.rounds, lambda server: self.generator.run(server, scenario).as_json())
         for server, rounds in samples.items():
             costs = " ".join(f"{sample['cpu_us']:.2f}" for sample in rounds)
             print(f"{suite}: {scenario.name:20s} {server:14s} us of CPU: {costs}", file=sys.stderr)
@@ -123,10 +120,6 @@ class Setup:
     load: Generator
     # Whether its threads go on spinning after a load, at the cost of the next setup: it is stopped while others are measured.
     spins: bool = False
-
-    def signal_if_spinning(self, number: signal.Signals) -> None:
-        for node in self.nodes if self.spins else ():
-            node.process.send_signal(number)
 
     def cpu_seconds(self) -> float:
         return sum(node.cpu_seconds() for node in self.nodes)
@@ -161,7 +154,8 @@ def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int,
         print(f"round {turn + 1} of {rounds}", file=sys.stderr)
         for scenario in scenarios:
             for setup in setups:
-                sample = run_alone(setup, setups, scenario)
+                with suspended(node for other in setups if other.spins and other is not setup for node in other.nodes):
+                    sample = setup.load.run(setup, scenario)
                 samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
         for setup in setups if lone else ():
             samples[setup.name][turn]["latency us"] = measure_latency(setup.port, lone)
@@ -172,13 +166,13 @@ def take_medians(samples: dict[str, list[dict[str, float]]]) -> Table:
     return {name: {what: median(row[what] for row in rows) for what in rows[0]} for name, rows in samples.items()}
 
 
-def run_alone(setup: Setup, setups: Sequence[Setup], scenario: Scenario) -> Sample:
+@contextmanager
+def suspended(nodes: Iterable[Node]) -> Iterator[None]:
     with ExitStack() as stack:
-        for other in setups:
-            if other is not setup:
-                other.signal_if_spinning(signal.SIGSTOP)
-                stack.callback(other.signal_if_spinning, signal.SIGCONT)
-        return setup.load.run(setup, scenario)
+        for node in nodes:
+            stack.callback(node.process.send_signal, signal.SIGCONT)
+            node.process.send_signal(signal.SIGSTOP)
+        yield
 
 
 def measure_latency(port: int, command: Sequence[str]) -> float:
@@ -198,7 +192,4 @@ def publish(table: Table, kind: str, args: argparse.Namespace) -> None:
         print(f"{name:36}", *(f"{figure:12.2f}" for figure in row.values()))
     measured = {name: {what: figure for what, figure in row.items() if not isnan(figure)} for name, row in table.items()}
     result = {**origin(), "rounds": args.rounds, "results": measured}
-    args.out.mkdir(parents=True, exist_ok=True)
-    path = args.out / f"{result['date']}-{result['commit']}-{kind}.json"
-    path.write_text(json.dumps(result, indent=1) + "\n")
-    print(f"raw result: {path}")
+    print(f"raw result: {save(result, args.out, kind)}")
