@@ -137,7 +137,7 @@ static void complete(Worker *worker, Connection *connection, double time) {
   double due = *(double *)(connection->due.data + connection->due.head);
   pop(&connection->due, sizeof due);
   worker->in_flight--;
-  worker->completed += time >= begin && time < end;
+  if (time >= begin) worker->completed++;
   if (rate && due >= begin) push(&worker->latencies, &(double){time - due}, sizeof(double));
   if (!rate && time < end) enqueue(worker, connection, time);
 }
@@ -170,13 +170,16 @@ static int poll_connections(Worker *worker, int timeout_ms) {
   return count;
 }
 
+// A short run at a low rate continues until it has a sample.
+static bool has_more(const Worker *worker, double due) { return due < end || !worker->send_delays.tail; }
+
 // Polls instead of sleeping, because timer and wake-up delays would count as latency.
 static void *run_open_loop(void *argument) {
   Worker *worker = argument;
-  double due = now();
-  for (long sent = 0; due < end || worker->in_flight;) {
+  double due = begin - WARM_UP_SECONDS;
+  for (long sent = 0; has_more(worker, due) || worker->in_flight;) {
     double time = now();
-    bool is_due = due < end && time >= due;
+    bool is_due = has_more(worker, due) && time >= due;
     if (is_due) {
       Connection *connection = &worker->connections[sent++ % connections_per_thread];
       enqueue(worker, connection, due);
@@ -247,7 +250,6 @@ static int compare(const void *left, const void *right) {
 static void print_percentiles(const char *prefix, Queue *queue) {
   double *times = (double *)queue->data;
   size_t count = queue->tail / sizeof *times;
-  if (!count) errx(1, "no request was scheduled: raise --seconds");
   qsort(times, count, sizeof *times, compare);
   printf(", \"%sp50_us\": %.1f, \"%sp99_us\": %.1f", prefix, times[count / 2] * 1e6, prefix, times[count * 99 / 100] * 1e6);
 }
@@ -291,14 +293,15 @@ int main(int argc, char **argv) {
   end = begin + seconds;
   for (Worker *worker = workers; worker < workers + threads; worker++)
     if ((errno = pthread_create(&worker->thread, NULL, rate ? run_open_loop : run_closed_loop, worker))) err(1, "pthread_create");
+  for (Worker *worker = workers; worker < workers + threads; worker++) pthread_join(worker->thread, NULL);
+  double elapsed = fmax(seconds, now() - begin);
   Worker total = {0};
   for (Worker *worker = workers; worker < workers + threads; worker++) {
-    pthread_join(worker->thread, NULL);
     total.completed += worker->completed;
     if (worker->latencies.tail) push(&total.latencies, worker->latencies.data, worker->latencies.tail);
     if (worker->send_delays.tail) push(&total.send_delays, worker->send_delays.data, worker->send_delays.tail);
   }
-  printf("{\"ops\": %.0f", total.completed / seconds);
+  printf("{\"ops\": %.0f", total.completed / elapsed);
   if (rate) {
     print_percentiles("", &total.latencies);
     print_percentiles("send_delay_", &total.send_delays);
