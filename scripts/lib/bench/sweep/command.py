@@ -11,14 +11,14 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from lib.bench.sweep import latency
+from lib.bench.sweep import latency, throughput
 from lib.bench.sweep.hosts import Host, format_cpus, place
 from lib.bench.sweep.testbed import LOOPBACK, Testbed, log
 from lib.load import Scenario
 from lib.node import ROOT
 from lib.record import origin, save
 
-PARTS = {"latency": latency.WORKLOADS}
+PARTS = {"latency": latency.WORKLOADS, "throughput": throughput.WORKLOADS}
 
 
 def find_valkey() -> str:
@@ -74,10 +74,15 @@ def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
             testbed.warn(
                 "the servers and the generator share CPUs; use disjoint --server-cpus and --load-cpus, or --load-prefix"
             )
+        memtier = throughput.find_memtier(testbed) if workloads.get("throughput") else None
         testbed.build_generator()
         result: dict[str, Any] = {**origin(), "kind": "sweep", "keys": args.keys, "value_bytes": args.size}
         result |= {"placement": vars(placement), "versions": testbed.versions, "warnings": testbed.warnings}
         if chosen := workloads.get("latency"):
             result["latency"] = latency.measure(testbed, chosen, args.rounds or 5, args.seconds or 1)
+            path = save(result, args.out, kind)
+        if chosen := workloads.get("throughput"):
+            counts = sorted({*map(int, args.cores or ())})
+            result["throughput"] = throughput.measure(testbed, memtier, chosen, counts, args.rounds or 3, args.seconds or 3)
             path = save(result, args.out, kind)
     return path

@@ -5,6 +5,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from lib.bench.sweep.throughput import CORE_PORTS, IO_THREADS, ONE_PORT, PROCESSES
 from lib.report import Result, in_order, load_pyplot, print_markdown, short, tabulate
 
 # Color, marker and line style.
@@ -12,6 +13,10 @@ STYLES = {
     "coreslot, io_uring": ("#2f62c4", "o", "-"),
     "coreslot, epoll": ("#18794e", "s", "-"),
     "Valkey": ("#d1495b", "^", "--"),
+    CORE_PORTS: ("#2f62c4", "o", "-"),
+    ONE_PORT: ("#18794e", "s", "-"),
+    IO_THREADS: ("#d1495b", "^", "--"),
+    PROCESSES: ("#c98a1b", "D", "--"),
 }
 
 
@@ -23,6 +28,13 @@ def print_tables(result: Result) -> None:
             for sample in row["rounds"]
         )
         print_markdown(f"{metric} latency, us", tabulate(cells))
+    if "throughput" in result:
+        cells = (
+            (f"{row['workload']}, {row['cores']} core{'s' * (row['cores'] > 1)}", row["server"], sample["ops"] / 1000)
+            for row in result["throughput"]["results"]
+            for sample in row["rounds"]
+        )
+        print_markdown("thousand requests/s", tabulate(cells))
     for warning in result["warnings"]:
         print(f"\nwarning: {warning}")
 
@@ -35,6 +47,10 @@ def plot_lines(axes: Any, rows: Sequence[Result], x: str, metric: str) -> None:
     for server, (color, marker, line) in STYLES.items():
         if points := [(row[x], median_of(row, metric)) for row in rows if row["server"] == server]:
             axes.plot(*zip(*points, strict=True), color=color, marker=marker, linestyle=line, markersize=5, label=server)
+    for row in rows:
+        if row.get("generator_limited"):
+            color, marker, _ = STYLES[row["server"]]
+            axes.plot(row[x], median_of(row, metric), color=color, marker=marker, markerfacecolor="white")
     axes.grid(color="#e5e5e5")
 
 
@@ -68,10 +84,27 @@ def draw_latency(part: Result) -> tuple[Any, str]:
     return figure, caption
 
 
+def draw_throughput(part: Result) -> tuple[Any, str]:
+    workloads, counts = in_order(part, "workload"), in_order(part, "cores")
+    lines = (len(workloads) + 1) // 2
+    figure = load_pyplot().figure(figsize=(9, 1.3 + 2.7 * lines))
+    # On a wide axis, the labels of the lowest counts would overlap.
+    ticks = [count for count in counts if count == counts[0] or count - counts[0] > counts[-1] / 25]
+    for number, workload in enumerate(workloads, 1):
+        axes = figure.add_subplot(lines, min(2, len(workloads)), number)
+        rows = [row for row in part["results"] if row["workload"] == workload]
+        plot_lines(axes, rows, "cores", "ops")
+        axes.set_title(workload.replace(" P", ", pipeline "), loc="left")
+        axes.set(xticks=ticks, xlabel="server cores", ylabel="throughput (requests/s)")
+        axes.set_ylim(0, 1.1 * max(median_of(row, "ops") for row in rows))
+        axes.yaxis.set_major_formatter(lambda value, _: short(value))
+    return figure, f"Higher is better. Cluster mode, {part['generator']}. Hollow markers: the generator was the bottleneck."
+
+
 def draw(result: Result, path: Path) -> list[Path]:
     """Writes one SVG per part next to `path`, and returns their paths."""
     written = []
-    for name, draw_part in {"latency": draw_latency}.items():
+    for name, draw_part in {"latency": draw_latency, "throughput": draw_throughput}.items():
         if not (part := result.get(name)):
             continue
         figure, caption = draw_part(part)
