@@ -74,6 +74,7 @@ install_for() {
     network* | upgrade | containers)
       install_redis
       apt_install iproute2 nftables
+      if [[ $1 == network-smoke ]]; then install_pip; fi
       ;;
     suite* | cluster*)
       install_redis
