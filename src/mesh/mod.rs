@@ -34,8 +34,8 @@
 //! # One order for all
 //!
 //! Two flushes of which neither follows from the other can be taken in one order here and in the other there. Where that
-//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): each reserves a stamp, stages its messages in parallel
-//! with the others, and is published after its predecessor. So the first is a cause of the second, and every node takes them in order.
+//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, and then takes its
+//! stamp and publishes it under a mutex. So the first is a cause of the second, and every node takes them in order.
 //!
 //! # Cuts
 //!
@@ -47,7 +47,7 @@
 //!   of [`shared_stats`], on which nobody waits, and for a [`watermark`].
 //! - Nothing waits here: a full queue gives the message back, an empty one gives `None`. Sleeping and
 //!   waking are system calls and the caller's; the mesh only says when they are needed. The one exception is an ordered
-//!   flush, which waits until its predecessor is published.
+//!   flush, which holds its mutex for a few stores. If the holder is descheduled there, the others sleep.
 //! - No wake-up is lost: see [`parker`].
 //!
 //! The orderings are checked by loom: `scripts/test loom`.
@@ -62,7 +62,7 @@ use crate::mesh::parker::{Parker, Published, Unparker};
 use queue::{Receiver, Sender};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
-use sync::{Arc, AtomicU64, Ordering, Padded, relax};
+use sync::{Arc, AtomicU64, Mutex, Ordering, Padded};
 
 /// The stamp of a message that is not there.
 const NOTHING: u64 = u64::MAX;
@@ -83,15 +83,27 @@ impl Cut {
 pub struct Mesh {
     /// Of each node so far: how far it has published, and what wakes it.
     nodes: Vec<(Arc<Padded<AtomicU64>>, Unparker)>,
-    ordered: Arc<Ordered>,
+    ordered: Arc<Padded<Mutex<u64>>>,
     capacity: usize,
     clock: fn() -> u64,
 }
 
-/// The stamps of the last ordered flushes of any node.
-struct Ordered {
-    reserved: Padded<AtomicU64>,
-    published: Padded<AtomicU64>,
+/// The stamp of a queued message.
+enum Stamp {
+    Known(u64),
+    /// Shared by the messages of an ordered flush, and [`NOTHING`] until that is published.
+    Ordered(Arc<AtomicU64>),
+}
+
+impl Stamp {
+    #[inline(always)]
+    fn get(&self) -> u64 {
+        match self {
+            Stamp::Known(stamp) => *stamp,
+            // Relaxed: it counts only up to the sender's published stamp, which is stored later.
+            Stamp::Ordered(stamp) => stamp.load(Ordering::Relaxed),
+        }
+    }
 }
 
 /// The content of one queue slot.
@@ -103,8 +115,8 @@ enum Entry<T> {
 
 /// What a node has of one peer.
 pub struct Link<T> {
-    sender: Sender<(u64, Entry<T>)>,
-    receiver: Receiver<(u64, Entry<T>)>,
+    sender: Sender<(Stamp, Entry<T>)>,
+    receiver: Receiver<(Stamp, Entry<T>)>,
     peer: (Arc<Padded<AtomicU64>>, Unparker),
 }
 
@@ -112,12 +124,7 @@ impl Mesh {
     /// A mesh without nodes. Each queue holds `capacity` messages, rounded up to a power of two. `clock` is the same on all
     /// threads and never goes back.
     pub fn new(capacity: usize, clock: fn() -> u64) -> Mesh {
-        Mesh {
-            nodes: Vec::new(),
-            ordered: Arc::new(Ordered { reserved: Padded(AtomicU64::new(0)), published: Padded(AtomicU64::new(0)) }),
-            capacity,
-            clock,
-        }
+        Mesh { nodes: Vec::new(), ordered: Arc::new(Padded(Mutex::new(0))), capacity, clock }
     }
 
     /// Returns the ports of its first nodes.
@@ -141,7 +148,7 @@ impl Mesh {
             receivers: Vec::new(),
             published: Vec::new(),
             ordered: self.ordered.clone(),
-            predecessor: None,
+            ordered_stamp: None,
             clock: self.clock,
             stamp: None,
             latest: 0,
@@ -172,15 +179,16 @@ impl Mesh {
 /// is a peer of its own too, so that a message to oneself needs no special case.
 pub struct Endpoint<T> {
     me: usize,
-    senders: Vec<Sender<(u64, Entry<T>)>>,
-    receivers: Vec<Receiver<(u64, Entry<T>)>>,
+    senders: Vec<Sender<(Stamp, Entry<T>)>>,
+    receivers: Vec<Receiver<(Stamp, Entry<T>)>>,
     /// The stamp of what each node published last.
     published: Vec<Arc<Padded<AtomicU64>>>,
-    ordered: Arc<Ordered>,
-    /// During an ordered flush: the stamp of the one before it.
-    predecessor: Option<u64>,
+    /// The stamp of the last ordered flush of any node.
+    ordered: Arc<Padded<Mutex<u64>>>,
+    /// During an ordered flush: the stamp that its messages share.
+    ordered_stamp: Option<Arc<AtomicU64>>,
     clock: fn() -> u64,
-    /// The stamp of what is staged.
+    /// The stamp of what is staged, or a lower bound during an ordered flush.
     stamp: Option<u64>,
     /// The highest stamp so far of what was published here, or taken.
     latest: u64,
@@ -262,7 +270,8 @@ impl<T: Send> Endpoint<T> {
 
     #[inline]
     fn stage(&mut self, peer: usize, entry: Entry<T>) {
-        let stamp = self.next_stamp();
+        let stamp = Stamp::Known(self.next_stamp());
+        let stamp = self.ordered_stamp.clone().map_or(stamp, Stamp::Ordered);
         if !self.senders[peer].has_staged() {
             self.staged.push(peer);
         }
@@ -270,16 +279,10 @@ impl<T: Send> Endpoint<T> {
         assert!(pushed.is_ok(), "the caller checked for room");
     }
 
-    /// Makes the next flush an ordered one. Nothing is staged yet, and nothing but staging is done until the flush: later ordered
-    /// flushes wait for it.
+    /// Makes the next flush an ordered one. Nothing may be staged yet.
     pub fn order_next_flush(&mut self) {
-        debug_assert!(self.stamp.is_none() && self.predecessor.is_none());
-        let earliest = self.next_stamp();
-        let after = |last: u64| earliest.max(last + 1);
-        // Relaxed: it only numbers the flushes. `ordered.published` orders them.
-        let (Ok(last) | Err(last)) =
-            self.ordered.reserved.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
-        (self.predecessor, self.stamp) = (Some(last), Some(after(last)));
+        debug_assert!(self.stamp.is_none() && self.ordered_stamp.is_none());
+        self.ordered_stamp = Some(Arc::new(AtomicU64::new(NOTHING)));
     }
 
     /// Returns a stamp for what happens here after the clock has shown `time`: it is above all that were taken, and not
@@ -312,22 +315,18 @@ impl<T: Send> Endpoint<T> {
 
     /// Like [`flush`](Endpoint::flush), but leaves it to the caller when to wake the peer `silent`.
     pub fn flush_except(&mut self, silent: Option<usize>, mut wake: impl FnMut(usize)) {
+        let ordered_stamp = self.ordered_stamp.take();
+        let Some(earliest) = self.stamp.take() else { return };
         self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
-        if let Some(predecessor) = self.predecessor {
-            // Acquire: pairs with the store below.
-            (0..).take_while(|_| self.ordered.published.0.load(Ordering::Acquire) != predecessor).for_each(relax);
-        }
-        if let Some(stamp) = self.stamp.take() {
-            // Release: pairs with the loads in `look`: who sees the stamp sees all queues as they were published.
-            self.published[self.me].0.store(stamp, Ordering::Release);
-            self.latest = stamp;
-        }
-        if self.predecessor.take().is_some() {
-            self.ordered.published.0.store(self.latest, Ordering::Release);
-        }
-        if self.staged.is_empty() {
-            return;
-        }
+        self.latest = match ordered_stamp {
+            None => self.publish(earliest),
+            Some(stamp) => {
+                let mut last = self.ordered.0.lock().expect("nothing under this lock panics");
+                *last = earliest.max(*last + 1);
+                stamp.store(*last, Ordering::Relaxed);
+                self.publish(*last)
+            }
+        };
         let published = Published::now();
         for peer in self.staged.drain(..) {
             if silent != Some(peer) && self.unparkers[peer].wake_needed(&published) {
@@ -336,9 +335,18 @@ impl<T: Send> Endpoint<T> {
         }
     }
 
-    /// Returns whether somebody has sent something, which [`look`](Endpoint::look) will see now or soon.
+    fn publish(&self, stamp: u64) -> u64 {
+        // Release: pairs with the load in `see`, which then finds the messages in all queues.
+        self.published[self.me].0.store(stamp, Ordering::Release);
+        stamp
+    }
+
+    /// Returns whether [`look`](Endpoint::look) will find a message. A flush in progress does not count: its sender may be
+    /// descheduled, and will wake this node.
     pub fn has_messages(&mut self) -> bool {
-        self.receivers.iter_mut().any(Receiver::has_messages)
+        self.receivers.iter_mut().zip(&self.published).any(|(receiver, published)| {
+            receiver.peek().is_some_and(|(stamp, _)| published.0.load(Ordering::Acquire) >= stamp.get())
+        })
     }
 
     /// Looks at what has been published: [`take`](Endpoint::take) gives that, and nothing else until the next look.
@@ -384,7 +392,7 @@ impl<T: Send> Endpoint<T> {
 
     /// Reads how far a peer has published. Returns whether that has moved.
     fn see(&mut self, peer: usize) -> bool {
-        // Acquire: pairs with the store in `flush`.
+        // Acquire: pairs with the store in `publish`.
         let stamp = self.published[peer].0.load(Ordering::Acquire);
         std::mem::replace(&mut self.seen[peer], stamp) != stamp
     }
@@ -393,7 +401,7 @@ impl<T: Send> Endpoint<T> {
     #[inline(always)]
     fn head(&mut self, peer: usize) -> u64 {
         let seen = self.seen[peer];
-        self.receivers[peer].peek().map(|(stamp, _)| *stamp).filter(|stamp| *stamp <= seen).unwrap_or(NOTHING)
+        self.receivers[peer].peek().map(|(stamp, _)| stamp.get()).filter(|stamp| *stamp <= seen).unwrap_or(NOTHING)
     }
 
     /// The next message and whose it is, the oldest first.
@@ -431,7 +439,7 @@ impl<T: Send> Endpoint<T> {
     pub fn prepare_park(&mut self) -> bool {
         debug_assert!(!self.senders.iter().any(Sender::has_staged));
         self.parker.prepare_park();
-        let idle = !self.receivers.iter_mut().any(Receiver::has_messages);
+        let idle = !self.has_messages();
         if !idle {
             self.parker.end_park();
         }

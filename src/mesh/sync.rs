@@ -4,13 +4,13 @@
 pub use loom::{
     cell::UnsafeCell,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence},
     },
 };
 #[cfg(not(loom))]
 pub use std::sync::{
-    Arc,
+    Arc, Mutex,
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence},
 };
 
@@ -38,15 +38,6 @@ impl<T> UnsafeCell<T> {
     }
 }
 
-/// Waits a moment for another thread, after so many attempts. One that takes long has lost its CPU, perhaps to this one.
-pub fn relax(attempts: u64) {
-    #[cfg(loom)]
-    use loom::{hint, thread};
-    #[cfg(not(loom))]
-    use std::{hint, thread};
-    if attempts < 200 { hint::spin_loop() } else { thread::yield_now() }
-}
-
 /// Gives `T` cache lines of its own: two, for processors fetch lines in pairs.
 #[repr(align(128))]
 pub struct Padded<T>(pub T);
@@ -66,12 +57,6 @@ pub fn model(check: impl Fn() + Send + Sync + 'static) {
 }
 
 #[cfg(all(test, loom))]
-pub use loom::{
-    sync::{Condvar, Mutex},
-    thread,
-};
+pub use loom::{sync::Condvar, thread};
 #[cfg(all(test, not(loom)))]
-pub use std::{
-    sync::{Condvar, Mutex},
-    thread,
-};
+pub use std::{sync::Condvar, thread};

@@ -27,9 +27,6 @@ impl Kernel {
 }
 
 /// Takes `count` messages from any peer, sleeping whenever there is none. A lost wake-up is a deadlock.
-///
-/// A flush publishes messages first and then its stamp. Between the two there is something to take soon: whoever sees that
-/// goes round again, and says so to loom, which would have it go round for ever.
 fn take(port: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize> {
     let mut taken = Vec::new();
     loop {
@@ -41,8 +38,6 @@ fn take(port: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize>
         if port.prepare_park() {
             kernel.sleep();
             port.end_park();
-        } else {
-            thread::yield_now();
         }
     }
 }
@@ -234,5 +229,21 @@ fn a_flush_is_published_whole_or_not_at_all_when_a_queue_overflows() {
         ports[0].flush(|_| {});
         assert_eq!(take(&mut ports[1], &kernel, 1), [9]);
         assert_eq!(take(&mut ports[2], &kernel, 3), [1, 2, 3]);
+    });
+}
+
+#[test]
+fn a_sender_that_stops_during_an_ordered_flush_delays_no_other_node() {
+    model(|| {
+        let mut ports = mesh(3, 2);
+        ports[0].order_next_flush();
+        ports[0].push(2, 10).unwrap();
+        ports[0].senders[2].flush();
+        assert!(ports[2].prepare_park());
+        ports[1].order_next_flush();
+        ports[1].push(2, 11).unwrap();
+        ports[1].flush(|_| {});
+        ports[0].flush(|_| {});
+        assert_eq!(take(&mut ports[2], &Kernel::new(), 2), [11, 10]);
     });
 }

@@ -2,7 +2,7 @@
 //!
 //! In order of precedence, a core with nothing left to do:
 //! 1. stays awake for the next step of a slot migration, and for `busy-poll-us` after its last event;
-//! 2. gathers requests if many clients keep it busy ([`Activity`]), or if they are about to share an fsync;
+//! 2. with `batch-wait-us`, gathers requests if many clients keep it busy ([`Activity`]), or if they are about to share an fsync;
 //! 3. spins for `hop-spin-us` if another core is likely to answer sooner than it could wake up;
 //! 4. sleeps until the next timer.
 
@@ -15,6 +15,14 @@ use std::time::Duration;
 const LONGEST_YIELD_NS: u64 = 500_000;
 /// After that, the core does not stay awake for this long: unlike a sleeping thread, one that has yielded cannot be woken.
 const YIELD_BACKOFF_NS: u64 = 50_000_000;
+
+/// The most spins that are skipped after one has failed.
+const MAX_SKIPPED_SPINS: u32 = 64;
+
+/// For how long a core yields to a thread whose queue is full, before it assumes that the thread is descheduled.
+const FULL_QUEUE_YIELD_NS: u64 = 200_000;
+/// The longest sleep between attempts after that.
+const FULL_QUEUE_SLEEP_NS: u64 = 2_000_000;
 
 /// What a core is waiting for.
 #[derive(Default)]
@@ -37,6 +45,11 @@ pub(super) struct WaitPolicy {
     pub activity: Activity,
     last_event: u64,
     no_yield_until: u64,
+    /// How many spins to skip now, and after the next one that fails.
+    skipped_spins: u32,
+    spin_backoff: u32,
+    /// Since when messages have waited for room in the mesh.
+    full_since: Option<u64>,
 }
 
 impl WaitPolicy {
@@ -48,6 +61,27 @@ impl WaitPolicy {
         if end.saturating_sub(start) > LONGEST_YIELD_NS {
             self.no_yield_until = end + YIELD_BACKOFF_NS;
         }
+    }
+
+    /// Returns whether to spin this time. Spinning fails while the other core is asleep or descheduled, so it backs off.
+    pub fn tries_spin(&mut self) -> bool {
+        let tries = self.skipped_spins == 0;
+        self.skipped_spins = self.skipped_spins.saturating_sub(1);
+        tries
+    }
+
+    pub fn record_spin(&mut self, has_succeeded: bool) {
+        (self.skipped_spins, self.spin_backoff) = match has_succeeded {
+            true => (0, 0),
+            false => (self.spin_backoff, (self.spin_backoff * 2 + 1).min(MAX_SKIPPED_SPINS)),
+        };
+    }
+
+    /// Records whether a mesh queue is full. If so, returns how long to sleep before the next attempt; zero means to yield.
+    pub fn retry_delay(&mut self, is_full: bool, now: u64) -> Option<Duration> {
+        self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+        let waited = now.saturating_sub(self.full_since? + FULL_QUEUE_YIELD_NS);
+        Some(Duration::from_nanos((waited / 2).min(FULL_QUEUE_SLEEP_NS)))
     }
 
     /// Returns whether to poll and yield, if the plane wants the core awake `until` some time.
@@ -102,6 +136,25 @@ mod tests {
         assert!(matches!(decide(Outstanding::default(), 1000), (0, Wait::AtMost(_))));
         assert!(matches!(decide(Outstanding { short_hop: true, ..Default::default() }, 1000), (5000, Wait::AtMost(_))));
         assert!(matches!(decide(Outstanding { postponed: true, ..Default::default() }, 1000), (0, Wait::Poll)));
+    }
+
+    #[test]
+    fn spinning_backs_off_until_it_succeeds() {
+        let mut policy = WaitPolicy::default();
+        let mut spins = |succeeds| {
+            (0..1000).filter(|_| policy.tries_spin().then(|| policy.record_spin(succeeds)).is_some()).count()
+        };
+        assert!((10..30).contains(&spins(false)));
+        assert!(spins(true) > 900);
+    }
+
+    #[test]
+    fn a_core_sleeps_while_a_queue_stays_full() {
+        let mut policy = WaitPolicy::default();
+        assert_eq!(policy.retry_delay(true, 0), Some(Duration::ZERO));
+        assert_eq!(policy.retry_delay(true, 1 << 30), Some(Duration::from_nanos(FULL_QUEUE_SLEEP_NS)));
+        assert_eq!(policy.retry_delay(false, 1 << 30), None);
+        assert_eq!(policy.retry_delay(true, 1 << 30), Some(Duration::ZERO));
     }
 
     #[test]

@@ -25,7 +25,11 @@ impl DataCore {
 
     /// Returns how this turn ends. Before a sleep, tells the mesh that this core has to be woken.
     fn plan_wait(&mut self, has_work: bool) -> Wait {
-        if !self.backlog.is_empty() {
+        if let Some(delay) = self.policy.retry_delay(!self.backlog.is_empty(), self.idle_since) {
+            if !delay.is_zero() && !has_work && self.port.prepare_park() {
+                return Wait::AtMost(delay);
+            }
+
             // The thread whose queue is full may share this CPU.
             std::thread::yield_now();
             return Wait::Poll;
@@ -42,15 +46,24 @@ impl DataCore {
         }
         let (spin_ns, wait) = self.policy.decide(&self.outstanding(), &self.plane.settings, now, timer);
         let awaited = self.awaited_position();
-        while spin_ns > 0 && clock::monotonic_ns() < now + spin_ns {
-            if self.port.has_messages() || awaited.is_some_and(|position| position <= self.group_commit.committed()) {
-                return Wait::Poll;
-            }
-            std::hint::spin_loop();
+        if spin_ns > 0 && !self.port.has_messages() && self.policy.tries_spin() {
+            let has_succeeded = self.spin(now + spin_ns, awaited);
+            self.policy.record_spin(has_succeeded);
         }
         let will_be_woken = |position| self.group_commit.wake_at(position, &self.waker);
         let sleeps = !matches!(wait, Wait::Poll) && awaited.is_none_or(will_be_woken) && self.port.prepare_park();
         if sleeps { wait } else { Wait::Poll }
+    }
+
+    /// Returns whether a message arrives, or the `awaited` position is committed, before the time `until`.
+    fn spin(&mut self, until: u64, awaited: Option<u64>) -> bool {
+        while clock::monotonic_ns() < until {
+            if self.port.has_messages() || awaited.is_some_and(|position| position <= self.group_commit.committed()) {
+                return true;
+            }
+            std::hint::spin_loop();
+        }
+        false
     }
 
     fn outstanding(&self) -> Outstanding {
