@@ -252,6 +252,8 @@ pub struct Settings {
     pub busy_poll_us: u32,
     /// Answer no data commands while slots are uncovered.
     pub cluster_require_full_coverage: bool,
+    /// Reject the calls with which a script leaves its slot.
+    pub cluster_confine_scripts: bool,
     /// Serve reads while the cluster is down.
     pub cluster_allow_reads_when_down: bool,
     /// Serve shard channels while the cluster is down.
@@ -410,6 +412,7 @@ impl Default for Settings {
             batch_wait_us: 500,
             busy_poll_us: 0,
             cluster_require_full_coverage: true,
+            cluster_confine_scripts: false,
             cluster_allow_reads_when_down: false,
             cluster_allow_pubsubshard_when_down: true,
         }

@@ -87,6 +87,7 @@ impl Config {
             batch_wait_us: self.number("batch-wait-us"),
             busy_poll_us: self.number("busy-poll-us"),
             cluster_require_full_coverage: self.flag("cluster-require-full-coverage"),
+            cluster_confine_scripts: self.flag("cluster-confine-scripts"),
             cluster_allow_reads_when_down: self.flag("cluster-allow-reads-when-down"),
             cluster_allow_pubsubshard_when_down: self.flag("cluster-allow-pubsubshard-when-down"),
         }

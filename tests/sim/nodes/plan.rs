@@ -44,6 +44,7 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("hz", &["10", "4", "4"]),
     ("hop-spin-us", &["0", "0", "2"]),
     ("batch-wait-us", &["0", "500"]),
+    ("cluster-confine-scripts", &["no", "no", "yes"]),
     ("core-balancing", &["yes", "no"]),
     ("repl-backlog-size", &["16kb", "16kb", "1mb"]),
     ("repl-sync-spool-size", &["1gb", "1gb", "16kb", "0"]),

@@ -308,6 +308,7 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
     field(out, "hops", report.counters.hops);
     field(out, "core_clients_moved", report.counters.relocations);
+    field(out, "scripts_left_slot", report.counters.scripts_left_slot);
     field(out, "ack_policy", node.settings.ack_policy);
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     field(out, "loop_turns", report.counters.turns);

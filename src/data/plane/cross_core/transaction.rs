@@ -198,7 +198,7 @@ impl Plane {
                 // The interpreter is this core's.
                 needs_own = true;
                 needs_all |= self.scripts.needs_all_shards((command, args), &self.settings)
-                    || !self.scripts.confinement.is_confined((command, args), &self.scripts.runtime.known);
+                    || !self.scripts.is_confined((command, args), &self.settings);
             }
         }
         self.routes.one_slot(&keys, self.clients[at].session.exec_slot_access(), &self.topology)?;

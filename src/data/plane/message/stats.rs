@@ -61,6 +61,8 @@ pub struct Counters {
     pub short_sends: u64,
     /// Times messages did not fit a queue to another thread.
     pub mesh_overflows: u64,
+    /// Script runs with a call that `cluster-confine-scripts` rejects, or would reject.
+    pub scripts_left_slot: u64,
 }
 
 impl Counters {
@@ -88,6 +90,7 @@ impl Counters {
         self.receive_buffer_shortages += other.receive_buffer_shortages;
         self.short_sends += other.short_sends;
         self.mesh_overflows += other.mesh_overflows;
+        self.scripts_left_slot += other.scripts_left_slot;
     }
 
     /// Records a turn's duration and, if measured, its CPU time.

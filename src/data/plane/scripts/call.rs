@@ -26,6 +26,9 @@ const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script
 
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
 
+const WHOLE_KEYSPACE: &str = "ERR Script attempted to access all slots, but cluster-confine-scripts is on. Call it without \
+                              keys, or give it the flag allow-cross-slot-keys";
+
 impl Plane {
     /// Executes the script's pending call. Returns `None` if it completes asynchronously.
     pub(crate) fn call_from_script(&mut self) -> Option<Vec<u8>> {
@@ -190,15 +193,22 @@ impl Plane {
 
     /// Checks that the script may access the slots of a command's keys.
     fn admit_keys(&mut self, request: &Request<'_>, command: &Command, has_written: bool) -> Result<(), Error> {
-        if !self.settings.cluster_enabled || !command.spec.has_keys() || self.replication.applying {
+        if !self.settings.cluster_enabled || self.replication.applying {
             return Ok(());
+        }
+        if !command.spec.has_keys() {
+            let job = self.scripts.job_mut();
+            let leaves =
+                job.script.declares_keys && matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec);
+            return if leaves && !job.leave_slot() { Err(Error::new(WHOLE_KEYSPACE)) } else { Ok(()) };
         }
         let slots = slots_of(request, command);
         if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
             self.admit_open_slot(request, command, slots[0], has_written)?;
         }
         let job = self.scripts.job_mut();
-        if !job.may_cross_slots() && slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot) {
+        let leaves = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot);
+        if leaves && !(job.may_cross_slots() && job.leave_slot()) {
             return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         Ok(())

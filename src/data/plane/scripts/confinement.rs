@@ -2,12 +2,24 @@
 
 use crate::base::bytes::to_lower;
 use crate::base::limits;
+use crate::contract::settings::Settings;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::{Job, Reach};
 use crate::data::plane::scripts::runtime::Runtime;
 use crate::data::script::known::Known;
 use crate::data::script::reach::{avoids_whole_keyspace, keeps_to_keys};
+use crate::data::script::registration::Flags;
 use std::collections::HashSet;
+
+/// The least time between two log lines about scripts that left their slot.
+const LOG_INTERVAL_NS: u64 = 600_000_000_000;
+
+/// Returns whether `cluster-confine-scripts` applies to a script with these flags.
+pub(super) fn is_enforced(settings: &Settings, flags: impl FnOnce() -> Option<Flags>) -> bool {
+    settings.cluster_confine_scripts
+        && settings.cluster_enabled
+        && !flags().is_some_and(|flags| flags.any(Flags::ALLOW_CROSS_SLOT))
+}
 
 /// A bounded cache of script and function names. Losing an entry only costs time.
 #[derive(Default)]
@@ -41,6 +53,8 @@ pub(crate) struct Confinement {
     unconfined: Names,
     /// These stay in the slot of their declared keys.
     confined: Names,
+    /// The monotonic time before which no script is logged.
+    next_log_ns: u64,
 }
 
 impl Confinement {
@@ -69,6 +83,18 @@ impl Confinement {
             true => Reach::Known,
             false if self.unconfined.0.contains(name) => Reach::Further,
             false => Reach::Named(keys.iter().map(|key| Box::from(*key)).collect()),
+        }
+    }
+
+    /// Names a script that left its slot in the log, at a limited rate.
+    #[cold]
+    pub fn log_left_slot(&mut self, job: &Job) {
+        if job.began_ns >= self.next_log_ns {
+            self.next_log_ns = job.began_ns + LOG_INTERVAL_NS;
+            log::info!(
+                "Script {} left its slot. With cluster-confine-scripts, it needs the flag allow-cross-slot-keys.",
+                job.name().escape_ascii()
+            );
         }
     }
 

@@ -54,6 +54,9 @@ pub(crate) struct Running {
     pub(crate) is_function: bool,
     pub(crate) read_only: bool,
     pub(crate) flags: Flags,
+    /// Whether `cluster-confine-scripts` applied to it when it started.
+    pub(crate) is_confined: bool,
+    pub(crate) declares_keys: bool,
     /// Whether it runs in a transaction and shares its log unit.
     pub(crate) in_transaction: bool,
 }
@@ -67,6 +70,8 @@ pub(crate) struct Progress {
     pub(crate) acted: bool,
     /// The keys that it has accessed.
     pub(crate) reach: Reach,
+    /// Whether it has made a call that `cluster-confine-scripts` rejects, or would reject.
+    pub(crate) left_slot: bool,
     /// Whether it is aborting to restart with all shards locked.
     pub(crate) restarts: bool,
     /// Whether the call that caused the restart has yet to fail.
@@ -171,6 +176,12 @@ impl Job {
     /// Returns whether its flags let it use keys of several slots.
     pub(crate) fn may_cross_slots(&self) -> bool {
         self.script.flags.any(Flags::COMPATIBLE) || self.script.flags.any(Flags::ALLOW_CROSS_SLOT)
+    }
+
+    /// Records a call that reaches beyond its slot. Returns whether `cluster-confine-scripts` allows that.
+    pub(crate) fn leave_slot(&mut self) -> bool {
+        self.progress.left_slot |= !self.script.flags.any(Flags::ALLOW_CROSS_SLOT);
+        !self.script.is_confined
     }
 
     /// Records that it may use these shards.

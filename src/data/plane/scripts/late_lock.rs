@@ -16,7 +16,7 @@
 //! In a conflict, the higher [`Priority`](crate::data::plane::message::script::Priority) wins, then the lower core. The
 //! loser's call fails. These rules avoid that, because at most one script that may need more shards has written:
 //! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
-//! - A script that [static analysis](crate::data::script::reach) confines to its slot needs nothing.
+//! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot needs nothing.
 //! - Any other takes the node's single *permit* before its first write. This needs no messages, and delays only such
 //!   scripts. If the permit stays taken, it restarts as well, because the holder may be waiting for this one.
 //!

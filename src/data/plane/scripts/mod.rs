@@ -105,7 +105,19 @@ impl Scripts {
 
     /// Returns whether a script must lock all shards before it runs.
     pub(crate) fn needs_all_shards(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
-        !settings.cluster_enabled || self.confinement.is_multi_core(call, &self.runtime.known)
+        match self.is_confined_by_directive(call, settings) {
+            true => call.0.first_key(call.1).is_none(),
+            false => !settings.cluster_enabled || self.confinement.is_multi_core(call, &self.runtime.known),
+        }
+    }
+
+    /// Returns whether a script cannot need a shard other than that of its declared keys.
+    pub(crate) fn is_confined(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
+        self.is_confined_by_directive(call, settings) || self.confinement.is_confined(call, &self.runtime.known)
+    }
+
+    fn is_confined_by_directive(&self, (command, args): CommandLine<'_>, settings: &Settings) -> bool {
+        confinement::is_enforced(settings, || self.runtime.declared_flags(args, command))
     }
 
     /// Frees this core's part of a flushed script cache. A running script is unaffected.

@@ -24,10 +24,10 @@ use crate::data::plane::client::transaction::WriteChecks;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
-use crate::data::plane::scripts::debugger;
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
 use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::plane::scripts::runtime::Prepared;
+use crate::data::plane::scripts::{confinement, debugger};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::stats::Stats;
@@ -77,7 +77,7 @@ impl Plane {
     /// client must have nothing else in flight.
     fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
-        let is_known = self.scripts.confinement.is_confined((command, request.args), &self.scripts.runtime.known);
+        let is_known = self.scripts.is_confined((command, request.args), &self.settings);
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
@@ -228,8 +228,13 @@ impl Plane {
         let began_ns = self.now.mono_ns;
         let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
         let may_lock_late = self.options.cores > 1 && self.settings.cluster_enabled && !self.replication.applying;
-        let reach =
-            if may_lock_late { self.scripts.confinement.initial_reach(name.bytes(), keys) } else { Reach::Known };
+        let is_confined = confinement::is_enforced(&self.settings, || Some(flags));
+        let reach = if may_lock_late && !is_confined {
+            self.scripts.confinement.initial_reach(name.bytes(), keys)
+        } else {
+            Reach::Known
+        };
+        let declares_keys = !keys.is_empty();
         let job = Job {
             held: self.shards_of(&call),
             stores: Default::default(),
@@ -241,7 +246,7 @@ impl Plane {
             proto: call.proto,
             slot_access: call.slot_access,
             run_as: call.run_as,
-            script: Running { name, is_function, read_only, flags, in_transaction },
+            script: Running { name, is_function, read_only, flags, is_confined, declares_keys, in_transaction },
             progress: Progress { reach, ..Progress::default() },
             origin,
             tracked: tracks.then(|| keys.iter().map(|key| Box::from(*key)).collect()),
@@ -338,6 +343,10 @@ impl Plane {
         };
         let mut job = self.scripts.job.take().expect("a script is running");
         job.progress.permit = None;
+        if job.progress.left_slot && !job.progress.restarts {
+            self.stats.counters.scripts_left_slot += 1;
+            self.scripts.confinement.log_left_slot(&job);
+        }
         let debug_output = self.end_session(&mut job);
         if self.scripts.confinement.classify(&job, &self.scripts.runtime) {
             self.outbox.broadcast(|| Notice::ScriptReach(job.name().into(), true));

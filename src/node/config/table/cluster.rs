@@ -33,6 +33,11 @@ pub(super) const ROWS: &[Directive] = &[
     flag("cluster-require-full-coverage", "yes", "Refuse all queries while a slot has no owner."),
     flag("cluster-allow-reads-when-down", "no", "Answer reads while the cluster is down."),
     flag("cluster-allow-pubsubshard-when-down", "yes", "Serve shard channels while the cluster is down."),
+    flag(
+        "cluster-confine-scripts",
+        "no",
+        "Confine all scripts to one slot, so that those with computed keys run in parallel; see scripts_left_slot in INFO.",
+    ),
     flag("cluster-replica-no-failover", "no", "Exclude this replica from automatic failover.")
         .alias("cluster-slave-no-failover"),
     number(

@@ -202,7 +202,8 @@ fn interpret(unit: &Unit, replies: &[Value]) -> Vec<Op> {
                 continue;
             };
             // This ends a script midway, which is harmless only for reads.
-            let is_denied = id.is_none() && reply.text().contains("non local key");
+            let is_denied =
+                id.is_none() && ["non local key", "the same slot"].iter().any(|it| reply.text().contains(it));
             if is_aborted || is_denied || is_rejection(reply) {
                 ops.extend(id.map(|id| Op::Rejected(key, id)));
                 continue;
