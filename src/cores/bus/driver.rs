@@ -238,7 +238,7 @@ fn create_runtime(resources: &BusResources) -> io::Result<Runtime> {
 /// Processes mesh messages until shutdown. `stream` is the `wake_socket` registered with the runtime.
 async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
     let descriptor = stream.as_fd().as_raw_fd();
-    let (mut rings, mut polled) = ([0; 64], Instant::now());
+    let (mut rings, mut polled, mut is_busy) = ([0; 64], Instant::now(), false);
     while !bus.borrow().controller.is_over() {
         let sleeps = bus.borrow_mut().work();
         if bus.borrow().controller.is_over() {
@@ -248,14 +248,17 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             runtime::yield_if_needed().await;
             continue;
         }
-        if runtime::prefers_short_waits() {
+        // Between rare wakeups, a short wait would only time out.
+        let (waits_briefly, idle_since) = (runtime::prefers_short_waits() && is_busy, Instant::now());
+        if waits_briefly {
             // Let tasks with pending output run before blocking.
             yield_now().await;
         }
-        if runtime::prefers_short_waits() && short_wait::wait_for(descriptor, polled) {
+        if waits_briefly && short_wait::wait_for(descriptor, polled) {
             wake_socket.drain();
         } else if stream.read(&mut rings).await.is_ok() {
             polled = Instant::now();
+            is_busy = polled - idle_since < short_wait::MAX_WAIT;
         } else {
             return;
         }

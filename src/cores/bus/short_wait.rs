@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 /// The limit on one wait, and on the time since glommio last polled.
-const MAX_WAIT: Duration = Duration::from_millis(1);
+pub(super) const MAX_WAIT: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// An epoll set of this thread's glommio sockets. Without it there are no short waits.
