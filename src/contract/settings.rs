@@ -409,7 +409,7 @@ impl Default for Settings {
             core_balancing: true,
             core_port_shards: false,
             hop_spin_us: 5,
-            batch_wait_us: 500,
+            batch_wait_us: 0,
             busy_poll_us: 0,
             cluster_require_full_coverage: true,
             cluster_confine_scripts: false,

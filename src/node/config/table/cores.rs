@@ -58,8 +58,8 @@ pub(super) const ROWS: &[Directive] = &[
         "batch-wait-us",
         0,
         10000,
-        "500",
-        "Maximum microseconds a busy core waits to batch requests; 0 is off. Shorter under light load, and up \
+        "0",
+        "Saves CPU but adds latency: the most microseconds that a busy core waits to batch requests. Shorter under light load, and up \
          to four times longer for group commit. A replica waits twice as long between reads of a fast stream.",
     ),
     number(
