@@ -63,6 +63,7 @@ thresholds! {
     ScriptInstructions: SCRIPT_INSTRUCTIONS >= 1,
     JudgedScript: JUDGED_SCRIPT >= 1,
     PermitTurns: PERMIT_TURNS >= 1,
+    LockedPipelineNs: LOCKED_PIPELINE_NS >= 1,
     PauseInput: PAUSE_INPUT >= 1,
     /// A client resumes below half of it.
     MaxOwedReplies: MAX_OWED_REPLIES >= 2,
@@ -171,6 +172,8 @@ rare_paths! {
     LateLock,
     /// A lock request gave up its shards for a late lock.
     LockPreempted,
+    /// A pipeline continued under the shard locks of an earlier command.
+    PipelineUnderLocks,
     /// A core was asked to evict keys for another core.
     EvictionForOtherCore,
     /// A data core's messages did not fit into the mesh.

@@ -53,7 +53,7 @@ pub struct DataCore {
     input_budget: input_budget::InputBudget,
     /// Messages that found a full queue.
     backlog: VecDeque<(ThreadId, Message)>,
-    /// Whether unsent messages include a round. A full queue or the reply gate can delay it for several turns.
+    /// Whether unsent messages include a round or lock requests. A full queue or the reply gate can delay it for several turns.
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
@@ -162,7 +162,9 @@ impl DataCore {
         let started = clock::monotonic_ns();
         // This system call costs about 0.5 µs, so make it only for the latency monitor.
         let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
-        self.policy.activity.at(started, clock::thread_cpu_ns);
+        if self.plane.settings.batch_wait_us > 0 {
+            self.policy.activity.at(started, clock::thread_cpu_ns);
+        }
         (self.logged_by, self.inputs) = (u64::MAX, 0);
         self.plane.now.mono_ns = started;
         self.plane.now.unix_ms = clock::unix_us() / 1000;
@@ -436,6 +438,7 @@ impl DataCore {
                 _ => is_lazy = false,
             }
         }
+        self.port.set_passive(self.backlog.iter().all(|(_, message)| message.is_passive()));
         let fits = self.port.push_all(&mut self.backlog);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         RarePath::MeshOverflow.reached_if(!fits);

@@ -70,19 +70,33 @@ const NOTHING: u64 = u64::MAX;
 /// What all nodes had published at one moment: of each, up to which stamp. It is closed: what follows from something outside
 /// of it is outside, too.
 #[derive(Clone, Debug)]
-pub struct Cut(Box<[u64]>);
+pub struct Cut(Box<[Progress<u64>]>);
+
+/// How far a node has published.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress<S> {
+    /// The stamp of its last flush.
+    any: S,
+    /// At least the stamp of its last flush that was not [passive](Endpoint::set_passive).
+    active: S,
+}
 
 impl Cut {
     /// Returns whether a message of `node` with this stamp is part of it.
     pub fn has(&self, node: usize, stamp: u64) -> bool {
-        self.0.get(node).is_some_and(|last| stamp <= *last)
+        self.0.get(node).is_some_and(|last| stamp <= last.any)
+    }
+
+    /// Returns false if it adds only [passive](Endpoint::set_passive) flushes to an `earlier` cut.
+    pub fn is_ahead_of(&self, earlier: &Cut) -> bool {
+        self.0.iter().enumerate().any(|(node, last)| !earlier.has(node, last.active))
     }
 }
 
 /// Makes the ports of a process, at its start or later.
 pub struct Mesh {
     /// Of each node so far: how far it has published, and what wakes it.
-    nodes: Vec<(Arc<Padded<AtomicU64>>, Unparker)>,
+    nodes: Vec<(Arc<Padded<Progress<AtomicU64>>>, Unparker)>,
     ordered: Arc<Padded<Mutex<u64>>>,
     capacity: usize,
     clock: fn() -> u64,
@@ -117,7 +131,7 @@ enum Entry<T> {
 pub struct Link<T> {
     sender: Sender<(Stamp, Entry<T>)>,
     receiver: Receiver<(Stamp, Entry<T>)>,
-    peer: (Arc<Padded<AtomicU64>>, Unparker),
+    peer: (Arc<Padded<Progress<AtomicU64>>>, Unparker),
 }
 
 impl Mesh {
@@ -141,7 +155,7 @@ impl Mesh {
     /// Returns the port of one more node, and what each earlier one has to [`attach`](Endpoint::attach).
     pub fn add_node<T: Send>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
         let (parker, unparker) = parker::pair();
-        let new = (Arc::new(Padded(AtomicU64::new(0))), unparker);
+        let new = (Arc::new(Padded(Progress::default())), unparker);
         let mut port = Endpoint {
             me: self.nodes.len(),
             senders: Vec::new(),
@@ -149,6 +163,7 @@ impl Mesh {
             published: Vec::new(),
             ordered: self.ordered.clone(),
             ordered_stamp: None,
+            is_passive: false,
             clock: self.clock,
             stamp: None,
             latest: 0,
@@ -182,11 +197,12 @@ pub struct Endpoint<T> {
     senders: Vec<Sender<(Stamp, Entry<T>)>>,
     receivers: Vec<Receiver<(Stamp, Entry<T>)>>,
     /// The stamp of what each node published last.
-    published: Vec<Arc<Padded<AtomicU64>>>,
+    published: Vec<Arc<Padded<Progress<AtomicU64>>>>,
     /// The stamp of the last ordered flush of any node.
     ordered: Arc<Padded<Mutex<u64>>>,
     /// During an ordered flush: the stamp that its messages share.
     ordered_stamp: Option<Arc<AtomicU64>>,
+    is_passive: bool,
     clock: fn() -> u64,
     /// The stamp of what is staged, or a lower bound during an ordered flush.
     stamp: Option<u64>,
@@ -285,6 +301,11 @@ impl<T: Send> Endpoint<T> {
         self.ordered_stamp = Some(Arc::new(AtomicU64::new(NOTHING)));
     }
 
+    /// Sets whether the next flushes are *passive*, which [`Cut::is_ahead_of`] ignores.
+    pub fn set_passive(&mut self, is_passive: bool) {
+        self.is_passive = is_passive;
+    }
+
     /// Returns a stamp for what happens here after the clock has shown `time`: it is above all that were taken, and not
     /// above that of the next flush.
     pub fn stamp_at(&mut self, time: u64) -> u64 {
@@ -336,8 +357,12 @@ impl<T: Send> Endpoint<T> {
     }
 
     fn publish(&self, stamp: u64) -> u64 {
+        if !self.is_passive {
+            self.published[self.me].0.active.store(stamp, Ordering::Relaxed);
+        }
+
         // Release: pairs with the load in `see`, which then finds the messages in all queues.
-        self.published[self.me].0.store(stamp, Ordering::Release);
+        self.published[self.me].0.any.store(stamp, Ordering::Release);
         stamp
     }
 
@@ -345,7 +370,7 @@ impl<T: Send> Endpoint<T> {
     /// descheduled, and will wake this node.
     pub fn has_messages(&mut self) -> bool {
         self.receivers.iter_mut().zip(&self.published).any(|(receiver, published)| {
-            receiver.peek().is_some_and(|(stamp, _)| published.0.load(Ordering::Acquire) >= stamp.get())
+            receiver.peek().is_some_and(|(stamp, _)| published.0.any.load(Ordering::Acquire) >= stamp.get())
         })
     }
 
@@ -371,7 +396,9 @@ impl<T: Send> Endpoint<T> {
         self.horizon = self.seen.iter().copied().max().unwrap_or(0);
         self.see_causes();
         self.latest = self.latest.max(self.horizon);
-        Cut(self.seen.iter().map(|seen| (*seen).min(self.horizon)).collect())
+        let nodes = self.seen.iter().map(|seen| self.horizon.min(*seen)).zip(&self.published);
+        // Relaxed: it is stored before the stamp that `see` has acquired.
+        Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
     /// Reads again how far those have published that had not come as far as the horizon: it may be a cause of what was found
@@ -393,7 +420,7 @@ impl<T: Send> Endpoint<T> {
     /// Reads how far a peer has published. Returns whether that has moved.
     fn see(&mut self, peer: usize) -> bool {
         // Acquire: pairs with the store in `publish`.
-        let stamp = self.published[peer].0.load(Ordering::Acquire);
+        let stamp = self.published[peer].0.any.load(Ordering::Acquire);
         std::mem::replace(&mut self.seen[peer], stamp) != stamp
     }
 

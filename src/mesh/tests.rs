@@ -247,3 +247,23 @@ fn a_sender_that_stops_during_an_ordered_flush_delays_no_other_node() {
         assert_eq!(take(&mut ports[2], &Kernel::new(), 2), [11, 10]);
     });
 }
+
+#[test]
+fn a_cut_is_ahead_if_it_has_a_new_active_flush() {
+    model(|| {
+        let (mut sender, mut receiver) = pair();
+        let first = receiver.cut();
+        let sending = thread::spawn(move || {
+            for is_passive in [false, true] {
+                sender.set_passive(is_passive);
+                sender.push(1, 0).unwrap();
+                sender.flush(|_| {});
+            }
+        });
+        let second = receiver.cut();
+        let has_message = receiver.take().is_some();
+        assert_eq!(second.is_ahead_of(&first), has_message);
+        sending.join().unwrap();
+        assert_eq!(receiver.cut().is_ahead_of(&second), !has_message);
+    });
+}

@@ -2,7 +2,9 @@
 //! has seen finds it done.
 
 mod atomic_scripts;
+mod confined_scripts;
 mod effect_order;
+mod multi_key;
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};

@@ -98,7 +98,7 @@ impl Plane {
 
     /// Dispatches a command that missed the fast path, skipping checks where possible.
     #[inline(never)]
-    fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    pub(super) fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
@@ -249,7 +249,12 @@ impl Plane {
             );
         }
         let (db, hasher) = (self.clients[at].session.db, self.options.hasher);
+        let held = self.shards_of_pipeline(at);
         let flow = match &command.run {
+            Run::Keyed(_) if held.as_ref().is_some_and(|held| self.is_oom(command.spec.flags(), held)) => {
+                self.refuse(at, request, Error::OutOfMemory)
+            }
+            Run::Keyed(handler) if held.is_some() => self.execute_at_once(at, request, *handler),
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }

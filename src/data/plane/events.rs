@@ -170,7 +170,8 @@ impl Plane {
     /// Returns whether end-of-turn work is pending.
     pub fn has_end_of_turn_work(&self) -> bool {
         let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
-        self.has_ready() || unblocked || self.has_runnable_waiters() || self.is_drained()
+        let locks = self.cross_core.requests.awaits_cut();
+        self.has_ready() || unblocked || locks || self.has_runnable_waiters() || self.is_drained()
     }
 
     /// Serves keys signaled outside client commands, then resumes unblocked clients and shard lock waiters.
@@ -196,6 +197,7 @@ impl Plane {
         self.flush_log();
         self.push.publisher.flush(&mut self.outbox);
         self.push.inbox.end_turn();
+        let has_locks = self.cross_core.requests.has_unsent() && self.send_lock_requests();
         self.outbox.end_turn();
         if self.replication.confirmations.is_used() {
             for (ticket, policy) in
@@ -204,6 +206,6 @@ impl Plane {
                 self.outbox.notify(ThreadId::BUS, Notice::Confirm(ticket, policy));
             }
         }
-        self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on())
+        self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on()) || has_locks
     }
 }

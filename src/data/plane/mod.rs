@@ -267,7 +267,7 @@ impl Plane {
     /// Returns whether commands need no checks but those for [`Reason::Confirmation`].
     #[inline(always)]
     fn may_skip_checks(&self) -> bool {
-        self.holds.is_empty_except(Reason::Confirmation) && !self.cross_core.lock.is_contended()
+        self.holds.is_empty_except(Reason::Confirmation)
     }
 
     /// Delays the commands in `scope` until the hold is lifted.

@@ -168,6 +168,7 @@ impl Node {
     pub fn say(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
         let (endpoint, backlog) = (&mut self.endpoints[from], &mut self.backlogs[from]);
         backlog.extend(messages);
+        endpoint.set_passive(backlog.iter().all(|(_, message)| message.is_passive()));
         endpoint.push_all(backlog);
         endpoint.flush(|_| {});
     }

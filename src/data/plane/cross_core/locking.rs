@@ -1,14 +1,18 @@
 //! Shard locking: work that needs the keys of several cores locks their shards and runs on one core.
 //!
-//! Granting a lock moves the store to the requesting core, so the work is atomic without shared memory. Shards are locked in
-//! ascending order, which prevents deadlocks. Only a running script may break that order: see
-//! [`late_lock`](crate::data::plane::scripts::late_lock).
+//! Granting a lock moves the store to the requesting core, so the work is atomic without shared memory. All shards are requested
+//! at once, in an [ordered flush](crate::mesh::Endpoint::order_next_flush). Every shard therefore queues any two requests in the same
+//! order, which prevents deadlocks. Only a running script may break that order: see [`late_lock`](crate::data::plane::scripts::late_lock).
 //!
 //! The state is in [`ShardLock`](crate::data::plane::shard_lock::ShardLock) and [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This
-//! file drives the requesting side, `grant.rs` the granting side, and `catch_up.rs` makes the shards show one point in time.
+//! file drives the requesting side, and `grant.rs` the granting side. `catch_up.rs` makes the shards show one point in time, and
+//! `group.rs` runs many commands under one request.
 
 mod catch_up;
 mod grant;
+mod group;
+#[cfg(test)]
+mod tests;
 
 use crate::base::gate::Pass;
 use crate::base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
@@ -18,27 +22,22 @@ use crate::data::plane::client::transaction::Queue;
 use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::data::plane::scripts::job::LockedShards;
-use crate::data::plane::shard_lock::{GroupMember, Holder, Purpose};
+use crate::data::plane::shard_lock::{Holder, Purpose};
 use crate::data::plane::wakeups;
 use crate::data::store::Store;
 use crate::mesh::Cut;
 use crate::resp::Error;
 use bumpalo::Bump;
 
-/// How many clients can share one request. All of them are served in one turn.
-const MAX_GROUP: usize = 64;
-
 impl Plane {
     /// Locks the shards of `cores`, which are in ascending order, and then runs `purpose`.
     pub(crate) fn lock_shards(&mut self, cores: Vec<CoreId>, purpose: Purpose, bump: &Bump) -> Flow {
-        let id = self.cross_core.requests.start(cores, (purpose, self.cross_core.gate.enter()));
-        self.acquire_next(id, bump)
+        self.request_shards(cores, (purpose, self.cross_core.gate.enter()), bump)
     }
 
     /// Restarts work that is already in flight, with all shards.
     pub(crate) fn relock_all(&mut self, work: (Purpose, Pass), bump: &Bump) -> Flow {
-        let id = self.cross_core.requests.start(self.all_cores(), work);
-        self.acquire_next(id, bump)
+        self.request_shards(self.all_cores(), work, bump)
     }
 
     /// Executes a command on the shards of `cores`, after all earlier commands of its client.
@@ -49,30 +48,22 @@ impl Plane {
         let (client, args) = (self.clients[at].reference, owned(request.args));
         match matches!(request.admitted().run, Run::Script) {
             true => self.lock_shards(cores, Purpose::Script(client, args), request.bump),
-            false => self.lock_in_group(cores, (client, Some(args)), request.bump),
+            false => self.lock_in_group(at, cores, Some((request.admitted(), args)), request.bump),
         }
     }
 
     /// Executes a client's transaction on the shards of `cores`, in a group if nothing can suspend it.
     pub(crate) fn lock_for_exec(&mut self, at: ClientSlot, cores: Vec<CoreId>, bump: &Bump) -> Flow {
+        if let Some(held) = self.shards_of_pipeline(at) {
+            debug_assert!(cores.iter().all(|core| held.contains(core)), "a pipeline queues only what its shards cover");
+            return self.begin_transaction(at, &held, false, bump);
+        }
         let is_keyed = |queue: &Queue| queue.iter().all(|(command, _)| matches!(command.run, Run::Keyed(_)));
         let (client, is_remote) = (&self.clients[at], cores.iter().any(|core| *core != self.core()));
         match is_remote && client.session.multi.as_ref().is_some_and(|multi| is_keyed(&multi.commands)) {
-            true => self.lock_in_group(cores, (client.reference, None), bump),
+            true => self.lock_in_group(at, cores, None, bump),
             false => self.lock_shards(cores, Purpose::Transaction(client.reference), bump),
         }
-    }
-
-    fn lock_in_group(&mut self, cores: Vec<CoreId>, member: GroupMember, bump: &Bump) -> Flow {
-        if let Some((Purpose::Group(group), _)) = self.cross_core.requests.join(&cores)
-            && group.len() < MAX_GROUP
-        {
-            group.push(member);
-            return Flow::Wait;
-        }
-        let work = (Purpose::Group(vec![member]), self.cross_core.gate.enter());
-        let id = self.cross_core.requests.start_joinable(cores, work);
-        self.acquire_next(id, bump)
     }
 
     /// Runs `work` with the command's arguments once all shards are locked, if the command is still admitted then.
@@ -115,34 +106,42 @@ impl Plane {
     pub(crate) fn restart_request(&mut self, id: BorrowId, bump: &Bump) {
         if let Some(cores) = self.cross_core.requests.get(id).map(|(cores, _)| cores.to_vec()) {
             let work = self.cancel_request(id);
-            let id = self.cross_core.requests.start(cores, work);
-            self.advance_request(id, bump);
+            let client = work.0.client();
+            let flow = self.request_shards(cores, work, bump);
+            client.into_iter().for_each(|client| self.resume_after_locks(client, flow, bump));
         }
     }
 
-    /// Requests the next shard, or runs the work if all are held.
-    pub(crate) fn acquire_next(&mut self, id: BorrowId, bump: &Bump) -> Flow {
+    /// Starts a request. It runs at once if it needs only this core's shard, and that is idle.
+    fn request_shards(&mut self, cores: Vec<CoreId>, work: (Purpose, Pass), bump: &Bump) -> Flow {
         let home = self.core();
-        while let Some((core, needs_cut)) = self.cross_core.requests.next_shard(id, home) {
-            if core != home {
-                let script = self.scripts.job.as_ref().filter(|job| job.progress.late_lock == Some(id));
-                let request =
-                    script.map_or(Message::Lock(id), |job| Message::LateLock { number: id, priority: job.priority() });
-                self.outbox.send(core, request);
-                return Flow::Wait;
-            }
-            if needs_cut || !self.cross_core.is_between_batches() || !self.cross_core.lock.is_idle() {
+        let (is_remote, is_empty) = (cores.iter().any(|core| *core != home), cores.is_empty());
+        let id = self.cross_core.requests.start(cores, work);
+        if is_remote {
+            self.cross_core.requests.send_later(id, false);
+            return Flow::Wait;
+        }
+        if !is_empty {
+            if !self.cross_core.is_between_batches() || !self.cross_core.lock.is_idle() {
                 self.cross_core.lock.enqueue(home.into(), id);
                 return Flow::Wait;
             }
             self.lock_own_shard(Holder::Request(home.into(), id));
-            self.cross_core.requests.granted(id, None);
+            self.cross_core.requests.granted(id, home, None);
         }
-        if self.wakes_other_shards(id) {
-            let work = self.cancel_request(id);
-            return self.relock_all(work, bump);
+        self.run_locked(id, bump)
+    }
+
+    /// Sends this turn's requests. Returns whether they need an ordered flush.
+    pub(crate) fn send_lock_requests(&mut self) -> bool {
+        let mut is_ordered = false;
+        for id in self.cross_core.requests.take_unsent(|host, other| group::merge(&mut host.0, &mut other.0)) {
+            self.seal_group(id);
+            let (cores, _) = self.cross_core.requests.get(id).expect("the request is pending");
+            cores.iter().for_each(|core| self.outbox.send(*core, Message::Lock(id)));
+            is_ordered |= cores.len() > 1;
         }
-        self.catch_up_and_run(id, bump)
+        is_ordered
     }
 
     /// Returns whether the work would wake a multi-core waiter, and so needs every shard.
@@ -170,13 +169,17 @@ impl Plane {
         match purpose {
             Purpose::Script(client, args) => member_wakes(*client, Some(args)),
             Purpose::Transaction(client) => member_wakes(*client, None),
-            Purpose::Group(group) => group.iter().any(|(client, command)| member_wakes(*client, command.as_ref())),
+            Purpose::Group(group) => group.iter().any(|member| member_wakes(member.client, member.command.as_ref())),
             _ => false,
         }
     }
 
     /// Runs the work of a request that holds its shards. Work that returns early releases them itself.
     fn run_locked(&mut self, id: BorrowId, bump: &Bump) -> Flow {
+        if self.wakes_other_shards(id) {
+            let work = self.cancel_request(id);
+            return self.relock_all(work, bump);
+        }
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");
         debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
@@ -228,29 +231,6 @@ impl Plane {
             self.serve_ready(bump);
         }
         flow
-    }
-
-    fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], bump: &Bump) {
-        let mut served = Vec::with_capacity(group.len());
-        self.cross_core.quiesce.set_running_group(true);
-        for (client, command) in group {
-            if self.clients.get(client).is_none() {
-                continue;
-            }
-            self.serve_held(cores, bump);
-            self.cross_core.wakeups.begin_command(&mut self.stores);
-            let shards = || LockedShards { cores: cores.to_vec(), pass: None };
-            let flow = match command {
-                Some(args) => self.execute_with_stores(client.index, &args, shards(), bump),
-                None => self.begin_transaction(client.index, cores, false, bump),
-            };
-            served.push((client, flow));
-        }
-        self.cross_core.quiesce.set_running_group(false);
-        self.unlock_shards(cores);
-        self.apply_deferred_changes();
-        self.serve_ready(bump);
-        served.into_iter().for_each(|(client, flow)| self.resume_after_locks(client, flow, bump));
     }
 
     /// Executes a command that has its stores. [`Flow::Wait`]: a script keeps them.
@@ -313,15 +293,17 @@ impl Plane {
         }
         store.set_heard_prefixes(self.push.invalidations.every_prefix());
         self.stores.put(CoreId(from.0 as u8), store);
-        if self.cross_core.requests.granted(id, cut) {
-            self.advance_request(id, bump);
+        if self.cross_core.requests.granted(id, CoreId(from.0 as u8), cut) {
+            self.run_request(id, bump);
+        } else if matches!(self.cross_core.requests.get(id), Some((_, (Purpose::RunningScript, _)))) {
+            self.request_next_late(id);
         }
     }
 
-    /// Continues a request whose client has been waiting.
-    fn advance_request(&mut self, id: BorrowId, bump: &Bump) {
+    /// Runs a request whose client has been waiting.
+    fn run_request(&mut self, id: BorrowId, bump: &Bump) {
         let client = self.cross_core.requests.get(id).and_then(|(_, (purpose, _))| purpose.client());
-        let flow = self.acquire_next(id, bump);
+        let flow = self.run_locked(id, bump);
         client.into_iter().for_each(|client| self.resume_after_locks(client, flow, bump));
     }
 

@@ -20,7 +20,7 @@ mod blocking_tests;
 mod quiesce_tests;
 
 use crate::base::gate::{Gate, Pass};
-use crate::base::ids::QueryId;
+use crate::base::ids::{ClientSlot, CoreId, QueryId};
 use crate::base::limits;
 use crate::data::command::spec::Spec;
 use crate::data::plane::client::awaited::AwaitedSlots;
@@ -30,6 +30,7 @@ use crate::data::plane::message::{Message, Stalled, ThreadId};
 use crate::data::plane::{shard_lock, wakeups};
 use crate::slot::Slot;
 use std::collections::HashMap;
+use std::rc::Rc;
 
 /// One core's state for cross-core work.
 #[derive(Default)]
@@ -38,6 +39,8 @@ pub struct CrossCore {
     pub(crate) lock: shard_lock::ShardLock,
     /// This core's requests for shard locks.
     pub(crate) requests: shard_lock::LockRequests<(shard_lock::Purpose, Pass)>,
+    /// The client whose pipeline is running under shard locks, and those shards.
+    pipeline: Option<(ClientSlot, Rc<[CoreId]>)>,
     /// Batches, lock requests and scripts in flight, and the threads that wait for them.
     pub(crate) gate: Gate<(ThreadId, QueryId)>,
     /// The order of this turn's hops.

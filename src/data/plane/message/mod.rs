@@ -128,6 +128,14 @@ pub enum Message {
     Notice(Notice),
 }
 
+impl Message {
+    /// Returns whether it is part of locking, and so is never work that a locked shard has to catch up with.
+    pub fn is_passive(&self) -> bool {
+        use Message::{CatchUp, Granted, Lock, Unlock};
+        matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
+    }
+}
+
 /// A message deferred until this core's shard is available.
 pub(crate) struct Stalled {
     pub(crate) from: ThreadId,

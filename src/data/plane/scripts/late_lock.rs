@@ -48,7 +48,7 @@ impl Plane {
             if self.scripts.confinement.learn(&name, false) {
                 self.outbox.broadcast(|| Notice::ScriptReach(name.clone(), false));
             }
-            self.acquire_all(request.bump);
+            self.acquire_all();
             return false;
         }
         let job = self.scripts.job_mut();
@@ -58,7 +58,7 @@ impl Plane {
                 if waited < Threshold::PermitTurns.get() as u32 {
                     job.progress.permit_waits = waited + 1
                 } else {
-                    self.acquire_all(request.bump)
+                    self.acquire_all()
                 }
                 return false;
             }
@@ -90,7 +90,7 @@ impl Plane {
     }
 
     /// Restarts the script with all shards if that is invisible, and otherwise requests all missing ones.
-    fn acquire_all(&mut self, bump: &Bump) {
+    fn acquire_all(&mut self) {
         let job = self.scripts.job_mut();
         if job.may_restart() {
             (job.progress.restarts, job.progress.is_aborting_call) = (true, true);
@@ -100,7 +100,14 @@ impl Plane {
         let cores = self.cores_away();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
         self.scripts.job_mut().progress.late_lock = Some(id);
-        self.acquire_next(id, bump);
+        self.request_next_late(id);
+    }
+
+    /// Requests the running script's next missing shard.
+    pub(crate) fn request_next_late(&mut self, number: BorrowId) {
+        let core = self.cross_core.requests.next_shard(number).expect("a shard is missing");
+        debug_assert!(core != self.core(), "a script holds the shard of its core");
+        self.outbox.send(core, Message::LateLock { number, priority: self.scripts.job().priority() });
     }
 
     /// Handles a late lock request for this core's shard.

@@ -7,6 +7,7 @@ mod requests;
 
 pub(crate) use purpose::{GroupMember, Purpose};
 pub use requests::LockRequests;
+pub(crate) use requests::bits_of;
 
 use crate::base::ids::BorrowId;
 use crate::data::plane::message::script::LateLock;

@@ -6,8 +6,14 @@ use crate::data::plane::message::{GlobalOp, ThreadId};
 use crate::data::plane::request::Work;
 use crate::data::plane::wakeups::ParkedKey;
 
-/// A client and its command, or without one, its transaction. Neither contains a script.
-pub(crate) type GroupMember = (ClientRef, Option<Vec<Vec<u8>>>);
+/// A client that shares a lock request.
+pub(crate) struct GroupMember {
+    pub client: ClientRef,
+    /// Its command, or `None` for its transaction. Neither contains a script.
+    pub command: Option<Vec<Vec<u8>>>,
+    /// How many bytes of its buffered input precede the point in time that the shards show.
+    pub input: usize,
+}
 
 /// What runs once the locks are held.
 pub(crate) enum Purpose {
@@ -46,6 +52,6 @@ impl Purpose {
 
     pub(crate) fn is_for(&self, client: ClientRef) -> bool {
         self.client() == Some(client)
-            || matches!(self, Purpose::Group(group) if group.iter().any(|member| member.0 == client))
+            || matches!(self, Purpose::Group(group) if group.iter().any(|member| member.client == client))
     }
 }

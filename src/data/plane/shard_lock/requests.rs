@@ -1,23 +1,24 @@
 //! A core's requests for shard locks, each with a purpose `P`. [`locking`](crate::data::plane::cross_core::locking) describes the protocol.
 //!
 //! ```text
-//! acquiring, in ascending order --all held--> catching up --all back--> finished
-//!     ^------------------ restarted under a new ID --'
+//! unsent --end of turn--> acquiring --all held, and a cut--> catching up --all back--> finished
+//!     ^------------------ restarted under a new ID --------------'
 //! ```
 //!
 //! A restart changes the ID, so that grants and recalls for the old attempt find nothing.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::{BorrowId, CoreId};
+use crate::data::subscribers::cores_in;
 use crate::mesh::Cut;
 
 struct Request<P> {
     cores: Vec<CoreId>,
-    /// How many of them have granted it.
-    held: usize,
-    /// The messages that the last one had processed.
-    cut: Option<Cut>,
-    /// How many stores have gone back to catch up with that.
+    /// The shards that have granted it.
+    held: u128,
+    /// The messages that each of several shards had processed by then.
+    cuts: Vec<(CoreId, Cut)>,
+    /// How many stores have gone back to catch up.
     catching_up: usize,
     purpose: P,
 }
@@ -26,42 +27,89 @@ struct Request<P> {
 pub struct LockRequests<P> {
     pending: HashMap<BorrowId, Request<P>>,
     last: BorrowId,
-    /// The request that more work may join.
+    /// This turn's requests, and whether each may be merged with others.
+    unsent: Vec<(BorrowId, bool)>,
+    /// A request of an earlier turn that more work may join, because its cut has not been taken.
     joinable: Option<BorrowId>,
+    /// Requests that hold all their shards, and wait for a cut.
+    complete: Vec<BorrowId>,
 }
 
 impl<P> Default for LockRequests<P> {
     fn default() -> Self {
-        LockRequests { pending: HashMap::default(), last: BorrowId::default(), joinable: None }
+        let (pending, last, unsent, joinable, complete) = Default::default();
+        LockRequests { pending, last, unsent, joinable, complete }
     }
+}
+
+/// Returns one bit for each of `cores`.
+pub(crate) fn bits_of(cores: &[CoreId]) -> u128 {
+    cores.iter().fold(0, |bits, core| bits | 1 << core.0)
 }
 
 impl<P> LockRequests<P> {
     /// Starts a request for the shards of `cores`.
     pub fn start(&mut self, cores: Vec<CoreId>, purpose: P) -> BorrowId {
-        debug_assert!(cores.is_sorted_by(|one, next| one < next), "the lock order prevents deadlocks");
+        debug_assert!(cores.is_sorted_by(|one, next| one < next), "each shard is requested once");
         self.last.0 += 1;
-        self.pending.insert(self.last, Request { cores, held: 0, cut: None, catching_up: 0, purpose });
+        self.pending.insert(self.last, Request { cores, held: 0, cuts: Vec::new(), catching_up: 0, purpose });
         self.last
     }
 
-    /// Starts a request that later work may [`join`](Self::join).
-    pub fn start_joinable(&mut self, cores: Vec<CoreId>, purpose: P) -> BorrowId {
-        let id = self.start(cores, purpose);
-        *self.joinable.insert(id)
+    /// Queues a request for [`take_unsent`](Self::take_unsent).
+    pub fn send_later(&mut self, id: BorrowId, may_merge: bool) {
+        self.unsent.push((id, may_merge));
     }
 
-    /// Returns the purpose of a request that covers `cores`, if its last shard cannot have been granted yet. That grant fixes the
-    /// point in time which the work sees, and must not precede anything that a joining client has seen.
-    pub fn join(&mut self, cores: &[CoreId]) -> Option<&mut P> {
-        let request = self.pending.get_mut(&self.joinable?)?;
-        let is_open = request.held < request.cores.len() && cores.iter().all(|core| request.cores.contains(core));
-        is_open.then_some(&mut request.purpose)
+    /// Returns whether a request is queued.
+    #[inline]
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Adds shards to the last queued request. `more` gets its present ones.
+    pub fn widen_last(&mut self, more: impl FnOnce(u128) -> u128) {
+        let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id)).expect("a request is queued");
+        let bits = bits_of(&request.cores);
+        request.cores = cores_in(bits | more(bits)).collect();
+    }
+
+    /// Returns the queued requests that have to be sent. Before that, `merge` may move the purpose of one into an earlier one.
+    /// Requests for different single shards stay apart, so that they run in parallel.
+    pub fn take_unsent(&mut self, merge: impl Fn(&mut P, &mut P) -> bool) -> Vec<BorrowId> {
+        let (sent, mut hosts, mut ids) = (self.joinable, Vec::from_iter(self.joinable), Vec::new());
+        for (id, may_merge) in self.unsent.drain(..) {
+            let Some(mut request) = self.pending.remove(&id) else { continue };
+            let (wanted, is_wide) = (bits_of(&request.cores), request.cores.len() > 1);
+            let joins = |id: &BorrowId| {
+                let host = self.pending.get_mut(id).expect("a host is pending");
+                let has = bits_of(&host.cores);
+                let fits = wanted & !has == 0 || Some(*id) != sent && is_wide && host.cores.len() > 1;
+                let is_merged = fits && merge(&mut host.purpose, &mut request.purpose);
+                if is_merged && wanted & !has != 0 {
+                    host.cores = cores_in(has | wanted).collect();
+                }
+                is_merged
+            };
+            if may_merge && hosts.iter().rev().any(joins) {
+                continue;
+            }
+            hosts.extend(may_merge.then_some(id));
+            self.joinable = (may_merge && is_wide).then_some(id).or(self.joinable);
+            self.pending.insert(id, request);
+            ids.push(id);
+        }
+        ids
     }
 
     /// Returns the shards and the purpose of a pending request.
     pub fn get(&self, id: BorrowId) -> Option<(&[CoreId], &P)> {
         self.pending.get(&id).map(|request| (&request.cores[..], &request.purpose))
+    }
+
+    /// Returns the purpose of a pending request.
+    pub fn purpose_mut(&mut self, id: BorrowId) -> Option<&mut P> {
+        self.pending.get_mut(&id).map(|request| &mut request.purpose)
     }
 
     /// Returns the purposes of all pending requests.
@@ -74,37 +122,50 @@ impl<P> LockRequests<P> {
         self.pending.is_empty()
     }
 
-    /// Returns the next shard that the core `home` has to request, and whether its grant needs a cut. `None`: all are held.
-    pub fn next_shard(&mut self, id: BorrowId, home: CoreId) -> Option<(CoreId, bool)> {
+    /// Returns the first shard that has not been granted.
+    pub fn next_shard(&self, id: BorrowId) -> Option<CoreId> {
         let request = &self.pending[&id];
-        let (core, is_last) = (*request.cores.get(request.held)?, request.held + 1 == request.cores.len());
-        self.joinable.take_if(|joinable| *joinable == id && is_last && core != home);
-        Some((core, is_last && request.held > 0))
+        request.cores.iter().copied().find(|core| request.held & 1 << core.0 == 0)
     }
 
-    /// Records a grant. Returns whether the request can take its next step.
-    pub fn granted(&mut self, id: BorrowId, cut: Option<Cut>) -> bool {
+    /// Records a grant. Returns whether the work can run. Several shards that came with cuts must catch up first.
+    pub fn granted(&mut self, id: BorrowId, core: CoreId, cut: Option<Cut>) -> bool {
         let request = self.pending.get_mut(&id).expect("the caller has checked the ID");
-        match request.catching_up {
-            0 => (request.held, request.cut) = (request.held + 1, cut),
-            _ => request.catching_up -= 1,
+        if request.catching_up > 0 {
+            request.catching_up -= 1;
+            return request.catching_up == 0;
         }
-        debug_assert!(request.held <= request.cores.len(), "each shard is granted once");
-        request.catching_up == 0
+        debug_assert!(request.cores.contains(&core) && request.held & 1 << core.0 == 0, "each shard is granted once");
+        request.held |= 1 << core.0;
+        request.cuts.extend(cut.filter(|_| request.cores.len() > 1).map(|cut| (core, cut)));
+        let has_all = request.held.count_ones() as usize == request.cores.len();
+        self.complete.extend((has_all && !request.cuts.is_empty()).then_some(id));
+        has_all && request.cuts.is_empty()
     }
 
-    /// Returns the cut of the last grant and the shards that have to catch up with it, once. All but `home` grant again.
-    pub fn start_catch_up(&mut self, id: BorrowId, home: CoreId) -> Option<(Cut, Vec<CoreId>)> {
-        let request = self.pending.get_mut(&id)?;
-        let (cut, (_, earlier)) = (request.cut.take()?, request.cores.split_last()?);
-        request.catching_up = earlier.iter().filter(|core| **core != home).count();
-        Some((cut, earlier.to_vec()))
+    /// Returns whether a request holds all its shards, and waits for a cut.
+    #[inline]
+    pub fn awaits_cut(&self) -> bool {
+        !self.complete.is_empty()
+    }
+
+    /// Takes such a request. Returns the other cores whose shards may be behind `cut`, which have to grant again.
+    pub fn start_catch_up(&mut self, cut: &Cut, home: CoreId) -> Option<(BorrowId, Vec<CoreId>)> {
+        let id = self.complete.pop()?;
+        self.joinable.take_if(|joinable| *joinable == id);
+        let request = self.pending.get_mut(&id).expect("a complete request is pending");
+        let behind = request.cuts.drain(..).filter(|(core, granted)| *core != home && cut.is_ahead_of(granted));
+        let behind = Vec::from_iter(behind.map(|(core, _)| core));
+        request.catching_up = behind.len();
+        Some((id, behind))
     }
 
     /// Ends a request. Returns the shards that have granted it, and its purpose.
     pub fn remove(&mut self, id: BorrowId) -> Option<(Vec<CoreId>, P)> {
         let Request { mut cores, held, purpose, .. } = self.pending.remove(&id)?;
-        cores.truncate(held);
+        self.joinable.take_if(|joinable| *joinable == id);
+        self.complete.retain(|other| *other != id);
+        cores.retain(|core| held & 1 << core.0 != 0);
         Some((cores, purpose))
     }
 }
@@ -112,28 +173,39 @@ impl<P> LockRequests<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mesh::Mesh;
+
+    /// Ends a turn with requests for these sets of shards. Returns those that are sent.
+    fn turn(requests: &mut LockRequests<()>, wanted: &[u128]) -> Vec<u128> {
+        for bits in wanted {
+            let id = requests.start(cores_in(*bits).collect(), ());
+            requests.send_later(id, true);
+        }
+        requests.take_unsent(|_, _| true).iter().map(|id| bits_of(requests.get(*id).unwrap().0)).collect()
+    }
 
     #[test]
-    fn work_can_join_until_the_last_shard_may_have_been_granted() {
-        for (home, joins_after_last_request) in [(CoreId(0), false), (CoreId(2), true)] {
-            let mut requests = LockRequests::default();
-            let id = requests.start_joinable(vec![CoreId(1), CoreId(2)], "work");
-            assert_eq!(requests.next_shard(id, home), Some((CoreId(1), false)));
-            assert!(requests.join(&[CoreId(2)]).is_some() && requests.join(&[CoreId(3)]).is_none());
-            assert!(requests.granted(id, None));
-            assert_eq!(requests.next_shard(id, home), Some((CoreId(2), true)));
-            assert_eq!(requests.join(&[CoreId(2)]).is_some(), joins_after_last_request);
-            assert!(requests.granted(id, None));
-            assert!(requests.next_shard(id, home).is_none() && requests.join(&[CoreId(2)]).is_none());
-        }
+    fn requests_of_one_turn_merge_unless_they_are_for_different_single_shards() {
+        assert_eq!(turn(&mut LockRequests::default(), &[0b1, 0b10, 0b1, 0b110, 0b1100, 0b100]), [0b1, 0b10, 0b1110]);
+    }
+
+    #[test]
+    fn work_can_join_a_sent_request_until_its_cut_is_taken() {
+        let (mut requests, cut) = (LockRequests::default(), Mesh::new(1, || 0).begin::<()>(1)[0].cut());
+        assert_eq!(turn(&mut requests, &[0b110]), [0b110]);
+        let id = requests.last;
+        assert!([2, 1].iter().all(|core| !requests.granted(id, CoreId(*core), Some(cut.clone()))));
+        assert_eq!(turn(&mut requests, &[0b110, 0b10, 0b1]), [0b1]);
+        assert_eq!(requests.start_catch_up(&cut, CoreId(0)), Some((id, Vec::new())));
+        assert_eq!(turn(&mut requests, &[0b110, 0b1]), [0b110, 0b1]);
     }
 
     #[test]
     fn a_cancelled_request_releases_only_what_it_holds() {
         let mut requests = LockRequests::default();
         let id = requests.start(vec![CoreId(0), CoreId(1)], "work");
-        requests.granted(id, None);
-        assert_eq!(requests.remove(id), Some((vec![CoreId(0)], "work")));
+        requests.granted(id, CoreId(1), None);
+        assert_eq!(requests.remove(id), Some((vec![CoreId(1)], "work")));
         assert!(requests.start(vec![CoreId(0)], "work") != id && requests.get(id).is_none());
     }
 }

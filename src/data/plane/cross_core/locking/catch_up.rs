@@ -1,45 +1,46 @@
-//! Makes shards that were locked one after another show one point in time.
+//! Makes shards that were granted at different times show one point in time.
 //!
 //! ```text
 //! producer, core 2: SET job (core 0), RPUSH queue (core 2)      script on core 1: LPOP queue, GET job
 //!   shard 0 is granted               <- Lock, Granted ->
 //!   SET job is deferred on core 0
 //!   RPUSH, of the same round, runs on core 2
-//!   shard 2 is granted, with its cut <- Lock, Granted ->        has the queue entry, but not the job
+//!   shard 2 is granted               <- Lock, Granted ->        has the queue entry, but not the job
 //!   core 0 runs SET job              <- CatchUp, Granted ->     has both
 //! ```
 //!
-//! A core grants its shard after processing all messages of a [`Cut`], so the last shard has seen everything that any client can
-//! have acted on. The earlier shards then run their deferred messages of that cut. A cut is causally closed, so no shard has an
-//! effect whose cause is missing from another. If that work needs locks or several turns, the request restarts behind it.
+//! Once it holds all shards, the requesting core takes a [`Cut`], which includes everything that its clients can have acted on. The
+//! shards then run their deferred messages of that cut. A cut is causally closed, so no shard has an effect whose cause is missing
+//! from another. If that work needs locks or several turns, the request restarts behind it.
+//!
+//! A grant carries the cut that its core had processed. If only lock messages were published since, that shard is not sent back.
 
-use super::Purpose;
-use crate::base::ids::BorrowId;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{CatchUp, Message, Stalled, ThreadId};
-use crate::data::plane::request::Flow;
+use crate::data::plane::shard_lock::Holder;
 use crate::mesh::Cut;
 use bumpalo::Bump;
 
 impl Plane {
-    /// Runs a request that holds all its shards, after they have caught up.
-    pub(super) fn catch_up_and_run(&mut self, number: BorrowId, bump: &Bump) -> Flow {
-        let (home, requests) = (self.core(), &mut self.cross_core.requests);
-        // A running script cannot wait.
-        let can_wait = !matches!(requests.get(number), Some((_, (Purpose::RunningScript, _))));
-        let Some((cut, mut earlier)) = requests.start_catch_up(number, home).filter(|_| can_wait) else {
-            return self.run_locked(number, bump);
-        };
-        if earlier.contains(&home) && !self.catch_up(&cut, bump) {
-            self.restart_request(number, bump);
-            return Flow::Wait;
+    /// Runs the requests that hold all their shards, after those have caught up with `cut`.
+    pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
+        let home = self.core();
+        while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {
+            self.seal_group(number);
+            let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(home.into(), number));
+            if holds_own && !self.catch_up(cut, bump) {
+                self.restart_request(number, bump);
+                continue;
+            }
+            for core in &behind {
+                let (store, mark) =
+                    (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
+                self.outbox.send(*core, Message::CatchUp(Box::new(CatchUp { number, store, mark, cut: cut.clone() })));
+            }
+            if behind.is_empty() {
+                self.run_request(number, bump);
+            }
         }
-        earlier.retain(|core| *core != home);
-        for core in &earlier {
-            let (store, mark) = (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
-            self.outbox.send(*core, Message::CatchUp(Box::new(CatchUp { number, store, mark, cut: cut.clone() })));
-        }
-        if earlier.is_empty() { self.run_locked(number, bump) } else { Flow::Wait }
     }
 
     /// Runs this core's deferred messages of `cut`. Returns false if they cannot finish now, which costs the holder its lock.

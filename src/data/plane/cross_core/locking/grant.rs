@@ -33,21 +33,24 @@ impl Plane {
             && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
     }
 
-    /// Grants the shard to the next request. Call this whenever the mesh is empty: the first call takes a `cut`, and returns true
-    /// so that the caller processes the messages of that cut before the second.
+    /// Grants the shard to the next request, and continues the requests that hold all their shards. Call this whenever the mesh is
+    /// empty: the first call takes a `cut`, and returns true so that the caller processes the messages of that cut before the second.
     pub fn grant_when_drained(&mut self, endpoint: &mut Endpoint<Message>, cut: &mut Option<Cut>, bump: &Bump) -> bool {
         match cut.take() {
             None if self.can_grant() => {
                 self.maintain_before_grant();
                 *cut = Some(endpoint.cut());
             }
-            None => {}
-            Some(cut) => self.grant_next(cut, bump),
+            None => *cut = self.cross_core.requests.awaits_cut().then(|| endpoint.cut()),
+            Some(cut) => {
+                self.grant_next(&cut, bump);
+                self.catch_up_and_run(&cut, bump);
+            }
         }
         cut.is_some()
     }
 
-    fn grant_next(&mut self, cut: Cut, bump: &Bump) {
+    fn grant_next(&mut self, cut: &Cut, bump: &Bump) {
         // The deferred messages belong to the cut.
         if self.can_grant() {
             let deferred = self.cross_core.lock.take_deferred(|_| true);
@@ -62,13 +65,15 @@ impl Plane {
                 continue;
             }
             if peer != self.core().into() {
-                return self.grant_shard(peer, id, Some(cut));
+                return self.grant_shard(peer, id, Some(cut.clone()));
             }
             // A request that has restarted is queued again under its new ID.
             if self.cross_core.requests.get(id).is_some() {
                 self.lock_own_shard(Holder::Request(peer, id));
-                self.cross_core.requests.granted(id, Some(cut));
-                return self.advance_request(id, bump);
+                if self.cross_core.requests.granted(id, self.core(), Some(cut.clone())) {
+                    self.run_request(id, bump);
+                }
+                return;
             }
         }
     }

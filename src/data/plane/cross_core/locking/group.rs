@@ -1,0 +1,180 @@
+//! Runs many commands under one lock request, because locking costs far more than a command.
+//!
+//! Clients of one core share a request as a *group*. On a standalone node, each member also continues its pipeline while the shards
+//! are held. That is limited to input which arrived before the shards caught up: later input may depend on writes that they lack.
+
+use crate::base::ids::{BorrowId, ClientSlot, CoreId};
+use crate::base::simulation::{RarePath, Threshold};
+use crate::data::command::spec::flag;
+use crate::data::plane::Plane;
+use crate::data::plane::request::{Command, Flow, Request, Run};
+use crate::data::plane::scripts::job::LockedShards;
+use crate::data::plane::shard_lock::{GroupMember, Purpose, bits_of};
+use crate::slot::Slot;
+use crate::slot::owner::OwnerMap;
+use bumpalo::Bump;
+use std::rc::Rc;
+
+/// How many clients can share one request. All of them are served in one turn.
+const MAX_GROUP: usize = 64;
+
+/// The most consecutive single-key commands that run under the locks. More are forwarded, and so run in parallel.
+const MAX_GAP: usize = 16;
+
+/// Moves the members of `other` to `host`, if both are groups and there is room.
+pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
+    let (Purpose::Group(host), Purpose::Group(other)) = (host, other) else { return false };
+    let has_room = host.len() + other.len() <= MAX_GROUP;
+    if has_room {
+        host.append(other);
+    }
+    has_room
+}
+
+/// Finds the part of a pipeline that may run under the locks of the command before it.
+#[derive(Default)]
+struct Prefix {
+    is_in_multi: bool,
+    /// Single-key commands since the last that can need locks.
+    gap: usize,
+}
+
+impl Prefix {
+    /// Returns whether the next command belongs to it. Such a command never waits, and uses only the keys that it names.
+    fn accepts(&mut self, request: &Request<'_>) -> bool {
+        let Some(command) = request.command.filter(|it| it.spec.arity_fits(request.args.len())) else { return false };
+        if !matches!(command.run, Run::Keyed(_)) {
+            (self.is_in_multi, self.gap) = (!self.is_in_multi, 0);
+            return command.spec.full_name() == if self.is_in_multi { "multi" } else { "exec" };
+        }
+        let is_single = command.single_key > 0 || request.args.len() == 2;
+        self.gap = if is_single && !self.is_in_multi { self.gap + 1 } else { 0 };
+        self.gap <= MAX_GAP
+            && request.key.is_some()
+            && command.spec.has_keys()
+            && !command.spec.is(flag::BLOCKING)
+            && !command.spec.reaches_any_key(request.args)
+    }
+}
+
+/// Returns one bit for the shard of each key.
+fn shards_of(request: &Request<'_>, owners: &OwnerMap) -> u128 {
+    let keys = request.admitted().spec.keys_in(request.args);
+    keys.into_iter().fold(0, |bits, key| bits | 1 << owners.of(Slot::of_key(key)).0)
+}
+
+impl Plane {
+    /// Executes a client's command, or else its transaction, on the shards of `cores`.
+    pub(super) fn lock_in_group(
+        &mut self,
+        at: ClientSlot,
+        cores: Vec<CoreId>,
+        command: Option<(&Command, Vec<Vec<u8>>)>,
+        bump: &Bump,
+    ) -> Flow {
+        let may_block = command.as_ref().is_some_and(|(command, _)| command.spec.is(flag::BLOCKING));
+        let (client, command) = (self.clients[at].reference, command.map(|(_, args)| args));
+        let group = Purpose::Group(vec![GroupMember { client, command, input: 0 }]);
+        if cores == [self.core()] {
+            return self.lock_shards(cores, group, bump);
+        }
+        let id = self.cross_core.requests.start(cores, (group, self.cross_core.gate.enter()));
+        self.cross_core.requests.send_later(id, true);
+        self.clients[at].hops.awaits_locks = !may_block && !self.clients[at].session.reply_mode.is_silent();
+        Flow::Wait
+    }
+
+    /// If the client has just requested shards, adds those that the `rest` of its pipeline would lock.
+    #[cold]
+    pub(crate) fn lock_ahead(&mut self, at: ClientSlot, rest: &[Request<'_>]) {
+        if !self.clients[at].hops.awaits_locks || self.settings.cluster_enabled || rest.is_empty() {
+            return;
+        }
+        let (owners, all, mut prefix) = (self.routes.owners(), self.options.cores as u32, Prefix::default());
+        self.cross_core.requests.widen_last(|mut wanted| {
+            let mut used = wanted;
+            for request in rest {
+                if wanted.count_ones() == all || !prefix.accepts(request) {
+                    break;
+                }
+                used |= shards_of(request, owners);
+                wanted = if prefix.gap == 0 { used } else { wanted };
+            }
+            wanted
+        });
+    }
+
+    /// Records that a request's shards will show everything that the input received so far can depend on.
+    pub(super) fn seal_group(&mut self, id: BorrowId) {
+        if let Some((Purpose::Group(group), _)) = self.cross_core.requests.purpose_mut(id) {
+            for member in group {
+                member.input = self.clients.get(member.client).map_or(0, |client| client.input.len());
+            }
+        }
+    }
+
+    pub(super) fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], bump: &Bump) {
+        let mut served = Vec::with_capacity(group.len());
+        self.cross_core.quiesce.set_running_group(true);
+        for GroupMember { client, command, input } in group {
+            let Some(member) = self.clients.get_mut(client) else { continue };
+            member.hops.awaits_locks = false;
+            self.begin_locked_command(cores, bump);
+            let shards = || LockedShards { cores: cores.to_vec(), pass: None };
+            let flow = match command {
+                Some(args) => self.execute_with_stores(client.index, &args, shards(), bump),
+                None => self.begin_transaction(client.index, cores, false, bump),
+            };
+            if flow == Flow::Done && input > 0 && self.may_continue_pipeline(client.index, cores) {
+                self.continue_pipeline(client.index, input, cores, bump);
+            }
+            served.push((client, flow));
+        }
+        self.cross_core.quiesce.set_running_group(false);
+        self.unlock_shards(cores);
+        self.apply_deferred_changes();
+        self.serve_ready(bump);
+        served.into_iter().for_each(|(client, flow)| self.resume_after_locks(client, flow, bump));
+    }
+
+    /// Wakes the clients that the previous command has unblocked.
+    fn begin_locked_command(&mut self, cores: &[CoreId], bump: &Bump) {
+        self.serve_held(cores, bump);
+        self.cross_core.wakeups.begin_command(&mut self.stores);
+    }
+
+    /// Returns whether the client's commands can need no shards but those of their keys.
+    fn may_continue_pipeline(&mut self, at: ClientSlot, cores: &[CoreId]) -> bool {
+        let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
+        (cores.len() == self.options.cores || !cores.iter().any(has_waiters))
+            && !self.settings.cluster_enabled
+            && !self.is_import_source(at)
+            && self.clients.at(at).is_some_and(|client| client.session.watches.is_empty())
+    }
+
+    /// Executes commands from the first `input` buffered bytes, as long as the locked shards of `cores` cover them.
+    fn continue_pipeline(&mut self, at: ClientSlot, input: usize, cores: &[CoreId], bump: &Bump) {
+        let (held, has_all, mut prefix) = (bits_of(cores), cores.len() == self.options.cores, Prefix::default());
+        let until = self.now.mono_ns + Threshold::LockedPipelineNs.get() as u64;
+        self.cross_core.pipeline = Some((at, cores.into()));
+        self.run_input_while(at, input, bump, |plane, request| {
+            // MULTI can be rejected.
+            prefix.is_in_multi = plane.clients[at].session.multi.is_some();
+            if !prefix.is_in_multi {
+                plane.begin_locked_command(cores, bump);
+            }
+            let runs = plane.now.mono_ns < until
+                && prefix.accepts(request)
+                && (has_all || shards_of(request, plane.routes.owners()) & !held == 0);
+            RarePath::PipelineUnderLocks.reached_if(runs);
+            runs
+        });
+        self.cross_core.pipeline = None;
+    }
+
+    /// Returns the locked shards on which the client's pipeline is running, if it is.
+    #[inline]
+    pub(crate) fn shards_of_pipeline(&self, at: ClientSlot) -> Option<Rc<[CoreId]>> {
+        self.cross_core.pipeline.as_ref().filter(|(client, _)| *client == at).map(|(_, cores)| cores.clone())
+    }
+}

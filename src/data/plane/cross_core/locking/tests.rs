@@ -1,0 +1,40 @@
+//! How many turns locking takes, and which input may run under the locks.
+
+use crate::contract::settings::Settings;
+use crate::data::plane::testing::{Node, count_replies, encode, replies};
+use crate::slot::Slot;
+
+/// Returns a key of each core.
+fn keys<const CORES: usize>(node: &Node) -> [String; CORES] {
+    let core_of = |key: &String| node.planes[0].routes.owners().of(Slot::of_key(key.as_bytes())).index();
+    std::array::from_fn(|core| (0..).map(|number| format!("k{number}")).find(|key| core_of(key) == core).unwrap())
+}
+
+#[test]
+fn a_pipeline_of_multi_key_commands_takes_one_round_trip() {
+    let mut node = Node::new(4, 1, Settings::default());
+    let ([a, b, c, d], client) = (keys(&node), node.connect(0));
+    let lines = format!("MSET {b} 1 {c} 2;GET {a};MULTI;INCR {d};INCR {a};EXEC;DEL {a} {b};EXISTS {c} {d}");
+    node.send(client, &Vec::from_iter(lines.split(';').flat_map(encode)));
+    [3, 2, 1, 0].into_iter().for_each(|core| node.whole_turn(core));
+    assert_eq!(count_replies(&node.take_replies(client)), 8);
+}
+
+#[test]
+fn input_that_arrives_during_the_catch_up_sees_later_writes() {
+    let mut node = Node::new(4, 1, Settings::default());
+    let ([_, b, c, d], reader, writer, observer) = (keys(&node), node.connect(0), node.connect(3), node.connect(3));
+    node.send(reader, &encode(&format!("MGET {b} {c}")));
+    [1, 2].into_iter().for_each(|core| node.whole_turn(core));
+    // This hop sends the shards back to catch up.
+    let other = node.connect(3);
+    node.send(other, &encode(&format!("GET {c}")));
+    node.whole_turn(0);
+    node.send(writer, &[format!("SET {b} 1"), format!("SET {d} 1")].map(|line| encode(&line)).concat());
+    node.whole_turn(3);
+    node.send(observer, &encode(&format!("GET {d}")));
+    assert_eq!(node.take_replies(observer), b"$1\r\n1\r\n");
+    node.send(reader, &encode(&format!("EXISTS {b} {c}")));
+    node.settle();
+    assert_eq!(replies(&node.take_replies(reader)), replies(b"*2\r\n$-1\r\n$-1\r\n:1\r\n"));
+}

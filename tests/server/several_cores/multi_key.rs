@@ -1,0 +1,59 @@
+//! Pipelines of multi-key commands on a standalone node, which continue under the shard locks of their first command.
+
+use crate::common::Node;
+use crate::common::client::{Client, encode};
+
+fn pipeline(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {
+    client.send(&Vec::from_iter(lines.iter().flat_map(|line| encode(&Vec::from_iter(line.as_ref().split(' '))))));
+    lines.iter().map(|_| client.reply().text()).collect()
+}
+
+#[test]
+fn commands_after_a_multi_key_command_get_the_replies_of_redis() {
+    let nodes = [Node::start(&["--data-cores", "4"]), Node::start(&["--data-cores", "9"]), Node::redis(&[])];
+    let gets = ["GET a"; 40].join(";");
+    for (setup, rest) in [
+        ("PING", "DEL a c;EXISTS a b c d;MSET a;MSET a 1 b;LPUSH b x;RENAME b e;MGET a b e"),
+        ("PING", "MULTI;INCR a;LPOP b;MGET c d;EXEC;MULTI;EXEC;EXEC;MULTI;MULTI;INCR b;EXEC"),
+        ("PING", "MULTI;INCR a;GET;EXEC;MULTI;INCR a;DISCARD;MULTI;INCR b;DBSIZE;BLPOP l m 0;EXEC"),
+        ("PING", "SELECT 1;MSET a 7 b 8;MGET a b c;SELECT 0;RPUSH l a b;SORT l BY * GET *;BLPOP m l 0"),
+        ("PING", &gets),
+        ("WATCH e", "SET e 1;MULTI;INCR a;INCR b;EXEC"),
+        ("ACL SETUSER u on nopass +@all ~a ~b ~c ~d -multi;AUTH u p", "DEL a e;MULTI;DEL a b;EXEC"),
+        ("CONFIG SET maxmemory 1", "MGET a b;MSET a 1 b 2;DEL a b;MULTI;SET a 1;EXEC"),
+    ] {
+        let lines = format!("FLUSHALL;{setup};MSET a 1 b 2 c 3 d 4;{rest};MGET a b c d");
+        let [four, nine, redis] = nodes.each_ref().map(|node| {
+            let replies = pipeline(&mut node.connect(), &Vec::from_iter(lines.split(';')));
+            // The texts of some errors depend on the version.
+            Vec::from_iter(replies.iter().map(|reply| reply.split(' ').next().unwrap().to_owned()))
+        });
+        assert_eq!([&four, &nine], [&redis; 2], "{lines}");
+    }
+}
+
+#[test]
+fn concurrent_pipelines_stay_atomic_and_are_counted_and_logged_once() {
+    let args = ["--data-cores", "4", "--appendonly", "yes"];
+    let mut node = Node::start(&args);
+    std::thread::scope(|scope| {
+        for mut client in [(); 6].map(|()| node.connect()) {
+            scope.spawn(move || {
+                let unit = ["MULTI", "INCR a", "INCR b", "INCR c", "EXEC", "INCR d", "MGET a b c"];
+                for _ in 0..20 {
+                    for replies in pipeline(&mut client, &unit.repeat(10)).chunks(unit.len()) {
+                        let lines = Vec::from_iter(replies[6].lines());
+                        assert_eq!([lines[4], lines[6]], [lines[2]; 2]);
+                    }
+                }
+            });
+        }
+    });
+    let stats = node.connect().run("INFO commandstats");
+    for calls in ["multi:calls=1200,", "exec:calls=1200,", "mget:calls=1200,", "incr:calls=4800,"] {
+        assert!(stats.contains(calls), "{stats:?}");
+    }
+    assert!(node.terminate().success());
+    node.restart(&args);
+    assert_eq!(node.connect().run("MGET a b c d").strings(), ["1200"; 4]);
+}
