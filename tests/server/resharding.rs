@@ -346,7 +346,7 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
 
 #[test]
 fn the_keys_of_a_slot_that_is_lost_during_a_load_stay_deleted() {
-    let args = [&ARGS[..], &["--appendonly", "yes"]].concat();
+    let args = [&ARGS[..], &["--appendonly", "yes", "--enable-debug-command", "yes"]].concat();
     let [mut loser, taker] = [Node::start(&args), Node::start(&ARGS)];
     Node::form_cluster(&[&loser, &taker], 2);
     let (mut client, mut operator) = (loser.connect(), taker.connect());
