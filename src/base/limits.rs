@@ -374,7 +374,7 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
 
 /// Nanoseconds for which one client's pipeline continues under the shard locks of an earlier command.
-pub const LOCKED_PIPELINE_NS: u64 = 200_000;
+pub const LOCKED_PIPELINE_NS: u64 = 500_000;
 
 /// Turns for which a script waits for the write permit before it locks all shards instead.
 pub const PERMIT_TURNS: u32 = 200;

@@ -215,6 +215,8 @@ impl Plane {
         loop {
             batch.parse(&self.clients[at].session, &self.settings, input, &mut used, &mut ParseState::default());
             let (requests, mut done, mut timed) = (self.resolve_batch(input, &batch, bump), 0, 0);
+            self.stores
+                .prefetch_present(self.clients[at].session.db, requests.iter().filter_map(|request| request.key));
             for request in requests {
                 let is_queued = self.clients[at].session.multi.is_some() && request.key.is_some();
                 let has_room = self.output.replies.size() <= Threshold::FlushOutput.get();
@@ -432,7 +434,7 @@ impl Plane {
             let (stalled, executed) = match self.dispatch(at, request) {
                 Flow::Done => (None, true),
                 flow @ (Flow::Wait | Flow::Blocked) => {
-                    self.lock_ahead(at, &requests[index + 1..]);
+                    self.lock_ahead(at, &requests[index + 1..], batch.position < input.len());
                     (Some(flow.stall()), true)
                 }
                 Flow::Retry(reason) => (Some(reason), false),

@@ -33,6 +33,19 @@ impl Store {
         self.prefetch_entries(&probes);
     }
 
+    /// Does the same for the first [`TOGETHER`] keys of several stores.
+    pub(super) fn prefetch_across<'a, 'k>(db: Db, keys: impl Iterator<Item = (&'a Store, Key<'k>)>) {
+        let keys: ArrayVec<_, TOGETHER> = keys.take(TOGETHER).collect();
+        keys.iter().filter_map(|(store, key)| store.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
+        let probes = keys.iter().filter_map(|(store, key)| {
+            let table = store.databases[db.index()].table(key.slot.index(), key.hash)?;
+            Some((store, table.probe(store.arena.memory(), key.hash)?))
+        });
+        for (store, probe) in probes.collect::<ArrayVec<_, TOGETHER>>() {
+            store.prefetch_entries(&[probe]);
+        }
+    }
+
     fn prefetch_entries(&self, probes: &[Probe<'_>]) {
         probes.iter().filter_map(|probe| probe.guess()).for_each(|handle| self.prefetch_handle(handle));
     }

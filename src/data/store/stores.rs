@@ -85,10 +85,15 @@ impl Stores {
         if self.lent == 0 {
             return self.home().prefetch(keys.iter().map(|key| (db, *key)));
         }
-        for (core, store) in self.here.iter().enumerate() {
-            let its_keys = keys.iter().filter(|key| self.owners.of(key.slot).index() == core);
-            store.iter().for_each(|store| store.prefetch(its_keys.clone().map(|key| (db, *key))));
-        }
+        self.prefetch_present(db, keys.iter().copied());
+    }
+
+    /// Prefetches the entries of those keys whose stores are here.
+    pub(crate) fn prefetch_present<'k>(&self, db: Db, keys: impl Iterator<Item = Key<'k>>) {
+        Store::prefetch_across(
+            db,
+            keys.filter_map(|key| Some((self.here[self.owners.of(key.slot).index()].as_deref()?, key))),
+        );
     }
 
     /// The store of this core; panics like [`of`](Stores::of).

@@ -86,7 +86,7 @@ impl Plane {
 
     /// If the client has just requested shards, adds those that the `rest` of its pipeline would lock.
     #[cold]
-    pub(crate) fn lock_ahead(&mut self, at: ClientSlot, rest: &[Request<'_>]) {
+    pub(crate) fn lock_ahead(&mut self, at: ClientSlot, rest: &[Request<'_>], has_more: bool) {
         if !self.clients[at].hops.awaits_locks || self.settings.cluster_enabled || rest.is_empty() {
             return;
         }
@@ -95,12 +95,13 @@ impl Plane {
             let mut used = wanted;
             for request in rest {
                 if wanted.count_ones() == all || !prefix.accepts(request) {
-                    break;
+                    return wanted;
                 }
                 used |= shards_of(request, owners);
                 wanted = if prefix.gap == 0 { used } else { wanted };
             }
-            wanted
+            // The part that is not parsed yet probably needs the others.
+            if has_more && wanted.count_ones() * 2 >= all { u128::MAX >> (u128::BITS - all) } else { wanted }
         });
     }
 
