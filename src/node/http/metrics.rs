@@ -159,6 +159,7 @@ const FIELDS: &[(&str, &str, Kind)] = &[
 const OWN_FIELDS: &[(&str, &str, Kind)] = &[
     ("data_cores", "coreslot_data_cores", Gauge),
     ("hops", "coreslot_hops_total", Counter),
+    ("scripts_left_slot", "coreslot_scripts_left_slot_total", Counter),
     ("loop_turns", "coreslot_turns_total", Counter),
     ("longest_turn_usec", "coreslot_longest_turn_usec", Gauge),
     ("longest_upkeep_usec", "coreslot_longest_upkeep_usec", Gauge),
