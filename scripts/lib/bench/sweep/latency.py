@@ -17,7 +17,13 @@ from lib.node import SLOTS, Node
 
 BASELINE = "Valkey"
 PERCENTS = (5, 10, 20, 40, 60, 80)
-WORKLOADS = (Scenario("GET", False, 1, CONNECTIONS), Scenario("SET with a replica and the AOF", True, 1, CONNECTIONS))
+# Compares the primaries alone: where a replica shares a CPU with the generator, its CPU time counts as latency.
+SAME_REPLICA = Scenario("SET with a Valkey replica and the AOF", True, 1, CONNECTIONS)
+WORKLOADS = (
+    Scenario("GET", False, 1, CONNECTIONS),
+    Scenario("SET with a replica and the AOF", True, 1, CONNECTIONS),
+    SAME_REPLICA,
+)
 DURABLE = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
 # The divisors of CONNECTIONS that suffice to saturate one core.
 THREAD_COUNTS = (1, 2, 5)
@@ -77,24 +83,23 @@ def sync_aof(node: Node) -> bool:
     return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == "0"
 
 
-def start_shards(stack: ExitStack, testbed: Testbed, cpus: Cpus, replicated: bool) -> dict[str, Shard]:
+def start_shards(stack: ExitStack, testbed: Testbed, cpus: Cpus, workload: Scenario) -> dict[str, Shard]:
     servers: dict[str, tuple[Callable[[list[int], Sequence[str]], Node], list[str]]] = {
         "coreslot, io_uring": (testbed.start_coreslot, []),
         "coreslot, epoll": (testbed.start_coreslot, ["--io-backend", "epoll"]),
         BASELINE: (testbed.start_valkey, []),
     }
-    shards = {}
+    shards, common = {}, [*DURABLE, "--repl-diskless-sync-delay", "0"] * workload.write
     for name, (start, extra) in servers.items():
-        extra += [*DURABLE, "--repl-diskless-sync-delay", "0"] * replicated
-        shard = Shard(stack.enter_context(start([cpus.primary], extra)))
+        shard = Shard(stack.enter_context(start([cpus.primary], extra + common)))
         if name.endswith("io_uring") and fields(shard.primary.call("INFO", "server"))["multiplexing_api"] != "io_uring":
             testbed.warn("io_uring is unavailable, so only epoll is measured; see docs/platforms.md")
             shard.primary.kill()
             continue
-        if replicated:
-            shard.replica = stack.enter_context(
-                start([cpus.replica], [*extra, "--replicaof", LOOPBACK, str(shard.primary.port)])
-            )
+        if workload.write:
+            start_replica, own = servers[BASELINE if workload is SAME_REPLICA else name]
+            follow = ["--replicaof", LOOPBACK, str(shard.primary.port)]
+            shard.replica = stack.enter_context(start_replica([cpus.replica], own + common + follow))
         testbed.note_version(shard.primary)
         testbed.fill(shard.ranges())
         shards[name] = shard
@@ -117,7 +122,7 @@ def measure_workload(testbed: Testbed, cpus: Cpus, workload: Scenario, rounds: i
 
     rows, late = [], []
     with ExitStack() as stack:
-        shards = start_shards(stack, testbed, cpus, replicated=workload.write)
+        shards = start_shards(stack, testbed, cpus, workload)
         peaks = [run(shards[BASELINE]) for _ in range(rounds)]
         peak = median(sample["ops"] for sample in peaks)
         log(f"{workload.name}: Valkey's peak is {peak:,.0f} requests/s")
