@@ -71,6 +71,10 @@ impl QueuedFrame {
         self.frame.bytes.len()
     }
 
+    pub(super) fn wants_ack(&self) -> bool {
+        self.frame.wants_ack
+    }
+
     fn is_routed_by(&self, router: &Arc<Router>) -> bool {
         self.routing.as_ref().is_some_and(|(used, _)| Arc::ptr_eq(used, router))
     }

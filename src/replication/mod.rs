@@ -156,6 +156,7 @@ pub struct Replication {
     startup_upstream: Option<Upstream>,
     failover: Option<Failover>,
     divergence: Divergence,
+    standby: pacing::Standby,
     /// The state last sent to the data cores.
     node_state: NodeState,
     states_unconfirmed: usize,
@@ -241,6 +242,7 @@ impl Replication {
             startup_upstream: None,
             failover: None,
             divergence: Divergence::default(),
+            standby: pacing::Standby::default(),
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,
             links: 0,
@@ -458,6 +460,7 @@ impl Replication {
             self.replicas_cron();
             self.upstream_cron();
         }
+        self.record_use(self.is_replica() && !self.replicas.is_empty());
         self.log().tick(now);
         self.poll_log();
         self.feed_replicas();

@@ -62,4 +62,6 @@ pub struct Options {
     pub stall_timeout: Option<u64>,
     /// The pause between reads of a fast stream: twice `batch-wait-us`.
     pub read_delay: std::time::Duration,
+    /// The same for a [standby](super::pacing).
+    pub standby_delay: std::time::Duration,
 }

@@ -3,14 +3,44 @@
 //! A primary sends once per commit, and waking the replica's threads for each send costs more than executing its commands. So a
 //! replica that is caught up with a fast stream waits briefly before the next read. The data stays in the socket meanwhile, and a
 //! promotion drains it.
+//!
+//! By default only a *standby* does this: a replica that no client reads from or waits for, and that has no replicas.
+
+use std::time::Duration;
+
+/// The delay between the reads of a standby.
+pub const STANDBY_DELAY: Duration = Duration::from_millis(1);
+
+/// How long after its last use a replica counts as a standby again.
+const STANDBY_AFTER_MS: u64 = 3_600_000;
 
 const PERIOD_MS: u64 = 100;
 
 /// Commands per period from which a stream is fast.
-const FAST: usize = 1000;
+const FAST: usize = 100;
 
 /// How long a request for an acknowledgement (WAIT, WAITAOF, `ack-policy`) disables batching.
 const AFTER_GETACK_MS: u64 = 10_000;
+
+/// Tracks whether a replica is a standby.
+#[derive(Default)]
+pub(super) struct Standby {
+    in_use_until: Option<u64>,
+}
+
+impl Standby {
+    pub fn is_on(&self) -> bool {
+        self.in_use_until.is_none()
+    }
+
+    /// Records whether the replica is in use now. Returns whether [`is_on`](Self::is_on) has changed.
+    pub fn update(&mut self, is_used: bool, now: u64) -> bool {
+        let was_on = self.is_on();
+        self.in_use_until =
+            if is_used { Some(now + STANDBY_AFTER_MS) } else { self.in_use_until.filter(|until| now < *until) };
+        self.is_on() != was_on
+    }
+}
 
 /// Measures the stream's command rate. Times are in milliseconds.
 #[derive(Default)]
@@ -41,6 +71,14 @@ impl Pacing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_is_a_standby_again_long_after_its_last_use() {
+        let mut standby = Standby::default();
+        assert!(standby.update(true, 0) && !standby.update(true, 1));
+        assert!(!standby.update(false, STANDBY_AFTER_MS) && !standby.is_on());
+        assert!(standby.update(false, STANDBY_AFTER_MS + 1) && standby.is_on());
+    }
 
     #[test]
     fn only_a_fast_stream_without_getack_is_batched() {

@@ -44,6 +44,9 @@ impl Replication {
         field("repl_backlog_histlen", &(offset - start));
         field("replica_diverged", &u8::from(self.divergence.is_diverged()));
         field("replica_apply_errors", &self.divergence.errors());
+        if self.is_replica() {
+            field("replica_read_delay_usec", &self.read_delay().as_micros());
+        }
         for (number, replica) in self.replicas.iter().enumerate() {
             let ((bytes, ms), spooled) =
                 (self.replicas.lag(replica, offset, self.now), self.log().spooled(replica.link));

@@ -42,6 +42,7 @@ fn primary(sync_delay: u64) -> Replication {
         max_lag: 10,
         stall_timeout: None,
         read_delay: std::time::Duration::ZERO,
+        standby_delay: std::time::Duration::ZERO,
         output_limit: crate::contract::settings::Settings::default().output_limit_replica,
     };
     let random = Xoshiro256PlusPlus::seed_from_u64(1);

@@ -436,7 +436,18 @@ impl Replication {
     }
 
     fn framing(&self) -> Framing {
-        Framing { router: self.router.clone(), read_delay: self.options.read_delay }
+        Framing { router: self.router.clone(), read_delay: self.read_delay() }
+    }
+
+    pub(super) fn read_delay(&self) -> std::time::Duration {
+        if self.standby.is_on() { self.options.standby_delay } else { self.options.read_delay }
+    }
+
+    /// Records whether anything depends on how current this replica is.
+    pub fn record_use(&mut self, is_used: bool) {
+        if self.standby.update(is_used, self.now) {
+            self.reframe();
+        }
     }
 
     /// Sends the current router and read delay to the link's reader.
@@ -446,6 +457,7 @@ impl Replication {
 
     /// Queues commands from the primary.
     pub fn frame_received(&mut self, link: LinkId, frame: QueuedFrame) {
+        self.record_use(frame.wants_ack());
         if let Some(upstream) = self.upstream.as_mut().filter(|upstream| upstream.is_link(link)) {
             upstream.receive_frame(frame, self.now);
             self.dispatch();

@@ -134,6 +134,12 @@ impl Plane {
         if !samples.is_empty() {
             self.outbox.notify(ThreadId::BUS, Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect()));
         }
+        let has_listeners = self.push.pubsub.counts() != (0, 0, 0)
+            || !self.cross_core.blocked.is_empty()
+            || self.push.invalidations.client_count() > 0;
+        if self.role.state().replica && has_listeners {
+            self.replication.report_use(&mut self.outbox, self.now.mono_ns);
+        }
         if self.cron.paused {
             return self.idle_work();
         }

@@ -312,6 +312,9 @@ impl Plane {
                 return self.role.redirection().map_or(Ok(()), Err); // Otherwise it is paused.
             }
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
+            if self.role.state().replica && matches!(command.run, Run::Keyed(_) | Run::Script) {
+                self.replication.report_use(&mut self.outbox, self.now.mono_ns);
+            }
         }
         admit_subscriber(&self.clients[at].session, command)
     }

@@ -137,7 +137,7 @@ impl Plane {
             Notice::SnapshotFull(is_full) => self.hold_new_writes(Reason::SnapshotFull, is_full),
             Notice::Routed | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
             Notice::Stop | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
-            Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) => {}
+            Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::ReplicaInUse => {}
         }
     }
 

@@ -35,11 +35,16 @@ impl Sizing {
 
     /// Returns `None` for a setting that is never derived.
     pub fn is_explicit(&self, name: &str) -> Option<bool> {
-        [BACKLOG, SPOOL, LIMITS].contains(&name).then(|| self.explicit.contains(&name))
+        [BACKLOG, SPOOL, LIMITS, "batch-wait-us"].contains(&name).then(|| self.explicit.contains(&name))
     }
 }
 
 impl Config {
+    /// Returns whether a setting whose effect is otherwise derived was given a value.
+    pub fn is_explicit(&self, name: &str) -> bool {
+        self.sizing.is_explicit(name) == Some(true)
+    }
+
     /// Derives the sizes of the replication buffers from the node's memory and cores, from now on.
     pub fn fit_to_machine(&mut self, cpus: usize) {
         self.sizing.machine = Some((cpus, usable_memory()));

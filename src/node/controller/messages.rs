@@ -56,6 +56,7 @@ impl Controller {
 
     fn route_notice(&mut self, from: ThreadId, notice: Notice, outgoing: &mut Outgoing) {
         match notice {
+            Notice::ReplicaInUse => self.with_replication(outgoing, |replication| replication.record_use(true)),
             Notice::Routed => self.routed(outgoing),
             Notice::Load(samples) => self.resizer.balancer().add(&samples),
             Notice::SnapshotFull(is_full) => {

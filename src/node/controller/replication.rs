@@ -32,6 +32,7 @@ use crate::node::controller::replication::full_sync::Replacing;
 use crate::node::loader::{Event, SnapshotLoader};
 use crate::replication::commit::SharedLog;
 use crate::replication::options::{Load, Options};
+use crate::replication::pacing::STANDBY_DELAY;
 use crate::replication::primary::{DiskWait, ReplicaCommandError};
 use crate::replication::router::{Router, Window};
 use crate::replication::{Action, LinkId, Replication};
@@ -74,6 +75,7 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
 
 pub fn options(config: &Config) -> Options {
     let seconds = |name: &str| config.number::<u64>(name) * 1000;
+    let read_delay = 2 * std::time::Duration::from_micros(config.number("batch-wait-us"));
     Options {
         // A node that replicates over TLS announces its TLS port.
         port: match config.number("tls-port") {
@@ -102,7 +104,8 @@ pub fn options(config: &Config) -> Options {
         announced: config.flag("replica-announced"),
         min_replicas: config.number("min-replicas-to-write"),
         stall_timeout: config.ack_policy().needs_replicas().then_some(crate::base::limits::STALL_TIMEOUT_MS),
-        read_delay: 2 * std::time::Duration::from_micros(config.number("batch-wait-us")),
+        read_delay,
+        standby_delay: if config.is_explicit("batch-wait-us") { read_delay } else { STANDBY_DELAY },
         max_lag: config.number("min-replicas-max-lag"),
         output_limit: config.settings().output_limit_replica,
     }

@@ -35,3 +35,25 @@ fn a_replica_that_batches_reads_catches_up_and_keeps_the_last_writes() {
         assert_eq!(reader.run("MGET a b").strings(), ["1000", "10"], "{ending}");
     }
 }
+
+#[test]
+fn by_default_only_a_standby_batches_reads() {
+    let primary = Node::start(&["--data-cores", "1", "--repl-diskless-sync-delay", "0"]);
+    let follow =
+        |node: &Node| Node::start(&["--data-cores", "2", "--replicaof", "127.0.0.1", &node.port().to_string()]);
+    for usage in ["GET a", "SUBSCRIBE news", "CLIENT TRACKING ON BCAST", "CONFIG SET batch-wait-us 0", "chain", "wait"]
+    {
+        let replica = follow(&primary);
+        let (mut monitoring, mut client, mut writer) = (replica.connect(), replica.connect(), primary.connect());
+        eventually("the replica is online", || monitoring.run("INFO").contains("master_link_status:up"));
+        monitoring.run("DBSIZE");
+        assert!(monitoring.run("INFO").contains("replica_read_delay_usec:1000\r"));
+        let _chained = (usage == "chain").then(|| follow(&replica));
+        match usage {
+            "chain" => {}
+            "wait" => ["INCR a", "WAIT 2 1"].into_iter().for_each(|line| _ = writer.run(line)),
+            line => _ = client.run(line),
+        }
+        eventually(usage, || monitoring.run("INFO").contains("replica_read_delay_usec:0\r"));
+    }
+}

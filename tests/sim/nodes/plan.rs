@@ -188,7 +188,8 @@ impl Plan {
 
 fn choose_tunables(chance: &mut Chance) -> String {
     let line = |(name, values): &(&str, &[&str])| format!("{name} {}\n", chance.pick(values));
-    TUNABLES.iter().map(line).collect()
+    // Only the default makes a standby batch its reads.
+    TUNABLES.iter().map(line).filter(|line| line != "batch-wait-us 0\n").collect()
 }
 
 /// Shrinks some thresholds, mostly to near their minimum.

@@ -298,6 +298,8 @@ pub enum Notice {
     ScriptReach(Box<[u8]>, bool),
     /// Messages that clients of the sender published, for the other nodes of the cluster.
     Broadcast(Box<SourcedMessages>),
+    /// Clients of the sender read from this replica.
+    ReplicaInUse,
     /// The sender has run a [`Message::Route`].
     Routed,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.

@@ -18,8 +18,9 @@ mod node_state_tests;
 mod snapshot_tests;
 
 use crate::base::ids::{CoreId, Db};
-use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::replication::ApplyBatch;
+use crate::data::plane::message::{Notice, ThreadId};
+use crate::data::plane::outbox::Outbox;
 use crate::data::write_log::Log;
 use std::collections::HashSet;
 
@@ -39,6 +40,8 @@ pub struct Replication {
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
     /// Snapshot parts requested by the bus core.
     pub(crate) snapshots: snapshot::Snapshots,
+    /// The monotonic time before which [`Notice::ReplicaInUse`] is not sent again.
+    next_use_report_ns: u64,
 }
 
 impl Replication {
@@ -54,6 +57,16 @@ impl Replication {
             local_ttls: HashSet::new(),
 
             snapshots: snapshot::Snapshots::default(),
+            next_use_report_ns: 0,
+        }
+    }
+
+    /// Reports that a client reads from this replica, at most once a minute.
+    #[inline]
+    pub(crate) fn report_use(&mut self, outbox: &mut Outbox, now_ns: u64) {
+        if now_ns >= self.next_use_report_ns {
+            self.next_use_report_ns = now_ns + 60_000_000_000;
+            outbox.notify(ThreadId::BUS, Notice::ReplicaInUse);
         }
     }
 }

@@ -60,7 +60,8 @@ pub(super) const ROWS: &[Directive] = &[
         10000,
         "0",
         "Saves CPU but adds latency: the most microseconds that a busy core waits to batch requests. Shorter under light load, and up \
-         to four times longer for group commit. A replica waits twice as long between reads of a fast stream.",
+         to four times longer for group commit. A replica waits twice as long between reads of a fast stream; \
+         unless this is set, only a standby waits.",
     ),
     number(
         "busy-poll-us",
