@@ -139,8 +139,7 @@ impl DataCore {
         let bytes = &mut self.send_buffer.bytes;
         if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
             if client.backlog.in_flight > 0
-                || (client.awaits_round() || client.hops.awaits_locks)
-                    && client.backlog.unsent.len() + part.len() < Threshold::HeldReplies.get()
+                || client.awaits_round() && client.backlog.unsent.len() + part.len() < Threshold::HeldReplies.get()
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
                 return self.plane.memory.clients.mark_changed(client_of(socket));

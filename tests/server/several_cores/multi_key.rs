@@ -10,7 +10,7 @@ fn pipeline(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {
 
 #[test]
 fn commands_after_a_multi_key_command_get_the_replies_of_redis() {
-    let nodes = [Node::start(&["--data-cores", "4"]), Node::start(&["--data-cores", "9"]), Node::redis(&[])];
+    let nodes = [Node::start(&["--data-cores", "5"]), Node::start(&["--data-cores", "9"]), Node::redis(&[])];
     let gets = ["GET a"; 40].join(";");
     for (setup, rest) in [
         ("PING", "DEL a c;EXISTS a b c d;MSET a;MSET a 1 b;LPUSH b x;RENAME b e;MGET a b e"),
@@ -23,18 +23,18 @@ fn commands_after_a_multi_key_command_get_the_replies_of_redis() {
         ("CONFIG SET maxmemory 1", "MGET a b;MSET a 1 b 2;DEL a b;MULTI;SET a 1;EXEC"),
     ] {
         let lines = format!("FLUSHALL;{setup};MSET a 1 b 2 c 3 d 4;{rest};MGET a b c d");
-        let [four, nine, redis] = nodes.each_ref().map(|node| {
+        let [five, nine, redis] = nodes.each_ref().map(|node| {
             let replies = pipeline(&mut node.connect(), &Vec::from_iter(lines.split(';')));
             // The texts of some errors depend on the version.
             Vec::from_iter(replies.iter().map(|reply| reply.split(' ').next().unwrap().to_owned()))
         });
-        assert_eq!([&four, &nine], [&redis; 2], "{lines}");
+        assert_eq!([&five, &nine], [&redis; 2], "{lines}");
     }
 }
 
 #[test]
 fn concurrent_pipelines_stay_atomic_and_are_counted_and_logged_once() {
-    let args = ["--data-cores", "4", "--appendonly", "yes"];
+    let args = ["--data-cores", "5", "--appendonly", "yes"];
     let mut node = Node::start(&args);
     std::thread::scope(|scope| {
         for mut client in [(); 6].map(|()| node.connect()) {
@@ -56,4 +56,12 @@ fn concurrent_pipelines_stay_atomic_and_are_counted_and_logged_once() {
     assert!(node.terminate().success());
     node.restart(&args);
     assert_eq!(node.connect().run("MGET a b c d").strings(), ["1200"; 4]);
+}
+
+#[test]
+fn an_earlier_reply_does_not_wait_for_a_multi_key_command() {
+    let node = Node::start(&["--data-cores", "5", "--ack-policy", "replicas 1", "--ack-timeout", "600000"]);
+    let mut client = node.connect();
+    client.send(&[encode(&["PING"]), encode(&["MSET", "a", "1", "b", "2"])].concat());
+    assert_eq!(client.reply(), "+PONG\r\n");
 }

@@ -109,8 +109,6 @@ pub struct Hops {
     pub core: Option<CoreId>,
     /// The turn in which more may follow them to any core.
     pub turn: u64,
-    /// Whether its command waits for shard locks, and will reply as soon as it has them.
-    pub(crate) awaits_locks: bool,
 }
 
 impl Hops {
@@ -155,7 +153,7 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             withheld: None,
-            hops: Hops { last: u32::MAX, core: None, turn: 0, awaits_locks: false },
+            hops: Hops { last: u32::MAX, core: None, turn: 0 },
             affinity: Affinity::default(),
             stall: None,
             waiting: None,

@@ -48,7 +48,7 @@ impl Plane {
         let (client, args) = (self.clients[at].reference, owned(request.args));
         match matches!(request.admitted().run, Run::Script) {
             true => self.lock_shards(cores, Purpose::Script(client, args), request.bump),
-            false => self.lock_in_group(at, cores, Some((request.admitted(), args)), request.bump),
+            false => self.lock_in_group(at, cores, Some(args), request.bump),
         }
     }
 

@@ -67,9 +67,10 @@ impl<P> LockRequests<P> {
         !self.unsent.is_empty()
     }
 
-    /// Adds shards to the last queued request. `more` gets its present ones.
-    pub fn widen_last(&mut self, more: impl FnOnce(u128) -> u128) {
-        let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id)).expect("a request is queued");
+    /// Adds shards to the last queued request, if its purpose `matches`. `more` gets its present ones.
+    pub fn widen_last(&mut self, matches: impl FnOnce(&P) -> bool, more: impl FnOnce(u128) -> u128) {
+        let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id));
+        let Some(request) = request.filter(|request| matches(&request.purpose)) else { return };
         let bits = bits_of(&request.cores);
         request.cores = cores_in(bits | more(bits)).collect();
     }

@@ -7,7 +7,7 @@ use crate::base::ids::{BorrowId, ClientSlot, CoreId};
 use crate::base::simulation::{RarePath, Threshold};
 use crate::data::command::spec::flag;
 use crate::data::plane::Plane;
-use crate::data::plane::request::{Command, Flow, Request, Run};
+use crate::data::plane::request::{Flow, Request, Run};
 use crate::data::plane::scripts::job::LockedShards;
 use crate::data::plane::shard_lock::{GroupMember, Purpose, bits_of};
 use crate::slot::Slot;
@@ -69,29 +69,29 @@ impl Plane {
         &mut self,
         at: ClientSlot,
         cores: Vec<CoreId>,
-        command: Option<(&Command, Vec<Vec<u8>>)>,
+        command: Option<Vec<Vec<u8>>>,
         bump: &Bump,
     ) -> Flow {
-        let may_block = command.as_ref().is_some_and(|(command, _)| command.spec.is(flag::BLOCKING));
-        let (client, command) = (self.clients[at].reference, command.map(|(_, args)| args));
+        let client = self.clients[at].reference;
         let group = Purpose::Group(vec![GroupMember { client, command, input: 0 }]);
         if cores == [self.core()] {
             return self.lock_shards(cores, group, bump);
         }
         let id = self.cross_core.requests.start(cores, (group, self.cross_core.gate.enter()));
         self.cross_core.requests.send_later(id, true);
-        self.clients[at].hops.awaits_locks = !may_block && !self.clients[at].session.reply_mode.is_silent();
         Flow::Wait
     }
 
     /// If the client has just requested shards, adds those that the `rest` of its pipeline would lock.
     #[cold]
     pub(crate) fn lock_ahead(&mut self, at: ClientSlot, rest: &[Request<'_>], has_more: bool) {
-        if !self.clients[at].hops.awaits_locks || self.settings.cluster_enabled || rest.is_empty() {
+        if self.settings.cluster_enabled || rest.is_empty() {
             return;
         }
         let (owners, all, mut prefix) = (self.routes.owners(), self.options.cores as u32, Prefix::default());
-        self.cross_core.requests.widen_last(|mut wanted| {
+        let client = self.clients[at].reference;
+        let is_own = |(purpose, _): &(Purpose, _)| matches!(purpose, Purpose::Group(_)) && purpose.is_for(client);
+        self.cross_core.requests.widen_last(is_own, |mut wanted| {
             let mut used = wanted;
             for request in rest {
                 if wanted.count_ones() == all || !prefix.accepts(request) {
@@ -118,8 +118,9 @@ impl Plane {
         let mut served = Vec::with_capacity(group.len());
         self.cross_core.quiesce.set_running_group(true);
         for GroupMember { client, command, input } in group {
-            let Some(member) = self.clients.get_mut(client) else { continue };
-            member.hops.awaits_locks = false;
+            if self.clients.get(client).is_none() {
+                continue;
+            }
             self.begin_locked_command(cores, bump);
             let shards = || LockedShards { cores: cores.to_vec(), pass: None };
             let flow = match command {
