@@ -312,7 +312,7 @@ impl Plane {
                 return self.role.redirection().map_or(Ok(()), Err); // Otherwise it is paused.
             }
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
-            if self.role.state().replica && matches!(command.run, Run::Keyed(_) | Run::Script) {
+            if self.role.state().replica && reads_keys(command) {
                 self.replication.report_use(&mut self.outbox, self.now.mono_ns);
             }
         }
@@ -532,4 +532,10 @@ impl Plane {
 /// Returns the slot to which a command is confined. For scripts and transactions that is unknown.
 fn only_slot(request: &Request<'_>, command: &Command) -> Option<Slot> {
     request.key.filter(|_| matches!(command.run, Run::Keyed(_))).map(|key| key.slot)
+}
+
+/// Returns whether a command's reply depends on individual keys, unlike that of a monitoring command.
+fn reads_keys(command: &Command) -> bool {
+    matches!(command.run, Run::Keyed(_) | Run::Script)
+        || command.spec.is(flag::READONLY) && command.spec.full_name() != "dbsize"
 }

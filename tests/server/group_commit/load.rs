@@ -41,7 +41,8 @@ fn by_default_only_a_standby_batches_reads() {
     let primary = Node::start(&["--data-cores", "1", "--repl-diskless-sync-delay", "0"]);
     let follow =
         |node: &Node| Node::start(&["--data-cores", "2", "--replicaof", "127.0.0.1", &node.port().to_string()]);
-    for usage in ["GET a", "SUBSCRIBE news", "CLIENT TRACKING ON BCAST", "CONFIG SET batch-wait-us 0", "chain", "wait"]
+    for usage in
+        ["GET a", "SCAN 0", "SUBSCRIBE news", "CLIENT TRACKING ON BCAST", "CONFIG SET batch-wait-us 0", "chain", "wait"]
     {
         let replica = follow(&primary);
         let (mut monitoring, mut client, mut writer) = (replica.connect(), replica.connect(), primary.connect());
