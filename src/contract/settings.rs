@@ -279,6 +279,11 @@ impl Default for EncodingLimits {
 }
 
 impl Settings {
+    /// Returns whether `cluster-confine-scripts` is in effect.
+    pub fn confines_scripts(&self) -> bool {
+        self.cluster_enabled && self.cluster_confine_scripts
+    }
+
     /// Returns whether this is a cluster's node with one database, which refuses the others as Redis Cluster does.
     pub fn has_one_database_for_cluster(&self) -> bool {
         self.cluster_enabled && self.databases == 1

@@ -53,7 +53,7 @@ fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
     let tag_of = |core| {
         (0..)
             .map(|tag| format!("{{{tag}}}"))
-            .find(|tag| OwnerMap::even(3).of(Slot::of_key(tag.as_bytes())).0 == core)
+            .find(|tag| OwnerMap::new(3, true).of(Slot::of_key(tag.as_bytes())).0 == core)
             .unwrap()
     };
     // A core that runs a script reads no keyed commands, so at least one client must be on another.
@@ -62,4 +62,15 @@ fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
         clients.iter_mut().for_each(|client| client.send(&encode(&["EVAL", script, "1", &tag, "incr"])));
         eventually("the script has written", || node.log().contains(&format!("wrote {tag}")));
     }
+}
+
+#[test]
+fn a_transaction_keeps_the_setting_by_which_it_locked_its_shards() {
+    let node = Node::start_cluster(&["--data-cores", "3", "--cluster-confine-scripts", "yes"]);
+    let mut client = node.connect();
+    client.run("MULTI");
+    client.run("CONFIG SET cluster-confine-scripts no");
+    client.call(&["EVAL", OTHER_KEY, "1", "{a}"]);
+    assert!(client.run("EXEC").contains("the same slot"));
+    assert_eq!(client.call(&["EVAL", OTHER_KEY, "1", "{a}"]), ":0\r\n");
 }

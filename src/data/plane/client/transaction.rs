@@ -36,6 +36,8 @@ pub struct Transaction {
     pub interrupted: bool,
     /// The Unix time in milliseconds that all its commands see.
     pub began_ms: u64,
+    /// `cluster-confine-scripts` as of EXEC, which chose the shards by it.
+    pub(crate) confines_scripts: bool,
     /// The user captured at EXEC. Only the transaction itself can change it.
     pub user: Option<Arc<User>>,
     /// The conditions that rejected writes at EXEC. They also apply to its scripts.

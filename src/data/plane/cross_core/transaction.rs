@@ -113,6 +113,7 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let (cores, slot) = plane.cores_needed(at, request.bump).inspect_err(|_| plane.discard_transaction(at))?;
     let transaction = plane.clients[at].transaction();
+    transaction.confines_scripts = plane.settings.confines_scripts();
     (transaction.slot, transaction.exec_name) = (slot, plane.push.monitors.is_on().then(|| request.args[0].to_vec()));
     Ok(plane.lock_for_exec(at, cores, request.bump))
 }

@@ -2,24 +2,15 @@
 
 use crate::base::bytes::to_lower;
 use crate::base::limits;
-use crate::contract::settings::Settings;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::{Job, Reach};
 use crate::data::plane::scripts::runtime::Runtime;
 use crate::data::script::known::Known;
 use crate::data::script::reach::{avoids_whole_keyspace, keeps_to_keys};
-use crate::data::script::registration::Flags;
 use std::collections::HashSet;
 
 /// The least time between two log lines about scripts that left their slot.
 const LOG_INTERVAL_NS: u64 = 600_000_000_000;
-
-/// Returns whether `cluster-confine-scripts` applies to a script with these flags.
-pub(super) fn is_enforced(settings: &Settings, flags: impl FnOnce() -> Option<Flags>) -> bool {
-    settings.cluster_confine_scripts
-        && settings.cluster_enabled
-        && !flags().is_some_and(|flags| flags.any(Flags::ALLOW_CROSS_SLOT))
-}
 
 /// A bounded cache of script and function names. Losing an entry only costs time.
 #[derive(Default)]

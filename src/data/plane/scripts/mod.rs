@@ -28,6 +28,7 @@ use crate::data::plane::message::script::Change;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::Job;
 use crate::data::script::known::Known;
+use crate::data::script::registration::Flags;
 use crate::data::script::texts::Texts;
 use crate::resp::Error;
 use bumpalo::Bump;
@@ -117,7 +118,8 @@ impl Scripts {
     }
 
     fn is_confined_by_directive(&self, (command, args): CommandLine<'_>, settings: &Settings) -> bool {
-        confinement::is_enforced(settings, || self.runtime.declared_flags(args, command))
+        settings.confines_scripts()
+            && !self.runtime.declared_flags(args, command).is_some_and(|flags| flags.any(Flags::ALLOW_CROSS_SLOT))
     }
 
     /// Frees this core's part of a flushed script cache. A running script is unaffected.

@@ -24,10 +24,10 @@ use crate::data::plane::client::transaction::WriteChecks;
 use crate::data::plane::message::hop::HopBatch;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
+use crate::data::plane::scripts::debugger;
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
 use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::plane::scripts::runtime::Prepared;
-use crate::data::plane::scripts::{confinement, debugger};
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::stats::Stats;
@@ -228,7 +228,7 @@ impl Plane {
         let began_ns = self.now.mono_ns;
         let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
         let may_lock_late = self.options.cores > 1 && self.settings.cluster_enabled && !self.replication.applying;
-        let is_confined = confinement::is_enforced(&self.settings, || Some(flags));
+        let is_confined = self.confines(&call.caller) && !flags.any(Flags::ALLOW_CROSS_SLOT);
         let reach = if may_lock_late && !is_confined {
             self.scripts.confinement.initial_reach(name.bytes(), keys)
         } else {
@@ -280,6 +280,12 @@ impl Plane {
             self.scripts.job_mut().args = owned(call.args);
         }
         Ok(ended)
+    }
+
+    /// Returns `cluster-confine-scripts`. In a transaction, it dates from EXEC.
+    fn confines(&self, caller: &Caller) -> bool {
+        let transaction = caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
+        transaction.map_or(self.settings.confines_scripts(), |transaction| transaction.confines_scripts)
     }
 
     /// Returns one bit for each shard that a script starts with.
