@@ -234,6 +234,7 @@ fn delete_outdated_keys(fleet: &Fleet, node: Node) -> Result<(), String> {
             require(!reply.is_error(), || format!("{reply:?}"))?;
         }
         fleet.run(node, &format!("CLUSTER SETSLOT {slot} STABLE"))?;
+        fleet.run(node, "CLUSTER SAVECONFIG")?;
     }
     Ok(())
 }
