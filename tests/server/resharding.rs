@@ -352,6 +352,8 @@ fn the_keys_of_a_slot_that_is_lost_during_a_load_stay_deleted() {
     let (mut client, mut operator) = (loser.connect(), taker.connect());
     let slot = client.run("CLUSTER KEYSLOT {b}").int();
     (0..200).for_each(|number| ok(&mut client, &format!("SET {{b}}{number} value")));
+    client.run("BGREWRITEAOF");
+    eventually("the base has the keys", || loser.log().contains("rewrite finished successfully"));
     ok(&mut client, "CONFIG SET key-load-delay 15000");
     client.begin("DEBUG LOADAOF");
     eventually("the load has begun", || loser.log().contains("Reading RDB base file"));
