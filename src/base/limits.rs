@@ -373,8 +373,8 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 /// Nanoseconds a script thinks before others have their turn.
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
 
-/// Nanoseconds for which one client's pipeline continues under the shard locks of an earlier command.
-pub const LOCKED_PIPELINE_NS: u64 = 500_000;
+/// Nanoseconds that the clients of one lock request share to continue their pipelines under its locks.
+pub const LOCKED_PIPELINE_NS: u64 = 2_000_000;
 
 /// Turns for which a script waits for the write permit before it locks all shards instead.
 pub const PERMIT_TURNS: u32 = 200;

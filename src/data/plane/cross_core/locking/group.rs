@@ -117,7 +117,9 @@ impl Plane {
     pub(super) fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], bump: &Bump) {
         let mut served = Vec::with_capacity(group.len());
         self.cross_core.quiesce.set_running_group(true);
-        for GroupMember { client, command, input } in group {
+        self.read_clocks();
+        let end = self.now.mono_ns + Threshold::LockedPipelineNs.get() as u64;
+        for (left, GroupMember { client, command, input }) in (1..=group.len() as u64).rev().zip(group) {
             if self.clients.get(client).is_none() {
                 continue;
             }
@@ -128,7 +130,8 @@ impl Plane {
                 None => self.begin_transaction(client.index, cores, false, bump),
             };
             if flow == Flow::Done && input > 0 && self.may_continue_pipeline(client.index, cores) {
-                self.continue_pipeline(client.index, input, cores, bump);
+                let until = self.now.mono_ns + end.saturating_sub(self.now.mono_ns) / left;
+                self.continue_pipeline(client.index, input, until, cores, bump);
             }
             served.push((client, flow));
         }
@@ -154,10 +157,10 @@ impl Plane {
             && self.clients.at(at).is_some_and(|client| client.session.watches.is_empty())
     }
 
-    /// Executes commands from the first `input` buffered bytes, as long as the locked shards of `cores` cover them.
-    fn continue_pipeline(&mut self, at: ClientSlot, input: usize, cores: &[CoreId], bump: &Bump) {
+    /// Executes commands from the first `input` buffered bytes, `until` a time and as long as the locked shards of `cores` cover them.
+    fn continue_pipeline(&mut self, at: ClientSlot, input: usize, until: u64, cores: &[CoreId], bump: &Bump) {
         let (held, has_all, mut prefix) = (bits_of(cores), cores.len() == self.options.cores, Prefix::default());
-        let until = self.now.mono_ns + Threshold::LockedPipelineNs.get() as u64;
+
         self.cross_core.pipeline = Some((at, cores.into()));
         self.run_input_while(at, input, bump, |plane, request| {
             // MULTI can be rejected.
