@@ -142,15 +142,8 @@ impl Plane {
             self.output.unwanted.clear();
         }
         let caching = client.session.advance_caching(request.command);
-        let no_touch =
-            client.session.library().no_touch && request.command.is_some_and(|it| it.spec.full_name() != "touch");
-        if no_touch {
-            self.pause_access_clocks(true);
-        }
-        let flow = self.dispatch_in_order(at, request);
-        if no_touch {
-            self.pause_access_clocks(false);
-        }
+        let no_touch = client.session.library().no_touch;
+        let flow = self.with_no_touch(no_touch, request, |plane| plane.dispatch_in_order(at, request));
         self.remember_read(at, request);
         if matches!(flow, Flow::Retry(_)) {
             if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
@@ -423,10 +416,14 @@ impl Plane {
 
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
+        let no_touch = self.clients[at].session.library().no_touch;
+        let run = |plane: &mut Plane| {
+            plane.with_no_touch(no_touch, request, |plane| plane.execute_at_once(at, request, handler))
+        };
         match self.admit_again(at, request) {
             Err(error) => self.refuse(at, request, error),
-            _ if self.is_import_source(at) => self.ignoring_expiry(|plane| plane.execute_at_once(at, request, handler)),
-            _ => self.execute_at_once(at, request, handler),
+            _ if self.is_import_source(at) => self.ignoring_expiry(run),
+            _ => run(self),
         }
     }
 

@@ -65,3 +65,30 @@ fn an_earlier_reply_does_not_wait_for_a_multi_key_command() {
     client.send(&[encode(&["PING"]), encode(&["MSET", "a", "1", "b", "2"])].concat());
     assert_eq!(client.reply(), "+PONG\r\n");
 }
+
+#[test]
+fn no_touch_applies_to_commands_transactions_and_scripts_on_any_core() {
+    for cores in ["1", "5"] {
+        let node = Node::start(&[
+            "--data-cores",
+            cores,
+            "--maxmemory-policy",
+            "allkeys-lfu",
+            "--lfu-log-factor",
+            "0",
+            "--lfu-decay-time",
+            "0",
+        ]);
+        let mut client = node.connect();
+        let frequency = |client: &mut Client| client.run("OBJECT FREQ a").int();
+        pipeline(&mut client, &["MSET a 1 b 2", "CLIENT NO-TOUCH ON"]);
+        let before = frequency(&mut client);
+        pipeline(&mut client, &["MGET a b", "MGET a b", "PING", "MULTI", "GET a", "GET b", "EXEC"]);
+        // It runs for several time slices.
+        client.call(&["EVAL", "for i = 1, 2000000 do end return redis.call('get', 'a')", "0"]);
+        node.connect().run("GET a");
+        assert_eq!(frequency(&mut client), before + 1);
+        pipeline(&mut client, &["MULTI", "TOUCH a b", "EXEC"]);
+        assert_eq!(frequency(&mut client), before + 2);
+    }
+}

@@ -6,7 +6,7 @@ use crate::base::number::parse_i64;
 use crate::contract::ack_policy::AckPolicy;
 use crate::data::plane::Plane;
 use crate::data::plane::commands::connection::either;
-use crate::data::plane::request::{Done, Request, SessionHandler};
+use crate::data::plane::request::{Done, Request, Run, SessionHandler};
 use crate::resp::Error;
 
 /// Handlers of this file.
@@ -96,6 +96,27 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
+    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not count as an access. A script or transaction
+    /// applies this to each of its commands, because it can take its stores away between them.
+    #[inline(always)]
+    pub(crate) fn with_no_touch<R>(
+        &mut self,
+        no_touch: bool,
+        request: &Request<'_>,
+        work: impl FnOnce(&mut Plane) -> R,
+    ) -> R {
+        let pauses = no_touch
+            && request.command.is_some_and(|it| matches!(it.run, Run::Keyed(_)) && it.spec.full_name() != "touch");
+        if pauses {
+            self.pause_access_clocks(true);
+        }
+        let result = work(self);
+        if pauses {
+            self.pause_access_clocks(false);
+        }
+        result
+    }
+
     /// Pauses or resumes LRU and LFU updates in the held stores.
     pub(crate) fn pause_access_clocks(&mut self, paused: bool) {
         self.stores.iter_mut().for_each(|(_, store)| store.clock.pause(paused));

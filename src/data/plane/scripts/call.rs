@@ -82,7 +82,8 @@ impl Plane {
         let began = (self.options.clock)();
         let failed = match &command.run {
             Run::Keyed(handler) => {
-                let (reply, failed) = self.call_keyed(&request, command, *handler, proto, audience);
+                let call = |plane: &mut Plane| plane.call_keyed(&request, command, *handler, proto, audience);
+                let (reply, failed) = self.with_no_touch(self.scripts.job().slot_access.no_touch, &request, call);
                 self.count_script(command.id(), began, failed);
                 return Some(reply);
             }
