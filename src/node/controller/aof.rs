@@ -7,7 +7,7 @@
 
 pub(super) mod state;
 
-use super::{Controller, Phase, Requester, Then, seconds};
+use super::{Controller, Phase, Requester, Then, monotonic_seconds};
 use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
@@ -133,7 +133,7 @@ impl Controller {
         if !self.may_snapshot() || self.aof.facts().placing {
             return;
         }
-        if self.aof.facts().scheduled && self.replication.is_settled() && !self.aof.is_limited(seconds()) {
+        if self.aof.facts().scheduled && self.replication.is_settled() && !self.aof.is_limited(monotonic_seconds()) {
             log::info!("Background append only file rewriting started");
             return self.begin_save(Purpose::Rewrite, outgoing);
         }

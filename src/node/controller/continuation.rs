@@ -1,7 +1,7 @@
 //! Continuations: what the controller does when a barrier or a list of cluster actions completes.
 
 use super::slot_migration::{ExportStep, ImportStep};
-use super::{ClusterCall, Controller, Requester, now, seconds};
+use super::{ClusterCall, Controller, Requester, monotonic_seconds, now};
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
@@ -111,7 +111,7 @@ impl Controller {
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
             Then::Unwritten(number) => self.replication.log().disk().mark_written(number),
             Then::SavePoint => {
-                if !self.is_snapshotting() && self.rdb.reached_save_point(&self.config, sum, seconds()) {
+                if !self.is_snapshotting() && self.rdb.reached_save_point(&self.config, sum, monotonic_seconds()) {
                     self.begin_save(Purpose::Background, outgoing);
                 }
             }

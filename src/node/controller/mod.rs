@@ -531,6 +531,11 @@ fn seconds() -> u64 {
     now().unix_ms / 1000
 }
 
+/// For timers, which must not be extended when the wall clock is set back.
+fn monotonic_seconds() -> u64 {
+    now().mono_ms / 1000
+}
+
 fn parse_number<N: std::str::FromStr>(arg: &[u8]) -> Result<N, Error> {
     std::str::from_utf8(arg).ok().and_then(|text| text.parse().ok()).ok_or(Error::NotAnInteger)
 }

@@ -10,7 +10,7 @@ pub(super) mod header;
 pub(super) mod monitor;
 pub(super) mod state;
 
-use super::{Controller, FOR_SLOTS, Handled, Requester, now, seconds};
+use super::{Controller, FOR_SLOTS, Handled, Requester, monotonic_seconds, now};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::BusCommand;
@@ -126,7 +126,7 @@ impl Controller {
         }
         self.rdb.reply_to_flushall(outgoing);
         if has_save_points(&self.config) && self.may_snapshot() {
-            self.rdb.poll_save_points(seconds(), &mut self.cores, outgoing);
+            self.rdb.poll_save_points(monotonic_seconds(), &mut self.cores, outgoing);
         }
     }
 

@@ -44,7 +44,7 @@ pub struct AofState {
     /// The AOF's location now and after the running rewrite.
     names: Option<Names>,
     next_names: Option<Names>,
-    /// The rewrite backoff: its end in Unix seconds, and its length in minutes.
+    /// The rewrite backoff: its end in monotonic seconds, and its length in minutes.
     retry_at: u64,
     backoff: u64,
     configured: Option<(Fsync, bool, bool)>,

@@ -16,7 +16,7 @@ use crate::node::bulk_file::Policy;
 use crate::node::config::Config;
 use crate::node::config::value::Value;
 use crate::node::controller::rdb::header::header;
-use crate::node::controller::{FanOut, Requester, Then, seconds};
+use crate::node::controller::{FanOut, Requester, Then, monotonic_seconds, seconds};
 use crate::node::snapshot_file::{Destination, Format, SnapshotWriter, Written};
 use crate::replication::SnapshotFacts;
 use crate::resp::Error;
@@ -44,7 +44,8 @@ pub struct RdbState {
     /// Consecutive invalidated snapshots.
     restarts: u8,
     last: u64,
-    /// The last save attempt and the last save point check, in Unix seconds.
+    /// The last save, the last attempt and the last save point check, in monotonic seconds.
+    saved_at: u64,
     attempted_at: u64,
     checked_at: u64,
 }
@@ -97,7 +98,8 @@ impl Purpose {
 impl RdbState {
     pub fn new() -> RdbState {
         let facts = SaveFacts { last: seconds(), took: -1, ..SaveFacts::default() };
-        RdbState { facts, checked_at: facts.last, ..RdbState::default() }
+        let now = monotonic_seconds();
+        RdbState { facts, saved_at: now, checked_at: now, ..RdbState::default() }
     }
 
     pub fn current(&self) -> Option<&Save> {
@@ -201,7 +203,7 @@ impl RdbState {
 
     /// Returns whether the unsaved changes reach a save point, and logs it if so.
     pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> bool {
-        let (age, changes) = (now.saturating_sub(self.facts.last), changed.saturating_sub(self.facts.changed));
+        let (age, changes) = (now.saturating_sub(self.saved_at), changed.saturating_sub(self.facts.changed));
         let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
         let reached = |&(seconds, min_changes): &(i64, i64)| changes as i64 >= min_changes && age as i64 > seconds;
         let is_due = may_try && save_points(config).iter().any(reached);
@@ -215,10 +217,10 @@ impl RdbState {
     pub fn begin(&mut self, purpose: Purpose, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         debug_assert!(self.save.is_none());
         self.last += 1;
-        self.attempted_at = seconds();
+        self.attempted_at = monotonic_seconds();
         self.facts.begun += 1;
         let number = self.last | FOR_FILE;
-        self.save = Some(Save { number, purpose, began: self.attempted_at, missing: cores.count(), ..Save::default() });
+        self.save = Some(Save { number, purpose, began: seconds(), missing: cores.count(), ..Save::default() });
         cores.count_changes(Then::Save(number), outgoing);
         cores.count_keys(Then::Keys(number), outgoing);
     }
@@ -341,7 +343,7 @@ impl RdbState {
             return log::error!("The snapshot could not be saved: {error}");
         }
         log::info!("DB saved on disk");
-        self.facts.last = seconds();
+        (self.facts.last, self.saved_at) = (seconds(), monotonic_seconds());
         if save.purpose != Purpose::FlushAll {
             self.facts.changed = save.changed;
         }

@@ -11,7 +11,7 @@ use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::writer::{Incr, Task};
 use crate::node::config::Config;
 use crate::node::controller::rdb::state::Save;
-use crate::node::controller::seconds;
+use crate::node::controller::{monotonic_seconds, seconds};
 use crate::resp::Error;
 
 /// Consecutive failures before backoff starts, and its limit. Source: Redis 7.0 `aofRewriteLimited`.
@@ -46,7 +46,7 @@ impl AofState {
     pub fn mark_damaged(&mut self) {
         if self.state != State::Off {
             (self.damaged, self.facts.scheduled) = (true, true);
-            self.retry_at = self.retry_at.min(seconds() + URGENT_BACKOFF_SECS);
+            self.retry_at = self.retry_at.min(monotonic_seconds() + URGENT_BACKOFF_SECS);
         }
     }
 
@@ -133,7 +133,7 @@ impl AofState {
     pub fn check_auto_rewrite(&mut self, config: &Config) {
         let percentage: u64 = config.number("auto-aof-rewrite-percentage");
         let min_size: u64 = config.number("auto-aof-rewrite-min-size");
-        let (facts, now) = (self.facts(), seconds());
+        let (facts, now) = (self.facts(), monotonic_seconds());
         let grown = (facts.current * 100 / facts.base.max(1)).saturating_sub(100);
         let due = self.state == State::On && percentage > 0 && facts.current > min_size && grown >= percentage;
         let must_move = self.must_move(config);
