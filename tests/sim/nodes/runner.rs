@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 /// The seeds of a run without `SIM_FIRST` and `SIM_MINUTES`. They were picked to reach every rare path.
-const FIXED_SEEDS: &[u64] = &[710_090, 710_119, 710_082, 710_053, 710_012, 710_155];
+const FIXED_SEEDS: &[u64] = &[770_104, 770_024, 770_075, 770_052, 770_141, 770_117, 770_015, 760_064];
 /// Code changes alter what a seed reaches, so up to this many more run until every path was reached.
 const EXTRA_SEEDS: u64 = 100;
 /// Short ones, because each runs three times.
-const DETERMINISM_SEEDS: [u64; 2] = [710_116, 710_155];
+const DETERMINISM_SEEDS: [u64; 2] = [770_015, 770_020];
 /// A seed that needs more CPU time is in a livelock.
 const CPU_SECONDS: u64 = 300;
 /// A run stops after so many failures.
