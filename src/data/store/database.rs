@@ -217,11 +217,6 @@ impl Database {
 
     /// Any entry, each with the same probability.
     pub fn random(&self, memory: &[u8], random: &mut Random) -> Option<u32> {
-        self.begin_draw(memory, random)?.finish(memory, random)
-    }
-
-    /// The first half of [`random`](Self::random), which prefetches what the second reads.
-    pub(super) fn begin_draw(&self, memory: &[u8], random: &mut Random) -> Option<Draw> {
         if self.len == 0 {
             return None;
         }
@@ -230,38 +225,17 @@ impl Database {
         let (blocks, _) = self.groups.as_chunks::<16>();
         let block = blocks.iter().position(|groups| holds(&mut rank, groups.iter().sum::<u32>() as usize))?;
         let group = block * 16 + blocks[block].iter().position(|&keys| holds(&mut rank, keys as usize))?;
-        let mut tables = self.tables[group * GROUP..][..GROUP].iter();
-        let slot = group * GROUP + tables.position(|table| holds(&mut rank, table.len()))?;
-        let table = match self.tables[slot] {
-            whole if whole.parts().is_none() => whole,
-            _ => self.slot_tables(slot, 0).find(|(_, table)| holds(&mut rank, table.len()))?.1,
-        };
-        let line = (table.lines() > COUNTED_LINES).then(|| random.index(table.lines()));
-        line.map_or(0..table.lines(), |line| line..line + 1).for_each(|line| table.prefetch_line(memory, line));
-        Some(Draw { table, rank, line })
-    }
-}
-
-/// In a table with more lines, a random entry is found by trying places instead of by counting.
-const COUNTED_LINES: usize = 4;
-
-/// The table of a random entry. Valid until the database changes.
-pub(super) struct Draw {
-    table: SlotTable,
-    rank: usize,
-    /// The line to try first.
-    line: Option<usize>,
-}
-
-impl Draw {
-    pub fn finish(self, memory: &[u8], random: &mut Random) -> Option<u32> {
-        let Some(mut line) = self.line else { return self.table.iter(memory).nth(self.rank) };
+        let slot = (group * GROUP..).take(GROUP).find(|&slot| holds(&mut rank, self.slot_len(slot)))?;
+        let (_, table) = self.slot_tables(slot, 0).find(|(_, table)| holds(&mut rank, table.len()))?;
+        if table.lines() <= 2 {
+            return table.iter(memory).nth(rank);
+        }
         loop {
             // Tables are never nearly empty, so this ends soon.
-            if let Some((_, handle)) = self.table.in_line(memory, line).nth(random.index(PLACES)) {
+            let (line, index) = (random.index(table.lines()), random.index(PLACES));
+            if let Some((_, handle)) = table.in_line(memory, line).find(|&(at, _)| at == index) {
                 return Some(handle);
             }
-            line = random.index(self.table.lines());
         }
     }
 }

@@ -3,17 +3,12 @@
 //! A [`Rank`] compares the victims of different stores, so that several cores evict what one would.
 
 use super::Store;
-use super::cells::arena::offset;
 use super::table::PLACES;
 use crate::base::ids::Db;
-use crate::base::prefetch::prefetch;
 use crate::contract::settings::EvictionPolicy;
-use arrayvec::ArrayVec;
 
 /// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
 const POOL: usize = 16;
-
-const DRAWN_TOGETHER: usize = 10;
 
 /// The turnover of evicting as many keys as the store has.
 const FULL_TURNOVER: u64 = 1 << 32;
@@ -154,30 +149,13 @@ impl Store {
 
     /// Offers random keys of a database to the pool.
     fn sample(&mut self, db: Db, samples: usize, now: u64) {
-        let mut left = if self.databases[db.index()].len() == 0 { 0 } else { samples };
-        while left > 0 {
-            let count = left.min(DRAWN_TOGETHER);
-            left -= count;
-            for handle in self.draw_many(db, count) {
-                if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
-                    let key = self.hasher.key(self.key_of(self.handle(handle)));
-                    self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
-                }
+        for _ in 0..if self.databases[db.index()].len() == 0 { 0 } else { samples } {
+            let Some(handle) = self.draw(db, needs_deadline(self.pool.policy)) else { break };
+            if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
+                let key = self.hasher.key(self.key_of(self.handle(handle)));
+                self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
             }
         }
-    }
-
-    /// Returns up to `count` independent samples. They are drawn in stages, so that their cache misses overlap.
-    fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, DRAWN_TOGETHER> {
-        let is_volatile = needs_deadline(self.pool.policy);
-        if is_volatile || self.hidden.is_some() {
-            return (0..count).map_while(|_| self.draw(db, is_volatile)).collect();
-        }
-        let (database, memory, random) = (&self.databases[db.index()], self.arena.memory(), &mut self.random);
-        let draws: ArrayVec<_, DRAWN_TOGETHER> =
-            (0..count).map_while(|_| database.begin_draw(memory, random)).collect();
-        let handles = draws.into_iter().filter_map(|draw| draw.finish(memory, random));
-        handles.inspect(|handle| prefetch(&memory[offset(*handle)])).collect()
     }
 
     /// Returns [`Rank::warmth`] of an entry that the pool's policy may evict.

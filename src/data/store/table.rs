@@ -323,10 +323,6 @@ impl SlotTable {
         release(arena, old.at, old.lines());
     }
 
-    pub(super) fn prefetch_line(&self, memory: &[u8], line: usize) {
-        prefetch(&self.all(memory)[line]);
-    }
-
     fn prefetch_entries(&self, memory: &[u8], line: usize) {
         if line < self.lines() {
             self.in_line(memory, line).for_each(|(_, handle)| prefetch(&memory[offset(handle)]));
