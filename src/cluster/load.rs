@@ -88,25 +88,39 @@ impl View {
     }
 
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>) {
+        let (mut foreign, mut unassigned) = (SlotSet::default(), SlotSet::default());
         for slot in populated {
-            let number = slot.number();
             match self.slots.phase(slot, self.me) {
                 Phase::Remote(owner) => {
-                    log::warn!(
-                        "I have keys for slot {number}, but the slot is assigned to another node. \
-                         Setting it to importing state."
-                    );
+                    foreign.insert(slot);
                     self.slots.open(slot, Direction::Importing, owner);
                 }
                 Phase::Unassigned => {
-                    log::warn!("I have keys for unassigned slot {number}. Taking responsibility for it.");
+                    unassigned.insert(slot);
                     self.assign(slot, self.me);
                 }
                 _ => continue,
             }
             self.pending.config_changed();
         }
+        for slots in name_ranges(&foreign) {
+            log::warn!(
+                "I have keys for slot {slots}, but the slot is assigned to another node. Setting it to importing state."
+            );
+        }
+        for slots in name_ranges(&unassigned) {
+            log::warn!("I have keys for unassigned slot {slots}. Taking responsibility for it.");
+        }
     }
+}
+
+/// Lists the slots in a few lines. One line per slot would overflow the log's queue.
+fn name_ranges(slots: &SlotSet) -> Vec<String> {
+    let name = |(first, last): &(Slot, Slot)| match first == last {
+        true => first.number().to_string(),
+        false => format!("{}-{}", first.number(), last.number()),
+    };
+    slots.ranges().chunks(64).map(|ranges| Vec::from_iter(ranges.iter().map(name)).join(", ")).collect()
 }
 
 /// Loads all listed or referenced nodes. Forward references are allowed.
@@ -195,4 +209,15 @@ fn find_or_insert(nodes: &mut NodeTable, id: NodeId) -> Result<NodeIx, Corrupt> 
 
 fn insert(nodes: &mut NodeTable, node: Node) -> Result<NodeIx, Corrupt> {
     nodes.insert(node).map_err(|_| Corrupt::file(Problem::TooManyNodes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adopted_slots_take_few_log_lines() {
+        assert_eq!(name_ranges(&Slot::all().filter(|slot| slot.number() != 1).collect()), ["0, 2-16383"]);
+        assert_eq!(name_ranges(&Slot::all().step_by(2).collect()).len(), 128);
+    }
 }
