@@ -55,7 +55,16 @@ pub struct OwnerMap {
 impl OwnerMap {
     /// The map of a node with `cores` data cores, which have ports of their own or not.
     pub fn new(cores: usize, core_ports: bool) -> OwnerMap {
-        OwnerMap::dealt(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE })
+        let mut map = OwnerMap::dealt(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE });
+        // With a multiple of four cores, the owner depends directly on two bits of the CRC that are correlated for numbered
+        // hash tags: some cores would get 45% more than their share. Other nodes compute the owners of core ports.
+        if !core_ports && cores.is_multiple_of(4) {
+            for (round, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(cores * STRIPE)) {
+                let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+                owners.rotate_left((mix(mix(round)) >> 32) as usize * 2 % cores * STRIPE);
+            }
+        }
+        map
     }
 
     /// All slots in as many ranges of nearly the same size as there are cores.
@@ -130,6 +139,16 @@ mod tests {
     /// Returns how many of these slots each core owns.
     fn shares(map: &OwnerMap, slots: Range<usize>) -> Vec<usize> {
         map.cores().map(|core| slots.clone().filter(|&slot| map.owners[slot] == core.0).count()).collect()
+    }
+
+    #[test]
+    fn numbered_hash_tags_spread_evenly() {
+        for cores in 2..=12 {
+            let (map, mut tags) = (OwnerMap::new(cores, false), vec![0; cores]);
+            (0..1000).for_each(|tag| tags[map.of(Slot::of_key(format!("q:{tag}").as_bytes())).index()] += 1);
+            assert!(tags.iter().all(|count| count * cores < 1300), "{tags:?}");
+            assert!(shares(&map, 100..300).iter().all(|share| share.abs_diff(200 / cores) <= 2 * STRIPE));
+        }
     }
 
     #[test]
