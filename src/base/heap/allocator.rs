@@ -107,11 +107,20 @@ pub fn stats() -> HeapStats {
 
     let arenas = tikv_jemalloc_ctl::epoch::advance().and_then(|_| tikv_jemalloc_ctl::arenas::narenas::read());
     let dirty = read("stats.arenas.4096.pdirty\0".into()) * read("arenas.page\0".into());
+    let [slabs_of, regions_of] = ["curslabs", "curregs"].map(|name| {
+        let mut mib = [0; 6];
+        let is_known = raw::name_to_mib(format!("stats.arenas.4096.bins.0.{name}\0").as_bytes(), &mut mib).is_ok();
+        move |arena: u32, bin: usize| {
+            let mib = [mib[0], mib[1], arena as usize, mib[3], bin, mib[5]];
+            // SAFETY: both statistics are of type `size_t`.
+            if is_known { unsafe { raw::read_mib::<usize>(&mib) }.unwrap_or(0) as u64 } else { 0 }
+        }
+    });
     let mut fragmented = 0;
     for arena in (0..arenas.unwrap_or(0)).filter(|arena| read(format!("stats.arenas.{arena}.pactive\0")) > 0) {
         for (bin, (regions, bytes)) in BINS.iter().enumerate() {
-            if let slabs @ 2.. = read(format!("stats.arenas.{arena}.bins.{bin}.curslabs\0")) {
-                let needed = read(format!("stats.arenas.{arena}.bins.{bin}.curregs\0")).div_ceil(*regions);
+            if let slabs @ 2.. = slabs_of(arena, bin) {
+                let needed = regions_of(arena, bin).div_ceil(*regions);
                 fragmented += slabs.saturating_sub(needed) * bytes;
             }
         }

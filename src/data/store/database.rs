@@ -217,6 +217,37 @@ impl Database {
 
     /// Any entry, each with the same probability.
     pub fn random(&self, memory: &[u8], random: &mut Random) -> Option<u32> {
+        let mut entry = None;
+        self.random_run(memory, random, 1, |handle| entry = Some(handle));
+        entry
+    }
+
+    /// Visits `count` consecutive entries from a random one on, wrapping around. All entries are equally likely to be among them.
+    pub(super) fn random_run(&self, memory: &[u8], random: &mut Random, count: usize, mut visit: impl FnMut(u32)) {
+        let Some((mut slot, mut share, mut line, mut skipped)) = self.random_position(memory, random) else { return };
+        let mut left = count.min(self.len);
+        while left > 0 {
+            for (_, table) in self.slot_tables(slot, std::mem::take(&mut share)) {
+                for line in std::mem::take(&mut line)..table.lines() {
+                    for (_, handle) in table.in_line(memory, line) {
+                        if skipped > 0 {
+                            skipped -= 1;
+                            continue;
+                        }
+                        visit(handle);
+                        left -= 1;
+                        if left == 0 {
+                            return;
+                        }
+                    }
+                }
+            }
+            slot = self.next_slot(slot + 1).or_else(|| self.next_slot(0)).expect("the database has keys");
+        }
+    }
+
+    /// Returns the slot and the share of a random entry's table, a line of it, and how many entries after that line's start it is.
+    fn random_position(&self, memory: &[u8], random: &mut Random) -> Option<(usize, u16, usize, usize)> {
         if self.len == 0 {
             return None;
         }
@@ -226,15 +257,15 @@ impl Database {
         let block = blocks.iter().position(|groups| holds(&mut rank, groups.iter().sum::<u32>() as usize))?;
         let group = block * 16 + blocks[block].iter().position(|&keys| holds(&mut rank, keys as usize))?;
         let slot = (group * GROUP..).take(GROUP).find(|&slot| holds(&mut rank, self.slot_len(slot)))?;
-        let (_, table) = self.slot_tables(slot, 0).find(|(_, table)| holds(&mut rank, table.len()))?;
+        let (share, table) = self.slot_tables(slot, 0).find(|(_, table)| holds(&mut rank, table.len()))?;
         if table.lines() <= 2 {
-            return table.iter(memory).nth(rank);
+            return Some((slot, share, 0, rank));
         }
         loop {
             // Tables are never nearly empty, so this ends soon.
             let (line, index) = (random.index(table.lines()), random.index(PLACES));
-            if let Some((_, handle)) = table.in_line(memory, line).find(|&(at, _)| at == index) {
-                return Some(handle);
+            if let Some(rank) = table.in_line(memory, line).position(|(at, _)| at == index) {
+                return Some((slot, share, line, rank));
             }
         }
     }

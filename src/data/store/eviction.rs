@@ -3,12 +3,18 @@
 //! A [`Rank`] compares the victims of different stores, so that several cores evict what one would.
 
 use super::Store;
+use super::cells::arena::offset;
 use super::table::PLACES;
 use crate::base::ids::Db;
+use crate::base::prefetch::prefetch;
 use crate::contract::settings::EvictionPolicy;
+use arrayvec::ArrayVec;
 
 /// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
 const POOL: usize = 16;
+
+/// The most samples that are neighbours.
+const RUN: usize = 5;
 
 /// The turnover of evicting as many keys as the store has.
 const FULL_TURNOVER: u64 = 1 << 32;
@@ -149,13 +155,26 @@ impl Store {
 
     /// Offers random keys of a database to the pool.
     fn sample(&mut self, db: Db, samples: usize, now: u64) {
-        for _ in 0..if self.databases[db.index()].len() == 0 { 0 } else { samples } {
-            let Some(handle) = self.draw(db, needs_deadline(self.pool.policy)) else { break };
-            if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
-                let key = self.hasher.key(self.key_of(self.handle(handle)));
-                self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
+        for first in (0..if self.databases[db.index()].len() == 0 { 0 } else { samples }).step_by(RUN) {
+            for handle in self.draw_many(db, RUN.min(samples - first)) {
+                if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
+                    let key = self.hasher.key(self.key_of(self.handle(handle)));
+                    self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
+                }
             }
         }
+    }
+
+    /// Returns up to `count` samples, and prefetches them. Neighbours in a table are much cheaper than independent keys.
+    fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, RUN> {
+        let (is_volatile, mut handles) = (needs_deadline(self.pool.policy), ArrayVec::new());
+        if is_volatile || self.hidden.is_some() {
+            handles.extend((0..count).map_while(|_| self.draw(db, is_volatile)));
+        } else {
+            self.databases[db.index()].random_run(self.arena.memory(), &mut self.random, count, |it| handles.push(it));
+        }
+        handles.iter().for_each(|handle| prefetch(&self.arena.memory()[offset(*handle)]));
+        handles
     }
 
     /// Returns [`Rank::warmth`] of an entry that the pool's policy may evict.
@@ -207,6 +226,21 @@ mod tests {
     use super::super::model_tests::store;
     use super::super::{AccessClock, Deadline, Uses};
     use super::*;
+
+    #[test]
+    fn samples_are_uniform_across_small_and_divided_slots() {
+        let (mut store, hasher) = store(1);
+        for number in 0..12_000 {
+            let key = format!("{}{number}", if number < 2000 { "" } else { "{a}" });
+            store.set_string(Db(0), &hasher.key(key.as_bytes()), b"", Deadline::Clear, 0);
+        }
+        let mut drawn = Vec::from_iter((0..60_000).flat_map(|_| store.draw_many(Db(0), RUN)));
+        let tagged = drawn.iter().filter(|handle| store.key_of(store.handle(**handle))[0] == b'{').count();
+        assert!(tagged.abs_diff(250_000) < 3000, "{tagged}");
+        drawn.sort_unstable();
+        drawn.dedup();
+        assert_eq!(drawn.len(), 12_000);
+    }
 
     #[test]
     fn the_least_recently_used_go_first() {
