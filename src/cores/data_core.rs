@@ -209,6 +209,7 @@ impl DataCore {
         if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
             // These clients have already waited for one step of background work.
             self.send_in_mid_turn()?;
+            self.plane.continue_turn(started);
         }
         more |= self.cron(started);
         self.serve_links();

@@ -108,6 +108,8 @@ struct Cycle {
     credit_ns: i64,
     spent_ns: u64,
     started_at: u64,
+    /// The part of this turn that preceded the last reading of the clock.
+    earlier_ns: u64,
 }
 
 /// One core's defragmentation schedule.
@@ -199,6 +201,11 @@ impl Defragmenter {
         }
     }
 
+    /// Records that this turn began `busy_ns` before the time that the next [`step`](Self::step) is given.
+    pub fn extend_turn(&mut self, busy_ns: u64) {
+        self.cycle.iter_mut().for_each(|cycle| cycle.earlier_ns = busy_ns);
+    }
+
     /// Works for a time in proportion to the turn, which began at `turn_started`. Returns [`wants_time`](Self::wants_time).
     pub fn step(&mut self, store: &mut Store, settings: &Settings, turn_started: u64, clock: fn() -> u64) -> bool {
         let Some(cycle) = &mut self.cycle else { return false };
@@ -207,7 +214,8 @@ impl Defragmenter {
             None => (cycle.effort, settings.defrag.step_us * 1000),
         };
         let started = clock();
-        let length = (started.saturating_sub(turn_started) * effort / (100 - effort)).max(MIN_STEP_NS).min(longest);
+        let turn_ns = started.saturating_sub(turn_started) + std::mem::take(&mut cycle.earlier_ns);
+        let length = (turn_ns * effort / (100 - effort)).max(MIN_STEP_NS).min(longest);
         for _ in 0..MAX_UNITS_PER_STEP {
             if let Some(pass) = cycle.arena.take_if(|pass| !store.defrag_arena(&mut pass.cursor)) {
                 if store.stats.defrag.hits == pass.hits_before {

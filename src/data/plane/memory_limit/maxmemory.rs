@@ -95,6 +95,11 @@ impl Plane {
         self.memory.evictor.is_waiting()
     }
 
+    /// Makes the time since `started` count toward the defragmenter's share of this turn, after the clocks were read again.
+    pub fn continue_turn(&mut self, started: u64) {
+        self.memory.defragmenter.extend_turn(self.now.mono_ns.saturating_sub(started));
+    }
+
     /// Runs the defragmenter on this core's store, which must be present. Returns whether it wants another turn at once.
     #[inline]
     pub(crate) fn defragment(&mut self) -> bool {
