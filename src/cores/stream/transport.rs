@@ -1,5 +1,6 @@
 //! A socket with optional TLS, which one thread reads and another writes. Only the `wait_for_*` methods block.
 
+use crate::base::limits::LINK_OUTPUT;
 use crate::base::lock::lock;
 use crate::cores::wake::WakeSocket;
 use crate::replication::stream::MAX_CHUNKS;
@@ -22,12 +23,14 @@ const RECORD: usize = 16 * 1024;
 pub struct Transport {
     socket: Socket,
     session: Option<Mutex<Session>>,
+    /// The last encrypted output. Its buffer is reused once it is sent.
+    sealed: Mutex<Bytes>,
 }
 
 impl Transport {
     /// Wraps a socket. A TLS `session` has completed its handshake.
     pub fn new(socket: Socket, session: Option<Session>) -> Transport {
-        Transport { socket, session: session.map(Mutex::new) }
+        Transport { socket, session: session.map(Mutex::new), sealed: Mutex::default() }
     }
 
     /// Returns the socket.
@@ -45,13 +48,17 @@ impl Transport {
     pub(super) fn seal(&self, chunks: &mut VecDeque<Bytes>) -> io::Result<()> {
         let Some(session) = &self.session else { return Ok(()) };
         let size: usize = chunks.iter().map(Bytes::len).sum();
-        let (mut wire, mut plain) = (Vec::with_capacity(size + size / 32 + 128), Vec::new());
+        let (mut wire, mut plain) = (Vec::from(std::mem::take(&mut *lock(&self.sealed))), Vec::new());
+        wire.clear();
+        wire.reserve(size + size / 32 + 128);
         // The lock is per record, because the bus core needs it to read acknowledgements.
         let mut encrypt = |plain: &[u8]| lock(session).send_into(plain, &mut wire).map_err(io::Error::other);
         while let Some(mut chunk) = chunks.pop_front() {
             while !chunk.is_empty() {
-                let part = chunk.split_to(chunk.len().min(RECORD - plain.len()));
-                let is_full = plain.len() + part.len() == RECORD || chunk.is_empty() && chunks.is_empty();
+                let part =
+                    chunk.split_to(chunk.len().min(if plain.is_empty() { RECORD } else { RECORD / 4 - plain.len() }));
+                // A short record costs less than copying a large part.
+                let is_full = plain.len() + part.len() >= RECORD / 4 || chunk.is_empty() && chunks.is_empty();
                 if is_full && plain.is_empty() {
                     encrypt(&part)?;
                     continue;
@@ -64,7 +71,11 @@ impl Transport {
             }
         }
         debug_assert!(plain.is_empty(), "no chunk is empty");
+        let is_kept = wire.capacity() <= 4 * LINK_OUTPUT;
         chunks.push_back(wire.into());
+        if is_kept {
+            *lock(&self.sealed) = chunks[0].clone();
+        }
         Ok(())
     }
 
