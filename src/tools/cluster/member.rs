@@ -1,18 +1,17 @@
 //! A connection to one node of a Redis, Valkey or coreslot cluster.
 
+use super::Result;
 use super::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
-use super::{Result, option, switch};
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use crate::tls::ClientOptions;
-use clap::{Arg, ArgMatches};
+pub(super) use crate::tools::access::Access;
+use clap::ArgMatches;
 use std::cell::RefCell;
 use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const LOADING_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub type Request = Vec<Vec<u8>>;
@@ -22,42 +21,7 @@ pub fn request(line: &str) -> Request {
     line.split_whitespace().map(Into::into).collect()
 }
 
-/// The credentials for all nodes.
-#[derive(Clone)]
-pub struct Access {
-    login: Option<Request>,
-    tls: Option<ClientOptions>,
-}
-
 impl Access {
-    pub fn arguments() -> [Arg; 9] {
-        [
-            option("pass", "PASSWORD", "The password [default: $REDISCLI_AUTH]").short('a'),
-            option("user", "NAME", "The ACL user"),
-            switch("tls", "Connect with TLS"),
-            option("cert", "FILE", "The client certificate"),
-            option("key", "FILE", "Its private key"),
-            option("cacert", "FILE", "The CA certificate that verifies the nodes"),
-            option("cacertdir", "DIR", "A directory of CA certificates"),
-            option("sni", "HOST", "The TLS server name"),
-            switch("insecure", "Do not verify the nodes' certificates"),
-        ]
-    }
-
-    pub fn from_options(options: &ArgMatches) -> Access {
-        let text = |name: &str| options.get_one::<String>(name).cloned();
-        let password = text("pass").or_else(|| std::env::var("REDISCLI_AUTH").ok()).filter(|text| !text.is_empty());
-        let login = password.map(|password| [Some("AUTH".into()), text("user"), Some(password)]);
-        let [cert, key, ca_file, ca_dir] =
-            ["cert", "key", "cacert", "cacertdir"].map(|name| text(name).map(Into::into));
-        let tls =
-            ClientOptions { cert, key, ca_file, ca_dir, sni: text("sni"), insecure: options.get_flag("insecure") };
-        Access {
-            login: login.map(|arguments| arguments.into_iter().flatten().map(String::into_bytes).collect()),
-            tls: options.get_flag("tls").then_some(tls),
-        }
-    }
-
     /// Connects to the nodes that an option lists.
     pub fn members(&self, options: &ArgMatches, name: &str) -> Result<Vec<Member>> {
         let mut members: Vec<Member> = Vec::new();
@@ -88,22 +52,6 @@ impl Access {
             return Err(format!("{address} is not a cluster node: start it with cluster-enabled yes"));
         }
         Ok(Member { id: member.call("CLUSTER MYID")?.text(), ..member })
-    }
-
-    fn connect(&self, address: &str) -> Result<SimpleClient> {
-        let mut client =
-            SimpleClient::connect(address, TIMEOUT).map_err(|error| format!("cannot connect to {address}: {error}"))?;
-        let explain = |error| format!("{address}: {error}. Check whether that port uses TLS (--tls, --cacert, --cert)");
-        if let Some(tls) = &self.tls {
-            client.start_tls(tls).map_err(explain)?;
-        }
-        let greeting: Vec<Request> = self.login.iter().cloned().chain([request("READONLY")]).collect();
-        match client.pipeline(&greeting).map_err(explain)?.remove(0) {
-            Reply::Error(error) if self.login.is_some() || error.starts_with("NOAUTH") => {
-                Err(format!("{address}: {error} Check --user, and --pass or $REDISCLI_AUTH"))
-            }
-            _ => Ok(client),
-        }
     }
 }
 

@@ -9,8 +9,9 @@ mod move_in;
 mod progress;
 mod rebalance;
 
+use super::access::{option, switch};
 use crate::base::escape;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use member::Access;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -48,14 +49,6 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn switch(name: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
-}
-
-fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
-    Arg::new(name).long(name).value_name(value).help(help)
 }
 
 fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg {
