@@ -17,6 +17,7 @@ pub mod nodes_file;
 pub mod open_files;
 pub mod pid_file;
 pub mod pinning;
+pub mod placement;
 mod progress;
 pub mod resolver;
 pub mod saver;
