@@ -7,6 +7,7 @@ pub mod config;
 pub mod controller;
 pub mod folder;
 pub mod greeting;
+pub mod health;
 pub mod http;
 pub mod listeners;
 mod load;

@@ -1,0 +1,102 @@
+//! Rules about settings, users and versions that differ between nodes.
+
+use super::Severity::Warning;
+use super::report::{Node, Report};
+use super::{Finding, cli, list, shell_word};
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// `maxmemory` can be a percentage of RAM, which varies a little between equal machines.
+const MAXMEMORY_TOLERANCE: f64 = 0.95;
+
+/// Nodes by value, with the most common value first.
+type Groups<'a, T> = Vec<(T, Vec<&'a Node>)>;
+
+pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
+    let reports = || nodes.iter().filter_map(|node| node.report());
+    let settings = BTreeSet::from_iter(reports().flat_map(|report| report.settings.keys()));
+    let users = BTreeSet::from_iter(reports().flat_map(|report| &report.users).flat_map(|users| users.keys()));
+    let versions = group(nodes, |report| Some(report.version()));
+    let mut findings = Vec::from_iter(settings.into_iter().filter_map(|name| setting(nodes, name)));
+    findings.extend(masterauth(nodes));
+    findings.extend(nodes.iter().filter_map(|replica| maxmemory(nodes, replica)));
+    findings.extend(users.into_iter().filter_map(|name| user(nodes, &versions, name)));
+    findings.extend(minority(&versions).map(|others| {
+        let entry = shell_word(&versions[0].1[0].address);
+        let fix = format!("upgrade the older nodes one at a time, or: coreslot cluster replace {entry} OLD NEW");
+        Finding::new(Warning, "versions", &others, format!("versions differ: {}", describe(&versions)), fix)
+    }));
+    findings
+}
+
+/// Groups the nodes for which `value` is known.
+fn group<'a, T: PartialEq>(nodes: &[&'a Node], value: impl Fn(&Report) -> Option<T>) -> Groups<'a, T> {
+    let mut groups: Groups<'a, T> = Vec::new();
+    for (value, node) in nodes.iter().filter_map(|node| Some((value(node.report()?)?, *node))) {
+        match groups.iter_mut().find(|(known, _)| *known == value) {
+            Some((_, members)) => members.push(node),
+            None => groups.push((value, vec![node])),
+        }
+    }
+    groups.sort_by_key(|(_, members)| Reverse(members.len()));
+    groups
+}
+
+/// Returns the nodes outside the largest group, if there are any.
+fn minority<'a, T>(groups: &Groups<'a, T>) -> Option<Vec<&'a Node>> {
+    (groups.len() > 1).then(|| groups[1..].iter().flat_map(|(_, members)| members).copied().collect())
+}
+
+/// Returns the nodes that lack something that others have.
+fn lacking<'a>(nodes: &[&'a Node], has: impl Fn(&Report) -> Option<bool>) -> Option<Vec<&'a Node>> {
+    let groups = Some(group(nodes, has)).filter(|groups| groups.len() > 1)?;
+    groups.into_iter().find(|(has, _)| !has).map(|(_, members)| members)
+}
+
+fn describe(groups: &Groups<'_, String>) -> String {
+    list(&Vec::from_iter(groups.iter().map(|(value, members)| format!("{value} ({})", list(members)))))
+}
+
+fn setting(nodes: &[&Node], name: &str) -> Option<Finding> {
+    let groups = group(nodes, |report| report.settings.get(name).map(|value| shell_word(value)));
+    let (others, usual) = (minority(&groups)?, &groups[0].0);
+    let fix = match name {
+        "cluster-databases" => format!("restart the nodes with one value, such as: --{name} {usual}"),
+        _ => format!("use one value everywhere, such as: {}", cli(others[0], &format!("config set {name} {usual}"))),
+    };
+    Some(Finding::new(Warning, "settings", &others, format!("{name} differs: {}", describe(&groups)), fix))
+}
+
+fn masterauth(nodes: &[&Node]) -> Option<Finding> {
+    let missing = lacking(nodes, |report| report.has_masterauth)?;
+    let problem = format!("masterauth is missing on {}, and any node can become a replica", list(&missing));
+    Some(Finding::new(Warning, "settings", &missing, problem, cli(missing[0], "config set masterauth PASSWORD")))
+}
+
+/// Shards may differ in size, but a replica must have room for its primary's data.
+fn maxmemory(nodes: &[&Node], replica: &Node) -> Option<Finding> {
+    let primary = nodes.iter().find(|node| Some(&node.id) == replica.primary.as_ref())?;
+    let (own, needed) = (replica.report()?.info.number("maxmemory"), primary.report()?.info.number("maxmemory"));
+    (own > 0.0 && (needed == 0.0 || own < MAXMEMORY_TOLERANCE * needed)).then(|| {
+        let problem = format!("replica {replica} has a lower maxmemory than its primary {primary}");
+        Finding::new(Warning, "settings", &[replica], problem, cli(replica, &format!("config set maxmemory {needed}")))
+    })
+}
+
+fn user(nodes: &[&Node], versions: &Groups<'_, String>, name: &str) -> Option<Finding> {
+    let find = |report: &Report| report.users.as_ref()?.get(name).copied();
+    let (state, others) = if let Some(missing) =
+        lacking(nodes, |report| Some(report.users.as_ref()?.contains_key(name)))
+    {
+        ("is missing", missing)
+    } else if let Some(others) = minority(&group(nodes, |report| Some(find(report)?.access))) {
+        ("has different flags, passwords, keys or channels", others)
+    } else {
+        let commands = |report: &Report| Some(find(report)?.commands);
+        ("has different command permissions", versions.iter().find_map(|(_, same)| minority(&group(same, commands)))?)
+    };
+    let name = shell_word(name);
+    let command = cli(others[0], &format!("acl setuser {name} reset RULES..."));
+    let fix = format!("copy its rules from ACL LIST on another node: {command}");
+    Some(Finding::new(Warning, "users", &others, format!("user {name} {state} on {}", list(&others)), fix))
+}

@@ -1,0 +1,271 @@
+//! The input of the health rules, parsed from the replies of coreslot, Redis or Valkey nodes. It holds no passwords.
+
+use crate::node::placement::Place;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// Settings that change what clients observe after a redirect or a failover.
+const SHARED_SETTINGS: [&str; 20] = [
+    "ack-policy",
+    "appendfsync",
+    "appendonly",
+    "cluster-allow-reads-when-down",
+    "cluster-confine-scripts",
+    "cluster-databases",
+    "cluster-lease-time",
+    "cluster-node-timeout",
+    "cluster-preferred-endpoint-type",
+    "cluster-require-full-coverage",
+    "masteruser",
+    "maxmemory-policy",
+    "min-replicas-max-lag",
+    "min-replicas-to-write",
+    "notify-keyspace-events",
+    "proto-max-bulk-len",
+    "read-policy",
+    "save",
+    "tls-cluster",
+    "tls-replication",
+];
+
+/// A line of CLUSTER NODES, and what that node reports itself. A standalone node has only an address and a contact.
+#[derive(Clone, Debug, Default)]
+pub struct Node {
+    /// Its node ID.
+    pub id: String,
+    /// `host:port`, or the ID if the cluster has lost its address.
+    pub address: String,
+    /// Its flags.
+    pub flags: Vec<String>,
+    /// The ID of its primary.
+    pub primary: Option<String>,
+    /// The slots that it owns.
+    pub slots: SlotSet,
+    /// Its zone according to gossip.
+    pub announced_zone: String,
+    /// The result of querying it.
+    pub contact: Contact,
+}
+
+/// The result of querying a node.
+#[derive(Clone, Debug, Default)]
+pub enum Contact {
+    /// It was not queried.
+    #[default]
+    None,
+    /// It sent no report, for this reason.
+    Failed(String),
+    /// It answered.
+    Answered(Box<Report>),
+}
+
+impl Node {
+    /// Parses CLUSTER NODES as sent by the node at `source`. Shards are sorted by their first slot, primary first.
+    pub fn parse_all(text: &str, source: &str) -> Vec<Node> {
+        let mut nodes = Vec::from_iter(text.lines().filter_map(|line| Node::parse(line, source)));
+        let first_slot = |node: &Node| Some((node.id.clone(), node.slots.iter().next()?.number()));
+        let first_slots = BTreeMap::from_iter(nodes.iter().filter_map(first_slot));
+        nodes.sort_by_cached_key(|node| {
+            let first = first_slots.get(node.primary.as_ref().unwrap_or(&node.id));
+            (first.is_none(), first, node.primary.is_some(), node.address.clone())
+        });
+        nodes
+    }
+
+    fn parse(line: &str, source: &str) -> Option<Node> {
+        let columns = Vec::from_iter(line.split_whitespace());
+        let [id, address, flags, primary, _, _, _, _, ranges @ ..] = &columns[..] else { return None };
+        let address = match address.split('@').next()?.rsplit_once(':')? {
+            // A node learns its own address from its first peer.
+            ("", port) if flags.contains("myself") => format!("{}:{port}", source.rsplit_once(':')?.0),
+            ("", _) => id.to_string(),
+            (host, port) if host.contains(':') => format!("[{host}]:{port}"),
+            (host, port) => format!("{host}:{port}"),
+        };
+        let ranges = ranges.iter().filter_map(|range| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some((first.parse().ok()?..=last.parse().ok()?).map_while(Slot::new))
+        });
+        Some(Node {
+            id: id.to_string(),
+            address,
+            flags: flags.split(',').map(Into::into).collect(),
+            primary: (*primary != "-").then(|| primary.to_string()),
+            slots: ranges.flatten().collect(),
+            ..Node::default()
+        })
+    }
+
+    /// Returns whether it has a flag.
+    pub fn is(&self, flag: &str) -> bool {
+        self.flags.iter().any(|own| own == flag)
+    }
+
+    /// Returns whether its peers cannot reach it.
+    pub(super) fn is_suspected(&self) -> bool {
+        ["fail", "fail?", "noaddr"].iter().any(|flag| self.is(flag))
+    }
+
+    /// Returns whether neither its peers nor the observer have contact. Only then may a fix give the node up.
+    pub(super) fn is_down(&self) -> bool {
+        self.is_suspected() && self.report().is_none()
+    }
+
+    /// Returns its report, if it answered.
+    pub fn report(&self) -> Option<&Report> {
+        if let Contact::Answered(report) = &self.contact { Some(report) } else { None }
+    }
+
+    pub(super) fn host_and_port(&self) -> (&str, &str) {
+        let (host, port) = self.address.rsplit_once(':').unwrap_or((&self.address, ""));
+        (host.trim_matches(['[', ']']), port)
+    }
+
+    /// Returns where it runs. Without a report its machine is unknown.
+    pub fn place(&self) -> Place {
+        let Some(Report { info, .. }) = self.report() else {
+            return Place { zone: self.announced_zone.clone(), machine: String::new() };
+        };
+        let machine = Some(info.text("machine")).filter(|name| !name.is_empty()).unwrap_or(self.host_and_port().0);
+        // Gossip replaces special characters, so a zone from INFO would not equal the same zone of a peer.
+        let zone = if self.announced_zone.is_empty() { info.text("availability_zone") } else { &self.announced_zone };
+        Place { zone: zone.into(), machine: machine.into() }
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.address)
+    }
+}
+
+/// Named values. A missing one reads as empty or zero.
+#[derive(Clone, Debug, Default)]
+pub struct Fields(BTreeMap<String, String>);
+
+impl Fields {
+    fn extend<'a>(&mut self, items: impl Iterator<Item = &'a str>, separator: char) {
+        let pairs = items.filter_map(|item| item.split_once(separator));
+        self.0.extend(pairs.map(|(name, value)| (name.into(), value.into())));
+    }
+
+    /// Returns a value.
+    pub fn text(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns a numeric value.
+    pub fn number(&self, name: &str) -> f64 {
+        self.text(name).parse().unwrap_or_default()
+    }
+
+    /// Parses the numbered lines with a prefix, such as `db0:keys=1,expires=0` for `db`.
+    pub fn series(&self, prefix: &str) -> impl Iterator<Item = Fields> {
+        self.0.iter().filter_map(move |(name, line)| {
+            name.strip_prefix(prefix)?.parse::<u32>().ok()?;
+            let mut fields = Fields::default();
+            fields.extend(line.split(','), '=');
+            Some(fields)
+        })
+    }
+
+    /// Sums one value over a [`series`](Fields::series).
+    pub fn sum(&self, prefix: &str, name: &str) -> f64 {
+        self.series(prefix).fold(0.0, |sum, fields| sum + fields.number(name))
+    }
+}
+
+/// What one node reports about itself.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// INFO and CLUSTER INFO.
+    pub info: Fields,
+    /// The commands that it refused.
+    pub refused: Vec<&'static str>,
+    pub(super) id: Option<String>,
+    pub(super) open_slots: Vec<u16>,
+    /// A digest of its view of slot ownership, so that memory does not grow with the square of the cluster's size.
+    pub(super) owners: Option<u64>,
+    pub(super) settings: BTreeMap<&'static str, String>,
+    pub(super) has_masterauth: Option<bool>,
+    pub(super) users: Option<BTreeMap<String, User>>,
+}
+
+/// Digests of an ACL user's rules.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct User {
+    /// Flags, passwords, keys and channels.
+    pub access: u64,
+    /// Commands and selectors. Each server version spells equal permissions in its own way.
+    pub commands: u64,
+}
+
+impl Report {
+    /// Adds the reply to INFO or CLUSTER INFO.
+    pub fn add_info(&mut self, text: &str) {
+        self.info.extend(text.lines(), ':');
+    }
+
+    /// Adds the reply to CLUSTER NODES.
+    pub fn add_view(&mut self, text: &str) {
+        let mut owners = BTreeSet::new();
+        for line in text.lines() {
+            let columns = Vec::from_iter(line.split_whitespace());
+            let [id, _, flags, _, _, _, _, _, ranges @ ..] = &columns[..] else { continue };
+            owners.extend(ranges.iter().filter(|range| !range.starts_with('[')).map(|range| (*id, *range)));
+            if flags.contains("myself") {
+                self.id = Some(id.to_string());
+                let open = ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once('-'));
+                self.open_slots = open.filter_map(|(slot, _)| slot.parse().ok()).collect();
+            }
+        }
+        self.owners = Some(digest(owners));
+    }
+
+    /// Adds one pair of the reply to CONFIG GET, if a rule needs it.
+    pub(super) fn add_setting(&mut self, name: &str, value: &str) {
+        if name == "masterauth" {
+            self.has_masterauth = Some(!value.is_empty());
+        } else if let Some(name) = SHARED_SETTINGS.into_iter().find(|shared| *shared == name) {
+            self.settings.insert(name, value.into());
+        }
+    }
+
+    /// Adds one line of the reply to ACL LIST.
+    pub(super) fn add_user(&mut self, line: &str) {
+        // Defaults that only some servers print.
+        const IMPLIED: [&str; 3] = ["sanitize-payload", "resetchannels", "alldbs"];
+        let Some((name, rules)) = line.strip_prefix("user ").and_then(|rest| rest.split_once(' ')) else { return };
+        // Sets, because Redis 7.0 lists commands in an order that differs between processes.
+        let (mut access, mut commands) = (BTreeSet::new(), BTreeSet::new());
+        for (selector, rules) in rules.split(" (").enumerate() {
+            let rules = rules.strip_suffix(')').filter(|_| selector > 0).unwrap_or(rules);
+            for rule in rules.split(' ').filter(|rule| !IMPLIED.contains(rule)) {
+                let set = if selector > 0 || rule.starts_with(['+', '-']) { &mut commands } else { &mut access };
+                set.insert((selector, rule));
+            }
+        }
+        let user = User { access: digest(access), commands: digest(commands) };
+        self.users.get_or_insert_default().insert(name.into(), user);
+    }
+
+    /// Returns the server's name and version, such as `valkey 9.1.0`.
+    pub fn version(&self) -> String {
+        let version = |server| Some(format!("{server} {}", self.info.0.get(&format!("{server}_version"))?));
+        ["coreslot", "valkey", "redis"].into_iter().find_map(version).unwrap_or_else(|| "unknown".into())
+    }
+
+    /// Returns whether the node is a replica.
+    pub fn is_replica(&self) -> bool {
+        self.info.text("role") == "slave"
+    }
+}
+
+fn digest(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
