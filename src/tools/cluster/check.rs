@@ -1,0 +1,85 @@
+//! `coreslot cluster check`: applies the [health rules](crate::node::health) to all nodes. It changes nothing.
+
+use super::{Result, any_node, seconds, value};
+use crate::base::escape;
+use crate::node::health::report::{Contact, Node};
+use crate::node::health::survey::{Depth, Surveyor};
+use crate::node::health::{self, Finding};
+use crate::tools::access::{Access, option, switch};
+use clap::{ArgAction, ArgMatches, Command};
+use std::io::{self, Write};
+use std::time::Duration;
+
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub fn command() -> Command {
+    Command::new("check")
+        .about("Report each problem of a cluster, with the command that fixes it")
+        .after_help("The exit status is 1 if there is a problem.")
+        .arg(any_node())
+        .arg(switch("json", "Print the report as JSON"))
+        .arg(seconds("timeout", "3", "How long to wait for each reply"))
+        .arg(
+            option("ignore", "RULE,...", "Do not apply these rules")
+                .action(ArgAction::Append)
+                .value_delimiter(',')
+                .value_parser(health::RULES),
+        )
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let (address, timeout): (String, Duration) = (value(options, "cluster"), value(options, "timeout"));
+    if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+        return Err(format!("{address}: expected an address of the form host:port"));
+    }
+    if timeout.is_zero() || timeout > MAX_TIMEOUT {
+        return Err(format!("--timeout must be above 0 and at most {} seconds", MAX_TIMEOUT.as_secs()));
+    }
+    let (nodes, findings) = match survey(&address, access.clone().with_timeout(timeout)) {
+        Ok(nodes) => {
+            let ignored = Vec::from_iter(options.get_many::<String>("ignore").into_iter().flatten());
+            let mut findings = health::assess(&nodes);
+            findings.retain(|finding| !ignored.iter().any(|rule| *rule == finding.rule));
+            (nodes, findings)
+        }
+        // Nothing was checked, so this finding cannot be ignored.
+        Err(error) => {
+            (Vec::new(), health::assess(&[Node { address, contact: Contact::Failed(error), ..Node::default() }]))
+        }
+    };
+    let report = if options.get_flag("json") {
+        format!("{:#}\n", health::to_json(&nodes, &findings))
+    } else {
+        text(&nodes, &findings)
+    };
+    io::stdout().write_all(report.as_bytes()).map_err(|error| format!("cannot write the report: {error}"))?;
+    match findings.len() {
+        0 => Ok(()),
+        1 => Err("found 1 problem".into()),
+        count => Err(format!("found {count} problems")),
+    }
+}
+
+fn survey(address: &str, access: Access) -> Result<Vec<Node>> {
+    let mut surveyor = Surveyor::new(address.into(), Box::new(move |address| access.connect(address)));
+    let nodes = surveyor.survey(Depth::Configuration)?;
+    if nodes.iter().any(|node| node.is("myself")) {
+        Ok(nodes)
+    } else {
+        Err("it lists no cluster: the check needs cluster-enabled yes and permission for CLUSTER NODES".into())
+    }
+}
+
+fn text(nodes: &[Node], findings: &[Finding]) -> String {
+    let mut text = String::new();
+    for finding in findings {
+        text += &format!("{finding}\n  fix: {}\n", escape::line(&finding.fix));
+    }
+    for subject in health::not_checked(nodes) {
+        text += &format!("not checked: {}\n", escape::line(&subject));
+    }
+    if findings.is_empty() {
+        text += &format!("no problems found on {} node{}\n", nodes.len(), if nodes.len() == 1 { "" } else { "s" });
+    }
+    text
+}
