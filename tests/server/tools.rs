@@ -44,6 +44,20 @@ fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
 }
 
 #[test]
+fn top_reports_outages_over_tls() {
+    let files = crate::common::secure::Certificates::make();
+    let node = Node::start_secure(&files, &["--cluster-enabled", "yes", "--availability-zone", "north"]);
+    node.connect().run("CONFIG SET maxmemory 1 requirepass secret");
+    let [ca, cert, key] = ["ca.crt", "client.crt", "client.key"].map(|name| files.path(name));
+    let address = format!("127.0.0.1:{}", node.tls_port());
+    let (fine, text) =
+        run(&["top", &address, "--once", "-a", "secret", "--tls", "--cacert", &ca, "--cert", &cert, "--key", &key]);
+    for shown in ["CLUSTER DOWN\n", "writes fail with OOM", "north", env!("CARGO_PKG_VERSION")] {
+        assert!(fine && text.contains(shown), "no {shown} in {text}");
+    }
+}
+
+#[test]
 fn top_ends_with_its_terminal() {
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = mute.local_addr().unwrap().to_string();

@@ -3,9 +3,10 @@
 mod fetch;
 mod view;
 
+use super::access::Access;
 use crate::base::escape;
 use clap::{Arg, ArgAction, Command};
-use fetch::{Login, Picture, Watcher};
+use fetch::{Picture, Watcher};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -24,8 +25,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let text = |name: &str| matches.get_one::<String>(name).cloned();
     let address = text("address").unwrap_or_else(|| "localhost:6379".into());
     let address = if address.contains(':') { address } else { format!("{address}:6379") };
-    let login = Login { user: text("user"), password: std::env::var("REDISCLI_AUTH").ok() };
-    let mut watcher = Watcher::new(address, login);
+    let mut watcher = Watcher::new(address, Access::from_options(&matches));
     let shown = if matches.get_flag("once") || !io::stdout().is_terminal() {
         print_once(&mut watcher)
     } else {
@@ -43,10 +43,12 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 fn command() -> Command {
     Command::new("coreslot top")
         .bin_name("coreslot top")
-        .about("Show live statistics of a node or its cluster. The password is read from $REDISCLI_AUTH.")
+        .about("Show live statistics of a node or its cluster.")
         .arg(Arg::new("address").value_name("HOST:PORT").help("A node [localhost:6379]"))
-        .arg(Arg::new("user").long("user").value_name("NAME").help("The ACL user"))
         .arg(Arg::new("once").long("once").action(ArgAction::SetTrue).help("Print one report and exit"))
+        .args(Access::arguments().map(|argument| argument.help_heading("Connection options, as in redis-cli")))
+        // With a user name, AUTH also succeeds on a node that needs no password.
+        .mut_arg("user", |user| user.default_value("default"))
         .after_help("Keys: Up and Down select a node, q quits.")
 }
 
@@ -55,7 +57,9 @@ fn print_once(watcher: &mut Watcher) -> Result<(), String> {
     watcher.look(0)?;
     std::thread::sleep(EVERY);
     let picture = watcher.look(0)?;
-    print!("{}", view::text(&picture));
+    let size = io::stdout().is_terminal().then(ratatui::crossterm::terminal::size).and_then(Result::ok);
+    let width = size.map(|(columns, _)| usize::from(columns)).filter(|columns| *columns > 0);
+    print!("{}", view::text(&picture, width.unwrap_or(usize::MAX)));
     Ok(())
 }
 

@@ -1,34 +1,49 @@
 //! How `coreslot top` shows what it has found: in a terminal, or as lines of text.
 
-use super::fetch::{Picture, Sight};
+use super::fetch::Picture;
 use crate::base::escape;
+use crate::node::health::report::{Contact, Node, Report};
+use crate::node::health::{self, Finding, Severity};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
-use ratatui::widgets::{Block, Row, Table, TableState};
+use ratatui::widgets::{Block, Paragraph, Row, Table, TableState};
 
-const HEADS: [&str; 10] =
-    ["node", "role", "commands/s", "CPU", "memory", "keys", "clients", "slots", "replicas", "state"];
+const COLUMNS: usize = 12;
+const HEADS: [&str; COLUMNS] =
+    ["node", "role", "commands/s", "CPU", "memory", "keys", "clients", "slots", "replicas", "version", "zone", "state"];
+/// The columns that a narrow terminal omits, in this order. Addresses are never shortened.
+const OPTIONAL: [&str; 10] =
+    ["replicas", "clients", "slots", "keys", "CPU", "memory", "commands/s", "version", "zone", "role"];
+/// The width that is reserved for the last column, which also gets what the others leave.
+const STATE_WIDTH: usize = 12;
+const GAP: &str = "  ";
+/// The most findings on the screen.
+const SHOWN_FINDINGS: usize = 3;
 
 /// Draws a picture. `trouble`: why it is an old one.
 pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Option<&str>) {
-    let [top, nodes, below] =
-        Layout::vertical([Constraint::Length(1), Constraint::Min(4), Constraint::Percentage(40)]).areas(frame.area());
+    let findings = finding_lines(&picture.findings);
+    let [top, nodes, below] = Layout::vertical([
+        Constraint::Length(1 + findings.len() as u16),
+        Constraint::Min(4),
+        Constraint::Percentage(40),
+    ])
+    .areas(frame.area());
     let [slots, clients] = Layout::horizontal([Constraint::Length(32), Constraint::Min(40)]).areas(below);
     let line = match trouble {
         Some(trouble) => Line::styled(format!("No answer: {}", escape::line(trouble)), Style::new().fg(Color::Red)),
         None => Line::styled(summary(picture), Style::new().add_modifier(Modifier::BOLD)),
     };
-    frame.render_widget(line, top);
+    frame.render_widget(Paragraph::new([vec![line], findings].concat()), top);
 
-    let rows = picture.nodes.iter().map(|node| {
-        let color = if node.answers() && node.state.is_empty() { Color::Reset } else { Color::Red };
-        Row::new(cells(node)).style(Style::new().fg(color))
+    let lines = node_lines(picture, nodes.width.into());
+    let rows = picture.nodes.iter().zip(&lines[1..]).map(|(node, line)| {
+        Row::new([line.as_str()]).style(findings_of(picture, node).next().map(style).unwrap_or_default())
     });
-    let widths = [24, 8, 11, 6, 10, 12, 8, 6, 9, 20].map(Constraint::Min);
-    let table = Table::new(rows, widths)
-        .header(Row::new(HEADS).style(Style::new().add_modifier(Modifier::DIM)))
+    let table = Table::new(rows, [Constraint::Fill(1)])
+        .header(Row::new([lines[0].as_str()]).style(Style::new().add_modifier(Modifier::DIM)))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
     frame.render_stateful_widget(table, nodes, &mut TableState::new().with_selected(Some(chosen)));
 
@@ -43,31 +58,68 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
         .block(Block::bordered().title(if is_timed { "hottest slots" } else { "largest slots" }));
     frame.render_widget(table, slots);
     let rows = picture.clients.iter().map(|client| Row::new(client.iter().map(escape::line)));
-    let table = Table::new(rows, [24, 20, 16, 10].map(Constraint::Min))
-        .header(Row::new(["client", "name", "last command", "bytes"]).style(Style::new().add_modifier(Modifier::DIM)))
-        .block(Block::bordered().title(format!("largest clients of {address}   (up, down: select node; q: quit)")));
+    let longest = picture.clients.iter().map(|[address, ..]| address.len()).max().unwrap_or(0).clamp(6, 47);
+    let widths = [Constraint::Length(longest as u16), Constraint::Fill(1), Constraint::Fill(1), Constraint::Length(9)];
+    let table = Table::new(rows, widths)
+        .header(Row::new(["client", "name", "command", "bytes"]).style(Style::new().add_modifier(Modifier::DIM)))
+        .block(
+            Block::bordered()
+                .title(format!("largest clients of {address}"))
+                .title_bottom("up, down: select node; q: quit"),
+        );
     frame.render_widget(table, clients);
 }
 
-/// Returns the same as text, for pipes.
-pub fn text(picture: &Picture) -> String {
-    let rows: Vec<[String; 10]> =
-        std::iter::once(HEADS.map(str::to_owned)).chain(picture.nodes.iter().map(cells)).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..HEADS.len()).map(width).collect();
-    let line = |row: &[String; 10]| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
+fn style(finding: &Finding) -> Style {
+    Style::new().fg(if finding.severity == Severity::Critical { Color::Red } else { Color::Yellow })
+}
+
+fn finding_lines(findings: &[Finding]) -> Vec<Line<'static>> {
+    let lines = findings.iter().take(SHOWN_FINDINGS).map(|finding| Line::styled(finding.to_string(), style(finding)));
+    let hidden = findings.len().saturating_sub(SHOWN_FINDINGS);
+    lines.chain((hidden > 0).then(|| Line::raw(format!("and {hidden} more: run coreslot cluster check")))).collect()
+}
+
+fn findings_of<'a>(picture: &'a Picture, node: &Node) -> impl Iterator<Item = &'a Finding> {
+    picture.findings.iter().filter(|finding| finding.nodes.contains(&node.address))
+}
+
+/// Returns the nodes and all findings as text.
+pub fn text(picture: &Picture, width: usize) -> String {
+    let mut lines = [vec![summary(picture)], node_lines(picture, width)].concat();
+    lines.extend(picture.findings.iter().map(Finding::to_string));
+    lines.extend(health::not_checked(&picture.nodes).iter().map(|what| format!("not checked: {}", escape::line(what))));
+    lines.join("\n") + "\n"
+}
+
+/// Returns the header and a line per node, with the columns that fit into `width`.
+fn node_lines(picture: &Picture, width: usize) -> Vec<String> {
+    let mut rows = vec![HEADS.map(str::to_owned)];
+    rows.extend(picture.nodes.iter().map(|node| cells(picture, node)));
+    let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let mut columns = Vec::from_iter((0..COLUMNS - 1).map(|column| (column, widest(column))));
+    for head in OPTIONAL {
+        if columns.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() + STATE_WIDTH > width {
+            columns.retain(|(column, _)| HEADS[*column] != head);
+        }
+    }
+    let line = |row: &[String; COLUMNS]| {
+        let pad = |&(at, width): &(usize, usize)| row[at].clone() + &" ".repeat(width - row[at].chars().count()) + GAP;
+        let line = String::from_iter(columns.iter().map(pad)) + &row[COLUMNS - 1];
+        line.trim_end().chars().take(width).collect::<String>()
     };
-    summary(picture) + "\n" + &rows.iter().map(line).collect::<String>()
+    rows.iter().map(line).collect()
 }
 
 fn summary(picture: &Picture) -> String {
     let nodes = &picture.nodes;
-    let silent = nodes.iter().filter(|node| !node.answers()).count();
-    let slots: usize = nodes.iter().map(|node| node.slots).sum();
-    let commands: f64 = nodes.iter().filter_map(|node| node.rates).map(|(commands, _)| commands).sum();
+    let silent = nodes.iter().filter(|node| node.report().is_none()).count();
+    let slots: usize = nodes.iter().map(|node| node.slots.len()).sum();
+    let commands = picture.rates.values().fold(0.0, |sum, [commands, _]| sum + commands);
     let mut line = format!("coreslot top: {} nodes, {} commands/s", nodes.len(), round(commands));
+    if picture.findings.iter().any(|finding| finding.rule == "cluster-down") {
+        line += ", CLUSTER DOWN";
+    }
     if silent > 0 {
         line += &format!(", {silent} unreachable");
     }
@@ -77,24 +129,40 @@ fn summary(picture: &Picture) -> String {
     line
 }
 
-fn cells(node: &Sight) -> [String; 10] {
-    let (commands, busy) = node.rates.unwrap_or_default();
-    let is_replica = node.says("role", "slave");
-    let link = if is_replica && !node.says("master_link_status", "up") { "primary lost" } else { "" };
-    let state = if node.state.is_empty() { link } else { &node.state };
-    let figure = |text: String| if node.answers() { text } else { String::new() };
-    [
-        escape::line(&node.address).into_owned(),
-        figure(if is_replica { "replica" } else { "primary" }.into()),
+fn cells(picture: &Picture, node: &Node) -> [String; COLUMNS] {
+    let [commands, busy] = picture.rates.get(&node.address).copied().unwrap_or_default();
+    let empty = Report::default();
+    let report = node.report().unwrap_or(&empty);
+    let figure = |text: String| if node.report().is_some() { text } else { String::new() };
+    let cells = [
+        node.address.clone(),
+        figure(if report.is_replica() { "replica" } else { "primary" }.into()),
         figure(round(commands)),
         figure(format!("{:.0} %", busy * 100.0)),
-        figure(size(node.number("used_memory"))),
-        figure(node.keys().to_string()),
-        figure(round(node.number("connected_clients"))),
-        if is_replica { String::new() } else { node.slots.to_string() },
-        figure(round(node.number("connected_slaves"))),
-        escape::line(state).into_owned(),
-    ]
+        figure(size(report.info.number("used_memory"))),
+        figure(round(report.info.sum("db", "keys"))),
+        figure(round(report.info.number("connected_clients"))),
+        if report.is_replica() { String::new() } else { node.slots.len().to_string() },
+        figure(round(report.info.number("connected_slaves"))),
+        figure(report.version().trim_start_matches("coreslot ").into()),
+        node.place().zone,
+        state(picture, node),
+    ];
+    cells.map(|cell| escape::line(&cell).into_owned())
+}
+
+/// Returns why a node did not answer, or else its unusual flags and the rules that name it.
+fn state(picture: &Picture, node: &Node) -> String {
+    if let Contact::Failed(reason) = &node.contact
+        && !node.is("handshake")
+    {
+        return format!("unreachable: {reason}");
+    }
+    let mut states = Vec::from_iter(node.flags.iter().map(String::as_str));
+    states.retain(|flag| !["myself", "master", "slave", "nofailover"].contains(flag));
+    states.extend(findings_of(picture, node).map(|finding| finding.rule));
+    states.dedup();
+    states.join(",")
 }
 
 fn round(number: f64) -> String {
@@ -118,11 +186,27 @@ mod tests {
 
     #[test]
     fn text_from_a_node_cannot_control_the_terminal() {
-        let mut node = Sight::default();
-        node.address.push_str("a\x1b[2J");
-        node.state.push_str("ERR\r\n");
-        let [address, .., state] = cells(&node);
-        assert_eq!([address, state], [r"a\x1b[2J", r"ERR\r\n"]);
+        let nodes =
+            vec![Node { address: "a\x1b[2J".into(), contact: Contact::Failed("ERR\r\n".into()), ..Node::default() }];
+        let text = text(&Picture { findings: health::assess(&nodes), nodes, ..Picture::default() }, usize::MAX);
+        assert_eq!([r"a\x1b[2J", r"ERR\r\n", "\x1b", "\r"].map(|part| text.matches(part).count()), [2, 2, 0, 0]);
+    }
+
+    #[test]
+    fn eighty_columns_show_the_outage_and_whole_addresses() {
+        let mut nodes = Node::parse_all("a 192.168.100.200:17000@1 myself,master - 0 0 1 connected 0-99", "");
+        let mut report = Report::default();
+        report.add_info("cluster_state:fail\ncoreslot_version:0.2.0\navailability_zone:eu-central-1a");
+        nodes[0].contact = Contact::Answered(Box::new(report));
+        let picture = Picture { findings: health::assess(&nodes), nodes, ..Picture::default() };
+        let mut terminal = ratatui::Terminal::new(ratatui::backend::TestBackend::new(80, 24)).unwrap();
+        terminal.draw(|frame| draw(frame, &picture, 0, None)).unwrap();
+        let screen = terminal.backend().to_string();
+        for part in
+            ["CLUSTER DOWN", "192.168.100.200:17000  primary", "0.2.0    eu-central-1a  cluster-down", "q: quit"]
+        {
+            assert!(screen.contains(part), "no {part} in\n{screen}");
+        }
     }
 
     #[test]
