@@ -147,6 +147,7 @@ fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
     assert_eq!([status("/", default), status("/metrics", default), status("/slowlog", default)], ["200"; 3]);
     assert_eq!([status("/metrics", watcher), status("/slowlog", watcher)], ["200", "403"]);
     assert_eq!([status("/metrics", writer), status("/metrics", wrong), status("/info", "x")], ["403", "401", "401"]);
+    assert_eq!([watcher, writer, wrong].map(|user| status("/findings", user)), ["200", "403", "401"]);
     client.run("ACL SETUSER watcher off");
     assert_eq!(status("/metrics", watcher), "401");
 }
@@ -224,8 +225,9 @@ fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
     client.run(&format!("CONFIG SET http-port {port}"));
     for host in ["other.example", "localhost.example:80", "127.0.0.1.example", "notlocalhost"] {
         assert_eq!(
-            ["/", "/info", "/nodes", "/slowlog", "/events", "/latency"].map(|path| status(port, path, host)),
-            ["403"; 6]
+            ["/", "/info", "/nodes", "/slowlog", "/events", "/latency", "/findings"]
+                .map(|path| status(port, path, host)),
+            ["403"; 7]
         );
         assert_eq!(["/metrics", "/healthz"].map(|path| status(port, path, host)), ["200"; 2]);
     }
@@ -296,4 +298,26 @@ fn requests_do_not_distort_the_client_count() {
         assert!(get(port, "/metrics").contains("connected_clients"));
     }
     eventually("only this client is left", || node.connect().run("INFO clients").contains("connected_clients:1\r"));
+}
+
+#[test]
+fn probes_do_not_count_as_errors() {
+    let (node, port) = start(&[]);
+    let mut client = node.connect();
+    assert_eq!(client.run(&format!("CONFIG SET http-port {port} requirepass secret")), "+OK\r\n");
+    client.run("CONFIG RESETSTAT");
+    assert_eq!(["/livez", "/healthz", "/readyz"].map(|path| status(port, path, "localhost")), ["200"; 3]);
+    let info = client.run("INFO stats errorstats");
+    assert!(info.contains("total_error_replies:0\r") && !info.contains("NOAUTH"), "{info:?}");
+}
+
+#[test]
+fn findings_reveal_the_topology_only_with_permission() {
+    let (node, port) = start(&["--cluster-enabled", "yes"]);
+    let (id, mut client) = (node.id(), node.connect());
+    client.run(&format!("CONFIG SET http-port {port}"));
+    assert!(get(port, "/findings").contains(&id));
+    client.run("ACL SETUSER default -cluster");
+    let findings = get(port, "/findings");
+    assert!(!findings.contains(&id) && findings.contains("CLUSTER NODES was refused"), "{findings}");
 }

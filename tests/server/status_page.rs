@@ -1,6 +1,6 @@
-//! The plots of the status page, in Chromium.
+//! The plots and outage states of the status page, in Chromium.
 
-use crate::common::Node;
+use crate::common::{Node, eventually};
 use crate::http::get;
 use crate::manual::read;
 use std::process::Command;
@@ -27,7 +27,8 @@ window.fetch = async (path) => {
   if (poll > 200) await new Promise(() => {});
   const info = `total_commands_processed:${1000 * poll}\nused_memory:${1024 * (300 - poll)}`;
   const latency = `2:${975 * poll}\n66:${20 * poll}\n8454:${1e6 + 5 * poll}`;
-  return { ok: true, text: async () => ({ info, latency })[path] ?? "" };
+  const findings = '{"status":"ok","findings":[],"not_checked":[],"nodes":[]}';
+  return { ok: true, text: async () => ({ info, latency, findings })[path] ?? "" };
 };
 "#;
 
@@ -69,4 +70,36 @@ fn the_latency_route_counts_each_call_once_and_omits_polling() {
     assert!(calls_above(40_000) >= 1);
     client.run("CONFIG SET requirepass secret");
     assert!(get(port, "/latency").starts_with("HTTP/1.1 401 "));
+}
+
+#[test]
+fn the_headline_reports_oom() {
+    let node = Node::start(&[]);
+    let (mut client, port) = (node.connect(), node.spare_port(0));
+    client.run(&format!("CONFIG SET http-port {port} maxmemory 2mb"));
+    assert!(get(port, "/findings").contains(r#""status":"ok""#));
+    let value = "x".repeat(1000);
+    assert!((0..9000).any(|key| client.run(&format!("SET {key} {value}")).starts_with(b"-OOM")));
+    drop(client);
+    let page = render(&format!("http://127.0.0.1:{port}/"), 1);
+    for shown in [r#"class="bad">Primary: writes fail with OOM"#, "config set maxmemory", "<title>! "] {
+        assert!(page.contains(shown), "no {shown} in {page}");
+    }
+}
+
+#[test]
+fn the_headline_reports_that_the_cluster_is_down() {
+    let mut nodes =
+        ["<i>a", "<i>b"].map(|zone| Node::start(&["--cluster-enabled", "yes", "--availability-zone", zone]));
+    Node::form_cluster(&nodes.each_ref(), 2);
+    let (mut client, port) = (nodes[0].connect(), nodes[0].spare_port(0));
+    client.run(&format!("CONFIG SET http-port {port} cluster-node-timeout 500"));
+    eventually("the peer's zone is known", || get(port, "/findings").contains("losing zone _i_b"));
+    nodes[1].terminate();
+    eventually("the cluster is down", || client.run("GET b").starts_with(b"-CLUSTERDOWN"));
+    let page = render(&format!("http://127.0.0.1:{port}/"), 1);
+    let identity = concat!("version ", env!("CARGO_PKG_VERSION"), ", zone &lt;i&gt;a");
+    for shown in [r#"class="bad">Primary: the cluster is down"#, "coreslot cluster recover", identity, "<td>_i_b<"] {
+        assert!(page.contains(shown), "no {shown} in {page}");
+    }
 }

@@ -12,7 +12,7 @@ use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
 use crate::node::config::Config;
-use crate::node::http::{Health, Metrics, Scrape, WorkerRequest};
+use crate::node::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
@@ -36,7 +36,11 @@ impl Controller {
 
     fn health(&self) -> Health {
         let stuck = self.active_holds().into_iter().find(|hold| watchdog::is_stuck(hold, &self.config));
-        Health { stuck: stuck.map(|hold| watchdog::describe(&hold, true)), readiness: self.readiness() }
+        Health {
+            stuck: stuck.map(|hold| watchdog::describe(&hold, true)),
+            readiness: self.readiness(),
+            needs_login: !self.users.default_user().is_open(),
+        }
     }
 
     /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
@@ -102,7 +106,6 @@ impl Controller {
 
     /// Collects the metrics that the user's ACL permissions allow. INFO is the minimum.
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
-        const CLUSTER_INFO: &[&[u8]] = &[b"cluster", b"info"];
         let Some(user) = authenticate(&scrape, &self.users, &self.config) else { return };
         let may = |args: &[&[u8]]| {
             spec::lookup(args).is_some_and(|spec| user.check(spec, args, DbContext::default()).is_ok())
@@ -110,16 +113,22 @@ impl Controller {
         if !may(&[b"info", b"everything"]) {
             return;
         }
-        let mut cluster = Vec::new();
-        if may(CLUSTER_INFO) {
-            let mut reply = Reply::new(&mut cluster, Proto::Resp2);
-            self.with_cluster(outgoing, |cluster| {
-                cluster.command(CLUSTER_INFO, now(), Facts::default(), &mut reply).unwrap_or_default()
-            });
-        }
+        let mut ask = |subcommand: &str, is_wanted: bool| {
+            let (args, mut bytes) = (["cluster", subcommand].map(str::as_bytes), Vec::new());
+            if is_wanted && may(&args) {
+                let mut reply = Reply::new(&mut bytes, Proto::Resp2);
+                self.with_cluster(outgoing, |cluster| {
+                    cluster.command(&args, now(), Facts::default(), &mut reply).unwrap_or_default()
+                });
+            }
+            bytes
+        };
+        let cluster = ask("info", true);
+        let [nodes, slots] = ["nodes", "slots"].map(|subcommand| ask(subcommand, scrape.with_topology));
         let metrics = Metrics {
             answers: [(ThreadId::BUS, self.report())].into(),
             cluster,
+            topology: Box::new(Topology { nodes, slots }),
             with_slow_log: may(&[b"slowlog", b"get"]),
         };
         self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, metrics), outgoing);

@@ -1,5 +1,6 @@
 //! What the endpoint has to say: one page for each path, and refusals that name their reason.
 
+use super::findings;
 use super::host::Host;
 use super::metrics;
 use super::refusal::Refusal;
@@ -62,11 +63,13 @@ pub(super) fn page(
     // Scrapers and probes use arbitrary service names, and these routes expose no keys or values.
     let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz");
     let host = if is_monitoring { Host::default() } else { request.host.clone() };
+    let scrape = || connector.scrape(peer, host.clone(), user.clone(), request.path == "/findings");
+    let connect = || connector.connect(peer, here, host.clone()).map(|client| Node { client }).map_err(unanswered);
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
-        "/metrics" | "/info" => match connector.scrape(peer, host.clone(), user.clone()) {
-            Ok(figures) => return Ok(show(figures, request.path == "/metrics")),
+        "/metrics" | "/info" | "/findings" => match scrape() {
+            Ok(figures) => return Ok(show(figures, &request.path, here)),
             Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
             // As a client he is told why not, and ACL LOG has it.
             Err(RecvTimeoutError::Disconnected) => {}
@@ -76,20 +79,17 @@ pub(super) fn page(
         "/healthz" | "/readyz" => match connector.health().map_err(unanswered)? {
             Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
             Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
-            Health { .. } => {}
+            Health { needs_login, .. } => return connect()?.health(needs_login),
         },
         "/" | "/nodes" | "/slowlog" | "/events" | "/latency" => {}
         _ => return Err(Refusal::UNKNOWN),
     }
-    let mut node = Node { client: connector.connect(peer, here, host).map_err(unanswered)? };
-    if matches!(request.path.as_str(), "/healthz" | "/readyz") {
-        return node.health();
-    }
+    let mut node = connect()?;
     if let Some((name, password)) = &user {
         node.ask(&["AUTH", name, password])?;
     }
     match request.path.as_str() {
-        "/metrics" | "/info" => Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD)),
+        "/metrics" | "/info" | "/findings" => Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD)),
         "/nodes" => Ok((PLAIN, node.ask(&["CLUSTER", "NODES"])?.text())),
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),
@@ -102,16 +102,19 @@ pub(super) fn page(
     }
 }
 
-/// Makes metrics of the figures, or the text of INFO.
-fn show(figures: Metrics, as_metrics: bool) -> Page {
+/// Formats a scrape for its route.
+fn show(figures: Metrics, path: &str, here: SocketAddr) -> Page {
     let report = StatsReport::merged(figures.answers.into_values().collect());
     let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
-    if !as_metrics {
-        return (PLAIN, info);
+    let cluster = String::from_utf8_lossy(&figures.cluster);
+    match path {
+        "/info" => (PLAIN, info),
+        "/findings" => ("application/json", findings::document(&info, &cluster, &figures.topology, here.ip())),
+        _ => {
+            let text = metrics::page(&info, &cluster, figures.with_slow_log.then_some(&report));
+            ("text/plain; version=0.0.4; charset=utf-8", text)
+        }
     }
-    let text =
-        metrics::page(&info, &String::from_utf8_lossy(&figures.cluster), figures.with_slow_log.then_some(&report));
-    ("text/plain; version=0.0.4; charset=utf-8", text)
 }
 
 pub(super) fn unanswered(error: io::Error) -> Refusal {
@@ -133,9 +136,9 @@ impl Node {
         }
     }
 
-    /// Tells whether the node serves clients: also one that first wants to know who they are.
-    fn health(&mut self) -> Result<Page, Refusal> {
-        match self.ask(&["PING"]) {
+    /// Checks that a data core answers. QUIT needs no authentication, so a probe does not count as a NOAUTH error.
+    fn health(&mut self, needs_login: bool) -> Result<Page, Refusal> {
+        match self.ask(&[if needs_login { "QUIT" } else { "PING" }]) {
             Err(refusal) if refusal.status != Refusal::PASSWORD.status => Err(refusal),
             _ => Ok((PLAIN, "ok\n".into())),
         }

@@ -8,6 +8,7 @@
 
 mod answer;
 mod event_loop;
+mod findings;
 mod host;
 mod metrics;
 mod refusal;
@@ -53,6 +54,8 @@ pub(crate) struct Health {
     /// Why the node is stuck, if it is.
     pub stuck: Option<String>,
     pub readiness: Result<(), &'static str>,
+    /// Whether a new connection must authenticate.
+    pub needs_login: bool,
 }
 
 /// A request for metrics.
@@ -61,6 +64,7 @@ pub(crate) struct Scrape {
     pub user: Option<(String, String)>,
     pub is_local: bool,
     pub host: Host,
+    pub with_topology: bool,
     /// Dropped if access is denied.
     pub to: Sender<Metrics>,
 }
@@ -70,7 +74,14 @@ pub(crate) struct Metrics {
     pub answers: BTreeMap<ThreadId, Answer>,
     /// The reply to CLUSTER INFO, if there is one.
     pub cluster: Vec<u8>,
+    pub topology: Box<Topology>,
     pub with_slow_log: bool,
+}
+
+/// The encoded replies to CLUSTER NODES and CLUSTER SLOTS; empty unless requested and permitted.
+pub(crate) struct Topology {
+    pub nodes: Vec<u8>,
+    pub slots: Vec<u8>,
 }
 
 struct Connector {
@@ -144,9 +155,10 @@ impl Connector {
         peer: SocketAddr,
         host: Host,
         user: Option<(String, String)>,
+        with_topology: bool,
     ) -> Result<Metrics, RecvTimeoutError> {
         let (to, metrics) = channel();
-        self.send(WorkerRequest::Metrics(Scrape { user, is_local: is_local(peer), host, to }));
+        self.send(WorkerRequest::Metrics(Scrape { user, is_local: is_local(peer), host, with_topology, to }));
         metrics.recv_timeout(TIMEOUT)
     }
 

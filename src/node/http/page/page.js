@@ -3,18 +3,25 @@
 // (names, keys, commands) becomes text nodes only.
 
 const EVERY_MS = 2000;
+const TIMEOUT_MS = 8000;
 const HISTORY_MS = 5 * 60 * 1000;
 const SLOTS = 16384;
 const SHOWN_COMMANDS = 12;
+const SHOWN_FINDINGS = 20;
 const SHOWN_EVENTS = 15;
 
 /** @typedef {Map<string, string>} Fields */
 /** @typedef {{id: string, address: string, flags: string[], primary: string, linked: boolean, slots: number[][], moves: string[]}} Peer */
+/** @typedef {{severity: string, problem: string, fix: string}} Finding */
+/** @typedef {{status: string, findings: Finding[], not_checked: string[], nodes: {id: string | null, zone: string | null}[]}} Health */
 /** @typedef {{text: string, kind?: string, color?: string, share?: number}} Cell */
 /** @typedef {{at: number, throughput: number, p99: number, memory: number}} Sample NaN marks an unknown value. */
 
 /** @type {{at: number, info: Fields, latency: Fields | null} | null} */
 let before = null;
+
+/** The findings on display, as JSON. */
+let shownFindings = "";
 
 /** @type {Sample[]} */
 let samples = [];
@@ -28,7 +35,7 @@ function element(id) {
 
 /** @param {string} path @returns {Promise<string>} */
 async function ask(path) {
-  const answer = await fetch(path, { cache: "no-store" });
+  const answer = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
   const text = await answer.text();
   if (!answer.ok) throw new Error(text.trim().split("\n").pop() || answer.statusText);
   return text;
@@ -233,8 +240,9 @@ function move({ moves }) {
   return [out && `${out} slots migrating`, all - out && `${all - out} slots importing`].filter(Boolean).join(", ");
 }
 
-/** @param {Peer[]} nodes */
-function showCluster(nodes) {
+/** @param {Peer[]} nodes @param {Health} health */
+function showCluster(nodes, health) {
+  const zones = new Map(health.nodes.map(({ id, zone }) => [id, zone]));
   element("cluster").hidden = nodes.length === 0;
   const primaries = nodes.filter((node) => node.slots.length).sort((a, b) => a.slots[0][0] - b.slots[0][0]);
   const colors = new Map(primaries.map((node, place) => [node.id, `hsl(${(210 + place * 67) % 360} 50% 55%)`]));
@@ -259,12 +267,13 @@ function showCluster(nodes) {
     return [
       { text: node.address + (node.flags.includes("myself") ? " (this node)" : ""), color: colors.get(shard(node)) },
       { text: node.primary === "-" ? "primary" : "replica" },
+      { text: zones.get(node.id) ?? "–" },
       { text: well ? "ok" : flags.join(", ") || "not connected", kind: well ? "good" : "bad" },
       { text: node.primary === "-" ? count(slots) : "", kind: "number" },
       { text: move(node) },
     ];
   });
-  fillTable("nodes", ["node", "role", "state", "slots", ""], rows, "");
+  fillTable("nodes", ["node", "role", "zone", "state", "slots", ""], rows, "");
 }
 
 /** @param {Fields} info */
@@ -334,43 +343,56 @@ function showEvents(text) {
   fillTable("happened", ["time", "message"], rows.slice(0, SHOWN_EVENTS), "");
 }
 
-/** @param {Fields} info @param {Peer[]} nodes */
-function showSummary(info, nodes) {
-  const troubles = [];
-  if (info.get("loading") === "1") troubles.push(`loading its data: ${info.get("loading_loaded_perc") ?? "?"} %`);
-  if (info.get("rdb_last_bgsave_status") === "err") troubles.push("the last snapshot failed");
-  if (info.get("aof_last_write_status") === "err") troubles.push("the append-only file can't be written");
-  if (info.get("role") === "slave" && info.get("master_link_status") !== "up") troubles.push("its primary is not connected");
-  const failed = nodes.filter((node) => node.flags.some((flag) => flag.startsWith("fail"))).length;
-  if (failed) troubles.push(`${failed} of ${nodes.length} nodes ${failed === 1 ? "does" : "do"} not answer`);
-  const served = nodes.reduce((sum, node) => sum + node.slots.reduce((part, [first, last]) => part + last + 1 - first, 0), 0);
-  if (nodes.length && served < SLOTS) troubles.push(`${SLOTS - served} slots are unassigned`);
+/** @param {Finding[]} findings */
+function showFindings(findings) {
+  // Redrawing would clear the selection of someone who is copying a command.
+  if (shownFindings === JSON.stringify(findings)) return;
+  shownFindings = JSON.stringify(findings);
+  element("problems").hidden = findings.length === 0;
+  element("problems-title").textContent = findings.length > SHOWN_FINDINGS ? `Problems (${SHOWN_FINDINGS} of ${findings.length})` : "Problems";
+  element("findings").replaceChildren(...findings.slice(0, SHOWN_FINDINGS).map(({ severity, problem, fix }) => {
+    const [item, remedy] = [document.createElement("li"), document.createElement("code")];
+    item.className = severity;
+    remedy.textContent = fix;
+    item.append(`${severity}: ${problem}`, remedy);
+    return item;
+  }));
+}
+
+/** @param {Fields} info @param {Peer[]} nodes @param {Health} health */
+function showSummary(info, nodes, { status, findings, not_checked }) {
   const me = nodes.find((node) => node.flags.includes("myself"))?.address;
   const title = `coreslot ${me ?? `port ${info.get("tcp_port")}`}`;
   element("title").textContent = title;
-  document.title = troubles.length ? `! ${title}` : title;
+  const zone = info.get("availability_zone");
+  element("identity").textContent = `version ${info.get("coreslot_version")}${zone ? `, zone ${zone}` : ""}`;
+  document.title = status === "critical" ? `! ${title}` : title;
   const role = info.get("role") === "slave" ? "Replica" : "Primary";
   const summary = element("summary");
-  summary.textContent = troubles.length ? `${role}: ${troubles.join("; ")}.` : `${role}, healthy.`;
-  summary.className = troubles.length ? "bad" : "good";
+  const more = findings.length > 1 ? ` (and ${findings.length - 1} more below)` : "";
+  const verdict = findings.length ? `${role}: ${findings[0].problem}${more}.` : `${role}, healthy.`;
+  summary.textContent = verdict + not_checked.map((subject) => ` Not checked: ${subject}.`).join("");
+  summary.className = { ok: "good", warning: "warning" }[status] ?? "bad";
 }
 
 async function show() {
   try {
     const info = readInfo(await ask("info"));
     const at = performance.now();
-    const [nodes, slow, events, latency] = await Promise.all([
+    const [health, nodes, slow, events, latency] = await Promise.all([
+      ask("findings").then(JSON.parse),
       info.get("cluster_enabled") === "1" ? ask("nodes").then(readNodes) : [],
       // A user who may see INFO only sees the rest of the page.
       ask("slowlog").catch(() => ""),
       ask("events").catch(() => ""),
       ask("latency").then(readInfo, () => null),
     ]);
-    showSummary(info, nodes);
+    showSummary(info, nodes, health);
+    showFindings(health.findings);
     showFigures(info);
     addSample(measure(info, latency, at));
     showCores(info, at);
-    showCluster(nodes);
+    showCluster(nodes, health);
     showReplication(info);
     showCommands(info);
     showSlow(slow);

@@ -1,0 +1,46 @@
+//! `/findings`: the [health rules](crate::node::health), applied to this node and its view of the cluster.
+//!
+//! Peers are not queried, so a request neither waits for a dead node nor passes its credentials on.
+
+use super::Topology;
+use crate::node::health::report::{Contact, Node, Report};
+use crate::node::health::{assess, to_json};
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+
+/// Builds the JSON document. A cluster node's replies are empty where the user lacks permission.
+pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: IpAddr) -> String {
+    let (view, slots) = (String::from_utf8_lossy(&topology.nodes), String::from_utf8_lossy(&topology.slots));
+    let mut report = Report::default();
+    report.add_info(info);
+    report.add_info(cluster_info);
+    report.add_view(&view);
+    if report.info.text("cluster_enabled") == "1" {
+        report.refused.extend(cluster_info.is_empty().then_some("CLUSTER INFO"));
+        report.refused.extend(view.is_empty().then_some("CLUSTER NODES"));
+    }
+    let address = SocketAddr::new(ip.to_canonical(), report.info.number("tcp_port") as u16).to_string();
+    let (mut nodes, zones) = (Node::parse_all(&view, &address), zones(&slots));
+    for node in &mut nodes {
+        node.announced_zone = zones.get(node.id.as_str()).copied().unwrap_or_default().into();
+    }
+    let contact = Contact::Answered(Box::new(report));
+    match nodes.iter_mut().find(|node| node.is("myself")) {
+        Some(myself) => myself.contact = contact,
+        None => nodes.push(Node { address, contact, ..Node::default() }),
+    }
+    format!("{}\n", to_json(&nodes, &assess(&nodes)))
+}
+
+/// Returns the zones by node ID from an encoded CLUSTER SLOTS reply, in which a node is its port, ID and metadata.
+fn zones(slots: &str) -> HashMap<&str, &str> {
+    let (mut zones, mut id) = (HashMap::new(), "");
+    for field in Vec::from_iter(slots.lines()).windows(3) {
+        match *field {
+            [port, "$40", value] if port.starts_with(':') => id = value,
+            ["availability-zone", length, zone] if length.starts_with('$') => _ = zones.entry(id).or_insert(zone),
+            _ => {}
+        }
+    }
+    zones
+}
