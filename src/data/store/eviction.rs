@@ -8,6 +8,7 @@ use super::table::PLACES;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::contract::settings::EvictionPolicy;
+use crate::slot::hash_tag;
 use arrayvec::ArrayVec;
 
 /// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
@@ -15,6 +16,8 @@ const POOL: usize = 16;
 
 /// The most samples that are neighbours.
 const RUN: usize = 5;
+/// Neighbours that share a hash tag tend to be equally warm, so this many draws after a tagged key take independent samples.
+const AFTER_TAG: u8 = 16;
 
 /// The turnover of evicting as many keys as the store has.
 const FULL_TURNOVER: u64 = 1 << 32;
@@ -57,6 +60,7 @@ pub struct Pool {
     /// The database that the next random victim comes from.
     next: Db,
     turnover: u64,
+    independent_draws: u8,
 }
 
 /// A key that may have been deleted, moved or used since it was sampled.
@@ -168,12 +172,17 @@ impl Store {
     /// Returns up to `count` samples, and prefetches them. Neighbours in a table are much cheaper than independent keys.
     fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, RUN> {
         let (is_volatile, mut handles) = (needs_deadline(self.pool.policy), ArrayVec::new());
-        if is_volatile || self.hidden.is_some() {
+        if is_volatile || self.hidden.is_some() || self.pool.independent_draws > 0 {
             handles.extend((0..count).map_while(|_| self.draw(db, is_volatile)));
         } else {
             self.databases[db.index()].random_run(self.arena.memory(), &mut self.random, count, |it| handles.push(it));
         }
         handles.iter().for_each(|handle| prefetch(&self.arena.memory()[offset(*handle)]));
+        let has_tag = handles
+            .first()
+            .map(|first| self.key_of(self.handle(*first)))
+            .is_some_and(|key| hash_tag(key).len() < key.len());
+        self.pool.independent_draws = if has_tag { AFTER_TAG } else { self.pool.independent_draws.saturating_sub(1) };
         handles
     }
 
@@ -234,12 +243,28 @@ mod tests {
             let key = format!("{}{number}", if number < 2000 { "" } else { "{a}" });
             store.set_string(Db(0), &hasher.key(key.as_bytes()), b"", Deadline::Clear, 0);
         }
-        let mut drawn = Vec::from_iter((0..60_000).flat_map(|_| store.draw_many(Db(0), RUN)));
+        let mut drawn = Vec::new();
+        for _ in 0..60_000 {
+            store.databases[0].random_run(store.arena.memory(), &mut store.random, RUN, |handle| drawn.push(handle));
+        }
         let tagged = drawn.iter().filter(|handle| store.key_of(store.handle(**handle))[0] == b'{').count();
         assert!(tagged.abs_diff(250_000) < 3000, "{tagged}");
         drawn.sort_unstable();
         drawn.dedup();
         assert_eq!(drawn.len(), 12_000);
+    }
+
+    #[test]
+    fn hot_hash_tags_survive_while_cold_ones_remain() {
+        let (mut store, hasher) = store(1);
+        for number in 0..20_000 {
+            let (key, time) = (format!("{{{}}}{number}", number % 400), if number % 10 < 7 { 9000 } else { 0 });
+            store.set_string(Db(0), &hasher.key(key.as_bytes()), b"", Deadline::Clear, time);
+        }
+        (0..2000).for_each(|_| assert!(store.evict_one(EvictionPolicy::AllKeysLru, 5, 9000)));
+        let mut hot = 0;
+        store.keys(Db(0), 0, |key, _| hot += usize::from(key.last() < Some(&b'7')));
+        assert!(hot > 13_970, "{hot} of 14000");
     }
 
     #[test]
