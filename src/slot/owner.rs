@@ -59,9 +59,10 @@ impl OwnerMap {
         // With a multiple of four cores, the owner depends directly on two bits of the CRC that are correlated for numbered
         // hash tags: some cores would get 45% more than their share. Other nodes compute the owners of core ports.
         if !core_ports && cores.is_multiple_of(4) {
-            for (round, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(cores * STRIPE)) {
+            for (group, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(4 * STRIPE)) {
                 let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-                owners.rotate_left((mix(mix(round)) >> 32) as usize * 2 % cores * STRIPE);
+                // The same for every core count, so that doubling it moves only half of the slots.
+                owners.rotate_left(((mix(mix(group)) >> 32) as usize & 2) * STRIPE);
             }
         }
         map
@@ -143,11 +144,19 @@ mod tests {
 
     #[test]
     fn numbered_hash_tags_spread_evenly() {
-        for cores in 2..=12 {
+        for cores in (2..=12).chain([16, 32]) {
             let (map, mut tags) = (OwnerMap::new(cores, false), vec![0; cores]);
             (0..1000).for_each(|tag| tags[map.of(Slot::of_key(format!("q:{tag}").as_bytes())).index()] += 1);
             assert!(tags.iter().all(|count| count * cores < 1300), "{tags:?}");
             assert!(shares(&map, 100..300).iter().all(|share| share.abs_diff(200 / cores) <= 2 * STRIPE));
+        }
+    }
+
+    #[test]
+    fn doubling_the_cores_moves_half_of_the_slots() {
+        for cores in [2, 4, 8, 16] {
+            let [before, after] = [cores, 2 * cores].map(|cores| OwnerMap::new(cores, false));
+            assert_eq!(before.all().zip(after.all()).filter(|(one, other)| one != other).count(), SLOTS / 2);
         }
     }
 
