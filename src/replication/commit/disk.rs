@@ -40,6 +40,7 @@ impl DiskFeed {
     /// Starts a file. Without a `sink`, commands are dropped.
     pub fn begin_file(&mut self, sink: Option<Arc<dyn DiskSink>>) {
         (self.sink, self.selected, self.offset) = (sink.filter(|_| !self.is_closed), None, None);
+        self.timestamp = 0;
     }
 
     /// Drops all further commands, and stops waiting for the writer.
