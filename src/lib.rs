@@ -33,7 +33,8 @@
 //! | gossip, failover, slot ownership | [`cluster`] |
 //! | startup; CONFIG, SAVE, slot migration | [`node::boot`]; [`node::controller`] |
 //! | directives; metrics and the status page | [`node::config::table`]; [`node::http`] |
-//! | subcommands of the binary | [`tools`] |
+//! | health rules; zones | [`node::health`]; [`node::placement`] |
+//! | backup, restore, import and the other subcommands | [`tools`] |
 //!
 //! # Invariants
 //!

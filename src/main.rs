@@ -4,17 +4,17 @@ use coreslot::node::boot;
 use coreslot::node::config::command_line::{self, Invocation};
 use coreslot::node::controller::log_names;
 use coreslot::node::{pinning, service};
-use coreslot::tools::inspect::inspect;
+use coreslot::tools::inspect::{self, inspect};
 use coreslot::tools::{cluster, top};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // It is to end with its terminal.
-    if std::env::args_os().nth(1).is_some_and(|argument| argument == "top") {
-        return top::main(std::env::args_os().skip(1));
-    }
-    if std::env::args_os().nth(1).is_some_and(|argument| argument == "cluster") {
-        return cluster::main(std::env::args_os().skip(1));
+    // Unlike the server, the tools end with their terminal.
+    match std::env::args_os().nth(1).unwrap_or_default().to_str() {
+        Some("top") => return top::main(std::env::args_os().skip(1)),
+        Some("cluster") => return cluster::main(std::env::args_os().skip(1)),
+        Some("check") => return inspect::main(std::env::args_os().skip(1)),
+        _ => {}
     }
     if let Err(error) = service::outlive_terminal() {
         eprintln!("Cannot ignore SIGHUP and SIGALRM, so they will terminate this process: {error}");
@@ -70,7 +70,7 @@ fn other_tool(name: &str) -> Option<&'static str> {
             Some("Use coreslot check DIR to verify a data directory, and Redis's redis-check-aof to repair an AOF.")
         }
         "check-rdb" => {
-            Some("Use coreslot check DIR to verify a data directory, or Redis's redis-check-rdb for one RDB file.")
+            Some("Use coreslot check DIR to verify a data directory, or coreslot check FILE for one RDB file.")
         }
         "sentinel" => Some(NO_SENTINEL),
         _ => None,

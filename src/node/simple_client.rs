@@ -1,5 +1,6 @@
 //! A blocking RESP2 client, for the HTTP endpoint and the command-line tools.
 
+use crate::resp;
 use crate::tls::ClientOptions;
 use socket2::Socket;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -11,6 +12,7 @@ use std::time::{Duration, Instant};
 const LONGEST: usize = 512 << 20;
 /// A pipeline is sent in parts of about this size, so that neither side blocks while writing.
 const PIPELINE_BYTES: usize = 16 * 1024;
+const READ_BYTES: usize = 64 * 1024;
 /// The longest line before such a text, or in its place.
 const LONGEST_LINE: u64 = 64 * 1024;
 /// How deep lists may lie in each other: those of SLOWLOG GET do three deep.
@@ -97,17 +99,27 @@ impl SimpleClient {
         let mut last = io::Error::from(ErrorKind::InvalidInput);
         for candidate in address.to_socket_addrs()? {
             match TcpStream::connect_timeout(&candidate, patience) {
-                Ok(stream) => return Ok(SimpleClient::new(stream.into(), patience)),
+                Ok(stream) => return stream.set_nodelay(true).map(|()| SimpleClient::new(stream.into(), patience)),
                 Err(error) => last = error,
             }
         }
         Err(last)
     }
 
+    /// Connects to a Unix socket.
+    pub(crate) fn connect_unix(path: &std::path::Path, patience: Duration) -> io::Result<SimpleClient> {
+        Ok(SimpleClient::new(std::os::unix::net::UnixStream::connect(path)?.into(), patience))
+    }
+
     /// Speaks over this connection. A command may take so long.
     pub fn new(connection: Socket, patience: Duration) -> SimpleClient {
         let socket = Arc::new(connection);
-        SimpleClient { stream: BufReader::new(Box::new(Plain(socket.clone()))), socket, patience, end: Instant::now() }
+        SimpleClient {
+            stream: BufReader::with_capacity(READ_BYTES, Box::new(Plain(socket.clone()))),
+            socket,
+            patience,
+            end: Instant::now(),
+        }
     }
 
     /// Switches a new connection to TLS.
@@ -116,7 +128,7 @@ impl SimpleClient {
     /// When the handshake fails.
     pub fn start_tls(&mut self, options: &ClientOptions) -> io::Result<()> {
         self.socket.set_read_timeout(Some(self.patience))?;
-        self.stream = BufReader::new(Box::new(options.connect(Plain(self.socket.clone()))?));
+        self.stream = BufReader::with_capacity(READ_BYTES, Box::new(options.connect(Plain(self.socket.clone()))?));
         Ok(())
     }
 
@@ -136,8 +148,7 @@ impl SimpleClient {
             if bytes.len() >= PIPELINE_BYTES || index + 1 == commands.len() {
                 replies.push(self.exchange(&std::mem::take(&mut bytes))?);
                 while replies.len() <= index {
-                    self.end = Instant::now() + self.patience;
-                    replies.push(self.read_reply(0)?);
+                    replies.push(self.receive()?);
                 }
             }
         }
@@ -154,11 +165,37 @@ impl SimpleClient {
         self.exchange(&bytes)
     }
 
+    /// Sends encoded commands.
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.socket.set_write_timeout(Some(self.patience))?;
+        self.stream.get_mut().write_all(bytes)
+    }
+
+    /// Reads the next reply.
+    pub(crate) fn receive(&mut self) -> io::Result<Reply> {
+        self.end = Instant::now() + self.patience;
+        self.read_reply(0)
+    }
+
+    /// Returns the unconsumed input, which is empty if none arrives within `timeout`. End of file is an error.
+    pub(crate) fn peek(&mut self, timeout: Duration) -> io::Result<&[u8]> {
+        self.socket.set_read_timeout(Some(timeout))?;
+        match self.stream.fill_buf() {
+            Ok([]) => Err(closed()),
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Ok(&[]),
+            result => result,
+        }
+    }
+
+    /// Discards the first bytes of what [`peek`](Self::peek) has returned.
+    pub(crate) fn consume(&mut self, count: usize) {
+        self.stream.consume(count);
+    }
+
     /// Sends commands and reads the first reply.
     fn exchange(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         self.end = Instant::now() + self.patience;
-        self.socket.set_write_timeout(Some(self.patience))?;
-        let sent = self.stream.get_mut().write_all(bytes);
+        let sent = self.send(bytes);
         // A node that lets nobody in says why before it is asked, and does not listen any more.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
     }
@@ -193,6 +230,12 @@ impl SimpleClient {
         }
     }
 
+    /// Reads a line that need not be a reply.
+    pub(crate) fn receive_line(&mut self) -> io::Result<String> {
+        self.end = Instant::now() + self.patience;
+        self.read_line()
+    }
+
     fn read_line(&mut self) -> io::Result<String> {
         if !self.stream.buffer().contains(&b'\n') {
             self.socket.set_read_timeout(Some(self.time_left()?))?;
@@ -200,7 +243,7 @@ impl SimpleClient {
         let mut line = Vec::new();
         self.stream.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line)?;
         if line.last() != Some(&b'\n') {
-            return Err(ErrorKind::InvalidData.into());
+            return Err(if line.is_empty() { closed() } else { ErrorKind::InvalidData.into() });
         }
         Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
@@ -218,14 +261,15 @@ impl SimpleClient {
     }
 }
 
-fn write_command(bytes: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
-    bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        let word = word.as_ref();
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
+fn closed() -> io::Error {
+    io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")
+}
+
+/// Appends a command in RESP.
+pub(crate) fn write_command(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
+    let mut encoder = resp::Reply::new(bytes, resp::Proto::Resp2);
+    encoder.array(args.len());
+    args.iter().for_each(|arg| encoder.bulk(arg.as_ref()));
 }
 
 #[cfg(test)]

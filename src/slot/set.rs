@@ -72,6 +72,11 @@ impl SlotSet {
         }
         ranges
     }
+
+    /// Returns the slots that are not in `other`.
+    pub fn without(&self, other: &SlotSet) -> SlotSet {
+        SlotSet { bits: Box::new(std::array::from_fn(|word| self.bits[word] & !other.bits[word])) }
+    }
 }
 
 impl FromIterator<Slot> for SlotSet {
@@ -79,6 +84,31 @@ impl FromIterator<Slot> for SlotSet {
         let mut set = SlotSet::default();
         slots.into_iter().for_each(|slot| _ = set.insert(slot));
         set
+    }
+}
+
+impl std::str::FromStr for SlotSet {
+    type Err = String;
+
+    /// Parses slots and ranges, separated by spaces or commas.
+    fn from_str(text: &str) -> Result<SlotSet, String> {
+        let mut slots = SlotSet::default();
+        for range in text.split([' ', ',']).filter(|range| !range.is_empty()) {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            match (first.parse::<u16>(), last.parse::<u16>()) {
+                (Ok(first), Ok(last)) if first <= last && usize::from(last) < SLOTS => {
+                    slots.extend((first..=last).filter_map(Slot::new))
+                }
+                _ => return Err(format!("'{range}' is not a slot or a range within 0-16383")),
+            }
+        }
+        Ok(slots)
+    }
+}
+
+impl Extend<Slot> for SlotSet {
+    fn extend<I: IntoIterator<Item = Slot>>(&mut self, slots: I) {
+        slots.into_iter().for_each(|slot| _ = self.insert(slot));
     }
 }
 

@@ -6,6 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const SOURCE_PASSWORD: &str = "CORESLOT_FROM_AUTH";
 
 pub fn switch(name: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
@@ -21,6 +22,9 @@ pub struct Access {
     login: Option<Vec<Vec<u8>>>,
     timeout: Duration,
     tls: Option<ClientOptions>,
+    /// The prefix of its options, and the environment variable with its password.
+    prefix: &'static str,
+    variable: &'static str,
 }
 
 impl Access {
@@ -38,17 +42,36 @@ impl Access {
         ]
     }
 
+    /// Returns the same options for the source of an import, as `--from-pass` and so on.
+    pub fn source_arguments() -> [Arg; 9] {
+        Access::arguments().map(|argument| {
+            let name = format!("from-{}", argument.get_id());
+            let help = argument.get_help().map(|help| help.to_string().replace("REDISCLI_AUTH", SOURCE_PASSWORD));
+            argument.id(&name).long(name).short(None).help(help.unwrap_or_default())
+        })
+    }
+
     pub fn from_options(options: &ArgMatches) -> Access {
-        let text = |name: &str| options.get_one::<String>(name).cloned();
-        let password = text("pass").or_else(|| std::env::var("REDISCLI_AUTH").ok()).filter(|text| !text.is_empty());
+        Access::parse(options, "", "REDISCLI_AUTH")
+    }
+
+    pub fn from_source_options(options: &ArgMatches) -> Access {
+        Access::parse(options, "from-", SOURCE_PASSWORD)
+    }
+
+    fn parse(options: &ArgMatches, prefix: &'static str, variable: &'static str) -> Access {
+        let text = |name: &str| options.get_one::<String>(&format!("{prefix}{name}")).cloned();
+        let flag = |name: &str| options.get_flag(&format!("{prefix}{name}"));
+        let password = text("pass").or_else(|| std::env::var(variable).ok()).filter(|text| !text.is_empty());
         let login = password.map(|password| [Some("AUTH".into()), text("user"), Some(password)]);
         let [cert, key, ca_file, ca_dir] =
             ["cert", "key", "cacert", "cacertdir"].map(|name| text(name).map(Into::into));
-        let tls =
-            ClientOptions { cert, key, ca_file, ca_dir, sni: text("sni"), insecure: options.get_flag("insecure") };
+        let tls = ClientOptions { cert, key, ca_file, ca_dir, sni: text("sni"), insecure: flag("insecure") };
         Access {
             login: login.map(|arguments| arguments.into_iter().flatten().map(String::into_bytes).collect()),
-            tls: options.get_flag("tls").then_some(tls),
+            tls: flag("tls").then_some(tls),
+            prefix,
+            variable,
             timeout: TIMEOUT,
         }
     }
@@ -62,14 +85,24 @@ impl Access {
     pub fn connect(&self, address: &str) -> Result<SimpleClient, String> {
         let mut client = SimpleClient::connect(address, self.timeout)
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
-        let explain = |error| format!("{address}: {error}. Check whether that port uses TLS (--tls, --cacert, --cert)");
+        let Access { prefix, variable, .. } = self;
+        let explain = |error| {
+            format!(
+                "{address}: {error}. Check whether that port uses TLS (--{prefix}tls, --{prefix}cacert, --{prefix}cert)"
+            )
+        };
         if let Some(tls) = &self.tls {
             client.start_tls(tls).map_err(explain)?;
         }
         let greeting: Vec<_> = self.login.iter().cloned().chain([vec![b"READONLY".to_vec()]]).collect();
         match client.pipeline(&greeting).map_err(explain)?.remove(0) {
+            Reply::Error(error) if error.starts_with("DENIED") || error.starts_with("ERR max number") => {
+                Err(format!("{address}: {error}"))
+            }
             Reply::Error(error) if self.login.is_some() || error.starts_with("NOAUTH") => {
-                Err(format!("{address}: {error} Check --user, and --pass or $REDISCLI_AUTH"))
+                // A server without AUTH echoes its arguments.
+                let error = error.split(", with args").next().unwrap_or_default();
+                Err(format!("{address}: {error} Check --{prefix}user, and --{prefix}pass or ${variable}"))
             }
             _ => Ok(client),
         }

@@ -1,24 +1,45 @@
-//! Says what a data folder holds, and whether it is whole: `coreslot check DIR`. It changes nothing, and holds one key at a time.
+//! `coreslot check`: verifies data directories, backups and single files. It changes nothing, and holds one key at a time.
 
-use crate::base::ids::Db;
+use super::archive::file::{DataFile, Entry};
+use super::archive::manifest;
+use super::archive::sources::{aof_files, backup_folder, has_extension, list};
 use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
-use crate::contract::settings::EncodingLimits;
 use crate::contract::topology::NodeFlags;
-use crate::data::key::KeyHasher;
-use crate::data::plane::registry::Registry;
-use crate::data::rdb::read::{Item, Leniency, Reader, Record};
+use crate::data::rdb::read::Item;
 use crate::node::aof::directory::{Directory, Names};
-use crate::node::aof::scan::{Fault, Scan};
 use crate::node::config::Config;
+use clap::{Arg, Command, value_parser};
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt::{self, Display, Formatter};
-use std::fs::{self, File};
-use std::io::{BufReader, ErrorKind, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::fs;
+use std::io::{ErrorKind, Write};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
-/// Bytes of a snapshot that are read at once.
-const PIECE: usize = 1 << 20;
+/// Runs the tool; the first argument is its name.
+pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let paths = Arg::new("PATH").num_args(1..).required(true).value_parser(value_parser!(PathBuf));
+    let options = Command::new("coreslot check")
+        .bin_name("coreslot check")
+        .about("Verify files without changing them. Exits with 1 if any is damaged or missing.")
+        .after_help("For a running cluster, use coreslot cluster check HOST:PORT.")
+        .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file"))
+        .get_matches_from(arguments);
+    let mut status = ExitCode::SUCCESS;
+    for path in options.get_many::<PathBuf>("PATH").into_iter().flatten() {
+        let mut inspection = Inspection::start(path);
+        inspection.add_path(path);
+        if !inspection.is_whole {
+            status = ExitCode::FAILURE;
+        }
+        // The exit status has the result even if the pipe is closed.
+        _ = write!(std::io::stdout(), "{}", inspection.finish());
+    }
+    status
+}
 
 /// What was found.
 #[derive(Default)]
@@ -39,20 +60,100 @@ type Finding = Result<String, String>;
 
 /// Looks at all that a node with this configuration would read at its start.
 pub fn inspect(config: &Config, names: Names) -> Inspection {
-    let mut inspection = Inspection { lines: vec![config.dir().display().to_string()], is_whole: true };
+    let mut inspection = Inspection::start(config.dir());
     let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
     inspection.add(config.dir(), &text("dbfilename"), snapshot);
     inspection.add_log(names);
     inspection.add(config.dir(), &text("cluster-config-file"), nodes);
-    if inspection.lines.len() == 1 {
-        inspection.lines.push("  no data files: a node would start empty".into());
-    }
-    let verdict = if inspection.is_whole { "All files are valid." } else { "Some files are damaged: see above." };
-    inspection.lines.push(verdict.into());
-    inspection
+    inspection.finish()
 }
 
 impl Inspection {
+    fn start(path: &Path) -> Inspection {
+        Inspection { lines: vec![path.display().to_string()], is_whole: true }
+    }
+
+    fn finish(mut self) -> Inspection {
+        let verdict = match self.is_whole {
+            _ if self.lines.len() == 1 => "  no data files: a node would start empty",
+            true => "All files are valid.",
+            false => "Some files are damaged: see above.",
+        };
+        self.lines.push(verdict.into());
+        self
+    }
+
+    fn add_path(&mut self, path: &Path) {
+        let parent = path.parent().unwrap_or(path);
+        match backup_folder(path) {
+            Some(folder) => self.add_backup(folder),
+            None if path.is_dir() => self.add_directory(path, path),
+            None if has_extension(path, "manifest") => self.add_aof(parent, path),
+            None if has_extension(path, "conf") => self.report(parent, path, nodes(path)),
+            None => self.report(parent, path, any_file(path)),
+        }
+    }
+
+    /// Adds a line about a file, named relative to `root`.
+    fn report(&mut self, root: &Path, path: &Path, finding: Finding) {
+        let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
+        self.tell(&name, path.metadata().map_or(0, |found| found.len()), finding);
+    }
+
+    fn add_backup(&mut self, folder: &Path) {
+        let parts = manifest::read(folder);
+        let keys = parts.iter().flatten().fold(0, |sum, part| part.keys.saturating_add(sum));
+        let finding = parts.as_ref().map(|_| format!("a backup of all slots, with {keys} keys")).map_err(String::clone);
+        self.report(folder, &folder.join(manifest::NAME), finding);
+        for part in parts.into_iter().flatten() {
+            let finding = part.open(folder).and_then(|file| read_snapshot(&file));
+            self.report(folder, &folder.join(&part.name), finding.map(|(contents, _)| contents.to_string()));
+        }
+    }
+
+    /// Checks all data files in a directory, and the AOFs and backups one level down.
+    fn add_directory(&mut self, root: &Path, directory: &Path) {
+        let paths = match list(directory) {
+            Ok(paths) => paths,
+            Err(_) if directory.ends_with("lost+found") => return,
+            Err(error) => return self.report(root, directory, Err(error)),
+        };
+        let has_manifest = paths.iter().any(|path| has_extension(path, "manifest"));
+        for path in &paths {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if has_extension(path, "manifest") {
+                self.add_aof(root, path);
+            } else if [".incr.aof", ".base.aof", ".base.rdb"].iter().any(|end| name.ends_with(end)) {
+                if !has_manifest {
+                    self.report(root, path, Err("the manifest of its AOF is missing".into()));
+                }
+            } else if has_extension(path, "rdb") || has_extension(path, "aof") {
+                self.report(root, path, any_file(path));
+            } else if name.starts_with("nodes") && has_extension(path, "conf") {
+                self.report(root, path, nodes(path));
+            } else if path.is_dir() && backup_folder(path).is_some() {
+                self.lines.push(path.display().to_string());
+                self.add_backup(path);
+            } else if path.is_dir() && directory == root {
+                self.add_directory(root, path);
+            }
+        }
+    }
+
+    fn add_aof(&mut self, root: &Path, manifest: &Path) {
+        let files = aof_files(manifest).unwrap_or_else(|error| {
+            self.report(root, manifest, Err(error));
+            Vec::new()
+        });
+        for (index, path) in files.iter().enumerate() {
+            let is_base = path.to_string_lossy().ends_with(".base.aof");
+            let is_last =
+                files[index + 1..].iter().all(|later| !is_base && later.metadata().is_ok_and(|found| found.len() == 0));
+            let finding = if has_extension(path, "rdb") { snapshot(path) } else { log_file(path, is_last) };
+            self.report(root, path, finding);
+        }
+    }
+
     /// Looks at a file, if it is there.
     fn add(&mut self, folder: &Path, name: &str, look: impl FnOnce(&Path) -> Finding) {
         let path = folder.join(name);
@@ -75,15 +176,15 @@ impl Inspection {
             Ok(directory) => directory,
             Err(fault) => return self.tell(&names.folder, 0, Err(fault)),
         };
-        let registry = Registry::new();
+
         // Redis before 7.0 had a single file, which the first start takes over.
-        self.add(&names.dir, &names.file, |path| log_file(path, &registry, true));
+        self.add(&names.dir, &names.file, |path| log_file(path, true));
         let parts = directory.parts();
         for (index, part) in parts.iter().enumerate() {
             let is_last = directory.is_last(index);
             let path = names.path(part);
             let size = fs::metadata(&path).map_or(0, |found| found.len());
-            self.tell(&format!("{}/{part}", names.folder), size, log_file(&path, &registry, is_last));
+            self.tell(&format!("{}/{part}", names.folder), size, log_file(&path, is_last));
         }
     }
 }
@@ -95,27 +196,27 @@ struct Contents {
     made: String,
     functions: usize,
     /// Keys by database, and those of them that have a deadline.
-    databases: BTreeMap<Db, (u64, u64)>,
+    databases: BTreeMap<u32, (u64, u64)>,
     /// Keys that can't be held here.
     skipped: u64,
 }
 
 impl Contents {
-    fn count(&mut self, item: Item) {
-        match item {
-            Item::Aux(name, value) => match name.as_slice() {
+    fn count(&mut self, entry: Entry<'_>) {
+        match entry {
+            Entry::Other(Item::Aux(name, value)) => match name.as_slice() {
                 b"redis-ver" | b"valkey-ver" => self.version = String::from_utf8_lossy(&value).into_owned(),
                 b"ctime" => self.made = time(&value),
                 _ => {}
             },
-            Item::Function(_) => self.functions += 1,
-            Item::Record(Record { db, deadline, .. }) => {
-                let (keys, mortal) = self.databases.entry(db).or_default();
+            Entry::Other(Item::Function(_)) => self.functions += 1,
+            Entry::Key(key) => {
+                let (keys, mortal) = self.databases.entry(key.db).or_default();
                 *keys += 1;
-                *mortal += u64::from(deadline.is_some());
+                *mortal += u64::from(key.expiry.is_some());
             }
-            Item::Skipped(..) => self.skipped += 1,
-            Item::End => {}
+            Entry::Other(Item::Skipped(..)) => self.skipped += 1,
+            Entry::Other(_) => {}
         }
     }
 }
@@ -145,73 +246,37 @@ fn time(seconds: &[u8]) -> String {
 }
 
 fn snapshot(path: &Path) -> Finding {
-    let mut file = File::open(path).map_err(|error| error.to_string())?;
-    read_snapshot(&mut file).map(|(contents, _)| contents.to_string())
+    read_snapshot(&DataFile::open(path)?).map(|(contents, _)| contents.to_string())
 }
 
-/// Reads a snapshot key by key. Returns what it holds and where it ends.
-fn read_snapshot(file: &mut File) -> Result<(Contents, u64), String> {
-    let leniency = Leniency { skips: true, ..Leniency::default() };
-    let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(0), true).lenient(leniency);
-    let (mut contents, mut piece) = (Contents::default(), vec![0; PIECE]);
-    while !reader.is_ended() {
-        let length = file.read(&mut piece).map_err(|error| error.to_string())?;
-        if length == 0 {
-            return Err(format!("truncated at byte {}", reader.position()));
-        }
-        reader.push(&piece[..length]);
-        while let Some(item) = reader.item().map_err(|error| format!("{error} (about byte {})", reader.position()))? {
-            let is_end = item == Item::End;
-            contents.count(item);
-            if is_end {
-                break;
-            }
-        }
-    }
-    Ok((contents, reader.position()))
+fn any_file(path: &Path) -> Finding {
+    if !has_extension(path, "rdb") && DataFile::open(path)?.is_aof() { log_file(path, true) } else { snapshot(path) }
 }
 
-/// Looks at a file of the append-only log, which may begin with a snapshot. Only the last one may end in the midst of a command.
-fn log_file(path: &Path, registry: &Registry, is_last: bool) -> Finding {
-    let mut file = File::open(path).map_err(|error| error.to_string())?;
-    let mut signature = Vec::new();
-    Read::by_ref(&mut file).take(5).read_to_end(&mut signature).map_err(|error| error.to_string())?;
-    file.rewind().map_err(|error| error.to_string())?;
-    let (mut told, mut position) = (String::new(), 0);
-    if matches!(signature.as_slice(), b"REDIS" | b"VALKE") {
-        let (contents, end) = read_snapshot(&mut file)?;
-        (told, position) = (contents.to_string(), end);
-    }
-    let size = file.seek(SeekFrom::End(0)).map_err(|error| error.to_string())?;
-    if position == size && position > 0 {
-        return Ok(told);
-    }
-    file.seek(SeekFrom::Start(position)).map_err(|error| error.to_string())?;
-    let mut scan = Scan::new(BufReader::new(file), position);
-    let (mut unit, mut units) = (Vec::new(), 0);
-    let ended = loop {
-        unit.clear();
-        match scan.next(&mut unit, |words| registry.find_logged(words).is_some()) {
-            Ok(true) => units += 1,
-            Ok(false) => break Ok(()),
-            Err(fault) => break Err(fault),
-        }
+/// Returns what a snapshot holds, and where it ends.
+fn read_snapshot(file: &DataFile) -> Result<(Contents, u64), String> {
+    let mut contents = Contents::default();
+    let end = file.entries("verifying", |entry| {
+        contents.count(entry);
+        Ok(())
+    })?;
+    Ok((contents, end))
+}
+
+/// Checks a file of the AOF, which may start with a snapshot. Only the last one may end inside a command.
+fn log_file(path: &Path, is_last: bool) -> Finding {
+    let (file, mut units) = (DataFile::open(path)?, 0);
+    let (preamble, start) = match file.starts_with_snapshot().then(|| read_snapshot(&file)).transpose()? {
+        Some((contents, end)) if end == file.size() => return Ok(contents.to_string()),
+        Some((contents, end)) => (format!("{contents}, then "), end),
+        None => (String::new(), 0),
     };
-    let told = format!("{told}{}{units} commands and transactions", if told.is_empty() { "" } else { ", then " });
-    let valid = scan.valid();
-    match ended {
-        Ok(()) => Ok(told),
-        Err(Fault::Short | Fault::Unfinished) if is_last => Ok(format!(
-            "{told}; an incomplete tail of {} bytes is removed at startup (aof-load-truncated)",
-            size - valid
-        )),
-        Err(Fault::Short | Fault::Unfinished) => Err(format!("truncated inside a command, after byte {valid}")),
-        Err(Fault::Unknown(name, why)) => {
-            Err(format!("unknown command '{}' after byte {valid}{why}", String::from_utf8_lossy(&name).escape_debug()))
-        }
-        Err(Fault::Format) => Err(format!("invalid data after byte {valid}")),
-        Err(Fault::Unreadable(error)) => Err(error.to_string()),
-    }
+    let tail = file.units(start, is_last, |_| {
+        units += 1;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let note = format!("; an incomplete tail of {tail} bytes is removed at startup (aof-load-truncated)");
+    Ok(format!("{preamble}{units} commands and transactions{}", if tail > 0 { &note } else { "" }))
 }
 
 /// Looks at nodes.conf.

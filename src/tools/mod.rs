@@ -1,6 +1,12 @@
-//! What the program does beside serving: each tool is called by its name, `coreslot top`, `coreslot check DIR`.
+//! The subcommands of the binary: `coreslot cluster`, `coreslot check` and `coreslot top`.
 
 mod access;
+mod archive;
 pub mod cluster;
+mod commands;
 pub mod inspect;
+mod progress;
 pub mod top;
+
+/// The error is a message for the operator.
+type Result<T = ()> = std::result::Result<T, String>;

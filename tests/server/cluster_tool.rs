@@ -1,5 +1,12 @@
 //! `coreslot cluster`. The wrapper scripts are tested in `moving_in` and `slot_migration`.
 
+mod backup;
+mod fleet;
+mod import;
+mod membership;
+mod prechecks;
+mod undo;
+
 use crate::common::{Node, program};
 use std::process::Command;
 

@@ -11,6 +11,7 @@ mod advisories;
 mod clients;
 mod clients_and_info;
 mod cluster_bus;
+mod cluster_check;
 mod cluster_ports;
 mod cluster_tool;
 mod config_set;

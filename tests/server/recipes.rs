@@ -16,7 +16,7 @@ fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
 
 /// The same in a directory. Returns the output.
 fn follow_in(directory: &Path, title: &str, block: usize, node: &Node, words: &[(&str, &str)]) -> String {
-    let manual = ["operation", "security", "migration"].map(|page| read(format!("docs/{page}.md"))).concat();
+    let manual = ["operation", "security", "migration", "backup"].map(|page| read(format!("docs/{page}.md"))).concat();
     let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
     let mut script = blocks.nth(block).expect("commands").to_owned();
@@ -81,35 +81,19 @@ fn the_append_only_file_is_turned_on_for_good() {
 }
 
 #[test]
-fn a_backup_becomes_a_cluster_again() {
-    const KEYS: usize = 80_000;
-    let old = start_primaries();
-    // So many leave few slots without keys: redis-cli hands these out one by one.
-    for node in &old {
-        let fill = format!("for i = 1, {KEYS} do redis.pcall('set', 'key:' .. i, i) end");
-        node.connect().call(&["EVAL", &fill, "0"]);
-    }
-    let backup = tempfile::tempdir().expect("a folder");
-    follow("Backup", 0, &old[0], &[("FOLDER", backup.path().to_str().expect("a name"))]);
-    drop(old);
-
-    let mut new = Vec::new();
-    let files = backup.path().read_dir().expect("the backup").map(|file| file.expect("a file").path());
-    for file in files.filter(|file| file.extension().is_some_and(|end| end == "rdb")) {
-        let mut node = Node::start(&[]);
-        node.terminate();
-        std::fs::copy(file, node.folder().join("dump.rdb")).expect("a copy");
-        node.restart(&ARGS);
-        new.push(node);
-    }
-    follow("Backup", 1, &new[0], &[("NEW", &address(&new[1]))]);
-    let assigned = |node: &Node| node.connect().run("CLUSTER SLOTS").text().lines().next().map(str::to_owned);
-    eventually("they list each other", || assigned(&new[0]) == assigned(&new[1]));
-    follow("Backup", 2, &new[0], &[]);
-    new.iter().for_each(|node| await_reply(node, "CLUSTER INFO", "cluster_state:ok"));
-    assert_eq!(new.iter().map(|node| node.connect().run("DBSIZE").int()).sum::<i64>(), KEYS as i64);
-    let mut reader = Writer::new(&new[0]);
-    (1..100).for_each(|number| assert_eq!(reader.count(&format!("key:{number}")), number + 1));
+fn a_backup_is_restored_and_a_flush_is_undone() {
+    let (old, new, backup) =
+        (start_primaries(), Node::start_cluster(&["--appendonly", "yes"]), tempfile::tempdir().unwrap());
+    let aof = new.folder().join("appendonlydir");
+    let words = [("FOLDER", backup.path().to_str().unwrap()), ("AOFS", aof.to_str().unwrap())];
+    let count = |node| ["a", "b"].map(|key| Writer::new(node).count(key));
+    count(&old[0]);
+    follow("Backing up", 0, &old[0], &words);
+    follow("Restoring", 0, &new, &words);
+    assert_eq!(count(&new), [2, 2]);
+    new.connect().run("FLUSHALL");
+    (0..2).for_each(|block| follow("Undoing a flush", block, &new, &words));
+    assert_eq!(count(&new), [3, 3]);
 }
 
 #[test]
@@ -131,15 +115,15 @@ fn all_nodes_are_started_anew_while_a_client_writes() {
 
 #[test]
 fn cores_and_nodes_come_and_go_while_a_client_writes() {
-    let (old, new) = (start_primaries(), Node::start(&ARGS));
+    let (old, [new, replica]) = (start_primaries(), [(); 2].map(|()| Node::start(&ARGS)));
     let counting = Counting::start(&old[0]);
     follow("Changing the number of cores", 0, &old[0], &[]);
-    follow("Adding and removing", 0, &old[0], &[("NEW", &address(&new))]);
+    follow("Adding and removing", 0, &old[0], &[("PRIMARY", &address(&new)), ("REPLICA", &address(&replica))]);
     assert!(new.connect().run("DBSIZE").int() > 100);
     await_reply(&old[0], "INFO coreslot", "data_cores:4\r\ncore_slots_to_move:0");
     counting.finish(&new);
-    follow("Adding and removing", 1, &old[0], &[("OLD", &address(&old[1]))]);
-    await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:2");
+    follow("Adding and removing", 2, &old[0], &[("OLD", &address(&old[1]))]);
+    await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:3");
     eventually("all keys are left", || old[0].connect().run("DBSIZE").int() + new.connect().run("DBSIZE").int() == 500);
 }
 

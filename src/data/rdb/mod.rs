@@ -22,6 +22,7 @@ pub(super) mod head;
 pub(super) mod input;
 mod item;
 pub(super) mod parser;
+pub(crate) mod partition;
 pub mod read;
 pub mod rewrite;
 pub mod shape;

@@ -121,6 +121,11 @@ impl Parser {
         if got == 0 || got == expected { Ok(()) } else { Err(Error::Checksum { expected, got }) }
     }
 
+    /// Returns whether `opcode` starts what modules have attached to the next key.
+    pub fn is_key_metadata(&self, opcode: u8) -> bool {
+        opcode == opcode::KEY_META && !self.version.is_valkey()
+    }
+
     /// Returns the scope of the opcode at the start of `input`.
     pub fn scope(mut input: Input<'_>) -> Result<Scope, Fault> {
         Ok(match input.byte()? {

@@ -5,9 +5,11 @@
 
 use super::Error;
 use super::checksum::Checksum;
+use super::head::Head;
 use super::input::{Fault, Input};
 pub use super::item::{Item, Leniency, Record};
 use super::parser::Parser;
+use crate::base::ids::Db;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
@@ -70,6 +72,25 @@ impl Reader {
             return self.push(&bytes);
         }
         (self.buffer, self.wanted, self.read) = (bytes, self.wanted.saturating_sub(self.read), 0);
+    }
+
+    /// Visits the ordinary string keys that come next, without allocating: database, key, value and expiry time.
+    pub(crate) fn strings<E>(
+        &mut self,
+        mut visit: impl FnMut(Db, &[u8], &[u8], Option<u64>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let start = self.read;
+        while self.parser.expects_opcode()
+            && !self.parser.has_attributes()
+            && let Some(mut head) = Head::parse(&self.buffer[self.read..])
+            && let Some((value, size)) = head.string()
+        {
+            visit(self.parser.db(), &head.key, &value, head.attributes.expiry)?;
+            self.read += size;
+        }
+        self.checksum.update(&self.buffer[start..self.read]);
+        self.total += (self.read - start) as u64;
+        Ok(())
     }
 
     /// The next item; none: more bytes are needed. After an error or the end there is nothing more to ask for.

@@ -49,12 +49,13 @@ pub struct Scan<R> {
     spans: Args,
     /// The last offset annotation.
     offset: Option<u64>,
+    timestamp: Option<u64>,
 }
 
 impl<R: BufRead> Scan<R> {
     /// Scans `source` from where it is, which is `position`.
     pub fn new(source: R, position: u64) -> Scan<R> {
-        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new(), offset: None }
+        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new(), offset: None, timestamp: None }
     }
 
     /// The end of the last whole unit.
@@ -65,6 +66,11 @@ impl<R: BufRead> Scan<R> {
     /// Returns the replication offset that the commands so far have reached at least, if the file says.
     pub fn offset(&self) -> Option<u64> {
         self.offset
+    }
+
+    /// Returns the time of the last unit in Unix seconds, if the file has timestamps.
+    pub fn timestamp(&self) -> Option<u64> {
+        self.timestamp
     }
 
     /// Adds the next unit to `unit`, in RESP; false: there is none, and the file ends as it should. `knows` tells
@@ -134,6 +140,7 @@ impl<R: BufRead> Scan<R> {
                 return Ok(false);
             }
             match self.line.first() {
+                Some(b'#') if self.line.starts_with(b"#TS:") => self.timestamp = number(&self.line[4..]),
                 Some(b'#') => self.offset = annotated_offset(&self.line).or(self.offset),
                 Some(b'*') => break number(&self.line[1..]).filter(|count| *count > 0).ok_or(Fault::Format)?,
                 _ => return Err(Fault::Format),

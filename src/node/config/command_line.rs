@@ -275,9 +275,9 @@ Examples:
   coreslot --client-output-buffer-limit normal 0 0 0
   echo 'maxmemory 128mb' | coreslot -             read the configuration from standard input
   coreslot 7000.conf --check-config               validate the configuration
-  coreslot check /var/lib/coreslot                verify the data files
+  coreslot check /var/lib/coreslot                verify data files or a backup
   coreslot top localhost:7000                     show live statistics
-  coreslot cluster --help                         create, rebalance or migrate a cluster
+  coreslot cluster --help                         create, check, resize, back up or restore a cluster
 
 Redis 7.0's directives are accepted in a file or as options, except loadmodule and sentinel.";
 

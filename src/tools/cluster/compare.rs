@@ -1,17 +1,19 @@
-//! Compares a primary with its replica, value by value, while clients write.
+//! Compares a node or a cluster with its copy, value by value, while clients write.
 //!
 //! Values are read in pages with the commands of their type, so nothing depends on a server's encodings. Only a hash of each
 //! element is kept. A key that differs is read again until it matches, or has clearly stopped changing.
 
 use super::Result;
-use super::member::{Member, Request, request};
-use super::progress::{POLL_INTERVAL, Progress, print};
+use super::census::Selection;
+use super::compatibility::is_supported;
+use super::member::{Member, Request, keyed};
+use super::router::{Batch, Router};
 use crate::node::simple_client::Reply;
+use crate::tools::progress::{POLL_INTERVAL, Progress, print};
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-const KEYS_PER_SCAN: usize = 200;
 const PAGE: usize = 1000;
 const STRING_PAGE: usize = 256 * 1024;
 /// How far a replica may lag.
@@ -23,10 +25,6 @@ fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
-}
-
-fn keyed(command: &str, key: &[u8], rest: &str) -> Request {
-    [request(command), vec![key.to_vec()], request(rest)].concat()
 }
 
 #[derive(Default)]
@@ -116,132 +114,132 @@ impl Digest {
     }
 }
 
-struct Comparison<'a> {
-    nodes: [&'a Member; 2],
+pub struct Comparison {
+    /// The original and the copy.
+    sides: [Router; 2],
+    selection: Selection,
     /// Commands that one of the servers lacks.
     unsupported: Vec<&'static [u8]>,
-    database: u32,
 }
 
-/// Returns the number of keys, or an error that names a difference.
+/// Compares a primary with its replica. Returns the number of keys, or an error that names a difference.
 pub fn compare(primary: &Member, replica: &Member) -> Result<usize> {
-    let mut comparison = Comparison { nodes: [primary, replica], unsupported: Vec::new(), database: 0 };
-    let (mut databases, mut libraries) = (BTreeSet::<u32>::new(), BTreeSet::new());
-    for node in comparison.nodes {
-        for command in ["PEXPIRETIME", "HPEXPIRETIME"] {
-            if node.call(&format!("COMMAND INFO {command}"))?.list().iter().all(|info| info.list().is_empty()) {
-                comparison.unsupported.push(command.as_bytes());
+    let mismatch = |what: &str| {
+        format!("{what} differs between {primary} and {replica}. Nothing was switched: check the log of {replica}")
+    };
+    if primary.libraries().unwrap_or_default() != replica.libraries().unwrap_or_default() {
+        return Err(mismatch("FUNCTION LIST"));
+    }
+    Comparison::new([primary, replica].map(Router::single), Selection::default())?.walk(|comparison, db, keys| {
+        for (key, is_changing) in comparison.lasting_differences(db, keys)? {
+            if !is_changing {
+                return Err(mismatch(&key));
             }
+            print(format!("  {key} changes too quickly to be verified"));
         }
-        let keyspace = node.call("INFO keyspace")?.text();
-        databases.extend(
-            keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split(':').next()?.parse::<u32>().ok()),
-        );
-        let functions = node.pipeline(&[request("FUNCTION LIST WITHCODE")])?.remove(0);
-        libraries.insert(
-            functions.list().iter().map(|library| hash(library.field("library_code"))).collect::<BTreeSet<_>>(),
-        );
-    }
-    if libraries.len() > 1 {
-        return Err(comparison.mismatch("FUNCTION LIST"));
-    }
-    let (mut count, mut progress) = (0, Progress::start());
-    for database in databases {
-        comparison.database = database;
-        comparison.scan(primary, |keys| {
-            count += keys.len();
-            progress.report(&format!("{count} keys of {primary} compared"));
-            comparison.check(keys)
-        })?;
-        comparison.scan(replica, |keys| {
-            progress.report(&format!("looking for extra keys on {replica}"));
-            let exists = comparison.execute(primary, keys.iter().map(|key| keyed("EXISTS", key, "")))?;
-            comparison.check(
-                keys.into_iter()
-                    .zip(exists)
-                    .filter(|(_, exists)| *exists == Reply::Number(0))
-                    .map(|(key, _)| key)
-                    .collect(),
-            )
-        })?;
-    }
-    Ok(count)
+        Ok(())
+    })
 }
 
-impl Comparison<'_> {
-    fn mismatch(&self, what: &str) -> String {
-        let [primary, replica] = self.nodes;
-        format!("{what} differs between {primary} and {replica}. Nothing was switched: check the log of {replica}")
-    }
-
-    /// Fails on any error but that of a key which was deleted or replaced meanwhile.
-    fn execute(&self, node: &Member, commands: impl Iterator<Item = Request>) -> Result<Vec<Reply>> {
-        let commands: Vec<_> = [request(&format!("SELECT {}", self.database))].into_iter().chain(commands).collect();
-        let mut replies = node.pipeline(&commands)?;
-        for reply in &replies {
-            if let Reply::Error(error) = reply
-                && !error.starts_with("WRONGTYPE")
-                && !error.contains("no such key")
-            {
-                return Err(format!("cannot read the keys of {node}: {error}. Fix that, or use --no-compare"));
-            }
-        }
-        Ok(replies.split_off(1))
-    }
-
-    fn scan(&self, node: &Member, mut visit: impl FnMut(Vec<&[u8]>) -> Result) -> Result {
-        let mut cursor = "0".to_owned();
-        loop {
-            let reply =
-                self.execute(node, [request(&format!("SCAN {cursor} COUNT {KEYS_PER_SCAN}"))].into_iter())?.remove(0);
-            let [next, keys] = reply.list() else { return Err(format!("{node} sent an invalid SCAN reply")) };
-            visit(keys.list().iter().map(Reply::bytes).collect())?;
-            cursor = next.text();
-            if cursor == "0" {
-                return Ok(());
-            }
-        }
-    }
-
-    fn read(&self, node: &Member, keys: &[&[u8]]) -> Result<Vec<Digest>> {
-        let mut digests: Vec<Digest> = keys.iter().map(|_| Digest::default()).collect();
-        let first =
-            |(index, key): (usize, &&[u8])| ["TYPE", "PEXPIRETIME"].map(|command| (index, keyed(command, key, "")));
-        let mut pending: Vec<(usize, Request)> = keys.iter().enumerate().flat_map(first).collect();
-        while !pending.is_empty() {
-            pending.retain(|(_, command)| !self.unsupported.contains(&&command[0][..]));
-            let replies = self.execute(node, pending.iter().map(|(_, command)| command.clone()))?;
-            for ((index, sent), reply) in std::mem::take(&mut pending).into_iter().zip(replies) {
-                pending.extend(digests[index].add(keys[index], &sent, &reply).into_iter().map(|next| (index, next)));
-            }
-        }
-        Ok(digests)
-    }
-
-    fn check(&self, mut keys: Vec<&[u8]>) -> Result {
-        let [primary, replica] = self.nodes;
-        let (mut start, mut history) = (None, std::collections::HashMap::new());
-        while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
-            let digests = self.read(primary, &keys)?.into_iter().zip(self.read(replica, &keys)?);
-            for (key, (expected, found)) in std::mem::take(&mut keys).into_iter().zip(digests) {
-                if !expected.matches(&found) {
-                    let versions: &mut BTreeSet<u64> = history.entry(key).or_default();
-                    versions.insert(hash((expected.elements, expected.expiry)));
-                    keys.push(key);
+impl Comparison {
+    pub fn new(sides: [Router; 2], selection: Selection) -> Result<Comparison> {
+        let mut unsupported = Vec::new();
+        for node in sides.iter().flat_map(Router::primaries) {
+            for command in ["PEXPIRETIME", "HPEXPIRETIME"] {
+                if node.call(&format!("COMMAND INFO {command}"))?.list().iter().all(|info| info.list().is_empty()) {
+                    unsupported.push(command.as_bytes());
                 }
+            }
+        }
+        Ok(Comparison { sides, selection, unsupported })
+    }
+
+    /// Visits the keys of the original, then those that only the copy has. Returns the number of the former.
+    pub fn walk(&mut self, mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result) -> Result<usize> {
+        let ([original, copy], selection) = (self.sides.clone(), self.selection.clone());
+        let (mut count, mut progress) = (0, Progress::start());
+        for node in original.primaries() {
+            for (db, _) in node.info()?.databases().filter(|(db, _)| selection.target_db(*db).is_some()) {
+                node.scan(db, |keys| {
+                    count += keys.len();
+                    progress.report(&format!("{count} keys compared, now on {node}"));
+                    visit(self, db, keys)
+                })?;
+            }
+        }
+        for node in copy.primaries() {
+            for (own_db, _) in node.info()?.databases() {
+                let db = selection.db.unwrap_or(own_db);
+                node.scan(own_db, |mut keys| {
+                    progress.report(&format!("looking for extra keys on {node}"));
+                    let mut batch = Batch::default();
+                    keys.iter().for_each(|key| batch.push(key, &[b"EXISTS", *key]));
+                    let mut exists = self.execute(0, db, &batch)?.into_iter();
+                    keys.retain(|_| exists.next() == Some(Reply::Number(0)));
+                    visit(self, db, keys)
+                })?;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Returns the keys that differ now, each with a hash of the original.
+    pub fn differences<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<Vec<(&'k [u8], u64)>> {
+        let digests =
+            self.read(0, db, keys)?.into_iter().zip(self.read(1, self.selection.db.map_or(db, |_| 0), keys)?);
+        let is_skipped = |digest: &Digest| self.selection.skips_unsupported && !is_supported(&digest.kind);
+        let differing =
+            keys.iter().zip(digests).filter(|(_, (expected, found))| !expected.matches(found) && !is_skipped(expected));
+        Ok(differing.map(|(key, (expected, _))| (*key, hash((expected.elements, expected.expiry)))).collect())
+    }
+
+    /// Names the keys that differ for longer than a copy may lag, and says whether the original changed meanwhile.
+    pub fn lasting_differences(&mut self, db: u32, mut keys: Vec<&[u8]>) -> Result<Vec<(String, bool)>> {
+        let (mut start, mut history) = (None, std::collections::HashMap::<_, BTreeSet<u64>>::new());
+        while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
+            for (key, version) in self.differences(db, &std::mem::take(&mut keys))? {
+                history.entry(key).or_default().insert(version);
+                keys.push(key);
             }
             if !keys.is_empty() {
                 start.get_or_insert_with(Instant::now);
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
-        for key in keys {
-            let name = format!("key \"{}\" in database {}", key.escape_ascii(), self.database);
-            if history[key].len() == 1 {
-                return Err(self.mismatch(&name));
+        let describe =
+            |key: &[u8]| (format!("key \"{}\" in database {db}", key.escape_ascii()), history[key].len() > 1);
+        Ok(keys.into_iter().map(describe).collect())
+    }
+
+    /// Fails on any error but that of a key which was deleted or replaced meanwhile.
+    fn execute(&mut self, side: usize, db: u32, batch: &Batch) -> Result<Vec<Reply>> {
+        let replies = self.sides[side].execute(db, batch)?;
+        for reply in &replies {
+            if let Reply::Error(error) = reply
+                && !error.starts_with("WRONGTYPE")
+                && !error.contains("no such key")
+            {
+                let node = &self.sides[side].primaries()[0];
+                return Err(format!("cannot read the keys of {node}: {error}. Fix that, or use --no-compare"));
             }
-            print(format!("  {name} changes too quickly to be verified"));
         }
-        Ok(())
+        Ok(replies)
+    }
+
+    fn read(&mut self, side: usize, db: u32, keys: &[&[u8]]) -> Result<Vec<Digest>> {
+        let mut digests: Vec<Digest> = keys.iter().map(|_| Digest::default()).collect();
+        let first =
+            |(index, key): (usize, &&[u8])| ["TYPE", "PEXPIRETIME"].map(|command| (index, keyed(command, key, "")));
+        let mut pending: Vec<(usize, Request)> = keys.iter().enumerate().flat_map(first).collect();
+        while !pending.is_empty() {
+            pending.retain(|(_, command)| !self.unsupported.contains(&&command[0][..]));
+            let mut batch = Batch::default();
+            pending.iter().for_each(|(index, command)| batch.push(keys[*index], command));
+            for ((index, sent), reply) in std::mem::take(&mut pending).into_iter().zip(self.execute(side, db, &batch)?)
+            {
+                pending.extend(digests[index].add(keys[index], &sent, &reply).into_iter().map(|next| (index, next)));
+            }
+        }
+        Ok(digests)
     }
 }

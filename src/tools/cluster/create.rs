@@ -1,11 +1,12 @@
 //! `coreslot cluster create`.
 
 use super::member::{Access, Member, wait_for_membership};
-use super::progress::{POLL_INTERVAL, Progress, print, wait_until};
+use super::survey::spread;
 use super::{Result, option, seconds, value};
 use crate::base::limits::SLOTS;
+use crate::node::placement::{Place, risks};
+use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_until};
 use clap::{Arg, ArgMatches, Command, value_parser};
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 pub fn command() -> Command {
@@ -41,7 +42,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("these nodes already form a cluster");
         return Ok(());
     }
-    let roles = plan(&members.iter().map(|member| member.ip).collect::<Vec<_>>(), shards);
+    let places = members.iter().map(Member::place).collect::<Result<Vec<_>>>()?;
+    let roles = plan(&places, shards);
     for (member, role) in members.iter().zip(&roles) {
         check_unused(member, *role, &members)?;
         print(match role {
@@ -52,6 +54,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if shards < 3 {
         print("warning: automatic failover needs at least 3 primaries");
     }
+    risks(&places_by_shard(&places, &roles)).iter().for_each(|risk| print(format!("warning: {risk}")));
     if !options.get_flag("dry-run") {
         form(&members, &roles)?;
         print(format!("the cluster is ready: {shards} primaries, {} replicas", members.len() - shards));
@@ -92,22 +95,28 @@ fn check_unused(member: &Member, role: Role, members: &[Member]) -> Result {
     Ok(())
 }
 
-/// Spreads the primaries over the hosts, and keeps the nodes of a shard on different hosts where possible.
-fn plan(hosts: &[IpAddr], shards: usize) -> Vec<Role> {
-    let mut order: Vec<usize> = (0..hosts.len()).collect();
-    order.sort_by_cached_key(|&node| hosts[..node].iter().filter(|host| **host == hosts[node]).count());
-    // Position `i` of the order belongs to shard `i % shards`.
-    let conflicts = |order: &[usize], at: usize| {
-        order.iter().skip(at % shards).step_by(shards).filter(|&&node| hosts[node] == hosts[order[at]]).count()
+fn places_by_shard(places: &[Place], roles: &[Role]) -> Vec<Vec<Place>> {
+    let shard = |primary: usize| {
+        let replicas = (0..roles.len()).filter(|node| roles[*node] == Role::Replica(primary));
+        [primary].into_iter().chain(replicas).map(|node| places[node].clone()).collect()
     };
-    for (one, other) in (shards..hosts.len()).flat_map(|one| (shards..hosts.len()).map(move |other| (one, other))) {
-        let before = conflicts(&order, one) + conflicts(&order, other);
-        order.swap(one, other);
-        if conflicts(&order, one) + conflicts(&order, other) >= before {
-            order.swap(one, other);
-        }
+    (0..roles.len()).filter(|node| matches!(roles[*node], Role::Primary(..))).map(shard).collect()
+}
+
+/// Spreads the primaries, and the nodes of each shard, over the zones and then over the machines.
+fn plan(places: &[Place], shards: usize) -> Vec<Role> {
+    let (mut rest, mut order) = (Vec::from_iter(places.iter().enumerate()), Vec::new());
+    // Each node's overlap with the primaries so far.
+    let mut overlaps = vec![0; places.len()];
+    while let Some(next) = (0..rest.len()).min_by_key(|at| overlaps[rest[*at].0]).filter(|_| order.len() < shards) {
+        let (node, place) = rest.remove(next);
+        overlaps.iter_mut().zip(places).for_each(|(sum, other)| *sum += place.overlap(other));
+        order.push(node);
     }
-    let mut roles = vec![Role::Replica(0); hosts.len()];
+    let primaries = Vec::from_iter(order.iter().copied().cycle().take(rest.len()));
+    spread(&mut rest, &primaries, |(_, place)| place, |primary, place| places[*primary].overlap(place));
+    order.extend(rest.into_iter().map(|(node, _)| node));
+    let mut roles = vec![Role::Replica(0); places.len()];
     for (at, &node) in order.iter().enumerate() {
         roles[node] = match at < shards {
             true => Role::Primary(SLOTS * at / shards, SLOTS * (at + 1) / shards - 1),
@@ -152,9 +161,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn three_zones_in_any_order_survive_the_loss_of_one() {
+        for count in [6, 9] {
+            for number in 0..3_usize.pow(count) {
+                let zones = Vec::from_iter((0..count).map(|node| number / 3_usize.pow(node) % 3));
+                if (0..3).all(|zone| zones.iter().filter(|own| **own == zone).count() * 3 == zones.len()) {
+                    let places =
+                        Vec::from_iter(zones.iter().map(|zone| Place { zone: zone.to_string(), machine: "m".into() }));
+                    let shards = places_by_shard(&places, &plan(&places, 3));
+                    let is_spread = |shard: &Vec<Place>| (1..shard.len()).all(|at| !shard[..at].contains(&shard[at]));
+                    assert!(risks(&shards).is_empty() && shards.iter().all(is_spread), "{zones:?}: {shards:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn no_replica_shares_a_host_with_its_primary() {
         for hosts in [&[1, 1, 2, 2, 3, 3][..], &[1, 2, 3, 1, 2, 3], &[1, 1, 1, 2, 2, 2], &[1, 1, 1, 2, 2, 2, 3, 3, 3]] {
-            let roles = plan(&hosts.iter().map(|&host| IpAddr::from([10, 0, 0, host])).collect::<Vec<_>>(), 3);
+            let roles = plan(
+                &hosts.iter().map(|host| Place { zone: String::new(), machine: format!("{host}") }).collect::<Vec<_>>(),
+                3,
+            );
             let mut slots = 0;
             for (node, role) in roles.iter().enumerate() {
                 match *role {

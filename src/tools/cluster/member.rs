@@ -1,24 +1,34 @@
 //! A connection to one node of a Redis, Valkey or coreslot cluster.
 
 use super::Result;
-use super::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
 use crate::node::simple_client::{Reply, SimpleClient};
-use crate::slot::Slot;
+use crate::tools::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
+
+use crate::base::lock::lock;
+use crate::node::placement::Place;
 use crate::slot::set::SlotSet;
 pub(super) use crate::tools::access::Access;
 use clap::ArgMatches;
-use std::cell::RefCell;
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A manual failover gives up after 5 s, and its write pause ends after 10 s.
+const FAILOVER_RETRY: Duration = Duration::from_secs(10);
+const KEYS_PER_SCAN: usize = 200;
 
 pub type Request = Vec<Vec<u8>>;
 
 /// Splits a command at its spaces.
 pub fn request(line: &str) -> Request {
     line.split_whitespace().map(Into::into).collect()
+}
+
+/// Puts a key between the words of `command` and `rest`.
+pub fn keyed(command: &str, key: &[u8], rest: &str) -> Request {
+    [request(command), vec![key.to_vec()], request(rest)].concat()
 }
 
 impl Access {
@@ -35,7 +45,17 @@ impl Access {
         Ok(members)
     }
 
+    /// Connects to a cluster node.
     pub fn member(&self, address: &str) -> Result<Member> {
+        let member = self.server(address)?;
+        if !member.is_cluster {
+            return Err(format!("{address} is not a cluster node: start it with cluster-enabled yes"));
+        }
+        Ok(member)
+    }
+
+    /// Connects to a cluster node or a standalone server.
+    pub fn server(&self, address: &str) -> Result<Member> {
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let port = port.ok_or_else(|| format!("{address}: expected an address of the form host:port"))?;
         let client = self.connect(address)?;
@@ -46,16 +66,59 @@ impl Access {
             port,
             address: address.into(),
             access: self.clone(),
-            client: client.into(),
+            is_cluster: false,
+            connection: Mutex::new(Some(Connection { client, db: 0 })),
         };
         if member.field("INFO cluster", "cluster_enabled")? != "1" {
-            return Err(format!("{address} is not a cluster node: start it with cluster-enabled yes"));
+            return Ok(member);
         }
-        Ok(Member { id: member.call("CLUSTER MYID")?.text(), ..member })
+        Ok(Member { id: member.call("CLUSTER MYID")?.text(), is_cluster: true, ..member })
+    }
+}
+
+/// The text of INFO or CLUSTER INFO.
+pub struct Info(String);
+
+impl Info {
+    /// Returns a field; empty if there is none.
+    pub fn text(&self, name: &str) -> &str {
+        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+    }
+
+    /// Returns a field; 0 if there is none.
+    pub fn number(&self, name: &str) -> u64 {
+        self.text(name).parse().unwrap_or(0)
+    }
+
+    /// Returns the databases in use, with their key counts.
+    pub fn databases(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.0.lines().filter_map(|line| {
+            let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
+            db.parse().ok().zip(rest.split(',').next()?.parse().ok().filter(|keys| *keys > 0))
+        })
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.databases().map(|(_, keys)| keys).sum()
+    }
+
+    pub fn is_coreslot(&self) -> bool {
+        !self.text("coreslot_version").is_empty()
+    }
+
+    pub fn is_valkey(&self) -> bool {
+        !self.is_coreslot() && !self.text("valkey_version").is_empty()
+    }
+}
+
+impl From<Reply> for Info {
+    fn from(reply: Reply) -> Info {
+        Info(reply.text())
     }
 }
 
 /// A line of CLUSTER NODES.
+#[derive(Clone)]
 pub struct Row {
     pub id: String,
     pub address: String,
@@ -64,19 +127,19 @@ pub struct Row {
     pub slots: SlotSet,
     bus_port: u16,
     flags: String,
-    is_migrating: bool,
+    /// The slots that are migrating or importing key by key.
+    pub open: SlotSet,
+    is_connected: bool,
 }
 
 impl Row {
     fn parse(line: &str, own_ip: IpAddr) -> Option<Row> {
         let columns: Vec<&str> = line.split_whitespace().collect();
-        let [id, address, flags, primary, _, _, epoch, _, ranges @ ..] = &columns[..] else { return None };
+        let [id, address, flags, primary, _, _, epoch, link, ranges @ ..] = &columns[..] else { return None };
         let (address, bus_port) = address.split(',').next()?.split_once('@')?;
-        let mut slots = SlotSet::default();
-        for range in ranges.iter().filter(|range| !range.starts_with('[')) {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            (first.parse().ok()?..=last.parse().ok()?).filter_map(Slot::new).for_each(|slot| _ = slots.insert(slot));
-        }
+        let slots =
+            Vec::from_iter(ranges.iter().copied().filter(|range| !range.starts_with('['))).join(" ").parse().ok()?;
+        let open = Vec::from_iter(ranges.iter().filter_map(|range| range.strip_prefix('[')?.split('-').next()));
         Some(Row {
             id: id.to_string(),
             address: if address.rfind(':') == Some(0) { format!("{own_ip}{address}") } else { address.into() },
@@ -85,7 +148,8 @@ impl Row {
             slots,
             bus_port: bus_port.parse().ok()?,
             flags: flags.to_string(),
-            is_migrating: ranges.iter().any(|range| range.starts_with('[')),
+            open: open.join(" ").parse().ok()?,
+            is_connected: *link == "connected",
         })
     }
 
@@ -93,12 +157,27 @@ impl Row {
         self.flags.split(',').any(|own| own == flag)
     }
 
+    /// Returns whether the node that reports this has given up on it.
+    pub fn is_down(&self) -> bool {
+        self.is("fail") || self.is("fail?") || self.is("noaddr")
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.is_connected && !self.is_down()
+    }
+
+    /// Returns its address, or its ID if it has lost that.
+    pub fn name(&self) -> &str {
+        if self.is("noaddr") { &self.id } else { &self.address }
+    }
+
     /// Fails if the node is down or has an open slot.
     pub fn check(&self) -> Result {
-        if self.is("fail") || self.is("fail?") {
-            return Err(format!("{} is unreachable: repair it, or remove it with CLUSTER FORGET", self.address));
+        if self.is_down() {
+            let remedy = if self.slots.is_empty() { "remove" } else { "recover" };
+            return Err(format!("{} is unreachable: repair it, or use coreslot cluster {remedy}", self.name()));
         }
-        if self.is_migrating {
+        if !self.open.is_empty() {
             return Err(format!("{} is migrating a slot: finish that first (redis-cli --cluster fix)", self.address));
         }
         Ok(())
@@ -111,7 +190,22 @@ pub struct Member {
     port: u16,
     address: String,
     access: Access,
-    client: RefCell<SimpleClient>,
+    is_cluster: bool,
+    /// `None` after an error, until the next command.
+    connection: Mutex<Option<Connection>>,
+}
+
+struct Connection {
+    client: SimpleClient,
+    db: u32,
+}
+
+/// A clone opens its own connection.
+impl Clone for Member {
+    fn clone(&self) -> Member {
+        let (id, address, access) = (self.id.clone(), self.address.clone(), self.access.clone());
+        Member { id, address, access, connection: Mutex::default(), ..*self }
+    }
 }
 
 impl fmt::Display for Member {
@@ -121,13 +215,96 @@ impl fmt::Display for Member {
 }
 
 impl Member {
+    pub fn is_cluster(&self) -> bool {
+        self.is_cluster
+    }
+
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// Opens another connection.
+    pub fn connect(&self) -> Result<SimpleClient> {
+        self.access.connect(&self.address)
+    }
+
+    /// Uses the connection with a database selected. An error closes it.
+    pub fn with_client<T>(&self, db: u32, work: impl FnOnce(&mut SimpleClient) -> std::io::Result<T>) -> Result<T> {
+        let (mut kept, explain) = (lock(&self.connection), |error| format!("{self}: {error}"));
+        let Connection { mut client, db: selected } = match kept.take() {
+            Some(connection) => connection,
+            None => Connection { client: self.connect()?, db: 0 },
+        };
+        if selected != db
+            && let Reply::Error(error) = client.ask(&[b"SELECT", db.to_string().as_bytes()]).map_err(explain)?
+        {
+            return Err(format!(
+                "{self} has no database {db} ({error}): start it with cluster-databases {}",
+                u64::from(db) + 1
+            ));
+        }
+        let result = work(&mut client).map_err(explain)?;
+        *kept = Some(Connection { client, db });
+        Ok(result)
+    }
+
     /// Returns error replies as values. Reconnects once, because a role change can close the connection.
+    pub fn pipeline_in(&self, db: u32, commands: &[Request]) -> Result<Vec<Reply>> {
+        let attempt = || self.with_client(db, |client| client.pipeline(commands));
+        attempt().or_else(|_| attempt())
+    }
+
     pub fn pipeline(&self, commands: &[Request]) -> Result<Vec<Reply>> {
-        let mut client = self.client.borrow_mut();
-        client.pipeline(commands).or_else(|_| {
-            *client = self.access.connect(&self.address)?;
-            client.pipeline(commands).map_err(|error| format!("{self}: {error}"))
-        })
+        self.pipeline_in(0, commands)
+    }
+
+    /// Visits the keys of a database in batches. A key can occur twice.
+    pub fn scan(&self, db: u32, mut visit: impl FnMut(Vec<&[u8]>) -> Result) -> Result {
+        let mut cursor = "0".to_owned();
+        loop {
+            let reply = self.pipeline_in(db, &[request(&format!("SCAN {cursor} COUNT {KEYS_PER_SCAN}"))])?.remove(0);
+            let [next, keys] = reply.list() else { return Err(format!("SCAN failed on {self}: {reply:?}")) };
+            visit(keys.list().iter().map(Reply::bytes).collect())?;
+            cursor = next.text();
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
+    }
+
+    pub fn info(&self) -> Result<Info> {
+        self.call("INFO").map(Info::from)
+    }
+
+    /// Returns a setting, unless the server lacks it or forbids CONFIG.
+    pub fn setting(&self, name: &str) -> Option<String> {
+        self.call(&format!("CONFIG GET {name}")).ok()?.field(name).map(Reply::text)
+    }
+
+    pub fn place(&self) -> Result<Place> {
+        let info = self.info()?;
+        let machine =
+            Some(info.text("machine")).filter(|name| !name.is_empty()).map_or(self.ip.to_string(), Into::into);
+        Ok(Place { zone: info.text("availability_zone").into(), machine })
+    }
+
+    /// Returns the code of each function library, by name.
+    pub fn libraries(&self) -> Result<std::collections::BTreeMap<String, Vec<u8>>> {
+        let parse = |it: &Reply| Some((it.field("library_name")?.text(), it.field("library_code")?.bytes().to_vec()));
+        match self.call("FUNCTION LIST WITHCODE") {
+            Err(error) if error.contains("unknown command") => Ok(Default::default()),
+            reply => Ok(reply?.list().iter().filter_map(parse).collect()),
+        }
+    }
+
+    /// Loads a function library. One of the same name is kept, unless this `replaces` it.
+    pub fn load_library(&self, code: &[u8], replaces: bool) -> Result {
+        let command = [request(if replaces { "FUNCTION LOAD REPLACE" } else { "FUNCTION LOAD" }), vec![code.to_vec()]];
+        match self.pipeline(&[command.concat()])?.remove(0) {
+            Reply::Error(error) if error.starts_with("ERR Library") && error.ends_with("already exists") => Ok(()),
+            Reply::Error(error) => Err(format!("FUNCTION LOAD failed on {self}: {error}")),
+            _ => Ok(()),
+        }
     }
 
     /// Executes a command, waiting while the node loads its data.
@@ -147,8 +324,7 @@ impl Member {
 
     /// Returns a field of INFO or CLUSTER INFO; empty if there is none.
     pub fn field(&self, command: &str, name: &str) -> Result<String> {
-        let text = self.call(command)?.text();
-        Ok(text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().into())
+        Ok(Info::from(self.call(command)?).text(name).into())
     }
 
     pub fn is_cluster_ok(&self) -> Result<bool> {
@@ -161,13 +337,14 @@ impl Member {
 
     /// Returns the nodes that it knows, except those without an address.
     pub fn rows(&self) -> Result<Vec<Row>> {
+        Ok(self.all_rows()?.into_iter().filter(|row| !row.is("noaddr")).collect())
+    }
+
+    pub fn all_rows(&self) -> Result<Vec<Row>> {
         let parse = |line| {
             Row::parse(line, self.ip).ok_or_else(|| format!("{self} sent an invalid CLUSTER NODES line: {line}"))
         };
-        let text = self.call("CLUSTER NODES")?.text();
-        let mut rows = text.lines().map(parse).collect::<Result<Vec<_>>>()?;
-        rows.retain(|row| !row.is("noaddr"));
-        Ok(rows)
+        self.call("CLUSTER NODES")?.text().lines().map(parse).collect()
     }
 
     pub fn row_of(&self, id: &str) -> Result<Option<Row>> {
@@ -201,7 +378,7 @@ impl Member {
             }
             Ok(Some(match self.field("INFO replication", "master_sync_read_bytes")?.parse::<u64>() {
                 Ok(bytes @ 1..) => format!("{self} has received {} MiB", bytes >> 20),
-                _ => format!("waiting for {self} to sync; if it does not, check its log and masterauth"),
+                _ => format!("waiting for {self} to sync; if it does not, its log says why"),
             }))
         })
     }
@@ -214,5 +391,38 @@ pub fn wait_for_membership(members: &[&Member]) -> Result {
             let rows = member.rows()?;
             Ok(members.iter().all(|other| rows.iter().any(|row| row.id == other.id)) && member.is_cluster_ok()?)
         })
+    })
+}
+
+/// Promotes a replica without losing writes, and waits until `all` know.
+pub fn take_over(member: &Member, all: &[&Member]) -> Result {
+    let mut requested: Option<Instant> = None;
+    wait_until(&format!("{member} takes over"), || {
+        let is_primary = member.myself()?.primary.is_none();
+        if !is_primary && requested.is_none_or(|at| at.elapsed() > FAILOVER_RETRY) {
+            member.call("CLUSTER FAILOVER")?;
+            requested = Some(Instant::now());
+        }
+        Ok(is_primary)
+    })?;
+    wait_for_ownership(member, all)
+}
+
+/// Waits until `all` know the slots of `member`.
+pub fn wait_for_ownership(member: &Member, all: &[&Member]) -> Result {
+    let slots = member.myself()?.slots.len();
+    all.iter().try_for_each(|other| {
+        wait_until(&format!("{other} sees {member} take over"), || {
+            Ok(other.row_of(&member.id)?.is_some_and(|row| row.slots.len() == slots))
+        })
+    })
+}
+
+/// Makes `members` forget a node.
+pub fn forget(id: &str, members: &[&Member]) -> Result {
+    members.iter().try_for_each(|member| match member.call(&format!("CLUSTER FORGET {id}")) {
+        // Newer servers gossip a FORGET.
+        Err(error) if !error.contains("Unknown node") => Err(error),
+        _ => Ok(()),
     })
 }

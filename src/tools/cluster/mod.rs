@@ -1,15 +1,31 @@
-//! `coreslot cluster`: creates, rebalances and migrates clusters, using only client commands.
+//! `coreslot cluster`: administers clusters, using only the commands of clients and replicas.
 //!
-//! Every subcommand checks the current state first, so that running it again resumes after a failure.
+//! Every subcommand checks the current state before it changes anything, so that running it again resumes after a failure.
 
+mod add;
+mod backup;
+mod capacity;
+mod census;
+mod check;
 mod compare;
+mod compatibility;
 mod create;
+mod download;
+mod import;
 mod member;
 mod move_in;
-mod progress;
 mod rebalance;
+mod recover;
+mod remove;
+mod replace;
+mod restore;
+mod router;
+mod survey;
+mod upload;
 
+use super::Result;
 use super::access::{option, switch};
+use super::progress::print;
 use crate::base::escape;
 use clap::{Arg, ArgMatches, Command};
 use member::Access;
@@ -17,19 +33,32 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The error is a message for the operator.
-type Result<T = ()> = std::result::Result<T, String>;
+type Run = fn(&ArgMatches, &Access) -> Result;
+
+const SUBCOMMANDS: &[(fn() -> Command, Run)] = &[
+    (create::command, create::run),
+    (check::command, check::run),
+    (add::command, add::run),
+    (remove::command, remove::run),
+    (replace::command, replace::run),
+    (rebalance::command, rebalance::run),
+    (recover::command, recover::run),
+    (backup::command, backup::run),
+    (restore::command, restore::run),
+    (import::command, import::run),
+    (move_in::command, move_in::run),
+];
 
 /// Runs the tool; the first argument is its name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let matches = Command::new("coreslot cluster")
         .bin_name("coreslot cluster")
-        .about("Create, rebalance or migrate a cluster. After a failure, run the same command again to resume.")
+        .about("Administer a cluster. After a failure, run the same command again to resume.")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .infer_long_args(true)
         .args_override_self(true)
-        .subcommands([create::command(), rebalance::command(), move_in::command()])
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
         .arg(switch("dry-run", "Print the plan and change nothing").global(true))
         .args(
             Access::arguments()
@@ -37,11 +66,9 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         )
         .get_matches_from(arguments);
     let (name, options) = matches.subcommand().expect("clap requires a subcommand");
-    let run = match name {
-        "create" => create::run,
-        "rebalance" => rebalance::run,
-        _ => move_in::run,
-    };
+    let (_, run) = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name).expect("clap has matched it");
+    // A large cluster needs many connections. If this fails, so does one of them, with its own message.
+    _ = rlimit::increase_nofile_limit(1 << 16);
     match run(options, &Access::from_options(options)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -68,4 +95,19 @@ fn any_node() -> Arg {
 /// Returns an argument that is required or has a default.
 fn value<T: Clone + Send + Sync + 'static>(options: &ArgMatches, name: &str) -> T {
     options.get_one(name).cloned().expect("clap provides it")
+}
+
+fn force() -> Arg {
+    switch("force", "Continue even if keys could be lost or applications locked out")
+}
+
+/// Prints the reasons against a plan, and fails if there are any, unless --force is given.
+fn refuse(options: &ArgMatches, problems: Vec<String>) -> Result {
+    let problems = indexmap::IndexSet::<String>::from_iter(problems);
+    if options.get_flag("force") || problems.is_empty() {
+        problems.iter().for_each(|problem| print(format!("warning: {problem}")));
+        return Ok(());
+    }
+    problems.iter().for_each(|problem| eprintln!("{}", escape::line(problem)));
+    Err("stopped for the reasons above. Fix them, or accept the risk with --force".into())
 }

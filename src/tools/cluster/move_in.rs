@@ -1,23 +1,23 @@
 //! `coreslot cluster move-in`.
 
+use super::add::join;
+use super::capacity::{Watch, lack_of_room};
 use super::compare::compare;
-use super::member::{Access, Member, Row, request, wait_for_membership};
-use super::progress::{print, wait_until};
-use super::{Result, any_node, option, seconds, switch, value};
-use crate::base::checksum::checksum;
-use crate::node::simple_client::Reply;
+use super::compatibility::{check_formats, login_problem, replica_problems};
+use super::member::{Access, Member, take_over};
+use super::remove::expel;
+use super::survey::{Node, Survey, spread};
+use super::{Result, any_node, force, option, refuse, seconds, switch, value};
+use crate::slot::set::SlotSet;
+use crate::tools::progress::{print, wait_until};
 use clap::{ArgMatches, Command};
-use std::time::{Duration, Instant};
-
-/// A manual failover gives up after 5 s, and its write pause ends after 10 s.
-const FAILOVER_RETRY: Duration = Duration::from_secs(10);
 
 const STEPS: &str = "\
 Steps:
   1. The new nodes join and replicate the old primaries. Every key is compared.
   2. Each new primary takes over with CLUSTER FAILOVER, which loses no write.
   3. The old nodes keep redirecting clients for --linger seconds.
-  4. The old nodes are reset, which deletes their data, and can be stopped.
+  4. The old nodes are reset, which deletes their data, and can be stopped. With --keep-old, they stay as replicas.
 
 If the old nodes have a password, the new ones need masterauth.";
 
@@ -33,45 +33,64 @@ pub fn command() -> Command {
         )
         .arg(seconds("linger", "10", "How long the old nodes keep redirecting clients"))
         .arg(switch("no-compare", "Do not read and compare all keys"))
+        .arg(switch("keep-old", "Keep the old nodes as replicas, so that you can move back to them"))
+        .arg(force())
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, new) = (access.member(&value::<String>(options, "cluster"))?, access.members(options, "to")?);
-    let (primaries, old) = survey(&entry, &new, access)?;
-    check_formats(&old, &new)?;
+    let cluster = survey(&entry, &new)?;
+    let is_new = |node: &Node| new.iter().any(|member| member.id == node.row.id);
+    let (old, primaries) =
+        (Vec::from_iter(cluster.nodes().iter().filter(|it| !is_new(it)).cloned()), Vec::from_iter(cluster.primaries()));
+    let (plan, successors) = (plan(&cluster, &new)?, &new[..primaries.len()]);
     print(format!("from {}", list(&old)));
+    let mut outcome = successors.iter().fold(plan.clone(), |plan, member| plan.with_promoted(&member.id));
+    old.iter().filter(|_| !options.get_flag("keep-old")).for_each(|node| outcome.remove(&node.row.id));
+    outcome.warn(&cluster);
+    refuse(options, [problems(options, &plan, &new)?, outcome.missing_acknowledgers(&cluster)].concat())?;
     if options.get_flag("dry-run") {
-        for (index, member) in new.iter().enumerate() {
-            print(match primaries.get(index) {
-                Some(row) => format!("{member} would replace {} for slots {}", row.address, row.slots),
-                None => format!("{member} would replicate {}", new[index % primaries.len()]),
-            });
+        for (member, primary) in successors.iter().zip(&primaries) {
+            print(format!("{member} would replace {primary} for slots {}", primary.row.slots));
+            outcome
+                .replicas(&member.id)
+                .iter()
+                .for_each(|replica| print(format!("{replica} would replicate {member}")));
         }
         return Ok(());
     }
-    let all: Vec<&Member> = old.iter().chain(&new).collect();
-    new.iter().try_for_each(|member| entry.meet(member))?;
-    wait_for_membership(&all)?;
+    join(&cluster, &new)?;
     print(format!("{} new nodes have joined", new.len()));
-    new.iter().zip(primaries.iter().cycle()).try_for_each(|(member, primary)| member.replicate(&primary.id))?;
-    new.iter().try_for_each(Member::wait_for_sync)?;
+    plan.attach_replicas(is_new)?;
     print("the new nodes have the data");
-    let mut compared = 0;
-    for (member, row) in new.iter().zip(&primaries).filter(|_| !options.get_flag("no-compare")) {
-        compared += old.iter().find(|old| old.id == row.id).map_or(Ok(0), |old| compare(old, member))?;
+    let (mut compared, mut lacks) = (0, Vec::new());
+    for (member, primary) in successors.iter().zip(&primaries).filter(|(member, old)| member.id != old.row.id) {
+        compared += if options.get_flag("no-compare") { 0 } else { compare(primary.live()?, member)? };
+        // A replica ignores maxmemory until it is promoted.
+        lacks.extend(lack_of_room(member, &member.info()?, 0));
     }
-    for (member, row) in new.iter().zip(&primaries) {
-        take_over(member, &all)?;
-        print(format!("{member} serves {}", row.slots));
+    refuse(options, lacks)?;
+    let watch = Watch::start(successors, true)?;
+    for (member, primary) in successors.iter().zip(&primaries) {
+        take_over(member, &plan.members())?;
+        print(format!("{member} serves {}", primary.row.slots));
     }
-    let (new_primaries, replicas) = new.split_at(primaries.len());
-    for (replica, primary) in replicas.iter().zip(new_primaries.iter().cycle()) {
-        replica.replicate(&primary.id)?;
-        replica.wait_for_sync()?;
+    outcome.attach_replicas(|_| true)?;
+    if options.get_flag("keep-old") {
+        watch.finish()?;
+        print(format!("the cluster is at {}; the old nodes are its replicas", list(&new)));
+        print(format!(
+            "to go back: coreslot cluster move-in {} --to {}",
+            new[0],
+            way_back(&outcome, &primaries, successors, &old)
+        ));
+        print("to remove the old nodes: run this command again without --keep-old");
+    } else {
+        std::thread::sleep(value(options, "linger"));
+        watch.finish()?;
+        expel(&new[0], &old)?;
+        print(format!("the cluster is at {}; the old nodes are empty and can be stopped", list(&new)));
     }
-    std::thread::sleep(value(options, "linger"));
-    remove(&old, &new)?;
-    print(format!("the cluster is at {}; the old nodes are empty and can be stopped", list(&new)));
     if compared > 0 {
         print(format!(
             "all {compared} keys were compared before the switch, value by value: the new nodes had the same"
@@ -80,98 +99,70 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
-fn list(members: &[Member]) -> String {
-    members.iter().map(Member::to_string).collect::<Vec<_>>().join(", ")
+fn list(nodes: &[impl ToString]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the current primaries in slot order, and all nodes that are to leave.
-fn survey(entry: &Member, new: &[Member], access: &Access) -> Result<(Vec<Row>, Vec<Member>)> {
+/// Lists the old nodes: one for each shard, which is its former primary if that is known, and then the others.
+fn way_back(outcome: &Survey, primaries: &[&Node], successors: &[Member], old: &[Node]) -> String {
+    let first = successors.iter().zip(primaries).filter_map(|(member, primary)| {
+        let own = old.iter().filter(|node| outcome.get(&node.row.id).is_some_and(|node| node.shard() == member.id));
+        own.min_by_key(|node| node.row.id != primary.row.id)
+    });
+    let names = first.chain(old).filter(|node| node.member.is_some()).map(Node::to_string);
+    Vec::from_iter(indexmap::IndexSet::<String>::from_iter(names)).join(" ")
+}
+
+fn survey(entry: &Member, new: &[Member]) -> Result<Survey> {
     if !entry.is_cluster_ok()? {
         return Err(format!("{entry} reports that the cluster is down: see CLUSTER INFO"));
     }
     wait_until("no node is in handshake", || Ok(entry.rows()?.iter().all(|row| !row.is("handshake"))))?;
-    let mut rows = entry.rows()?;
-    rows.iter().try_for_each(Row::check)?;
-    for member in new.iter().filter(|member| rows.iter().all(|row| row.id != member.id)) {
-        if member.rows()?.len() > 1 || !member.myself()?.slots.is_empty() || member.has_keys()? {
-            return Err(format!(
-                "{member} has keys, slots or peers. To erase them, run FLUSHALL and CLUSTER RESET HARD on it"
-            ));
+    let cluster = Survey::take_settled(entry)?;
+    cluster.nodes().iter().filter(|node| node.member.is_some()).try_for_each(|node| node.row.check())?;
+    new.iter().try_for_each(|member| cluster.check_newcomer(member))?;
+    match cluster.primaries().count() {
+        count if count > new.len() => {
+            Err(format!("the cluster has {count} primaries with slots: list at least as many nodes after --to"))
         }
+        _ => Ok(cluster),
     }
-    rows.sort_by_key(|row| row.slots.iter().next().map_or(u16::MAX, |slot| slot.number()));
-    let old = rows.iter().filter(|row| new.iter().all(|member| member.id != row.id));
-    let old = old.map(|row| access.member(&row.address)).collect::<Result<Vec<_>>>()?;
-    old.iter().try_for_each(|member| member.myself()?.check())?;
-    rows.retain(|row| !row.slots.is_empty());
-    if rows.is_empty() || new.len() < rows.len() {
-        return Err(format!(
-            "the cluster has {} primaries with slots: list at least as many nodes after --to",
-            rows.len()
-        ));
-    }
-    Ok((rows, old))
 }
 
-/// Fails if a new node cannot read the RDB version of an old one, which only its log would reveal.
-fn check_formats(old: &[Member], new: &[Member]) -> Result {
-    let mut newest = None;
-    for (index, member) in old.iter().enumerate() {
-        // A dump ends with its version and a checksum. Redis before 7.0 lacks the command, and every server reads its format.
-        let dump = member.pipeline(&[request("FUNCTION DUMP")])?.remove(0);
-        newest = newest.max(dump.bytes().last_chunk::<10>().map(|end| (u16::from_le_bytes([end[0], end[1]]), index)));
+/// Returns the cluster in which each new node belongs to its shard.
+fn plan(cluster: &Survey, new: &[Member]) -> Result<Survey> {
+    let (primaries, mut plan) = (Vec::from_iter(cluster.primaries()), cluster.clone());
+    let mut nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;
+    // Replicas that have a shard stay there.
+    let (mut unplaced, mut shards) = (Vec::new(), Vec::new());
+    for (index, node) in nodes.split_off(primaries.len()).into_iter().enumerate() {
+        if cluster.primary_of(&node).is_none() {
+            unplaced.push(node);
+            shards.push(index % primaries.len());
+        }
     }
-    let Some((version, source)) = newest else { return Ok(()) };
-    let mut restore = request("FUNCTION RESTORE");
-    restore.push([&version.to_le_bytes()[..], &checksum(&version.to_le_bytes()).to_le_bytes()].concat());
+    spread(&mut unplaced, &shards, |node| &node.place, |shard, place| nodes[*shard].place.overlap(place));
+    for (shard, node) in nodes.into_iter().enumerate().chain(shards.into_iter().zip(unplaced)) {
+        if node.row.slots.is_empty() {
+            plan.plan(node, Some(&primaries[shard].row.id), SlotSet::default());
+        } else if node.row.id != primaries[shard].row.id {
+            return Err(format!("{node} serves other slots than {}: list the nodes in slot order", primaries[shard]));
+        }
+    }
+    Ok(plan)
+}
+
+fn problems(options: &ArgMatches, plan: &Survey, new: &[Member]) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
     for member in new {
-        if matches!(&member.pipeline(std::slice::from_ref(&restore))?[0], Reply::Error(error) if error.contains("version"))
-        {
-            return Err(format!(
-                "{member} can't read the data of {} (RDB version {version}): upgrade it first",
-                old[source]
-            ));
+        let Some(primary) = plan.get(&member.id).and_then(|node| plan.primary_of(node)) else { continue };
+        if primary.row.id != member.id {
+            problems.extend(replica_problems(primary.live()?, member)?);
+        }
+        if primary.row.id != member.id && options.get_flag("keep-old") {
+            check_formats(std::slice::from_ref(member), std::slice::from_ref(primary.live()?))?;
+            problems.extend(login_problem(member, primary.live()?));
         }
     }
-    Ok(())
-}
-
-fn take_over(member: &Member, all: &[&Member]) -> Result {
-    let mut requested: Option<Instant> = None;
-    wait_until(&format!("{member} takes over"), || {
-        let is_primary = member.myself()?.primary.is_none();
-        if !is_primary && requested.is_none_or(|at| at.elapsed() > FAILOVER_RETRY) {
-            member.call("CLUSTER FAILOVER")?;
-            requested = Some(Instant::now());
-        }
-        Ok(is_primary)
-    })?;
-    let slots = member.myself()?.slots.len();
-    all.iter().try_for_each(|other| {
-        wait_until(&format!("{other} sees {member} take over"), || {
-            Ok(other.row_of(&member.id)?.is_some_and(|row| row.slots.len() == slots))
-        })
-    })
-}
-
-fn remove(old: &[Member], new: &[Member]) -> Result {
-    let followed = new.iter().map(|member| Ok(member.myself()?.primary)).collect::<Result<Vec<_>>>()?;
-    for member in old {
-        if !member.myself()?.slots.is_empty() || followed.iter().flatten().any(|id| *id == member.id) {
-            return Err(format!("{member} still has slots or replicas: run the command again"));
-        }
-    }
-    for leaving in old {
-        leaving.call("CLUSTER RESET HARD")?;
-        for member in new {
-            // Newer servers gossip a FORGET, so the node may be unknown already.
-            member.pipeline(&[request(&format!("CLUSTER FORGET {}", leaving.id))])?;
-        }
-    }
-    new.iter().try_for_each(|member| {
-        wait_until(&format!("{member} has forgotten the old nodes"), || {
-            let nodes = member.call("CLUSTER NODES")?.text();
-            Ok(old.iter().all(|gone| !nodes.contains(&gone.id)))
-        })
-    })
+    Ok(problems)
 }

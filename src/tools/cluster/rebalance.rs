@@ -1,13 +1,16 @@
 //! `coreslot cluster rebalance`.
 
+use super::capacity::{Watch, data_size, lack_of_room};
+use super::compatibility::serving_problems;
 use super::member::{Access, Member};
-use super::progress::{Progress, print, wait_while};
-use super::{Result, any_node, option, seconds, value};
+use super::survey::{Node, Survey};
+use super::{Result, any_node, force, option, refuse, seconds, value};
 use crate::base::limits::SLOTS;
 use crate::node::simple_client::Reply;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use clap::{ArgMatches, Command, value_parser};
+use crate::tools::progress::{Progress, print, wait_while};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use indexmap::IndexMap;
 use std::time::{Duration, Instant};
 
@@ -16,92 +19,181 @@ const JOIN_DELAY: Duration = Duration::from_millis(300);
 const MIGRATION_POLL: Duration = Duration::from_millis(20);
 
 pub fn command() -> Command {
-    let rate = |text: &str| text.parse::<f64>().ok().filter(|rate| *rate > 0.0).ok_or("expected a number above 0");
     Command::new("rebalance")
         .about("Spread the slots evenly over the primaries, including empty ones, while clients keep working")
         .after_help("Slots move atomically (CLUSTER MIGRATESLOTS). With passwords, the nodes need masterauth.")
         .arg(any_node())
-        .arg(
-            option("by", "METRIC", "What to balance; time needs cluster-slot-stats-enabled")
-                .default_value("slots")
-                .value_parser(["slots", "keys", "time"]),
-        )
         .arg(option("without", "HOST:PORT", "Move all slots off these nodes").num_args(1..))
-        .arg(
-            option("threshold", "PERCENT", "Ignore a smaller imbalance")
-                .default_value("2")
-                .value_parser(value_parser!(f64)),
-        )
-        .arg(option("at-once", "SLOTS", "Slots per migration").default_value("1024").value_parser(value_parser!(usize)))
-        .arg(seconds("rest", "0", "Pause between migrations"))
-        .arg(option("rate", "KEYS", "Move at most this many keys per second").default_value("inf").value_parser(rate))
+        .args(tuning())
+        .arg(force())
+}
+
+/// Returns the options of all commands that move slots.
+pub fn tuning() -> [Arg; 5] {
+    let rate = |text: &str| text.parse::<f64>().ok().filter(|rate| *rate > 0.0).ok_or("expected a number above 0");
+    [
+        option("by", "METRIC", "What to balance; time needs cluster-slot-stats-enabled")
+            .default_value("slots")
+            .value_parser(["slots", "keys", "time"]),
+        option("threshold", "PERCENT", "Ignore a smaller imbalance")
+            .default_value("2")
+            .value_parser(value_parser!(f64)),
+        option("at-once", "SLOTS", "Slots per migration").default_value("1024").value_parser(value_parser!(usize)),
+        seconds("rest", "0", "Pause between migrations"),
+        option("rate", "KEYS", "Move at most this many keys per second").default_value("inf").value_parser(rate),
+    ]
+    .map(|argument| argument.help_heading("Moving slots"))
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let primaries = survey(&access.member(&value::<String>(options, "cluster"))?, access)?;
-    let mut leaving = vec![false; primaries.len()];
-    for member in access.members(options, "without")? {
-        let index = primaries.iter().position(|primary| primary.id == member.id);
-        leaving[index.ok_or_else(|| format!("{member} is not a primary of this cluster: see CLUSTER NODES"))?] = true;
+    let entry = access.member(&value::<String>(options, "cluster"))?;
+    let cluster = survey(&entry)?;
+    let names = options.get_many::<String>("without").into_iter().flatten();
+    let leaving = names.map(|name| cluster.find(name, &entry)).collect::<Result<Vec<_>>>()?;
+    for node in leaving.iter().filter(|node| node.row.slots.is_empty()) {
+        let hint =
+            cluster.primary_of(node).map(|it| format!(". It replicates {it}: to empty that shard, use --without {it}"));
+        print(format!("{node} has no slots{}", hint.unwrap_or_default()));
     }
-    if !leaving.contains(&false) {
-        return Err("no primary would be left: list fewer nodes after --without".into());
-    }
-    let owned =
-        primaries.iter().map(|primary| Ok(primary.myself()?.slots.iter().collect())).collect::<Result<Vec<_>>>()?;
-    let moves =
-        plan(&owned, &weights(&primaries, &value::<String>(options, "by"))?, &leaving, value(options, "threshold"));
-    for (&(source, target), slots) in &moves {
-        print(format!("{} -> {}: {} slots", primaries[source], primaries[target], slots.len()));
-    }
-    if moves.is_empty() {
+    if !leaving.is_empty() && leaving.iter().all(|node| !is_live_primary(node)) {
+        // After a failover, balancing would move the slots back to the shard that was being drained.
         print("nothing is to be moved");
-    }
-    if options.get_flag("dry-run") {
         return Ok(());
     }
-    let (rate, at_once): (f64, usize) = (value(options, "rate"), value(options, "at-once"));
-    let keys = weights(&primaries, if rate.is_finite() { "keys" } else { "slots" })?;
-    let (total, mut done, mut pause) = (moves.values().map(Vec::len).sum::<usize>(), 0, Duration::ZERO);
-    for ((source, target), mut slots) in moves {
-        while !slots.is_empty() {
-            let (mut batch, mut count) = (SlotSet::default(), 0.0);
-            while let Some(slot) =
-                slots.pop_if(|slot| batch.is_empty() || batch.len() < at_once && count + keys[slot.index()] <= rate)
-            {
-                batch.insert(slot);
-                count += keys[slot.index()];
-            }
-            std::thread::sleep(pause);
-            let start = Instant::now();
-            migrate(&primaries[source], &primaries[target], &batch)?;
-            done += batch.len();
-            print(format!(
-                "{done} of {total} slots moved, the last {} in {:.2} s",
-                batch.len(),
-                start.elapsed().as_secs_f64()
-            ));
-            let budget = Duration::try_from_secs_f64(count / rate).unwrap_or(Duration::MAX);
-            pause = budget.saturating_sub(start.elapsed()).max(value(options, "rest"));
-        }
-    }
-    Ok(())
+    let rebalance = Rebalance::plan(options, &cluster, |node| leaving.iter().any(|other| other.row.id == node.row.id))?;
+    rebalance.outcome.warn(&cluster);
+    refuse(options, [rebalance.problems()?, rebalance.outcome.missing_acknowledgers(&cluster)].concat())?;
+    if options.get_flag("dry-run") { Ok(()) } else { rebalance.run() }
 }
 
-/// Returns the primaries, once they agree on who they are.
-fn survey(entry: &Member, access: &Access) -> Result<Vec<Member>> {
-    let mut primaries: Vec<Member> = Vec::new();
+fn is_live_primary(node: &Node) -> bool {
+    node.row.primary.is_none() && node.member.is_some()
+}
+
+/// Slots to move.
+pub struct Rebalance<'a> {
+    options: &'a ArgMatches,
+    primaries: Vec<Member>,
+    /// The slots, by source and target.
+    moves: IndexMap<(usize, usize), Vec<Slot>>,
+    /// The keys of each slot, and an estimate of their bytes.
+    keys: Vec<f64>,
+    bytes: Vec<f64>,
+    outcome: Survey,
+}
+
+impl<'a> Rebalance<'a> {
+    /// Makes a plan in which the primaries that are leaving have no slots, and prints it.
+    pub fn plan(
+        options: &'a ArgMatches,
+        cluster: &Survey,
+        is_leaving: impl Fn(&Node) -> bool,
+    ) -> Result<Rebalance<'a>> {
+        let nodes = Vec::from_iter(cluster.nodes().iter().filter(|node| is_live_primary(node)));
+        nodes.iter().try_for_each(|node| node.row.check())?;
+        let primaries = Vec::from_iter(nodes.iter().filter_map(|node| node.member.clone()));
+        let leaving = Vec::from_iter(nodes.iter().map(|node| is_leaving(node)));
+        if !leaving.contains(&false) {
+            return Err("no primary would be left: list fewer nodes".into());
+        }
+        let owned = Vec::from_iter(nodes.iter().map(|node| node.row.slots.iter().collect()));
+        let moves =
+            plan(&owned, &weights(&primaries, &value::<String>(options, "by"))?, &leaving, value(options, "threshold"));
+        let mut slots = Vec::from_iter(nodes.iter().map(|node| node.row.slots.clone()));
+        for (&(source, target), moved) in &moves {
+            print(format!("{} -> {}: {} slots", primaries[source], primaries[target], moved.len()));
+            slots[source] = slots[source].without(&moved.iter().copied().collect());
+            slots[target].extend(moved.iter().copied());
+        }
+        if moves.is_empty() {
+            print("nothing is to be moved");
+        }
+        let keys = weights(&primaries, if moves.is_empty() { "slots" } else { "keys" });
+        let keys = keys.map_err(|error| format!("{error}. Before Valkey 9, move slots with redis-cli --cluster"))?;
+        let (mut bytes, mut outcome) = (vec![0.0; SLOTS], cluster.clone());
+        for (primary, own) in primaries.iter().zip(&owned) {
+            let per_key = data_size(&primary.info()?) as f64 / own.iter().map(|slot| keys[slot.index()]).sum::<f64>();
+            own.iter().for_each(|slot| bytes[slot.index()] = per_key * keys[slot.index()]);
+        }
+        nodes.into_iter().zip(slots).for_each(|(node, slots)| outcome.plan(node.clone(), None, slots));
+        Ok(Rebalance { options, primaries, moves, keys, bytes, outcome })
+    }
+
+    /// Returns the cluster as it will be.
+    pub fn outcome(&self) -> &Survey {
+        &self.outcome
+    }
+
+    /// Returns why the targets or their replicas could not take their slots.
+    pub fn problems(&self) -> Result<Vec<String>> {
+        let (mut problems, mut gains) = (Vec::new(), IndexMap::<usize, i64>::new());
+        for (&(source, target), slots) in &self.moves {
+            problems.extend(serving_problems(&self.primaries[source], &self.primaries[target])?);
+            *gains.entry(target).or_default() += self.size(slots.iter().copied());
+        }
+        for (target, more) in gains.into_iter().map(|(target, more)| (&self.primaries[target], more)) {
+            for node in self.outcome.replicas(&target.id).into_iter().flat_map(|node| &node.member).chain([target]) {
+                problems.extend(lack_of_room(node, &node.info()?, more));
+            }
+        }
+        Ok(problems)
+    }
+
+    fn size(&self, slots: impl Iterator<Item = Slot>) -> i64 {
+        slots.map(|slot| self.bytes[slot.index()]).sum::<f64>() as i64
+    }
+
+    pub fn run(&self) -> Result {
+        let (rate, at_once): (f64, usize) = (value(self.options, "rate"), value(self.options, "at-once"));
+        let (total, mut done, mut pause) = (self.moves.values().map(Vec::len).sum::<usize>(), 0, Duration::ZERO);
+        for ((source, target), mut slots) in self.moves.clone() {
+            let (source, target, is_forced) =
+                (&self.primaries[source], &self.primaries[target], self.options.get_flag("force"));
+            match source.libraries() {
+                Ok(libraries) => libraries.values().try_for_each(|code| target.load_library(code, false))?,
+                Err(error) => print(format!("warning: function libraries were not copied: {error}")),
+            }
+            let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
+            while !slots.is_empty() {
+                let (mut batch, mut count) = (SlotSet::default(), 0.0);
+                while let Some(slot) = slots
+                    .pop_if(|slot| batch.is_empty() || batch.len() < at_once && count + self.keys[slot.index()] <= rate)
+                {
+                    batch.insert(slot);
+                    count += self.keys[slot.index()];
+                }
+                std::thread::sleep(pause);
+                let lack = lack_of_room(target, &target.info()?, self.size(batch.iter()));
+                refuse(self.options, Vec::from_iter(lack.filter(|_| !is_forced)))?;
+                let start = Instant::now();
+                migrate(source, target, &batch, &mut watch)?;
+                done += batch.len();
+                let seconds = start.elapsed().as_secs_f64();
+                print(format!("{done} of {total} slots moved, the last {} in {seconds:.2} s", batch.len()));
+                let budget = Duration::try_from_secs_f64(count / rate).unwrap_or(Duration::MAX);
+                pause = budget.saturating_sub(start.elapsed()).max(value(self.options, "rest"));
+            }
+            watch.finish()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the cluster, once its live primaries agree on who they are and no migration is running.
+fn survey(entry: &Member) -> Result<Survey> {
+    let mut cluster = Survey::default();
     wait_while(|| {
         std::thread::sleep(JOIN_DELAY);
-        let rows = entry.rows()?.into_iter().filter(|row| row.is("master"));
-        primaries = rows.map(|row| row.check().and_then(|()| access.member(&row.address))).collect::<Result<_>>()?;
+        cluster = Survey::take(entry)?;
+        cluster.primaries().try_for_each(|primary| primary.live().map(drop))?;
+        let primaries =
+            Vec::from_iter(cluster.nodes().iter().filter(|it| is_live_primary(it)).flat_map(|it| &it.member));
         for primary in &primaries {
-            primary.myself()?.check()?;
-            let known: Vec<_> =
-                primary.rows()?.into_iter().filter(|row| row.is("master") || row.is("handshake")).collect();
-            let agrees = known.len() == primaries.len()
-                && known.iter().all(|row| primaries.iter().any(|other| other.id == row.id));
-            if !agrees {
+            let rows = primary.rows()?;
+            let is_known = |other: &&Member| rows.iter().any(|row| row.id == other.id && row.is("master"));
+            if !primaries.iter().all(is_known)
+                || rows.iter().any(|row| !row.is_down() && cluster.get(&row.id).is_none())
+            {
                 return Ok(Some("waiting until all primaries know each other".into()));
             }
             if !primary.is_cluster_ok()? {
@@ -111,9 +203,9 @@ fn survey(entry: &Member, access: &Access) -> Result<Vec<Member>> {
                 }));
             }
         }
-        Ok(None)
+        cluster.running_migration()
     })?;
-    Ok(primaries)
+    Ok(cluster)
 }
 
 /// Returns the weight of each slot. Unused slots weigh a little, so that they are spread too.
@@ -173,7 +265,7 @@ fn plan(owned: &[Vec<Slot>], weights: &[f64], leaving: &[bool], threshold: f64) 
 }
 
 /// Runs one migration. The source fails it if it stalls.
-fn migrate(source: &Member, target: &Member, slots: &SlotSet) -> Result {
+fn migrate(source: &Member, target: &Member, slots: &SlotSet, watch: &mut Watch) -> Result {
     let ranges: String =
         slots.ranges().iter().map(|(first, last)| format!("{} {} ", first.number(), last.number())).collect();
     source.call(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", target.id))?;
@@ -191,6 +283,13 @@ fn migrate(source: &Member, target: &Member, slots: &SlotSet) -> Result {
                 return Err(format!("slots from {source} to {target}: {state}: {}", text(job, "message")));
             }
             state => progress.report(&format!("{source} -> {target}: {state}")),
+        }
+        if let Err(error) = watch.poll() {
+            // Cancelling is unsafe if the target is unreachable, because it may own the slots already.
+            if target.info().is_ok_and(|info| info.text("role") == "master") {
+                _ = source.call("CLUSTER CANCELSLOTMIGRATIONS");
+            }
+            return Err(error);
         }
     }
 }

@@ -2,13 +2,18 @@
 
 use super::Result;
 use crate::base::escape;
+use crate::base::lock::lock;
 use std::io::Write;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// How long a step may go without progress.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The most files or nodes that are worked on at once.
+const THREADS: usize = 16;
 
 /// Prints a line. A closed pipe must not interrupt a half-finished operation.
 pub fn print(line: impl AsRef<str>) {
@@ -48,4 +53,37 @@ pub fn wait_while(mut obstacle: impl FnMut() -> Result<Option<String>>) -> Resul
 
 pub fn wait_until(goal: &str, mut condition: impl FnMut() -> Result<bool>) -> Result {
     wait_while(|| Ok((!condition()?).then(|| format!("waiting until {goal}"))))
+}
+
+/// Formats a number of bytes.
+pub fn size(bytes: u64) -> String {
+    match bytes {
+        ..0x10_0000 => format!("{} KiB", bytes.div_ceil(1024)),
+        0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.2} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
+}
+
+/// Formats Unix seconds.
+pub fn time(seconds: u64) -> String {
+    jiff::Timestamp::from_second(seconds as i64).map_or_else(|_| seconds.to_string(), |time| time.to_string())
+}
+
+pub fn unix_ms() -> u64 {
+    jiff::Timestamp::now().as_millisecond() as u64
+}
+
+/// Maps `items` on several threads, in order. No item is started after a failure.
+pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
+    let mut results = Vec::from_iter(items.iter().map(|_| None));
+    let queue = Mutex::new(Some(items.iter().zip(&mut results)));
+    let run = || {
+        for (item, result) in std::iter::from_fn(|| lock(&queue).as_mut()?.next()) {
+            if result.insert(work(item)).is_err() {
+                *lock(&queue) = None;
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..THREADS.min(items.len())).for_each(|_| _ = scope.spawn(run)));
+    results.into_iter().flatten().collect()
 }

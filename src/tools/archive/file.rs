@@ -1,0 +1,196 @@
+//! Reads an RDB or AOF file, one key or command at a time.
+
+use crate::base::checksum::Checksum;
+use crate::contract::settings::EncodingLimits;
+use crate::data::key::KeyHasher;
+use crate::data::plane::registry::Registry;
+use crate::data::rdb::read::{Item, Leniency, Reader, Record};
+use crate::data::rdb::value::Built;
+use crate::data::types::value::Value;
+use crate::node::aof::scan::{Fault, Scan};
+use crate::tools::Result;
+use crate::tools::progress::{Progress, size};
+use std::fs::File;
+use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::ops::ControlFlow;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::LazyLock;
+
+const BLOCK: usize = 256 << 10;
+
+static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
+
+/// A key with its value.
+#[derive(Clone, Copy)]
+pub struct Key<'a> {
+    pub db: u32,
+    pub name: &'a [u8],
+    pub value: Value<'a>,
+    pub expiry: Option<u64>,
+}
+
+impl Key<'_> {
+    /// Estimates its bytes on a node, with the table entry and the allocator's rounding.
+    pub fn memory(&self) -> u64 {
+        let value = match self.value {
+            Value::Bytes(bytes) => bytes.len() + bytes.len() / 12,
+            other => other.heap_bytes() + 32,
+        };
+        (self.name.len() + value + if self.expiry.is_some() { 36 } else { 20 }) as u64
+    }
+}
+
+/// What an RDB file consists of.
+pub enum Entry<'a> {
+    Key(Key<'a>),
+    /// Anything else.
+    Other(Item),
+}
+
+/// A command or a transaction of an AOF.
+pub struct Unit<'a> {
+    pub bytes: &'a [u8],
+    /// Its position in the file.
+    pub start: u64,
+    /// Unix seconds, if the file has timestamps.
+    pub time: Option<u64>,
+}
+
+/// An open file. It reads the same each time, even if a node appends to it or replaces it.
+pub struct DataFile {
+    name: String,
+    file: File,
+    size: u64,
+}
+
+impl DataFile {
+    pub fn open(path: &Path) -> Result<DataFile> {
+        // Opening a FIFO would block.
+        if !path.metadata().map_err(|error| error.to_string())?.is_file() {
+            return Err("not a regular file".into());
+        }
+        DataFile::new(path.display().to_string(), File::open(path).map_err(|error| error.to_string())?)
+    }
+
+    pub fn new(name: String, file: File) -> Result<DataFile> {
+        Ok(DataFile { name, size: file.metadata().map_err(|error| error.to_string())?.len(), file })
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// Ignores everything from `position` on.
+    pub fn end_at(&mut self, position: u64) {
+        self.size = self.size.min(position);
+    }
+
+    /// Adds the file's name to an error.
+    pub fn explain(&self, error: impl std::fmt::Display) -> String {
+        format!("{}: {error}", self.name)
+    }
+
+    fn starts_with(&self, prefix: &[u8]) -> bool {
+        let mut start = vec![0; prefix.len()];
+        self.file.read_exact_at(&mut start, 0).is_ok() && start == prefix
+    }
+
+    pub fn starts_with_snapshot(&self) -> bool {
+        self.starts_with(b"REDIS") || self.starts_with(b"VALKE")
+    }
+
+    /// Returns whether it is an AOF, judging by its name or its first byte.
+    pub fn is_aof(&self) -> bool {
+        self.name.to_ascii_lowercase().ends_with(".aof") || self.starts_with(b"*") || self.starts_with(b"#")
+    }
+
+    /// Visits the file in blocks. `activity` labels the progress.
+    pub fn blocks(&self, activity: &str, mut visit: impl FnMut(&[u8]) -> Result<ControlFlow<()>>) -> Result {
+        let (mut block, mut progress) = (vec![0; BLOCK], Progress::start());
+        for start in (0..self.size).step_by(BLOCK) {
+            block.truncate((self.size - start) as usize);
+            self.file.read_exact_at(&mut block, start).map_err(|error| error.to_string())?;
+            progress.report(&format!("{activity} {}: {} of {}", self.name, size(start), size(self.size)));
+            if visit(&block)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the CRC-64 of the file without its last 8 bytes, in which an RDB file has that checksum.
+    pub fn checksum(&self) -> Result<u64> {
+        let (mut checksum, mut left) = (Checksum::default(), self.size.saturating_sub(8) as usize);
+        self.blocks("verifying", |block| {
+            checksum.update(&block[..left.min(block.len())]);
+            left = left.saturating_sub(block.len());
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(checksum.value())
+    }
+
+    /// Decodes and verifies the snapshot at the start of the file. Returns its size.
+    pub fn entries(&self, activity: &str, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
+        let packed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
+        if packed.iter().any(|magic| self.starts_with(magic)) {
+            return Err("it is compressed: unpack it first".into());
+        }
+        let leniency = Leniency { skips: true, any_version: false };
+        let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(0), true).lenient(leniency);
+        self.blocks(activity, |block| {
+            reader.push(block);
+            loop {
+                reader.strings(|db, name, value, expiry| {
+                    visit(Entry::Key(Key { db: db.0, name, value: Value::Bytes(value), expiry }))
+                })?;
+                match reader.item().map_err(|error| format!("{error} (about byte {})", reader.position()))? {
+                    None => return Ok(ControlFlow::Continue(())),
+                    Some(Item::End) => return Ok(ControlFlow::Break(())),
+                    Some(Item::Record(Record { db, key, value: Built::Value(object), deadline, .. })) => {
+                        visit(Entry::Key(Key { db: db.0, name: &key, value: object.value(), expiry: deadline }))?
+                    }
+                    Some(item) => visit(Entry::Other(item))?,
+                }
+            }
+        })?;
+        if reader.is_ended() { Ok(reader.position()) } else { Err(format!("truncated at byte {}", reader.position())) }
+    }
+
+    /// Visits the commands from `start` on. Returns the size of an incomplete tail, which only a file that `is_last` may have.
+    pub fn units(
+        &self,
+        start: u64,
+        is_last: bool,
+        mut visit: impl FnMut(Unit<'_>) -> Result<ControlFlow<()>>,
+    ) -> Result<u64> {
+        (&self.file).seek(SeekFrom::Start(start)).map_err(|error| error.to_string())?;
+        let mut scan = Scan::new(BufReader::with_capacity(BLOCK, (&self.file).take(self.size - start)), start);
+        let (mut bytes, mut progress) = (Vec::new(), Progress::start());
+        loop {
+            let start = scan.valid();
+            bytes.clear();
+            match scan.next(&mut bytes, |args| REGISTRY.find_logged(args).is_some()) {
+                Ok(true) if visit(Unit { bytes: &bytes, start, time: scan.timestamp() })?.is_continue() => {}
+                Ok(_) => return Ok(0),
+                Err(Fault::Short | Fault::Unfinished) if is_last => return Ok(self.size - start),
+                Err(Fault::Short | Fault::Unfinished) => {
+                    return Err(format!("truncated inside a command, after byte {start}"));
+                }
+                Err(Fault::Unknown(name, why)) => {
+                    let name = String::from_utf8_lossy(&name);
+                    return Err(format!("unknown command '{}' after byte {start}{why}", name.escape_debug()));
+                }
+                Err(Fault::Format) => return Err(format!("invalid data after byte {start}")),
+                Err(Fault::Unreadable(error)) => return Err(error.to_string()),
+            }
+            if start >> 20 != scan.valid() >> 20 {
+                progress.report(&format!("reading {}: {} of {}", self.name, size(start), size(self.size)));
+            }
+        }
+    }
+}

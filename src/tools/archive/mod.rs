@@ -1,0 +1,24 @@
+//! Data at rest: backups, RDB files and AOFs.
+
+pub mod cut;
+pub mod file;
+pub mod manifest;
+pub mod replay;
+mod scratch;
+pub mod sources;
+
+use std::fmt::Display;
+use std::path::Path;
+
+/// Returns a function that adds a path to an error.
+pub fn at<E: Display>(path: &Path) -> impl Fn(E) -> String {
+    move |error| format!("{}: {error}", path.display())
+}
+
+/// Explains a failure to use temporary space.
+pub fn no_scratch_space(error: std::io::Error) -> String {
+    format!(
+        "cannot use {} for temporary files: {error}. Set TMPDIR to a directory with room",
+        std::env::temp_dir().display()
+    )
+}

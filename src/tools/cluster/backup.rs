@@ -1,0 +1,187 @@
+//! `coreslot cluster backup`.
+//!
+//! A snapshot counts only for the slots that its node owned, and was not migrating key by key, from before the request until after
+//! the snapshot was taken. Other keys are left out of its file. Further rounds fetch the slots that are still missing.
+
+use super::download::{Offer, request_snapshot};
+use super::member::{Access, Member, Row};
+use super::router::Router;
+use super::{Result, any_node, value};
+use crate::data::rdb::partition::Partition;
+use crate::node::folder;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use crate::tools::archive::manifest::{self, Part};
+use crate::tools::archive::{at, sources};
+use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print, size, time, unix_ms};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Bounds the snapshots that one node is asked for.
+const MAX_ROUNDS: usize = 10;
+const SAVE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+pub fn command() -> Command {
+    Command::new("backup")
+        .about("Save every slot to RDB files with a manifest, while clients keep working")
+        .arg(any_node())
+        .arg(Arg::new("FOLDER").required(true).value_parser(value_parser!(PathBuf)).help("A new or empty folder"))
+        .arg(super::seconds("wait", "60", "How long to wait for a failover or an open slot"))
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let (folder, entry) = (value::<PathBuf>(options, "FOLDER"), access.member(&value::<String>(options, "cluster"))?);
+    let patience = value(options, "wait");
+    leftovers(&folder)?;
+    let mut router = retry(patience, || Router::new(&entry))?;
+    if options.get_flag("dry-run") {
+        for (node, slots) in router.shards() {
+            print(format!("would save {} slots with {} keys from {node}", slots.len(), node.info()?.keys()));
+        }
+        return Ok(());
+    }
+    let started = time(unix_ms() / 1000);
+    let _lock = prepare(&folder, &started)?;
+    let (mut parts, mut missing, mut files) = (Vec::<Part>::new(), SlotSet::from_iter(Slot::all()), 1..);
+    for _ in 0..MAX_ROUNDS {
+        let owners = retry(patience, || router.refresh().and_then(|()| find_owners(&router, &missing)))?;
+        let jobs = Vec::from_iter(owners.into_iter().zip(files.by_ref().map(manifest::part_name)));
+        for part in in_parallel(&jobs, |(owner, name)| save(owner.clone(), &folder, name))?.into_iter().flatten() {
+            print(format!("{}: {} slots with {} keys from {}", part.name, part.slots.len(), part.keys, part.node));
+            assert!(part.slots.without(&missing).is_empty(), "a slot is saved once");
+            missing = missing.without(&part.slots);
+            parts.push(part);
+        }
+        if missing.is_empty() {
+            manifest::write(&folder, &started, Some(&parts)).map_err(at(&folder))?;
+            let (keys, bytes) = parts.iter().fold((0, 0), |(keys, bytes), part| (keys + part.keys, bytes + part.size));
+            print(format!("the backup is complete: {keys} keys, {}, in {}", size(bytes), folder.display()));
+            return Ok(());
+        }
+        print(format!("{} slots were moving or unavailable, and are fetched again", missing.len()));
+    }
+    Err(format!("the slots {missing} are still missing after {MAX_ROUNDS} attempts: run coreslot cluster check"))
+}
+
+fn retry<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let (started, mut progress) = (Instant::now(), Progress::start());
+    loop {
+        match attempt() {
+            Err(error) if started.elapsed() < patience => progress.report(&format!("waiting: {error}")),
+            result => return result,
+        }
+        std::thread::sleep(4 * POLL_INTERVAL);
+    }
+}
+
+/// Returns the files of an interrupted backup. Fails if the folder has anything else.
+fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = if folder.exists() { sources::list(folder)? } else { Vec::new() };
+    paths.retain(|path| !path.ends_with("lost+found"));
+    if !paths.is_empty() && !matches!(manifest::read_unchecked(folder), Ok(None)) {
+        return Err(format!(
+            "{} is not empty: choose a new folder, because a backup is never overwritten",
+            folder.display()
+        ));
+    }
+    paths.retain(|path| path.file_name().is_some_and(|name| manifest::is_part_name(&name.to_string_lossy())));
+    Ok(paths)
+}
+
+/// Empties the folder and marks it as unfinished. Returns a lock on it.
+fn prepare(directory: &Path, started: &str) -> Result<File> {
+    let lock = fs::create_dir_all(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
+    // Some network file systems cannot lock a directory.
+    if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
+        return Err(at(directory)("another backup is writing there"));
+    }
+    leftovers(directory)?.iter().try_for_each(fs::remove_file).map_err(at(directory))?;
+    manifest::write(directory, started, None).map_err(at(directory))?;
+    directory.parent().map_or(Ok(()), folder::sync).map_err(at(directory))?;
+    Ok(lock)
+}
+
+/// A node, and the slots that it has owned without interruption.
+#[derive(Clone)]
+struct Owner {
+    node: Member,
+    slots: SlotSet,
+    last: Row,
+}
+
+impl Owner {
+    fn poll(&mut self) -> Result {
+        let row = self.node.myself()?;
+        // A new epoch without new slots may mean that slots have left and returned.
+        let is_unexplained = row.epoch != self.last.epoch && row.slots.without(&self.last.slots).is_empty();
+        let lost = if is_unexplained { self.slots.clone() } else { self.slots.without(&row.slots) };
+        (self.slots, self.last) = (self.slots.without(&lost).without(&row.open), row);
+        Ok(())
+    }
+
+    /// Waits for a running snapshot, which the node might share although it is too old.
+    fn wait_for_save(&mut self) -> Result {
+        let (started, mut progress) = (Instant::now(), Progress::start());
+        while self.node.field("INFO persistence", "rdb_bgsave_in_progress")? == "1" {
+            if started.elapsed() > SAVE_TIMEOUT {
+                return Err(format!("{} does not finish its snapshot: check its log", self.node));
+            }
+            progress.report(&format!("waiting for {} to finish another snapshot", self.node));
+            std::thread::sleep(POLL_INTERVAL);
+            self.poll()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the nodes that can supply some of the `missing` slots, which are disjoint.
+fn find_owners(router: &Router, missing: &SlotSet) -> Result<Vec<Owner>> {
+    let rows = router.primaries().iter().map(Member::myself).collect::<Result<Vec<_>>>()?;
+    // Keys may have moved to an importing node even if their owner has forgotten that.
+    let available = rows.iter().fold(missing.clone(), |slots, row| slots.without(&row.open));
+    let owners = router.shards().zip(rows).map(|((node, slots), last)| {
+        let slots = slots.iter().filter(|slot| available.has(*slot) && last.slots.has(*slot)).collect();
+        Owner { node: node.clone(), slots, last }
+    });
+    let owners = Vec::from_iter(owners.filter(|owner| !owner.slots.is_empty()));
+    if owners.is_empty() {
+        return Err(format!("the slots {missing} are being migrated: finish that first (redis-cli --cluster fix)"));
+    }
+    Ok(owners)
+}
+
+/// Saves one snapshot. Returns `None` if that is worth another attempt.
+fn save(mut owner: Owner, folder: &Path, name: &str) -> Result<Option<Part>> {
+    let (node, path) = (owner.node.clone(), folder.join(name));
+    let give_up = |error: String| {
+        print(format!("warning: {error}"));
+        Ok(None)
+    };
+    let download = match owner.wait_for_save().and_then(|()| request_snapshot(&node, false, || owner.poll())) {
+        Ok(Offer::Forbidden(error)) => return Err(format!("{node}: {error}. A backup needs +psync and +replconf")),
+        Ok(_) if owner.slots.is_empty() => return Ok(None),
+        Ok(Offer::Snapshot(download)) => download,
+        Err(error) => return give_up(error),
+    };
+    let mut file =
+        File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).map_err(at(&path))?;
+    let (mut partition, mut stored) = (Partition::new(1, |slot| owner.slots.has(slot).then_some(0)), Ok(()));
+    let unreadable = |error| format!("cannot read the snapshot of {node}: {error}");
+    let received = download.receive(|bytes| {
+        stored =
+            partition.push(bytes).map_err(unreadable).and_then(|parts| file.write_all(&parts[0]).map_err(at(&path)));
+        stored.clone()
+    });
+    if let Err(error) = received {
+        return stored.and(fs::remove_file(&path).map_err(at(&path))).and_then(|()| give_up(error));
+    }
+    let (keys, size, mut checksum) =
+        (partition.keys().map_err(unreadable)?, file.metadata().map_err(at(&path))?.len(), [0; 8]);
+    file.read_exact_at(&mut checksum, size - 8).and_then(|()| file.sync_all()).map_err(at(&path))?;
+    let checksum = u64::from_le_bytes(checksum);
+    Ok(Some(Part { name: name.into(), node: node.to_string(), slots: owner.slots, keys, size, checksum }))
+}

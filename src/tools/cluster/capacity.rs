@@ -1,0 +1,84 @@
+//! Whether data fits on a node, and whether the node has kept it.
+
+use super::Result;
+use super::member::{Info, Member};
+use crate::tools::progress::{print, size};
+use std::time::{Duration, Instant};
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns the bytes that count toward `maxmemory`.
+fn used(info: &Info) -> u64 {
+    info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"))
+}
+
+/// Returns the bytes that would move with a node's keys.
+pub fn data_size(info: &Info) -> u64 {
+    let backlog = if info.is_coreslot() { 0 } else { info.number("mem_replication_backlog") };
+    used(info).saturating_sub(info.number("used_memory_startup") + info.number("mem_clients_normal") + backlog)
+}
+
+/// Returns the problem, if a node has no room for `more` bytes.
+pub fn lack_of_room(node: &Member, info: &Info, more: i64) -> Option<String> {
+    let limits = [("maxmemory", "maxmemory"), ("cgroup_memory_limit", "memory limit"), ("total_system_memory", "RAM")];
+    let limits = limits.into_iter().map(|(field, name)| (info.number(field), name));
+    let ((limit, name), needed) =
+        (limits.filter(|(limit, _)| *limit > 0).min()?, used(info).saturating_add_signed(more));
+    let effect = match info.text("maxmemory_policy") {
+        _ if name != "maxmemory" => "run out of memory",
+        "noeviction" => "reject writes",
+        _ => "evict keys",
+    };
+    (needed > limit).then(|| {
+        let (needed, limit) = (size(needed), size(limit));
+        format!(
+            "{node} needs about {needed}, but its {name} is {limit}, so it would {effect}: raise that, or add shards"
+        )
+    })
+}
+
+/// Notices when nodes lose keys that were sent to them: by eviction, a restart or a failover.
+pub struct Watch {
+    nodes: Vec<(Member, Info)>,
+    allows_eviction: bool,
+    checked: Instant,
+}
+
+impl Watch {
+    pub fn start(nodes: &[Member], allows_eviction: bool) -> Result<Watch> {
+        let nodes = nodes.iter().map(|node| Ok((node.clone(), node.info()?))).collect::<Result<_>>()?;
+        Ok(Watch { nodes, allows_eviction, checked: Instant::now() })
+    }
+
+    /// Checks the nodes, unless that was done recently.
+    pub fn poll(&mut self) -> Result {
+        if self.checked.elapsed() > WATCH_INTERVAL {
+            self.evictions()?;
+            self.checked = Instant::now();
+        }
+        Ok(())
+    }
+
+    pub fn finish(self) -> Result {
+        if let count @ 1.. = self.evictions()? {
+            print(format!("warning: {count} keys were evicted meanwhile"));
+        }
+        Ok(())
+    }
+
+    fn evictions(&self) -> Result<u64> {
+        let count = |(node, before): &(Member, Info)| {
+            let now = node.info().map_err(|error| format!("{error}. It may have lost keys: run the command again"))?;
+            if now.text("run_id") != before.text("run_id") || now.text("role") != "master" {
+                return Err(format!("{node} has restarted or failed over, which can lose keys: run the command again"));
+            }
+            match now.number("evicted_keys").saturating_sub(before.number("evicted_keys")) {
+                count if count == 0 || self.allows_eviction => Ok(count),
+                count => {
+                    Err(format!("{node} is full, and has evicted {count} keys: raise its maxmemory, or use --force"))
+                }
+            }
+        };
+        self.nodes.iter().map(count).sum()
+    }
+}

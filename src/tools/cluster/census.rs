@@ -1,0 +1,221 @@
+//! Verifies snapshots and checks that a cluster can take their keys, before anything is written.
+
+use super::capacity::{data_size, lack_of_room};
+use super::router::{Batch, Router};
+use super::{Result, option, switch};
+use crate::base::glob::{self, Case};
+use crate::base::limits::SLOTS;
+use crate::base::lock::lock;
+use crate::data::rdb::read::Item;
+use crate::node::simple_client::Reply;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use crate::tools::archive::file::{DataFile, Entry, Key};
+use crate::tools::progress::{in_parallel, print, size, unix_ms};
+use clap::{Arg, ArgMatches, value_parser};
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+/// Which keys are copied, and into which databases.
+#[derive(Clone, Default)]
+pub struct Selection {
+    pub slots: Option<SlotSet>,
+    pub patterns: Vec<Vec<u8>>,
+    /// The only database, which becomes database 0.
+    pub db: Option<u32>,
+    pub skips_unsupported: bool,
+}
+
+/// What a snapshot has besides the selected keys.
+#[derive(Default)]
+pub struct Rest {
+    libraries: BTreeSet<Vec<u8>>,
+    /// Keys that were left out, for each of the [`REASONS`].
+    omitted: [u64; 4],
+}
+
+const REASONS: [&str; 4] =
+    ["have expired", "are not selected", "have unsupported types", "belong to an unfinished slot import"];
+
+impl Selection {
+    pub fn arguments() -> [Arg; 2] {
+        [
+            option("db", "NUMBER", "Copy only this database, into database 0").value_parser(value_parser!(u32)),
+            switch("skip-unsupported", "Leave out keys of types that coreslot lacks, instead of failing"),
+        ]
+    }
+
+    pub fn from_options(options: &ArgMatches) -> Selection {
+        let (db, skips_unsupported) = (options.get_one("db").copied(), options.get_flag("skip-unsupported"));
+        Selection { db, skips_unsupported, ..Selection::default() }
+    }
+
+    /// Returns the database into which one of the source is copied.
+    pub fn target_db(&self, db: u32) -> Option<u32> {
+        self.db.map_or(Some(db), |only| (db == only).then_some(0))
+    }
+
+    /// Fails for a key that is `what`, unless such keys are skipped.
+    pub fn skip(&self, db: u32, key: &[u8], what: &str) -> Result {
+        let (key, remedy) = (key.escape_ascii(), "delete it, or leave such keys out with --skip-unsupported");
+        if self.skips_unsupported { Ok(()) } else { Err(format!("key \"{key}\" in database {db} is {what}: {remedy}")) }
+    }
+
+    fn select(&self, db: u32, key: &[u8], slot: Slot) -> Option<u32> {
+        let matches =
+            self.patterns.is_empty() || self.patterns.iter().any(|it| glob::matches(it, key, Case::Sensitive));
+        self.target_db(db).filter(|_| matches && self.slots.as_ref().is_none_or(|slots| slots.has(slot)))
+    }
+
+    /// Visits the selected keys of a snapshot, with their target databases.
+    pub fn read(
+        &self,
+        file: &DataFile,
+        activity: &str,
+        mut visit: impl FnMut(Key<'_>, Slot) -> Result,
+    ) -> Result<Rest> {
+        let (mut rest, mut importing, now) = (Rest::default(), SlotSet::default(), unix_ms());
+        let end = file.entries(activity, |entry| {
+            let [expired, unselected, unsupported, incomplete] = &mut rest.omitted;
+            match entry {
+                Entry::Key(key) => {
+                    let slot = Slot::of_key(key.name);
+                    match self.select(key.db, key.name, slot) {
+                        None => *unselected += 1,
+                        Some(_) if importing.has(slot) => *incomplete += 1,
+                        Some(_) if key.expiry.is_some_and(|expiry| expiry <= now) => *expired += 1,
+                        Some(db) => visit(Key { db, ..key }, slot)?,
+                    }
+                }
+                Entry::Other(Item::Skipped(db, key, what)) => match self.select(db.0, &key, Slot::of_key(&key)) {
+                    None => *unselected += 1,
+                    Some(_) => self.skip(db.0, &key, &what).map(|()| *unsupported += 1)?,
+                },
+                Entry::Other(Item::Function(code)) => _ = rest.libraries.insert(code),
+                Entry::Other(Item::Aux(name, slots)) if name == b"slot-imports" => {
+                    importing = String::from_utf8_lossy(&slots).parse()?
+                }
+                Entry::Other(_) => {}
+            }
+            Ok(())
+        });
+        // Older versions of redis-cli leave the 40-byte end mark of a diskless transfer.
+        match file.size() - end.map_err(|error| file.explain(error))? {
+            0 | 40 => Ok(rest),
+            more => {
+                Err(file
+                    .explain(format!("{more} bytes follow the snapshot. If it is an AOF, give it the extension .aof")))
+            }
+        }
+    }
+}
+
+/// What verified snapshots have.
+pub struct Census {
+    keys: u64,
+    /// The estimated memory of each slot.
+    bytes: Vec<u64>,
+    databases: BTreeSet<u32>,
+    /// Whether several snapshots have keys in one slot.
+    overlaps: bool,
+    rest: Rest,
+}
+
+impl Census {
+    fn new() -> Census {
+        Census { keys: 0, bytes: vec![0; SLOTS], databases: BTreeSet::new(), overlaps: false, rest: Rest::default() }
+    }
+
+    /// Reads the snapshots, and prints a summary.
+    pub fn take(files: &[DataFile], selection: &Selection) -> Result<Census> {
+        let total = Mutex::new(Census::new());
+        in_parallel(files, |file| {
+            let (mut own, mut db) = (Census::new(), None);
+            own.rest = selection.read(file, "verifying", |key, slot| {
+                (own.keys, own.bytes[slot.index()]) = (own.keys + 1, own.bytes[slot.index()] + key.memory());
+                own.databases.extend((db.replace(key.db) != Some(key.db)).then_some(key.db));
+                Ok(())
+            })?;
+            lock(&total).add(own);
+            Ok(())
+        })?;
+        let total = std::mem::replace(&mut *lock(&total), Census::new());
+        let (bytes, libraries) = (size(total.bytes.iter().sum()), total.rest.libraries.len());
+        print(format!("the source is intact: {} keys, about {bytes}, and {libraries} function libraries", total.keys));
+        for (count, reason) in total.rest.omitted.into_iter().zip(REASONS).filter(|(count, _)| *count > 0) {
+            print(format!("leaving out {count} keys that {reason}"));
+        }
+        Ok(total)
+    }
+
+    fn add(&mut self, mut other: Census) {
+        self.keys += other.keys;
+        for (bytes, more) in self.bytes.iter_mut().zip(other.bytes) {
+            self.overlaps |= *bytes > 0 && more > 0;
+            *bytes += more;
+        }
+        self.databases.append(&mut other.databases);
+        self.rest.libraries.append(&mut other.rest.libraries);
+        self.rest.omitted.iter_mut().zip(other.rest.omitted).for_each(|(count, more)| *count += more);
+    }
+
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    pub fn overlaps(&self) -> bool {
+        self.overlaps
+    }
+
+    pub fn libraries(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.rest.libraries.iter()
+    }
+
+    /// Returns the nodes' lack of memory, given whether their keys `are_erased` first. Fails if they lack a database.
+    pub fn problems(&self, target: &Router, are_erased: bool) -> Result<Vec<String>> {
+        self.databases.last().map_or(Ok(()), |db| check_database(target, *db))?;
+        lack_of_memory(target, are_erased, |slots| slots.iter().map(|slot| self.bytes[slot.index()]).sum())
+    }
+
+    /// Stops counting the memory of keys that the target already has, as after an interrupted run.
+    pub fn discount_existing(&mut self, files: &[DataFile], selection: &Selection, target: &mut Router) -> Result {
+        let (mut batch, mut sizes, mut db) = (Batch::default(), Vec::new(), 0);
+        let mut flush = |db, batch: &mut Batch, sizes: &mut Vec<(usize, u64)>| {
+            for (reply, (slot, size)) in target.execute(db, &std::mem::take(batch))?.into_iter().zip(sizes.drain(..)) {
+                self.bytes[slot] = self.bytes[slot].saturating_sub(if reply == Reply::Number(1) { size } else { 0 });
+            }
+            Result::Ok(())
+        };
+        for file in files {
+            selection.read(file, "looking for the keys of", |key, slot| {
+                if key.db != db || batch.is_full() {
+                    flush(std::mem::replace(&mut db, key.db), &mut batch, &mut sizes)?;
+                }
+                batch.push(key.name, &[b"EXISTS", key.name]);
+                sizes.push((slot.index(), key.memory()));
+                Ok(())
+            })?;
+        }
+        flush(db, &mut batch, &mut sizes)
+    }
+}
+
+/// Returns the problems of nodes that get so many `bytes` for their slots.
+pub fn lack_of_memory(target: &Router, are_erased: bool, bytes: impl Fn(&SlotSet) -> u64) -> Result<Vec<String>> {
+    let mut problems = Vec::new();
+    for (node, slots) in target.shards().filter(|(_, slots)| bytes(slots) > 0) {
+        let info = node.info()?;
+        problems.extend(lack_of_room(
+            node,
+            &info,
+            bytes(&slots) as i64 - if are_erased { data_size(&info) as i64 } else { 0 },
+        ));
+    }
+    Ok(problems)
+}
+
+/// Fails unless all primaries have a database.
+pub fn check_database(target: &Router, db: u32) -> Result {
+    let selected = target.primaries().iter().try_for_each(|node| node.pipeline_in(db, &[]).map(drop));
+    selected.map_err(|error| format!("the source uses database {db}, but {error}, or copy one database with --db"))
+}

@@ -1,0 +1,177 @@
+//! Whether a node can take over another's keys and clients.
+
+use super::Result;
+use super::capacity::{data_size, lack_of_room};
+use super::member::{Member, keyed, request};
+use crate::base::checksum::checksum;
+use crate::node::simple_client::Reply;
+use crate::tools::progress::{Progress, print};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The ACL rules of each enabled user.
+type Users = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns whether coreslot has a type, as TYPE names it.
+pub fn is_supported(kind: &str) -> bool {
+    ["none", "string", "list", "set", "zset", "hash", "stream"].contains(&kind)
+}
+
+/// Returns the database, name and type of a key that coreslot cannot hold.
+pub fn find_unsupported(node: &Member, only_db: Option<u32>) -> Result<Option<(u32, Vec<u8>, String)>> {
+    let (info, mut count, mut progress, mut found) = (node.info()?, 0, Progress::start(), None);
+    for (db, _) in info.databases().filter(|(db, _)| !info.is_coreslot() && only_db.is_none_or(|only| only == *db)) {
+        let result = node.scan(db, |keys| {
+            let kinds = node.pipeline_in(db, &Vec::from_iter(keys.iter().map(|key| keyed("TYPE", key, ""))))?;
+            count += keys.len();
+            progress.report(&format!("checked the types of {count} keys on {node}"));
+            let Some((key, kind)) = keys.iter().zip(kinds).find(|(_, kind)| !is_supported(&kind.text())) else {
+                return Ok(());
+            };
+            found = matches!(kind, Reply::Text(_)).then(|| (db, key.to_vec(), kind.text()));
+            Err(format!("TYPE failed on {node}: {kind:?}"))
+        });
+        if found.is_some() {
+            break;
+        }
+        result?;
+    }
+    Ok(found)
+}
+
+/// Returns why `new` should not replicate `old`, which includes taking its place one day.
+pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
+    check_formats(std::slice::from_ref(old), std::slice::from_ref(new))?;
+    let (mut problems, info) = (serving_problems(old, new)?, new.info()?);
+    let has_data = info.text("master_link_status") == "up" && new.myself()?.primary.as_ref() == Some(&old.id);
+    let more = if has_data { 0 } else { data_size(&old.info()?) as i64 - data_size(&info) as i64 };
+    problems.extend(lack_of_room(new, &info, more));
+    problems.extend(login_problem(old, new));
+    Ok(problems)
+}
+
+/// Returns the problem, if `replica` has no password although `primary` needs one.
+pub fn login_problem(primary: &Member, replica: &Member) -> Option<String> {
+    let accepts_certificates = primary.setting("tls-auth-clients-user").is_some_and(|field| field != "off");
+    (replica.setting("masterauth")?.is_empty() && !is_open(&users(primary).ok()?) && !accepts_certificates)
+        .then(|| format!("{replica} cannot authenticate to {primary}: set its masterauth"))
+}
+
+/// Returns why `new` could not hold the keys of `old`, or would reject its clients.
+pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
+    let (old_info, new_info, mut problems) = (old.info()?, new.info()?, Vec::new());
+    if let Some((db, _)) = old_info.databases().max() {
+        new.pipeline_in(db, &[]).map_err(|error| format!("{old} uses database {db}, but {error}"))?;
+    }
+    if new_info.is_coreslot() && new.setting("rdb-skip-unsupported-keys").as_deref() != Some("yes") {
+        match find_unsupported(old, None) {
+            Ok(None) => {}
+            Ok(Some((db, key, kind))) => {
+                let (key, remedy) = (key.escape_ascii(), "delete such keys, or set rdb-skip-unsupported-keys yes");
+                return Err(format!(
+                    "{new} cannot load key \"{key}\" in database {db} of {old}, of type {kind}: {remedy}"
+                ));
+            }
+            Err(error) => print(format!("warning: the types of the keys were not checked: {error}")),
+        }
+    }
+    for name in ["port", "tls-port", "proxy-port"] {
+        let is_open = |node: &Member| node.setting(name).is_some_and(|port| port != "0");
+        if is_open(old) && !is_open(new) && new.setting("port").is_some() {
+            problems.push(format!("{old} has a {name}, but {new} has none: set it"));
+        }
+    }
+    for (name, default) in [("ack-policy", "memory"), ("read-policy", "local")] {
+        if !new_info.is_coreslot() && old.setting(name).is_some_and(|policy| policy != default) {
+            problems.push(format!("{old} would reject commands once {new} joins: set its {name} to {default}"));
+        }
+    }
+    let is_set = |node: &Member, name| node.setting(name).as_deref() == Some("yes");
+    let has_tls = old.setting("tls-port").is_some_and(|port| port != "0");
+    if has_tls && is_set(new, "tls-auth-clients") && !is_set(old, "tls-auth-clients") {
+        problems.push(format!("{new} requires client certificates, but {old} does not: change its tls-auth-clients"));
+    }
+    match users(old).and_then(|own| Ok((own, users(new)?))) {
+        Err(error) => print(format!("warning: the users were not compared: {error}")),
+        Ok((old_users, new_users)) => {
+            let is_protected = |node, users| is_open(users) && is_set(node, "protected-mode");
+            if is_protected(new, &new_users) && !is_protected(old, &old_users) {
+                problems.push(format!("{new} would reject remote clients: set a password, or protected-mode no"));
+            }
+            let is_same_server =
+                ["coreslot_version", "redis_version"].iter().all(|it| old_info.text(it) == new_info.text(it));
+            for (name, rules) in &old_users {
+                let Some((lack, is_certain)) = user_lacks(rules, new_users.get(name)) else { continue };
+                let problem = format!("user {name} of {old} {lack} on {new}: copy it from ACL LIST with ACL SETUSER");
+                if is_certain || is_same_server { problems.push(problem) } else { print(format!("warning: {problem}")) }
+            }
+        }
+    }
+    Ok(problems)
+}
+
+fn users(node: &Member) -> Result<Users> {
+    let parse = |line: &Reply| {
+        let line = line.text();
+        let mut words = line.split(' ').skip(1).map(String::from);
+        Some((words.next()?, BTreeSet::from_iter(words))).filter(|(_, rules)| rules.contains("on"))
+    };
+    Ok(node.call("ACL LIST")?.list().iter().filter_map(parse).collect())
+}
+
+/// Returns whether clients need no password.
+fn is_open(users: &Users) -> bool {
+    users.get("default").is_some_and(|rules| rules.contains("nopass"))
+}
+
+/// Returns what a user would lose, and whether that is certain. Servers list the same command permissions differently.
+fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
+    let Some(new) = new else { return Some(("is missing or disabled", true)) };
+    let loses =
+        |starts: &[char], all: &str| !new.contains(all) && old.difference(new).any(|rule| rule.starts_with(starts));
+    if loses(&['#'], "nopass") || old.contains("nopass") != new.contains("nopass") {
+        Some(("has another password", true))
+    } else if loses(&['~', '%'], "~*") || loses(&['&'], "&*") {
+        Some(("lacks keys or channels", true))
+    } else {
+        (loses(&['+', '('], "+@all") || new.difference(old).any(|rule| rule.starts_with('-')))
+            .then_some(("has other command permissions", false))
+    }
+}
+
+/// Fails if a new node cannot read the RDB version of an old one, which only its log would reveal.
+pub fn check_formats(old: &[Member], new: &[Member]) -> Result {
+    let mut newest = None;
+    for (index, member) in old.iter().enumerate() {
+        // A dump ends with its version and a checksum. Redis before 7.0 lacks the command, and every server reads its format.
+        let dump = member.pipeline(&[request("FUNCTION DUMP")])?.remove(0);
+        newest = newest.max(dump.bytes().last_chunk::<10>().map(|end| (u16::from_le_bytes([end[0], end[1]]), index)));
+    }
+    let Some((version, source)) = newest else { return Ok(()) };
+    let mut restore = request("FUNCTION RESTORE");
+    restore.push([&version.to_le_bytes()[..], &checksum(&version.to_le_bytes()).to_le_bytes()].concat());
+    for member in new {
+        if matches!(&member.pipeline(std::slice::from_ref(&restore))?[0], Reply::Error(error) if error.contains("version"))
+        {
+            return Err(format!(
+                "{member} can't read the data of {} (RDB version {version}): upgrade it first",
+                old[source]
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_may_gain_access_but_not_lose_any() {
+        let rules = |text: &str| text.split(' ').map(String::from).collect();
+        let lacks = |new| user_lacks(&rules("#1 ~a:* -@all +get"), Some(&rules(new))).map(|(lack, _)| lack);
+        assert_eq!(["#1 ~a:* -@all +get", "#1 #2 ~* +@all"].map(lacks), [None; 2]);
+        assert_eq!(["#2 ~* +@all", "nopass ~* +@all"].map(lacks), [Some("has another password"); 2]);
+        assert_eq!(lacks("#1 ~b:* +@all"), Some("lacks keys or channels"));
+        assert_eq!(["#1 ~* -@all +set", "#1 ~* +@all -get"].map(lacks), [Some("has other command permissions"); 2]);
+    }
+}

@@ -1,0 +1,200 @@
+//! `coreslot cluster import`: copies a live server or cluster. It sends the source no write command.
+
+mod copier;
+mod feed;
+mod follower;
+mod live;
+
+use super::capacity::{Watch, data_size};
+use super::census::{Census, Selection, check_database, lack_of_memory};
+use super::compare::Comparison;
+use super::compatibility::find_unsupported;
+use super::download::{Offer, request_snapshot};
+use super::member::{Access, Member};
+use super::router::Router;
+use super::upload::upload;
+use super::{Result, any_node, force, option, refuse, seconds, switch, value};
+use crate::base::limits::SLOTS;
+use crate::tools::archive::file::DataFile;
+use crate::tools::progress::{Progress, in_parallel, print};
+use clap::{ArgMatches, Command};
+use copier::{Copier, KEYS_AT_ONCE, Origin};
+use feed::Feed;
+use follower::Follower;
+use live::Live;
+
+pub fn command() -> Command {
+    Command::new("import")
+        .about("Copy a live standalone server or cluster into an empty cluster, and follow its writes until you switch")
+        .arg(any_node())
+        .arg(option("from", "HOST:PORT", "A standalone primary, or any node of a cluster").required(true))
+        .arg(seconds("until-idle", "", "Finish after this long without writes, instead of asking").default_value(None))
+        .arg(switch("erase-target", "First delete all keys of the target, such as those of an interrupted import"))
+        .arg(switch("scan", "Copy by SCAN and DUMP even if PSYNC is allowed. Writes to the source must stop first"))
+        .arg(switch("no-compare", "Do not read and compare all keys"))
+        .args(Selection::arguments())
+        .arg(force())
+        .args(Access::source_arguments().map(|argument| argument.help_heading("Connection options for the source")))
+}
+
+struct Import<'a> {
+    options: &'a ArgMatches,
+    source: Router,
+    target: Router,
+    selection: Selection,
+}
+
+/// The verified snapshots of all source primaries, and their streams.
+struct Replicas {
+    followers: Vec<Follower>,
+    files: Vec<DataFile>,
+    census: Census,
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let entry = access.member(&value::<String>(options, "cluster"))?;
+    let source = Router::new(&Access::from_source_options(options).server(&value::<String>(options, "from"))?)?;
+    let import = Import { options, source, target: Router::new(&entry)?, selection: Selection::from_options(options) };
+    let (keys, bytes) = import.check_source()?;
+    let erases = import.check_target()?;
+    let replicas = if options.get_flag("scan") || options.get_flag("dry-run") { None } else { import.replicate()? };
+    let problems = match &replicas {
+        Some(replicas) => replicas.census.problems(&import.target, true)?,
+        None => {
+            import.check_types()?;
+            lack_of_memory(&import.target, true, |slots| bytes * slots.len() as u64 / SLOTS as u64)?
+        }
+    };
+    refuse(options, problems)?;
+    if options.get_flag("dry-run") {
+        let (first, shards) = (if erases { "erase the target, then " } else { "" }, import.target.primaries().len());
+        print(format!("would {first}copy {keys} keys to {shards} shards"));
+        return Ok(());
+    }
+    let remedy = "The copy is incomplete: do not switch, and run the command again with --erase-target";
+    import.copy(replicas, erases).map_err(|error| format!("{error}. {remedy}"))?;
+    let keys = import.target.primaries().iter().map(|node| Ok(node.info()?.keys())).sum::<Result<u64>>()?;
+    print(format!("the import is complete, with {keys} keys. Switch the clients to {entry} now"));
+    Ok(())
+}
+
+impl Import<'_> {
+    /// Returns the keys to copy, and about their bytes.
+    fn check_source(&self) -> Result<(u64, u64)> {
+        let (mut total, mut bytes) = (0, 0);
+        for node in self.source.primaries() {
+            let info = node.info()?;
+            if self.target.primaries().iter().any(|own| own.id == node.id) {
+                return Err(format!("{node} belongs to the target: name another server after --from"));
+            }
+            if info.text("role") == "slave" {
+                let (host, port) = (info.text("master_host"), info.text("master_port"));
+                return Err(format!("{node} is a replica: import from its primary, {host}:{port}"));
+            }
+            if node.is_cluster() {
+                node.myself()?.check()?;
+            }
+            for (db, keys) in info.databases() {
+                let Some(target_db) = self.selection.target_db(db) else {
+                    print(format!("leaving out database {db} of {node}, with {keys} keys"));
+                    continue;
+                };
+                check_database(&self.target, target_db)?;
+                (total, bytes) = (total + keys, bytes + data_size(&info) / info.keys() * keys);
+            }
+            node.libraries()?;
+            if node.call("FT._LIST").is_ok_and(|indexes| !indexes.list().is_empty()) {
+                print(format!("warning: search indexes of {node} are not copied"));
+            }
+        }
+        Ok((total, bytes))
+    }
+
+    /// Returns whether the target has keys to erase.
+    fn check_target(&self) -> Result<bool> {
+        let keys = self.target.primaries().iter().map(|node| Ok(node.info()?.keys())).sum::<Result<u64>>()?;
+        if keys > 0 && !self.options.get_flag("erase-target") {
+            return Err(format!(
+                "the target has {keys} keys: delete them with --erase-target, or merge a snapshot with restore"
+            ));
+        }
+        Ok(keys > 0)
+    }
+
+    fn check_types(&self) -> Result {
+        for node in self.source.primaries().iter().filter(|_| !self.selection.skips_unsupported) {
+            if let Some((db, key, kind)) = find_unsupported(node, self.selection.db)? {
+                self.selection.skip(db, &key, &format!("of type {kind}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts replicating. Returns `None` if the source forbids that.
+    fn replicate(&self) -> Result<Option<Replicas>> {
+        let started = in_parallel(&Vec::from_iter(self.source.shards()), |(node, slots)| {
+            let download = match request_snapshot(node, true, || Ok(()))? {
+                Offer::Snapshot(download) => download,
+                Offer::Forbidden(error) => {
+                    print(format!("{node} does not allow replication: {error}"));
+                    return Ok(None);
+                }
+            };
+            let (offset, (feed, file)) = (download.position.1, Feed::start(node, download)?);
+            Ok(Some((Follower::new(node, slots.clone(), feed, offset)?, file)))
+        })?;
+        let Some((followers, files)) = started.into_iter().collect::<Option<(Vec<_>, Vec<_>)>>() else {
+            return Ok(None);
+        };
+        Ok(Some(Replicas { followers, census: Census::take(&files, &self.selection)?, files }))
+    }
+
+    fn copy(&self, replicas: Option<Replicas>, erases: bool) -> Result {
+        let Import { options, source, target, selection } = self;
+        let sides = (!options.get_flag("no-compare")).then(|| [source.clone(), target.clone()]);
+        let mut comparison = sides.map(|sides| Comparison::new(sides, selection.clone())).transpose()?;
+        target.primaries().iter().filter(|_| erases).try_for_each(erase)?;
+        let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
+        let (mut copier, is_live) = (Copier::new(target.clone(), selection.clone()), replicas.is_some());
+        copier.copy_libraries(source)?;
+        let followers = match replicas {
+            Some(Replicas { followers, files, census }) => {
+                print(format!("copied {} keys", upload(&files, &census, selection, target, true, &mut watch)?.0));
+                followers
+            }
+            None => self.scan(&mut copier, &mut watch).map(|()| Vec::new())?,
+        };
+        let mut live = Live::new(followers, &mut copier, &mut watch);
+        live.catch_up()?;
+        let suspects = comparison.as_mut().map(|comparison| live.compare_all(comparison)).transpose()?;
+        if is_live {
+            live.catch_up()?;
+            live.wait_for_idle(options.get_one("until-idle").copied())?;
+        }
+        comparison.as_mut().zip(suspects).map_or(Ok(()), |(comparison, keys)| live.compare_again(comparison, keys))?;
+        copier.copy_libraries(source)?;
+        watch.finish()
+    }
+
+    fn scan(&self, copier: &mut Copier, watch: &mut Watch) -> Result {
+        print("warning: copying by SCAN and DUMP. WRITES TO THE SOURCE MUST STOP, because they are not copied");
+        let (mut count, mut progress) = (0, Progress::start());
+        for node in self.source.primaries() {
+            let origin = Origin::new(node)?;
+            for (db, _) in node.info()?.databases().filter(|(db, _)| self.selection.target_db(*db).is_some()) {
+                node.scan(db, |keys| {
+                    keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| copier.copy(&origin, db, keys).map(drop))?;
+                    count += keys.len();
+                    progress.report(&format!("{count} keys copied, now from {node}"));
+                    watch.poll()
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn erase(node: &Member) -> Result {
+    print(format!("erasing {node}"));
+    node.call("FLUSHALL SYNC").map(drop)
+}

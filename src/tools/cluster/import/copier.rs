@@ -1,0 +1,143 @@
+//! Copies current values from a source to the target, with DUMP and RESTORE.
+
+use crate::node::simple_client::{Reply, SimpleClient, write_command};
+use crate::tools::Result;
+use crate::tools::cluster::census::{Selection, check_database};
+use crate::tools::cluster::compatibility::is_supported;
+use crate::tools::cluster::member::{Info, Member};
+use crate::tools::cluster::router::{Batch, Router};
+use crate::tools::progress::{print, unix_ms};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The most keys for one call of [`Copier::copy`]. It bounds the source's output buffer.
+pub const KEYS_AT_ONCE: usize = 64;
+
+/// A primary to copy from.
+pub struct Origin {
+    pub node: Member,
+    has_expiry_times: bool,
+    is_coreslot: bool,
+}
+
+impl Origin {
+    pub fn new(node: &Member) -> Result<Origin> {
+        let info = node.info()?;
+        let major = info.text("redis_version").split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
+        Ok(Origin { node: node.clone(), has_expiry_times: major >= 7, is_coreslot: info.is_coreslot() })
+    }
+
+    pub fn offset(&self) -> Result<u64> {
+        Ok(Info::from(self.node.call("INFO replication")?).number("master_repl_offset"))
+    }
+}
+
+/// The target's end of an import.
+pub struct Copier {
+    router: Router,
+    selection: Selection,
+    /// The highest database that the target is known to have.
+    checked_db: u32,
+    /// The function libraries that were copied.
+    libraries: BTreeMap<String, Vec<u8>>,
+    /// The types and commands that were reported as left out.
+    skipped: BTreeSet<String>,
+}
+
+impl Copier {
+    pub fn new(router: Router, selection: Selection) -> Copier {
+        Copier { router, selection, checked_db: 0, libraries: BTreeMap::new(), skipped: BTreeSet::new() }
+    }
+
+    pub fn router(&mut self) -> &mut Router {
+        &mut self.router
+    }
+
+    /// Returns the database into which one of the source is copied. Fails if the target lacks it.
+    pub fn target_db(&mut self, db: u32) -> Result<Option<u32>> {
+        if let Some(db) = self.selection.target_db(db).filter(|db| *db > self.checked_db) {
+            check_database(&self.router, db)?;
+            self.checked_db = db;
+        }
+        Ok(self.selection.target_db(db))
+    }
+
+    /// Reports once that `what` is left out. Returns whether that is allowed.
+    pub fn may_skip(&mut self, what: &str) -> bool {
+        if self.selection.skips_unsupported && self.skipped.insert(what.into()) {
+            print(format!("warning: leaving out {what}"));
+        }
+        self.selection.skips_unsupported
+    }
+
+    /// Makes keys on the target equal to the source's. Returns the source's replication offsets before and after it was read.
+    pub fn copy(&mut self, origin: &Origin, db: u32, keys: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
+        let Some(target_db) = self.target_db(db)? else { return Ok(0..0) };
+        let (node, mut commands, mut batch) = (&origin.node, Vec::new(), Batch::default());
+        write_command(&mut commands, &["INFO", "replication"]);
+        for key in keys {
+            for name in ["TYPE", "DUMP", if origin.has_expiry_times { "PEXPIRETIME" } else { "PTTL" }] {
+                write_command(&mut commands, &[name.as_bytes(), key.as_ref()]);
+            }
+        }
+        write_command(&mut commands, &["INFO", "replication"]);
+        let check = |reply| match reply {
+            Reply::Error(error) => Err(format!("cannot read a key of {node}: {error}")),
+            reply => Ok(reply),
+        };
+        // The server may have closed an idle connection.
+        let start = || node.with_client(db, |client| client.send(&commands).and_then(|()| client.receive()));
+        let receive = || node.with_client(db, SimpleClient::receive).and_then(check);
+        let before = Info::from(start().or_else(|_| start()).and_then(check)?).number("master_repl_offset");
+        let base = if origin.has_expiry_times { 0 } else { unix_ms() };
+        for key in keys.iter().map(AsRef::as_ref) {
+            let (kind, value, expiry) = (receive()?.text(), receive()?, receive()?.text());
+            if !is_supported(&kind) && !self.may_skip(&format!("keys of type {kind}")) {
+                self.selection.skip(db, key, &format!("of type {kind}"))?;
+            }
+            if value.bytes().is_empty() || expiry == "-2" || !is_supported(&kind) {
+                batch.push(key, &[b"UNLINK", key]);
+            } else {
+                let expiry = expiry.parse().map_or(0, |time: u64| base + time).to_string();
+                batch.push(key, &[b"RESTORE", key, expiry.as_bytes(), value.bytes(), b"REPLACE", b"ABSTTL"]);
+            }
+            if batch.is_full() {
+                self.router.write(target_db, &mut batch)?;
+            }
+        }
+        let after = Info::from(receive()?).number("master_repl_offset");
+        // On coreslot, the writes that a read has seen are sure to have offsets only once its reply is sent.
+        let after = if origin.is_coreslot { origin.offset()? } else { after };
+        self.router.write(target_db, &mut batch).map(|()| before..after)
+    }
+
+    /// Deletes the target's keys of one of the source's databases, or of all, for which `is_flushed`.
+    pub fn flush(&mut self, only: Option<u32>, is_flushed: impl Fn(&[u8]) -> bool) -> Result {
+        let only = only.map(|db| self.selection.target_db(db));
+        self.router.refresh()?;
+        for node in self.router.clone().primaries() {
+            for (db, _) in node.info()?.databases().filter(|(db, _)| only.is_none_or(|only| only == Some(*db))) {
+                node.scan(db, |keys| {
+                    let mut batch = Batch::default();
+                    keys.into_iter().filter(|key| is_flushed(key)).for_each(|key| batch.push(key, &[b"UNLINK", key]));
+                    self.router.write(db, &mut batch)
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the function libraries, and deletes earlier copies of those that are gone.
+    pub fn copy_libraries(&mut self, source: &Router) -> Result {
+        let mut libraries = BTreeMap::new();
+        source.primaries().iter().try_for_each(|node| node.libraries().map(|own| libraries.extend(own)))?;
+        for node in self.router.primaries() {
+            for name in self.libraries.keys().filter(|name| !libraries.contains_key(*name)) {
+                node.call(&format!("FUNCTION DELETE {name}"))?;
+            }
+            libraries.values().try_for_each(|code| node.load_library(code, true))?;
+        }
+        self.libraries = libraries;
+        Ok(())
+    }
+}

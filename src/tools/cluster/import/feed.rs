@@ -1,0 +1,118 @@
+//! Receives a source's snapshot and replication stream into temporary files, so that a slow target never fills its buffers.
+
+use crate::base::lock::lock;
+use crate::node::simple_client::{SimpleClient, write_command};
+use crate::tools::Result;
+use crate::tools::archive::file::DataFile;
+use crate::tools::archive::no_scratch_space;
+use crate::tools::cluster::download::{Download, SILENCE};
+use crate::tools::cluster::member::{Member, request};
+use crate::tools::progress::{print, size};
+use rustix::fs::{FallocateFlags, fallocate};
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const MAX_BACKLOG: u64 = 64 << 30;
+const READ: usize = 256 << 10;
+const ACK_INTERVAL: Duration = Duration::from_millis(200);
+const RECONNECTS: usize = 30;
+
+/// The replication stream of one source. Dropping it ends the connection.
+pub struct Feed(Arc<Spool>);
+
+struct Spool {
+    file: File,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    written: u64,
+    read: u64,
+    error: Option<String>,
+}
+
+impl Feed {
+    /// Downloads the snapshot, and starts receiving what follows it.
+    pub fn start(node: &Member, download: Download) -> Result<(Feed, DataFile)> {
+        let (mut snapshot, position) = (tempfile::tempfile().map_err(no_scratch_space)?, download.position.clone());
+        let spool = Arc::new(Spool { file: tempfile::tempfile().map_err(no_scratch_space)?, state: Mutex::default() });
+        let client = download.receive(|bytes| snapshot.write_all(bytes).map_err(no_scratch_space))?;
+        let (shared, source) = (spool.clone(), node.clone());
+        std::thread::spawn(move || {
+            let result = shared.fill(client, &source, &position);
+            lock(&shared.state).error = result.err();
+        });
+        Ok((Feed(spool), DataFile::new(format!("the snapshot of {node}"), snapshot)?))
+    }
+
+    /// Appends some of what has arrived. Returns whether there is more.
+    pub fn read(&self, buffer: &mut Vec<u8>) -> Result<bool> {
+        let (mut state, start) = (lock(&self.0.state), buffer.len());
+        state.error.clone().map_or(Ok(()), Err)?;
+        // Doubling keeps a long command from being parsed a quadratic number of times.
+        let count = (state.written - state.read).min(READ.max(start) as u64);
+        buffer.resize(start + count as usize, 0);
+        self.0.file.read_exact_at(&mut buffer[start..], state.read).map_err(no_scratch_space)?;
+        if state.read >> 24 != (state.read + count) >> 24 {
+            // Without hole punching, the space is freed on exit.
+            _ = fallocate(&self.0.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, state.read + count);
+        }
+        state.read += count;
+        Ok(state.read < state.written)
+    }
+}
+
+impl Spool {
+    fn fill(self: &Arc<Spool>, mut client: SimpleClient, node: &Member, (id, offset): &(String, u64)) -> Result {
+        // Offset 0 keeps this copy from counting for WAIT.
+        let (mut ack, mut acked, mut heard) = (Vec::new(), Instant::now(), Instant::now());
+        write_command(&mut ack, &["REPLCONF", "ACK", "0"]);
+        while Arc::strong_count(self) > 1 {
+            let mut sent = Ok(());
+            if acked.elapsed() >= ACK_INTERVAL {
+                (sent, acked) = (client.send(&ack), Instant::now());
+            }
+            let is_alive = if heard.elapsed() < SILENCE { sent } else { Err(io::ErrorKind::TimedOut.into()) };
+            match is_alive.and_then(|()| client.peek(ACK_INTERVAL)) {
+                Ok([]) => continue,
+                Ok(bytes) => {
+                    let count = self.append(bytes).map(|()| bytes.len())?;
+                    client.consume(count);
+                }
+                Err(error) => {
+                    print(format!("  reconnecting to {node}: {error}"));
+                    let next = offset + lock(&self.state).written + 1;
+                    client = reconnect(node, &format!("PSYNC {id} {next}"))?;
+                }
+            }
+            heard = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn append(&self, bytes: &[u8]) -> Result {
+        (&self.file).write_all(bytes).map_err(no_scratch_space)?;
+        let mut state = lock(&self.state);
+        state.written += bytes.len() as u64;
+        match state.written - state.read {
+            ..MAX_BACKLOG => Ok(()),
+            _ => Err(format!("the copy is {} behind: import when the source has fewer writes", size(MAX_BACKLOG))),
+        }
+    }
+}
+
+fn reconnect(node: &Member, psync: &str) -> Result<SimpleClient> {
+    let attempt = |_| {
+        std::thread::sleep(5 * ACK_INTERVAL);
+        node.connect().ok()
+    };
+    let mut client = (0..RECONNECTS).find_map(attempt).ok_or_else(|| format!("{node} has become unreachable"))?;
+    match client.pipeline(&[request(psync)]) {
+        Ok(replies) if replies[0].bytes().starts_with(b"CONTINUE") => Ok(client),
+        _ => Err(format!("{node} cannot resume its stream: it has restarted, or its repl-backlog-size is too small")),
+    }
+}

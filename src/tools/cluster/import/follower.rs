@@ -1,0 +1,234 @@
+//! Applies one source's replication stream to the target.
+//!
+//! A command is replayed if it is sure to have the same effect there. Otherwise its keys become *stale*, and their current values
+//! are copied. That covers commands on several slots, failed or redirected ones, and keys that have expired on the target first.
+//!
+//! A copied value is ahead of the stream. Commands up to the offset before it was read are skipped, and those up to the offset
+//! after that make it stale again.
+
+use super::copier::{Copier, KEYS_AT_ONCE, Origin};
+use super::feed::Feed;
+use crate::data::command::spec::flag;
+use crate::node::simple_client::Reply;
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use crate::tools::Result;
+use crate::tools::cluster::member::{Member, request};
+use crate::tools::cluster::router::Batch;
+use crate::tools::commands::{self, Logged};
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Range;
+use std::time::Instant;
+
+/// A key with a shorter TTL might expire between its check and its command.
+const SAFE_TTL_MS: i64 = 2000;
+/// With more copied keys, every key is treated as if it was copied.
+const MAX_COPIED: usize = 1 << 19;
+
+/// Commands whose effect depends on the time at which they run.
+const TIMED: [&str; 14] = [
+    "set",
+    "setex",
+    "psetex",
+    "getex",
+    "expire",
+    "pexpire",
+    "restore",
+    "hexpire",
+    "hpexpire",
+    "hexpireat",
+    "hpexpireat",
+    "hpersist",
+    "hsetex",
+    "hgetex",
+];
+
+/// A database of the source, and a key.
+type Name = (u32, Vec<u8>);
+
+pub struct Follower {
+    origin: Origin,
+    slots: SlotSet,
+    feed: Feed,
+    /// An incomplete command.
+    input: Vec<u8>,
+    /// The offset after the last command that was taken.
+    offset: u64,
+    db: u32,
+    batch: Batch,
+    /// The key of each command in the batch, and whether the command checks its TTL.
+    batch_keys: Vec<(Vec<u8>, bool)>,
+    stale: BTreeSet<Name>,
+    /// The offsets between which each key was copied.
+    copied: HashMap<Name, Range<u64>>,
+    /// The highest of those offsets, and the one up to which `copied` is incomplete.
+    copied_until: u64,
+    forgotten_until: u64,
+    last_write: Instant,
+}
+
+impl Follower {
+    pub fn new(node: &Member, slots: SlotSet, feed: Feed, offset: u64) -> Result<Follower> {
+        let (input, db, batch, batch_keys, stale, copied, copied_until, forgotten_until) = Default::default();
+        let (origin, last_write) = (Origin::new(node)?, Instant::now());
+        Ok(Follower {
+            origin,
+            slots,
+            feed,
+            input,
+            offset,
+            db,
+            batch,
+            batch_keys,
+            stale,
+            copied,
+            copied_until,
+            forgotten_until,
+            last_write,
+        })
+    }
+
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// Returns when the last write arrived, other than a deletion, which expiry also causes.
+    pub fn last_write(&self) -> Instant {
+        self.last_write
+    }
+
+    /// Returns the source's offset. Fails if other nodes may have taken writes for its slots.
+    pub fn source_offset(&self) -> Result<u64> {
+        let node = &self.origin.node;
+        let row = node.is_cluster().then(|| node.myself()).transpose()?;
+        if row.is_some_and(|row| row.slots != self.slots || !row.open.is_empty())
+            || node.field("INFO replication", "role")? != "master"
+        {
+            return Err(format!("the source {node} has failed over or is being resharded"));
+        }
+        self.origin.offset()
+    }
+
+    /// Applies a part of what has arrived. Returns whether there is more.
+    pub fn step(&mut self, copier: &mut Copier) -> Result<bool> {
+        let (mut input, start) = (std::mem::take(&mut self.input), self.offset);
+        let has_more = self.feed.read(&mut input)?;
+        let size = commands::for_each(&input, |command| {
+            self.offset = start + command.end as u64;
+            self.take(&command, copier)
+        })?;
+        input.drain(..size);
+        (self.offset, self.input) = (start + size as u64, input);
+        self.send(copier)?;
+        let stale = Vec::from_iter(std::mem::take(&mut self.stale));
+        for names in stale.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(KEYS_AT_ONCE)) {
+            let offsets = copier.copy(&self.origin, names[0].0, &Vec::from_iter(names.iter().map(|(_, key)| key)))?;
+            self.copied_until = self.copied_until.max(offsets.end);
+            self.copied.extend(names.iter().map(|name| (name.clone(), offsets.clone())));
+        }
+        if self.copied.len() > MAX_COPIED || self.copied_until <= self.offset {
+            self.forget_copies();
+        }
+        Ok(has_more)
+    }
+
+    fn forget_copies(&mut self) {
+        (self.copied, self.forgotten_until) = (HashMap::new(), self.copied_until);
+    }
+
+    fn take(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
+        let (name, keys) = (command.name(), command.keys());
+        match name.split('|').next().unwrap_or(name) {
+            // Function libraries are copied at the end.
+            "ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function" => return Ok(()),
+            "select" => {
+                self.send(copier)?;
+                self.db = command.number(1).ok_or("the source sent an invalid SELECT")?;
+                return Ok(());
+            }
+            "flushall" | "flushdb" => {
+                self.send(copier)?;
+                self.forget_copies();
+                copier.flush((name == "flushdb").then_some(self.db), |key| self.slots.has(Slot::of_key(key)))?;
+            }
+            "move" | "copy" => {
+                let other = if name == "move" { command.number(2) } else { command.number(4).or(command.number(5)) };
+                for db in [self.db].into_iter().chain(other) {
+                    keys.iter().for_each(|key| self.mark_stale(db, key));
+                }
+            }
+            "swapdb" | "eval" | "evalsha" | "fcall" => return Err(self.cannot_follow(command)),
+            _ if copier.target_db(self.db)?.is_none() => return Ok(()),
+            "" => self.take_unknown(command, copier)?,
+            _ if keys.is_empty() => return Err(self.cannot_follow(command)),
+            _ => match command.independent_keys() {
+                Some(parts) => parts.for_each(|args| self.replay(args[0], &[&command.args[..1], args].concat(), false)),
+                None if is_replayable(command, &keys) => self.replay(keys[0], &command.args, true),
+                None => keys.iter().for_each(|key| self.mark_stale(self.db, key)),
+            },
+        }
+        if !matches!(name, "del" | "unlink" | "hdel") {
+            self.last_write = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn cannot_follow(&self, command: &Logged<'_>) -> String {
+        format!("{} has executed {}, which an import cannot follow", self.origin.node, command.args[0].escape_ascii())
+    }
+
+    fn take_unknown(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
+        let query = request("COMMAND GETKEYS").into_iter().chain(command.args.iter().map(|arg| arg.to_vec())).collect();
+        let keys = self.origin.node.pipeline(&[query])?.remove(0);
+        if keys.list().is_empty() && !copier.may_skip(&format!("the command {}", command.args[0].escape_ascii())) {
+            return Err(self.cannot_follow(command));
+        }
+        keys.list().iter().for_each(|key| self.mark_stale(self.db, key.bytes()));
+        Ok(())
+    }
+
+    fn mark_stale(&mut self, db: u32, key: &[u8]) {
+        let name = (db, key.to_vec());
+        if self.copied.get(&name).is_none_or(|offsets| self.offset > offsets.start) {
+            self.stale.insert(name);
+        }
+    }
+
+    fn replay(&mut self, key: &[u8], args: &[&[u8]], needs_value: bool) {
+        let name = (self.db, key.to_vec());
+        if self.offset <= self.copied.get(&name).map_or(self.forgotten_until, |offsets| offsets.end) {
+            self.mark_stale(self.db, key);
+        } else if !self.stale.contains(&name) {
+            if needs_value {
+                self.batch.push(key, &[b"PTTL", key]);
+                self.batch_keys.push((key.to_vec(), true));
+            }
+            self.batch.push(key, args);
+            self.batch_keys.push((name.1, false));
+        }
+    }
+
+    fn send(&mut self, copier: &mut Copier) -> Result {
+        if self.batch_keys.is_empty() {
+            return Ok(());
+        }
+        let db = copier.target_db(self.db)?.expect("other databases are skipped");
+        for (reply, (key, is_check)) in
+            copier.router().attempt(db, &self.batch).into_iter().zip(self.batch_keys.drain(..))
+        {
+            if matches!(reply, Reply::Error(_)) || is_check && !matches!(reply, Reply::Number(-1 | SAFE_TTL_MS..)) {
+                self.stale.insert((self.db, key));
+            }
+        }
+        self.batch.clear();
+        Ok(())
+    }
+}
+
+/// Returns whether a command's effect depends only on the value of one key.
+fn is_replayable(command: &Logged<'_>, keys: &[&[u8]]) -> bool {
+    keys.len() == 1
+        && !TIMED.contains(&command.name())
+        && !command.has_hidden_keys()
+        && command.spec.is_some_and(|spec| spec.is(flag::WRITE) && !spec.is(flag::BLOCKING))
+}

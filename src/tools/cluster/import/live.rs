@@ -1,0 +1,136 @@
+//! Keeps the target up to date until the source's writes have stopped.
+
+use super::copier::Copier;
+use super::follower::Follower;
+use crate::tools::Result;
+use crate::tools::cluster::capacity::Watch;
+use crate::tools::cluster::compare::Comparison;
+use crate::tools::progress::{POLL_INTERVAL, Progress, STEP_TIMEOUT, print, size};
+use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+/// How long the source must be idle after the operator's confirmation.
+const CONFIRMED_IDLE: Duration = Duration::from_secs(1);
+/// Bounds the keys that wait for another comparison.
+const MAX_SUSPECTS: usize = 1 << 20;
+const COMPARED_AT_ONCE: usize = 200;
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Keys that differed, with their databases.
+type Suspects = BTreeSet<(u32, Vec<u8>)>;
+
+/// The followers of all source primaries. Without any, the source is only compared.
+pub struct Live<'a> {
+    followers: Vec<Follower>,
+    copier: &'a mut Copier,
+    watch: &'a mut Watch,
+    progress: Progress,
+    caught_up: Instant,
+}
+
+impl<'a> Live<'a> {
+    pub fn new(followers: Vec<Follower>, copier: &'a mut Copier, watch: &'a mut Watch) -> Live<'a> {
+        Live { followers, copier, watch, progress: Progress::start(), caught_up: Instant::now() }
+    }
+
+    /// Applies all writes that the source has now. Returns their size.
+    pub fn catch_up(&mut self) -> Result<u64> {
+        let goals = self.followers.iter().map(Follower::source_offset).collect::<Result<Vec<_>>>()?;
+        let lag = |followers: &[Follower]| {
+            followers.iter().zip(&goals).map(|(it, goal)| goal.saturating_sub(it.offset())).sum()
+        };
+        let (first, started, mut advanced): (u64, _, _) = (lag(&self.followers), Instant::now(), Instant::now());
+        loop {
+            let (before, mut has_more) = (lag(&self.followers), false);
+            for follower in &mut self.followers {
+                has_more |= follower.step(self.copier)?;
+            }
+            self.watch.poll()?;
+            match lag(&self.followers) {
+                0 => break,
+                left if left < before || has_more => advanced = Instant::now(),
+                _ if advanced.elapsed() > STEP_TIMEOUT => {
+                    return Err("the source has stopped sending its writes".into());
+                }
+                _ => std::thread::sleep(POLL_INTERVAL / 10),
+            }
+            if started.elapsed() > CONFIRMED_IDLE {
+                self.progress.report(&format!("lag: over {}, {} s", size(before), started.elapsed().as_secs()));
+            }
+        }
+        self.caught_up = Instant::now();
+        Ok(first)
+    }
+
+    /// Compares all keys. Returns those that differed twice, as keys that are being written do.
+    pub fn compare_all(&mut self, comparison: &mut Comparison) -> Result<Suspects> {
+        let mut suspects = Suspects::new();
+        let count = comparison.walk(|comparison, db, keys| {
+            let keys = Vec::from_iter(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| key));
+            if !keys.is_empty() || self.caught_up.elapsed() > CHECK_INTERVAL {
+                self.catch_up()?;
+            }
+            suspects.extend(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| (db, key.to_vec())));
+            match suspects.len() {
+                ..MAX_SUSPECTS => Ok(()),
+                _ => Err(format!("over {MAX_SUSPECTS} keys differ: import when the source has fewer writes")),
+            }
+        })?;
+        print(match suspects.len() {
+            0 => format!("compared {count} keys, value by value: all are equal"),
+            left => format!(
+                "compared {count} keys, value by value: {left} may be changing, and are compared again at the end"
+            ),
+        });
+        Ok(suspects)
+    }
+
+    /// Fails if one of the `suspects` still differs.
+    pub fn compare_again(&mut self, comparison: &mut Comparison, suspects: Suspects) -> Result {
+        let suspects = Vec::from_iter(suspects);
+        for names in suspects.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(COMPARED_AT_ONCE)) {
+            self.catch_up()?;
+            let keys = names.iter().map(|(_, key)| &key[..]).collect();
+            if let Some((key, _)) = comparison.lasting_differences(names[0].0, keys)?.first() {
+                return Err(format!("{key} differs from the source: make sure that nothing writes to either side"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows the source until it has been `idle` for so long, or until the operator has confirmed that it is.
+    pub fn wait_for_idle(&mut self, mut idle: Option<Duration>) -> Result {
+        print(match idle {
+            Some(idle) => {
+                format!("the copy is in sync. Stop all writes to the source: this ends after {idle:?} without any")
+            }
+            None => "the copy is in sync. Stop all writes to the source, then type done and press Enter".into(),
+        });
+        let (answer, mut since) = (idle.is_none().then(read_confirmation), Instant::now());
+        loop {
+            match answer.as_ref().and_then(|answer| answer.try_recv().ok()) {
+                Some(true) => (idle, since) = (Some(CONFIRMED_IDLE), Instant::now()),
+                Some(false) => return Err("standard input has ended: use --until-idle in scripts".into()),
+                None => {}
+            }
+            let (now, lag) = (Instant::now(), self.catch_up()?);
+            let last_write = self.followers.iter().map(Follower::last_write).fold(since, Instant::max);
+            if idle.is_some_and(|idle| now.checked_duration_since(last_write) >= Some(idle)) {
+                return Ok(());
+            }
+            let (delay, quiet) = (now.elapsed().as_millis(), last_write.elapsed().as_secs());
+            let next = if idle.is_some() { "" } else { "; type done when the writers have stopped" };
+            self.progress.report(&format!("lag: {}, {delay} ms; no write for {quiet} s{next}", size(lag)));
+            std::thread::sleep(POLL_INTERVAL.saturating_sub(now.elapsed()));
+        }
+    }
+}
+
+/// Delivers true when the operator types `done`, or false at the end of the input.
+fn read_confirmation() -> Receiver<bool> {
+    let (sender, receiver) = channel();
+    let is_done = |line: String| line.trim().eq_ignore_ascii_case("done");
+    std::thread::spawn(move || sender.send(std::io::stdin().lines().map_while(std::io::Result::ok).any(is_done)));
+    receiver
+}

@@ -1,0 +1,191 @@
+//! `coreslot cluster recover`.
+
+use super::member::{Access, Member, forget, wait_for_ownership};
+use super::survey::{Node, Survey};
+use super::{Result, any_node, switch, value};
+use crate::slot::Slot;
+use crate::slot::set::SlotSet;
+use crate::tools::progress::{print, wait_until};
+use clap::{ArgMatches, Command};
+
+pub fn command() -> Command {
+    Command::new("recover")
+        .about("Bring a cluster back without its dead primaries, after it has lost its majority or a whole shard")
+        .arg(any_node())
+        .arg(switch("discard-lost-slots", "Serve slots without a live copy again, empty"))
+        .arg(switch("yes", "Do not ask for confirmation"))
+}
+
+/// What recovery does, by node ID.
+#[derive(Default, PartialEq)]
+struct Plan {
+    promoted: Vec<String>,
+    /// Dead primaries without a live replica.
+    abandoned: Vec<String>,
+    /// Their slots, and those without an owner.
+    lost: SlotSet,
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let entry = access.member(&value::<String>(options, "cluster"))?;
+    let cluster = Survey::take(&entry)?;
+    let (plan, consequences) = make_plan(&cluster)?;
+    if plan == Plan::default() {
+        print("every slot has a live primary: there is nothing to recover");
+        return Ok(());
+    }
+    if plan.lost.len() == Slot::all().count() {
+        return Err("no slot has a live copy: create a new cluster, and restore a backup".into());
+    }
+    consequences.iter().for_each(print);
+    print(
+        "Make sure that the unreachable nodes are stopped. If they still serve clients, those writes will be lost too.",
+    );
+    if options.get_flag("dry-run") {
+        return Ok(());
+    }
+    let discards = options.get_flag("discard-lost-slots");
+    let still_lost =
+        format!("the slots {} have no live copy: start one of their nodes, or use --discard-lost-slots", plan.lost);
+    if plan.promoted.is_empty() && !discards {
+        return Err(still_lost);
+    }
+    if !options.get_flag("yes") {
+        confirm()?;
+        if make_plan(&Survey::take(&entry)?)?.0 != plan {
+            return Err("the cluster has changed meanwhile, so nothing was done: run the command again".into());
+        }
+    }
+    let members = cluster.members();
+    for replica in members.iter().filter(|member| plan.promoted.contains(&member.id)) {
+        // An earlier promotion may have restored the majority, which then elects a replica itself.
+        if let Err(error) = take_over_if_orphaned(replica, &cluster)
+            && replica.myself()?.primary.is_some()
+        {
+            return Err(error);
+        }
+        wait_for_ownership(replica, &members)?;
+    }
+    if !plan.lost.is_empty() {
+        if !discards {
+            return Err(format!("the replicas were promoted, but {still_lost}"));
+        }
+        plan.abandoned.iter().try_for_each(|id| forget(id, &members))?;
+        reassign(&Survey::take(&entry)?, &plan.lost)?;
+        print(format!(
+            "to refill the lost slots: coreslot cluster restore {entry} BACKUP --slots {}",
+            plan.lost.to_string().replace(' ', ",")
+        ));
+    }
+    members.iter().try_for_each(|member| wait_until(&format!("{member} serves"), || member.is_cluster_ok()))?;
+    print(format!("the cluster serves all slots. To restore its redundancy, see: coreslot cluster check {entry}"));
+    Ok(())
+}
+
+/// Returns the plan, and a description of what it can lose.
+fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
+    let unassigned =
+        cluster.primaries().fold(Slot::all().collect(), |rest: SlotSet, node| rest.without(&node.row.slots));
+    let (mut plan, mut lines) = (Plan { lost: unassigned, ..Plan::default() }, Vec::new());
+    for dead in cluster.primaries().filter(|primary| primary.member.is_none()) {
+        check_dead(cluster, dead)?;
+        let replicas = cluster.replicas(&dead.row.id).into_iter().map(|node| Ok((node, node.live()?.info()?)));
+        let best = replicas.collect::<Result<Vec<_>>>()?.into_iter().max_by_key(|(_, info)| {
+            (info.keys() > 0, info.number("replica_diverged") == 0, info.number("slave_repl_offset"))
+        });
+        let Some((replica, info)) = best else {
+            plan.abandoned.push(dead.row.id.clone());
+            plan.lost.extend(dead.row.slots.iter());
+            continue;
+        };
+        let state = match info.text("master_link_down_since_seconds").parse::<u64>() {
+            _ if info.number("replica_diverged") > 0 => "It has diverged, so older writes are missing too".into(),
+            Ok(seconds) => format!("Its link has been down for {seconds} s"),
+            _ if info.text("master_link_status") == "up" => {
+                format!("It last received data {} s ago", info.number("master_last_io_seconds_ago"))
+            }
+            _ => "IT HAS NOT SYNCHRONIZED SINCE IT STARTED, so it may lack any of the data".into(),
+        };
+        lines.push(format!(
+            "{replica} takes over {} slots from {dead}, with {} keys.",
+            dead.row.slots.len(),
+            info.keys()
+        ));
+        lines.push(format!("  Writes that did not reach it are lost. {state}."));
+        plan.promoted.push(replica.row.id.clone());
+    }
+    if !plan.lost.is_empty() {
+        lines.push(format!(
+            "The slots {} have no live copy. With --discard-lost-slots, ALL THEIR KEYS ARE LOST.",
+            plan.lost
+        ));
+    }
+    Ok((plan, lines))
+}
+
+/// Fails if any live node is in contact with `node`.
+fn check_dead(cluster: &Survey, node: &Node) -> Result {
+    for member in cluster.members() {
+        if member.row_of(&node.row.id)?.is_some_and(|row| row.is_connected()) {
+            return Err(format!(
+                "{member} has not lost contact with {node}: wait for the node timeout, or repair the network"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn confirm() -> Result {
+    print("Type yes to continue:");
+    match std::io::stdin().lines().next() {
+        Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        _ => Err("not confirmed, so nothing was changed. In scripts, use --yes".into()),
+    }
+}
+
+fn take_over_if_orphaned(replica: &Member, cluster: &Survey) -> Result {
+    if replica.myself()?.primary.and_then(|id| cluster.get(&id)).is_some_and(|primary| primary.member.is_none()) {
+        replica.call("CLUSTER FAILOVER TAKEOVER")?;
+        wait_until(&format!("{replica} takes over"), || Ok(replica.myself()?.primary.is_none()))?;
+    }
+    Ok(())
+}
+
+/// Divides slots without an owner among the primaries. A slot goes to one that still has keys of it.
+fn reassign(cluster: &Survey, lost: &SlotSet) -> Result {
+    let primaries = cluster.primaries().map(Node::live).collect::<Result<Vec<_>>>()?;
+    let queries = Vec::from_iter(
+        lost.iter().map(|slot| super::member::request(&format!("CLUSTER COUNTKEYSINSLOT {}", slot.number()))),
+    );
+    // The most keys of each slot, and their node.
+    let mut owners = Vec::from_iter((0..queries.len()).map(|index| (0, index * primaries.len() / queries.len())));
+    for (index, primary) in primaries.iter().enumerate() {
+        for (owner, count) in owners.iter_mut().zip(primary.pipeline(&queries)?) {
+            *owner = count
+                .text()
+                .parse::<u64>()
+                .ok()
+                .filter(|count| *count > owner.0)
+                .map_or(*owner, |count| (count, index));
+        }
+    }
+    for (index, primary) in primaries.iter().enumerate() {
+        let own =
+            SlotSet::from_iter(lost.iter().zip(&owners).filter(|(_, owner)| owner.1 == index).map(|(slot, _)| slot));
+        if !own.is_empty() {
+            let arguments = own.to_string().replace('-', " ");
+            // It may still attribute them to a node that has given them up.
+            let claimed = SlotSet::from_iter(
+                primary.all_rows()?.iter().flat_map(|row| row.slots.iter()).filter(|it| own.has(*it)),
+            );
+            if !claimed.is_empty() {
+                primary.call(&format!("CLUSTER DELSLOTSRANGE {}", claimed.to_string().replace('-', " ")))?;
+            }
+            primary.call(&format!("CLUSTER ADDSLOTSRANGE {arguments}"))?;
+            // A dead owner that returns must not win the slots back.
+            primary.call("CLUSTER BUMPEPOCH")?;
+            wait_for_ownership(primary, &cluster.members())?;
+        }
+    }
+    Ok(())
+}

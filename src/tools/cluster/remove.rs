@@ -1,0 +1,114 @@
+//! `coreslot cluster remove`.
+
+use super::compatibility::replica_problems;
+use super::member::{Access, Member, forget, take_over};
+use super::rebalance::{Rebalance, tuning};
+use super::survey::{Node, Survey};
+use super::{Result, any_node, force, refuse, value};
+use crate::slot::set::SlotSet;
+use crate::tools::progress::{print, wait_until};
+use clap::{Arg, ArgMatches, Command};
+
+const STEPS: &str = "\
+A primary first fails over to a replica that stays. If none stays, its slots move to the other shards.
+Nodes that are alive are then reset, which deletes their copy of the data.";
+
+pub fn command() -> Command {
+    Command::new("remove")
+        .about("Remove live or dead nodes. To remove a shard, list all of its nodes")
+        .after_help(STEPS)
+        .arg(any_node())
+        .arg(Arg::new("NODE").num_args(1..).required(true).help("Addresses or node IDs"))
+        .args(tuning())
+        .arg(force())
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let entry = access.member(&value::<String>(options, "cluster"))?;
+    let cluster = Survey::take_settled(&entry)?;
+
+    let names = options.get_many::<String>("NODE").into_iter().flatten();
+    let leaving = names.map(|name| find_leaving(&cluster, name, &entry)).collect::<Result<Vec<_>>>()?;
+    let is_leaving = |node: &Node| leaving.iter().any(|other| other.row.id == node.row.id);
+    let (mut plan, mut successors, mut problems) = (cluster.clone(), Vec::new(), Vec::new());
+    for primary in cluster.primaries().filter(|node| is_leaving(node)) {
+        let staying = cluster.replicas(&primary.row.id).into_iter().filter(|node| !is_leaving(node));
+        if let Some(successor) = staying.min_by_key(|node| plan.with_promoted(&node.row.id).risks().len()) {
+            print(format!("{successor} takes over from {primary}"));
+            problems.extend(replica_problems(primary.live()?, successor.live()?)?);
+            plan = plan.with_promoted(&successor.row.id);
+            successors.push(successor.live()?);
+        }
+    }
+    let drains = plan.primaries().any(is_leaving);
+    let rebalance =
+        drains.then(|| Rebalance::plan(options, &plan, |node| is_leaving(node) || node.row.slots.is_empty()));
+    let rebalance = rebalance.transpose()?;
+    problems.extend(rebalance.as_ref().map(Rebalance::problems).transpose()?.into_iter().flatten());
+    let mut outcome = rebalance.as_ref().map_or(&plan, Rebalance::outcome).clone();
+    for node in &leaving {
+        print(format!(
+            "{node} is {}",
+            if node.member.is_some() { "forgotten and reset" } else { "dead, and is forgotten" }
+        ));
+        outcome.remove(&node.row.id);
+    }
+    outcome.warn(&cluster);
+    problems.extend(outcome.missing_acknowledgers(&cluster));
+    refuse(options, problems)?;
+    if options.get_flag("dry-run") {
+        return Ok(());
+    }
+    for successor in successors {
+        successor.wait_for_sync()?;
+        take_over(successor, &cluster.members())?;
+    }
+    if let Some(rebalance) = rebalance {
+        // A migration would wait for a dead replica.
+        let dead = Vec::from_iter(leaving.iter().filter(|node| node.member.is_none()).cloned());
+        expel(&entry, &dead).and_then(|()| rebalance.run())?;
+    }
+    expel(outcome.members()[0], &leaving)?;
+    print(format!("{} nodes were removed, and can be stopped", leaving.len()));
+    Ok(())
+}
+
+/// Finds a member, or a node that an interrupted run has left forgotten or reset.
+pub fn find_leaving(cluster: &Survey, name: &str, entry: &Member) -> Result<Node> {
+    cluster.find(name, entry).cloned().or_else(|error| {
+        let Ok(member) = entry.access().member(name) else { return Err(error) };
+        let (node, rows) = (Node::of(&member)?, member.rows()?);
+        let was_member =
+            rows.iter().any(|row| cluster.get(&row.id).is_some()) || rows.len() == 1 && !member.has_keys()?;
+        if was_member && node.row.slots.is_empty() { Ok(node) } else { Err(error) }
+    })
+}
+
+/// Makes the cluster of `entry` forget nodes that have no slots, and resets the live ones.
+pub fn expel(entry: &Member, leaving: &[Node]) -> Result {
+    let mut cluster = Survey::take(entry)?;
+    if let Some(node) = cluster.primaries().find(|node| leaving.iter().any(|other| other.row.id == node.row.id)) {
+        return Err(format!("{node} has slots again: run the command again"));
+    }
+    leaving.iter().for_each(|node| cluster.remove(&node.row.id));
+    // A node cannot forget its own primary.
+    for orphan in Vec::from_iter(leaving.iter().flat_map(|node| cluster.replicas(&node.row.id)).cloned()) {
+        let (id, primary) = (orphan.row.id.clone(), cluster.neediest(&orphan.place)?.row.id.clone());
+        cluster.plan(orphan, Some(&primary), SlotSet::default());
+        cluster.attach_replicas(|node| node.row.id == id)?;
+    }
+    for node in leaving {
+        for member in cluster.members() {
+            wait_until(&format!("{member} knows that {node} has no slots"), || {
+                Ok(member.row_of(&node.row.id)?.is_none_or(|row| row.slots.is_empty()))
+            })?;
+        }
+    }
+    leaving.iter().try_for_each(|node| forget(&node.row.id, &cluster.members()))?;
+    leaving.iter().filter_map(|node| node.member.as_ref()).try_for_each(|member| {
+        wait_until(&format!("{member} has deleted the keys of its former slots"), || {
+            Ok(member.myself()?.primary.is_some() || !member.has_keys()?)
+        })?;
+        member.call("CLUSTER RESET HARD").map(drop)
+    })
+}

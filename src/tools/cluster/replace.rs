@@ -1,0 +1,108 @@
+//! `coreslot cluster replace`.
+
+use super::add::join;
+use super::capacity::lack_of_room;
+use super::compatibility::replica_problems;
+use super::member::{Access, Member, take_over};
+use super::remove::{expel, find_leaving};
+use super::survey::{Node, Survey};
+use super::{Result, any_node, force, refuse, value};
+use crate::node::simple_client::Reply;
+use crate::slot::set::SlotSet;
+use crate::tools::progress::print;
+use clap::{Arg, ArgMatches, Command};
+use std::slice::from_ref;
+
+pub fn command() -> Command {
+    Command::new("replace")
+        .about("Replace a live or dead node with an empty one, which gets the data first")
+        .arg(any_node())
+        .arg(Arg::new("OLD").required(true).help("An address or a node ID. If it is alive, it is reset at the end"))
+        .arg(Arg::new("NEW").required(true).help("An empty node with cluster-enabled yes, as HOST:PORT"))
+        .arg(force())
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let (entry, new) =
+        (access.member(&value::<String>(options, "cluster"))?, access.member(&value::<String>(options, "NEW"))?);
+    let (cluster, node) = (Survey::take_settled(&entry)?, Node::of(&new)?);
+
+    cluster.check_newcomer(&new)?;
+    let old = find_old(&cluster, &value::<String>(options, "OLD"), &entry, &new)?;
+    let mut plan = cluster.clone();
+    let primary = match (former_primary(&cluster, &old, &entry), cluster.primary_of(&node)) {
+        (Some(one), Some(other)) if one.row.id != other.row.id && old.member.is_some() => {
+            return Err(format!("{new} belongs to another shard: remove it first"));
+        }
+        (_, Some(primary)) => primary,
+        // Replica migration may have refilled the shard of a dead node from another.
+        (Some(primary), None) if old.member.is_some() || is_short(&cluster, primary) => primary,
+        _ => cluster.neediest(&node.place)?,
+    };
+    let mut problems = Vec::new();
+    if primary.row.id != new.id {
+        print(format!("{new}: replica of {primary}"));
+        problems = replica_problems(primary.live()?, &new)?;
+        plan.plan(node, Some(&primary.row.id), SlotSet::default());
+    }
+    let [as_replica, as_primary] = [plan.clone(), plan.with_promoted(&new.id)].map(|mut outcome| {
+        outcome.remove(&old.row.id);
+        outcome
+    });
+    let restores_quorum = as_primary.quorum_excess() < as_replica.quorum_excess();
+    let takes_over = primary.row.id == old.row.id || restores_quorum;
+    if takes_over {
+        let reason = if primary.row.id == old.row.id { "" } else { ", to spread the primaries" };
+        print(format!("{new} then takes over from {primary}{reason}"));
+    }
+    (if takes_over { as_primary } else { as_replica }).warn(&cluster);
+    refuse(options, problems)?;
+    if options.get_flag("dry-run") {
+        return Ok(());
+    }
+    join(&cluster, from_ref(&new))?;
+    plan.attach_replicas(|node| node.row.id == new.id)?;
+    refuse(options, Vec::from_iter(lack_of_room(&new, &new.info()?, 0)))?;
+    if takes_over {
+        take_over(&new, &plan.members())?;
+        cluster
+            .nodes()
+            .iter()
+            .filter(|node| node.shard() == primary.row.id)
+            .flat_map(|node| &node.member)
+            .try_for_each(Member::wait_for_sync)?;
+    }
+    expel(&new, from_ref(&old))?;
+    print(format!("{new} has replaced {old}"));
+    Ok(())
+}
+
+/// Finds the node to replace. If `new` has taken its address, it is the one that has lost its address.
+fn find_old(cluster: &Survey, name: &str, entry: &Member, new: &Member) -> Result<Node> {
+    let old = find_leaving(cluster, name, entry)?;
+    match &Vec::from_iter(cluster.nodes().iter().filter(|node| node.row.is("noaddr")))[..] {
+        _ if old.row.id != new.id && cluster.get(&old.row.id).or(cluster.get(&new.id)).is_none() => {
+            Err(format!("{name} is not a member of this cluster: give the ID from CLUSTER NODES"))
+        }
+        _ if old.row.id != new.id => Ok(old),
+        [only] => Ok((*only).clone()),
+        _ => Err(format!("{name} is the new node: name the old one by its ID from CLUSTER NODES")),
+    }
+}
+
+/// Returns the primary of the shard that `old` belongs to, or belonged to before it failed.
+fn former_primary<'a>(cluster: &'a Survey, old: &Node, entry: &Member) -> Option<&'a Node> {
+    cluster.primary_of(old).or_else(|| {
+        let ids = |shard: &Reply| {
+            Some(Vec::from_iter(shard.field("nodes")?.list().iter().filter_map(|node| Some(node.field("id")?.text()))))
+        };
+        let shard =
+            entry.call("CLUSTER SHARDS").ok()?.list().iter().filter_map(ids).find(|ids| ids.contains(&old.row.id))?;
+        cluster.primaries().find(|primary| shard.contains(&primary.row.id))
+    })
+}
+
+/// Returns whether no shard has fewer replicas.
+fn is_short(cluster: &Survey, primary: &Node) -> bool {
+    cluster.primaries().all(|other| cluster.replicas(&other.row.id).len() >= cluster.replicas(&primary.row.id).len())
+}

@@ -1,0 +1,306 @@
+//! The nodes of a cluster, dead ones included. A copy can be edited to judge a plan.
+
+use super::Result;
+use super::member::{Member, Row};
+use crate::base::limits::SLOTS;
+use crate::node::placement::{Place, Risk, risks};
+use crate::node::simple_client::Reply;
+use crate::slot::set::SlotSet;
+use crate::tools::progress::{in_parallel, print, wait_until, wait_while};
+use std::net::ToSocketAddrs;
+use std::time::Duration;
+
+/// How long a node that the cluster cannot reach gets to answer.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub struct Node {
+    /// A live node's role and slots are those that it reports itself.
+    pub row: Row,
+    /// `None` if it is dead.
+    pub member: Option<Member>,
+    pub place: Place,
+}
+
+impl Node {
+    /// Describes a node that need not have joined.
+    pub fn of(member: &Member) -> Result<Node> {
+        let mut row = member.myself()?;
+        row.address = member.to_string();
+        Ok(Node { row, member: Some(member.clone()), place: member.place()? })
+    }
+
+    /// Returns its connection, or an error with a remedy.
+    pub fn live(&self) -> Result<&Member> {
+        let remedy = "wait for its failover, or use coreslot cluster recover";
+        self.member.as_ref().ok_or_else(|| format!("{self} is unreachable: {remedy}"))
+    }
+
+    /// Returns the ID of its shard's primary.
+    pub fn shard(&self) -> &str {
+        self.row.primary.as_ref().unwrap_or(&self.row.id)
+    }
+}
+
+impl std::fmt::Display for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.row.name())
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Survey {
+    nodes: Vec<Node>,
+}
+
+impl Survey {
+    /// Connects to every node. One that does not answer is an error, unless `entry` cannot reach it either.
+    pub fn take(entry: &Member) -> Result<Survey> {
+        let mut rows = entry.all_rows()?;
+        rows.retain(|row| !row.is("handshake"));
+        rows.sort_by_key(|row| (row.slots.iter().next(), row.address.clone()));
+        let probe = entry.access().clone().with_timeout(PROBE_TIMEOUT);
+        let mut nodes = in_parallel(&rows, |row| {
+            let answers = || !row.is("noaddr") && probe.member(&row.address).is_ok_and(|found| found.id == row.id);
+            if !row.is_connected() && !answers() {
+                return Ok(Node { row: row.clone(), member: None, place: Place::default() });
+            }
+            match entry.access().member(&row.address) {
+                Ok(member) if member.id == row.id => Node::of(&member),
+                Ok(_) => Err(format!("another node answers at {}: run the command again", row.address)),
+                Err(error) => Err(format!("{error}. If it is dead, wait until the cluster has noticed that")),
+            }
+        })?;
+        let served =
+            SlotSet::from_iter(nodes.iter().filter(|it| it.member.is_some()).flat_map(|it| it.row.slots.iter()));
+        for dead in nodes.iter_mut().filter(|node| node.member.is_none()) {
+            dead.row.slots = dead.row.slots.without(&served);
+        }
+        Ok(Survey { nodes })
+    }
+
+    /// Like [`take`](Self::take), for a cluster that serves all slots. Waits for the migration of an interrupted run.
+    pub fn take_settled(entry: &Member) -> Result<Survey> {
+        let mut cluster = Survey::default();
+        wait_while(|| {
+            cluster = Survey::take(entry)?;
+            cluster.running_migration()
+        })?;
+        cluster.check_serving(entry).map(|()| cluster)
+    }
+
+    /// Describes an atomic slot migration that is running, or that has made this survey outdated.
+    pub fn running_migration(&self) -> Result<Option<String>> {
+        let is_running = |job: &Reply| {
+            job.field("state").is_some_and(|it| !["success", "failed", "cancelled"].contains(&&*it.text()))
+        };
+        for primary in self.primaries() {
+            let node = primary.live()?;
+            // Older servers lack the command.
+            if node.call("CLUSTER GETSLOTMIGRATIONS").is_ok_and(|jobs| jobs.list().iter().any(is_running))
+                || node.myself()?.slots != primary.row.slots
+            {
+                return Ok(Some(format!("waiting for a slot migration of {primary}")));
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
+    /// Returns the live nodes.
+    pub fn members(&self) -> Vec<&Member> {
+        self.nodes.iter().filter_map(|node| node.member.as_ref()).collect()
+    }
+
+    /// Returns the nodes that have slots.
+    pub fn primaries(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| !node.row.slots.is_empty())
+    }
+
+    /// Returns the live replicas of a node.
+    pub fn replicas(&self, id: &str) -> Vec<&Node> {
+        self.nodes.iter().filter(|node| node.member.is_some() && node.row.primary.as_deref() == Some(id)).collect()
+    }
+
+    pub fn get(&self, id: &str) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.row.id == id)
+    }
+
+    /// Returns the primary of a node's shard, if that has slots.
+    pub fn primary_of(&self, node: &Node) -> Option<&Node> {
+        self.primaries().find(|primary| primary.row.id == node.shard())
+    }
+
+    /// Finds a node by its ID or address. A dead node goes before a new one at its address.
+    pub fn find(&self, name: &str, entry: &Member) -> Result<&Node> {
+        let addresses = name.to_socket_addrs().into_iter().flatten();
+        let addresses = Vec::from_iter(addresses.map(|address| format!("{}:{}", address.ip(), address.port())));
+        let is_named = |Node { row, .. }: &&Node| row.id.eq_ignore_ascii_case(name) || addresses.contains(&row.address);
+        let listed = self.nodes.iter().filter(is_named).min_by_key(|node| node.member.is_some());
+        let asked = || self.get(&entry.access().clone().with_timeout(PROBE_TIMEOUT).member(name).ok()?.id);
+        listed.or_else(asked).ok_or_else(|| {
+            let dead =
+                self.nodes.iter().filter(|node| node.member.is_none()).map(|node| format!(". {node} is a dead member"));
+            format!("{name} is not a member of this cluster, or was removed already{}", String::from_iter(dead))
+        })
+    }
+
+    /// Fails unless every slot has a live primary.
+    fn check_serving(&self, entry: &Member) -> Result {
+        self.primaries().try_for_each(|primary| primary.live().map(drop))?;
+        match self.primaries().map(|primary| primary.row.slots.len()).sum() {
+            0 => Err(format!(
+                "{entry} is not in a cluster with slots: name another node, or use coreslot cluster create"
+            )),
+            1..SLOTS if !entry.is_cluster_ok()? => Err("some slots have no owner: use coreslot cluster recover".into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails unless `new` is empty and alone, or is joining this cluster.
+    pub fn check_newcomer(&self, new: &Member) -> Result {
+        let is_foreign = |row: &Row| !row.is("handshake") && row.id != new.id && self.get(&row.id).is_none();
+        if self.get(&new.id).is_none()
+            && (new.rows()?.iter().any(is_foreign) || !new.myself()?.slots.is_empty() || new.has_keys()?)
+        {
+            return Err(format!(
+                "{new} has keys, slots or peers. To erase them, run FLUSHALL and CLUSTER RESET HARD on it"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns how much `place` overlaps with the live nodes of a shard.
+    pub fn overlap(&self, shard: &str, place: &Place) -> usize {
+        self.nodes.iter().filter(|node| node.shard() == shard).map(|node| node.place.overlap(place)).sum()
+    }
+
+    /// Returns the primary that gains most from a replica in `place`.
+    pub fn neediest(&self, place: &Place) -> Result<&Node> {
+        let need = |primary: &&Node| {
+            let replicas = self.replicas(&primary.row.id);
+            let is_exposed = replicas.iter().all(|replica| replica.place.zone == primary.place.zone);
+            (!replicas.is_empty(), self.overlap(&primary.row.id, place), !is_exposed, replicas.len())
+        };
+        self.primaries().min_by_key(need).ok_or_else(|| "the cluster has no slots: use coreslot cluster create".into())
+    }
+
+    /// Adds or replaces a node in the plan.
+    pub fn plan(&mut self, mut node: Node, primary: Option<&str>, slots: SlotSet) {
+        (node.row.primary, node.row.slots) = (primary.map(Into::into), slots);
+        self.remove(&node.row.id);
+        self.nodes.push(node);
+    }
+
+    /// Removes a node from the plan.
+    pub fn remove(&mut self, id: &str) {
+        self.nodes.retain(|node| node.row.id != id);
+    }
+
+    /// Returns the plan in which a replica has taken over.
+    pub fn with_promoted(&self, id: &str) -> Survey {
+        let mut plan = self.clone();
+        let Some(old) = self.get(id).and_then(|node| self.primary_of(node)) else { return plan };
+        for Node { row, .. } in plan.nodes.iter_mut().filter(|node| node.shard() == old.row.id) {
+            (row.primary, row.slots) =
+                if row.id == id { (None, old.row.slots.clone()) } else { (Some(id.into()), SlotSet::default()) };
+        }
+        plan
+    }
+
+    pub fn risks(&self) -> Vec<Risk> {
+        let places = |primary: &Node| {
+            [primary].into_iter().chain(self.replicas(&primary.row.id)).map(|node| node.place.clone()).collect()
+        };
+        risks(&Vec::from_iter(self.primaries().map(places)))
+    }
+
+    /// Measures how closely the primaries are packed, if the loss of a zone or machine would take the quorum. Otherwise it is 0.
+    pub fn quorum_excess(&self) -> usize {
+        let places = Vec::from_iter(self.primaries().map(|primary| &primary.place));
+        let overlaps = places.iter().flat_map(|one| places.iter().map(|other| one.overlap(other)));
+        if self.risks().iter().any(|risk| risk.loses_quorum) { overlaps.sum() } else { 0 }
+    }
+
+    /// Prints the weaknesses of this plan, given the cluster `before` it.
+    pub fn warn(&self, before: &Survey) {
+        let counts = Vec::from_iter(before.primaries().map(|primary| before.replicas(&primary.row.id).len()));
+        let usual = counts.iter().copied().filter(|count| *count > 0).min().unwrap_or(0);
+        for primary in self.primaries() {
+            match self.replicas(&primary.row.id).len() {
+                count if count >= usual => {}
+                0 => print(format!("warning: {primary} will have no replica")),
+                count => print(format!("warning: {primary} will have {count} replicas instead of {usual}")),
+            }
+        }
+        if self.primaries().count() < 3 && !matches!(counts.len(), 1 | 2) {
+            print("warning: automatic failover needs at least 3 primaries");
+        }
+        self.risks().iter().for_each(|risk| print(format!("warning: {risk}")));
+    }
+
+    /// Returns the problems of primaries that this plan leaves with fewer replicas than their writes need.
+    pub fn missing_acknowledgers(&self, before: &Survey) -> Vec<String> {
+        let mut problems = Vec::new();
+        for primary in self.primaries() {
+            let (id, count) = (&primary.row.id, self.replicas(&primary.row.id).len());
+            let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.replicas(id).len() <= count;
+            for name in ["min-replicas-to-write", "ack-policy"].into_iter().filter(|_| !is_unchanged) {
+                let value = primary.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
+                if value.split(' ').any(|word| word.parse().is_ok_and(|needed: usize| needed > count)) {
+                    problems.push(format!(
+                        "{primary} would reject writes with {count} replicas: lower its {name}, or add some"
+                    ));
+                }
+            }
+        }
+        problems
+    }
+
+    /// Gives the live nodes of this plan their primaries, and waits until they have the data and all nodes know.
+    pub fn attach_replicas(&self, is_wanted: impl Fn(&Node) -> bool) -> Result {
+        let nodes = self.nodes.iter().filter(|node| is_wanted(node));
+        let replicas = Vec::from_iter(nodes.filter_map(|node| node.member.as_ref().zip(node.row.primary.as_ref())));
+        replicas.iter().try_for_each(|(replica, primary)| replica.replicate(primary))?;
+        for (replica, _) in replicas {
+            replica.wait_for_sync()?;
+            for member in self.members() {
+                wait_until(&format!("{member} knows the primary of {replica}"), || {
+                    Ok(member.row_of(&replica.id)?.and_then(|row| row.primary) == replica.myself()?.primary)
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Exchanges `items` between `shards` while that lowers the overlap within them. Item `i` belongs to `shards[i]`, and `fixed` gives
+/// its overlap with the other nodes of a shard.
+pub fn spread<T, S: PartialEq>(
+    items: &mut [T],
+    shards: &[S],
+    place: impl Fn(&T) -> &Place,
+    fixed: impl Fn(&S, &Place) -> usize,
+) {
+    const PASSES: usize = 4;
+    let count = items.len();
+    let mates = Vec::from_iter(
+        (0..count).map(|at| Vec::from_iter((0..count).filter(|it| *it != at && shards[*it] == shards[at]))),
+    );
+    let cost = |items: &[T], at: usize| {
+        let own = place(&items[at]);
+        fixed(&shards[at], own) + mates[at].iter().map(|mate| place(&items[*mate]).overlap(own)).sum::<usize>()
+    };
+    for one in (0..count).cycle().take(PASSES * count) {
+        for other in 0..if cost(items, one) > 0 { count } else { 0 } {
+            let before = cost(items, one) + cost(items, other);
+            items.swap(one, other);
+            if cost(items, one) + cost(items, other) >= before {
+                items.swap(one, other);
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! `import`.
+
+use super::fleet::*;
+use crate::common::writer::Counting;
+use crate::common::{Node, eventually};
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+use std::sync::mpsc::{TryRecvError, channel};
+
+const SOURCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"];
+
+/// Runs an import, and calls `meanwhile` with its process ID once it is in sync. Returns its error message, if it fails.
+fn import(fleet: &Fleet, arguments: &str, meanwhile: impl FnOnce(u32)) -> Result<String, String> {
+    let mut tool =
+        fleet.command(&format!("import {arguments}")).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    if BufReader::new(tool.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("type done")) {
+        meanwhile(tool.id());
+        // It may have failed.
+        _ = tool.stdin.as_mut().unwrap().write_all(b"Done\r\n");
+    }
+    let (output, text) = (tool.wait_with_output().unwrap(), |bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn run_all(node: &Node, lines: &str) {
+    let mut client = node.connect();
+    lines.split(',').for_each(|line| assert!(!client.run(line).starts_with(b"-"), "{line}"));
+}
+
+fn signal(name: &str, process: u32) {
+    assert!(std::process::Command::new("kill").args([name, &process.to_string()]).status().unwrap().success());
+}
+
+#[test]
+fn redis_8_is_imported_with_every_acknowledged_write() {
+    let (fleet, redis) = (Fleet::new(), [Node::newer("redis-server", &SOURCE)]);
+    let (nodes, source) = (fleet.cluster(3, 0, &["--cluster-databases 2"]), &redis[0]);
+    fill(&redis, 200);
+    run_all(source, "SELECT 1,SET flushed 1");
+    let (counting, (stop, stopped)) = (Counting::start(source), channel::<()>());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            let lines = "RPUSH q % %,LMOVE q taken LEFT RIGHT,MSET a% 1 b% 2,RENAME a% c,APPEND c x,DEL b% old:z%,\
+                MULTI,HINCRBY h f% 1,SADD s %,EXEC,EXPIRE h 9000,XADD x MAXLEN 9 * f %,INCR n%,INCR n%";
+            for number in (0..).take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty)) {
+                run_all(source, &lines.replace('%', &(number % 300).to_string()));
+            }
+        });
+        let meanwhile = |tool| {
+            run_all(source, "CLIENT KILL TYPE replica,SELECT 1,FLUSHDB,SET own 1,SELECT 0,MOVE old:s1 1");
+            fleet.run(&format!("rebalance {} --by keys --threshold 0", at(&nodes[0]))).unwrap();
+            drop(stop);
+            writer.join().unwrap();
+            counting.finish(source);
+            // The key expires on the target before its later writes arrive.
+            run_all(source, "SET {b}late 5 EX 9000");
+            eventually("the key arrives", || nodes[0].connect().run("EXISTS {b}late").int() == 1);
+            signal("-STOP", tool);
+            run_all(&nodes[0], "PEXPIREAT {b}late 1");
+            run_all(source, "INCR {b}late,PERSIST {b}late");
+            signal("-CONT", tool);
+        };
+        prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(source)), meanwhile), "Switch the clients");
+    });
+    assert!(contents(&nodes, "*") == contents(&redis, "*"));
+    let keys = |node: &Node| {
+        node.connect().call(&["EVAL", "redis.call('select', 1) return redis.call('keys', '*')", "0"]).strings()
+    };
+    assert_eq!(Vec::from_iter(std::collections::BTreeSet::from_iter(nodes.iter().flat_map(keys))), ["old:s1", "own"]);
+    assert_eq!(nodes[2].connect().run("FCALL seven 0").int(), 7);
+}
+
+#[test]
+fn a_cluster_is_imported_unless_it_is_resharded() {
+    let fleet = Fleet::new();
+    let (old, new) = (fleet.cluster(2, 0, &[]), fleet.cluster(1, 0, &[]));
+    fill(&old, 50);
+    let from = format!("--from {} {}", at(&old[1]), fleet.login("from-"));
+    fails(fleet.run(&format!("import {} {from} --erase-target", at(&old[0]))), "belongs to the target");
+    let (arguments, counting) = (format!("{} {from}", at(&new[0])), Counting::start(&old[0]));
+    let meanwhile = |_| {
+        counting.finish(&old[0]);
+        run_all(&old[0], "FLUSHALL,SET b 1");
+    };
+    prints(import(&fleet, &arguments, meanwhile), "Switch the clients");
+    assert!(contents(&new, "*") == contents(&old, "*"));
+    fails(import(&fleet, &arguments, drop), "--erase-target");
+    let reshard = |_| prints(fleet.run(&format!("rebalance {} --by keys", at(&old[0]))), "slots moved");
+    fails(import(&fleet, &format!("{arguments} --erase-target"), reshard), "is being resharded");
+}
+
+#[test]
+fn no_database_or_type_is_dropped_silently_with_or_without_psync() {
+    let (fleet, redis) = (Fleet::new(), [Node::newer("redis-server", &SOURCE)]);
+    let nodes = fleet.cluster(1, 0, &[]);
+    fill(&redis, 50);
+    run_all(&redis[0], "VADD vector VALUES 1 1 a,HEXPIRE old:h1 9000 FIELDS 1 f,SELECT 1,SET other 1");
+    let command =
+        format!("import {} --from {} --until-idle 0 --from-user reader --from-pass r", at(&nodes[0]), plain(&redis[0]));
+    for (rule, method) in [("+psync", "the copy is in sync"), ("-psync", "WRITES TO THE SOURCE MUST STOP")] {
+        run_all(
+            &redis[0],
+            &format!("ACL SETUSER reader on >r ~* +@read +@connection +info +function|list +replconf {rule}"),
+        );
+        run_all(&nodes[0], "FLUSHALL");
+        fails(fleet.run(&command), "the source uses database 1");
+        fails(fleet.run(&format!("{command} --db 0 --dry-run")), "key \"vector\"");
+        fails(fleet.run(&format!("{command} --db 0")), "--skip-unsupported");
+        assert!(contents(&nodes, "*").is_empty());
+        prints(fleet.run(&format!("{command} --db 0 --skip-unsupported")), method);
+        assert!(contents(&nodes, "old:[^h]*") == contents(&redis, "old:[^h]*"));
+        let [expected, found] =
+            [&redis[0], &nodes[0]].map(|node| node.connect().run("HPEXPIRETIME old:h1 FIELDS 2 f g").text());
+        assert_eq!(found, expected);
+        prints(fleet.run(&format!("{command} --db 1 --erase-target")), "complete, with 1 keys");
+    }
+}

@@ -1,0 +1,59 @@
+//! Plans that `move-in` and `rebalance` refuse, and the way back from a move.
+
+use super::fleet::*;
+use super::{ARGS, tool};
+use crate::common::Node;
+use crate::common::writer::Counting;
+
+#[test]
+fn keys_are_not_moved_to_where_they_would_be_evicted() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(2, 0, &["--maxmemory 5mb", "--maxmemory-policy allkeys-lru"]);
+    let script = "for i = 1, 600 do redis.pcall('set', i, ('x'):rep(10000)) end";
+    nodes.iter().for_each(|node| _ = node.connect().call(&["EVAL", script, "0"]));
+    let small = [(); 2].map(|()| fleet.start(&["--maxmemory 2mb", "--maxmemory-policy allkeys-lru"]));
+    let (entry, other) = (at(&nodes[0]), at(&nodes[1]));
+    let drain = format!("rebalance {entry} --without {other}");
+    for command in [
+        &drain,
+        &format!("remove {entry} {other}"),
+        &format!("move-in {entry} --to {}", all(&small)),
+        &format!("replace {entry} {other} {}", at(&small[0])),
+    ] {
+        fails(fleet.run(command), "so it would evict keys");
+    }
+    assert!(nodes[0].connect().run("CLUSTER INFO").contains("cluster_known_nodes:2\r"));
+    assert_eq!(contents(&nodes, "*").len(), 600);
+    prints(fleet.run(&format!("{drain} --force")), "keys were evicted meanwhile");
+}
+
+#[test]
+fn move_in_locks_no_application_out_and_can_be_rolled_back() {
+    let fleet = Fleet::new();
+    let (old, new) = (fleet.cluster(1, 1, &["--user app on >a ~app:* +@all"]), fleet.start(&[]));
+    let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), Counting::start(&old[0]));
+    for (problem, remedy) in [
+        ("is missing or disabled", "ACL SETUSER app on >b +@all"),
+        ("has another password", "ACL SETUSER app >a"),
+        ("lacks keys or channels", "ACL SETUSER app ~*"),
+    ] {
+        fails(fleet.run(&command), problem);
+        admin(&new).run(remedy);
+    }
+    prints(fleet.run(&format!("{command} --dry-run")), "will have no replica");
+    let output = fleet.run(&format!("{command} --keep-old --no-compare")).unwrap();
+    assert!(is_primary(&new) && !old.iter().any(is_primary));
+    let way_back = output.lines().find_map(|line| line.strip_prefix("to go back: coreslot cluster ")).unwrap();
+    fleet.run(&format!("{way_back} --keep-old --no-compare")).unwrap();
+    writer.finish(&old[0]);
+    fleet.run(&format!("{way_back} --linger 0")).unwrap();
+    assert_eq!([&old[0], &old[1], &new].map(|node| node.connect().run("DBSIZE").int()), [500, 500, 0]);
+}
+
+#[test]
+fn a_dry_run_finds_an_unsupported_key() {
+    let (old, new) = ([Node::newer("redis-server", &ARGS[..4])], [Node::start(&ARGS)]);
+    tool("create", &old).unwrap();
+    assert_eq!(old[0].connect().run("VADD vector VALUES 1 1 a").int(), 1);
+    fails(tool(&format!("move-in {} --dry-run --to", plain(&old[0])), &new), "cannot load key \"vector\"");
+}
