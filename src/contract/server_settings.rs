@@ -9,6 +9,8 @@ pub struct ServerSettings {
     pub import_mode: bool,
     /// `availability-zone`, or empty.
     pub availability_zone: String,
+    /// `cluster-announce-machine`, or empty.
+    pub machine: String,
     /// `tls-auth-clients-user`.
     pub certificate_user: Option<NameField>,
     /// The size limits of command log entries.

@@ -19,6 +19,7 @@ mod moves;
 mod net;
 mod nodes;
 mod operator;
+mod spread;
 mod strict;
 mod trace;
 mod whole;

@@ -19,6 +19,7 @@ mod eligibility;
 pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
+mod spread;
 pub mod step_down;
 mod vote;
 

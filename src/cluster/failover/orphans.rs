@@ -1,8 +1,10 @@
 //! Replica migration to orphaned primaries, which have lost all their replicas.
 //!
-//! Each replica applies the same rule: among the shards with the most healthy replicas, the lowest ID migrates. If views differ,
-//! two may migrate, which is harmless.
+//! Each replica applies the same rule. Where zones or machines make a difference, candidates take turns in the order of
+//! [`spread::rank`], so one that does not migrate only delays the next. Otherwise Redis's rule applies: among the shards with
+//! the most healthy replicas, the lowest ID migrates. If views differ, two may migrate, which is harmless.
 
+use super::spread;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
@@ -11,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// Time for replicas to reattach after a failover. Source: Redis 7.0 `CLUSTER_SLAVE_MIGRATION_DELAY`.
 const DELAY_MS: u64 = 5000;
+/// Time for a ranked candidate to migrate and announce it before the next one does.
+const TURN_MS: u64 = 5000;
 /// Limits the cost of scanning all nodes.
 const SCAN_INTERVAL_MS: u64 = 500;
 
@@ -20,6 +24,10 @@ type Working = BTreeMap<NodeIx, usize>;
 #[derive(Debug, Default)]
 pub struct Orphans {
     last_scan: Option<Now>,
+    /// The orphans that can be given a replica now.
+    waiting: Vec<NodeIx>,
+    /// When `waiting` last changed, which starts the first turn.
+    waiting_since: Now,
 }
 
 impl Orphans {
@@ -32,7 +40,16 @@ impl Orphans {
         let working = working_replicas(view);
         mark_orphans(view, &working, now);
         let may_migrate = view.options.allow_replica_migration && view.state.down().is_none();
-        find_orphan(view, now).filter(|_| may_migrate && should_migrate(view, &working))
+        let orphans = if may_migrate { find_orphans(view, now) } else { Vec::new() };
+        if orphans != self.waiting {
+            (self.waiting, self.waiting_since) = (orphans, now);
+        }
+        let first = *self.waiting.first().filter(|_| is_spare(view))?;
+        let Some(moves) = spread::rank(view, &self.waiting) else {
+            return is_redis_choice(view, &working).then_some(first);
+        };
+        let turn = (now.since(self.waiting_since) / TURN_MS) as usize;
+        moves.iter().take(turn + 1).find(|candidate| candidate.replica == view.myself().id).map(|own| own.orphan)
     }
 }
 
@@ -55,22 +72,27 @@ fn mark_orphans(view: &mut View, working: &Working, now: Now) {
     }
 }
 
-/// Returns a slot owner that has been orphaned for [`DELAY_MS`].
-fn find_orphan(view: &View, now: Now) -> Option<NodeIx> {
+/// Returns the slot owners that have been orphaned for [`DELAY_MS`].
+fn find_orphans(view: &View, now: Now) -> Vec<NodeIx> {
     let lasting = |node: &Node| node.orphaned_since.is_some_and(|since| now.since(since) > DELAY_MS);
-    view.nodes.iter().find(|(ix, node)| lasting(node) && view.slots.count(*ix) > 0).map(|(ix, _)| ix)
+    view.nodes.iter().filter(|(ix, node)| lasting(node) && view.slots.count(*ix) > 0).map(|(ix, _)| ix).collect()
 }
 
-/// Returns whether this node is the replica that moves.
-fn should_migrate(view: &View, working: &Working) -> bool {
+/// Returns whether this node's primary keeps enough replicas without it.
+fn is_spare(view: &View) -> bool {
     let Some(primary) = view.myself().replicaof else { return false };
     let doubtful = NodeFlags::FAIL.with(NodeFlags::PFAIL);
     let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(doubtful)).count();
+    left > view.options.migration_barrier
+}
+
+/// Returns whether Redis's rule selects this node.
+fn is_redis_choice(view: &View, working: &Working) -> bool {
     let most = working.values().copied().max().unwrap_or(0);
     let is_candidate = |node: &Node| {
         let siblings = node.replicaof.and_then(|primary| working.get(&primary));
         node.is_replica() && !node.has_failed() && siblings == Some(&most)
     };
     let first = view.nodes.iter().filter(|(_, node)| is_candidate(node)).map(|(_, node)| node.id).min();
-    left > view.options.migration_barrier && most >= 2 && first == Some(view.myself().id)
+    most >= 2 && first == Some(view.myself().id)
 }

@@ -16,6 +16,7 @@ impl Bus {
     pub fn learn_dialect(&mut self, view: &mut View, sender: NodeIx, header: &Header, extensions: &Extensions) {
         let node = &mut view.nodes[sender];
         let dialect = match extensions.shard {
+            _ if header.extras.is_some() => Dialect::Coreslot,
             _ if has_valkey_types(header.flags, header.extras) => Dialect::Valkey,
             Some(_) => Dialect::Redis72,
             None => Dialect::Redis70,
@@ -67,7 +68,7 @@ pub fn restrict_extensions(view: &View, peer: Option<&Node>, packet: &mut Arc<Pa
     // Redis and Valkey invent a shard ID for a primary that announces none, and expect its replicas to match.
     let is_invented = |primary: NodeIx| view.nodes[primary].shard == ShardId::Unsupported;
     let omits_shard = peer.is_some_and(|peer| peer.is_foreign()) && view.myself().replicaof.is_some_and(is_invented);
-    if (dialect != Dialect::Valkey || omits_shard)
+    if (dialect != Dialect::Coreslot || omits_shard)
         && let Body::Gossip { extensions, .. } = &mut Arc::make_mut(packet).body
     {
         extensions.restrict(dialect);

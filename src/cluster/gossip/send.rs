@@ -66,6 +66,7 @@ impl View {
             has_arrivals: self.slots.arrivals().next().is_some(),
             confirms: true,
             has_stream: self.has_stream(),
+            spreads_replicas: true,
         }
     }
 

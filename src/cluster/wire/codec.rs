@@ -150,7 +150,9 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
         extensions: message_flags & EXTENSIONS != 0,
         batches: own_flags & 1 != 0,
     };
-    extras.iter_mut().for_each(|extras| extras.terms.has_stream = own_flags & 2 != 0);
+    if let Some(Extras { terms, .. }) = &mut extras {
+        (terms.has_stream, terms.spreads_replicas) = (own_flags & 2 != 0, own_flags & 4 != 0);
+    }
     if bus_port == 0 {
         return Err(Malformed::Port);
     }
@@ -366,8 +368,9 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     let MessageFlags { paused, force_ack, extensions: understood, batches } = header.message_flags;
     let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
     let message_flags = bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum();
-    let has_stream = header.extras.is_some_and(|extras| extras.terms.has_stream);
-    out.extend_from_slice(&[header.down.into(), message_flags, 0, u8::from(batches) | u8::from(has_stream) << 1]);
+    let Terms { has_stream, spreads_replicas, .. } = header.extras.unwrap_or_default().terms;
+    let own_flags = u8::from(batches) | u8::from(has_stream) << 1 | u8::from(spreads_replicas) << 2;
+    out.extend_from_slice(&[header.down.into(), message_flags, 0, own_flags]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);
     out.extend_from_slice(&trailer);

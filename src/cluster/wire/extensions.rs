@@ -1,6 +1,6 @@
 //! Extensions of PING, PONG and MEET. Each is a length (4), a type (2), padding (2), and content padded to 8 bytes.
 
-use crate::cluster::attributes::{Attributes, Label};
+use crate::cluster::attributes::{Attributes, Label, MachineId};
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname};
 use crate::contract::topology::NodeId;
 
@@ -16,6 +16,8 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 8;
+/// Far from the types that Redis and Valkey assign in sequence.
+const MACHINE: u16 = u16::from_be_bytes(*b"cs");
 
 /// The extension types that a peer accepts. Redis logs a warning for each unknown one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +27,10 @@ pub enum Dialect {
     Redis70,
     /// Types 0 to 3. Redis 8 uses type 4 for its internal secret.
     Redis72,
-    /// All types. This includes coreslot, whose earlier releases skip them silently.
+    /// Types 0 to 8.
     Valkey,
+    /// All types. Earlier releases skip unknown ones silently.
+    Coreslot,
 }
 
 /// The extensions of one packet.
@@ -55,7 +59,8 @@ impl Extensions {
             Dialect::Redis72 => {
                 self.attributes = Attributes { name: self.attributes.name.take(), ..Attributes::default() }
             }
-            Dialect::Valkey => {}
+            Dialect::Valkey => self.attributes.machine = None,
+            Dialect::Coreslot => {}
         }
     }
 
@@ -81,6 +86,7 @@ impl Extensions {
             CLIENT_PORT => self.attributes.ports[0] = u16::from_be_bytes(*content.first_chunk()?),
             CLIENT_TLS_PORT => self.attributes.ports[1] = u16::from_be_bytes(*content.first_chunk()?),
             ZONE => self.attributes.zone = Label::new(bytes),
+            MACHINE => self.attributes.machine = Some(MachineId(u64::from_be_bytes(*content.first_chunk()?))),
             _ => {}
         }
         Some(())
@@ -98,7 +104,7 @@ impl Extensions {
             out.resize(end, 0);
             count += 1;
         };
-        let Attributes { name, zone, ipv4, ipv6, ports } = &self.attributes;
+        let Attributes { name, zone, machine, ipv4, ipv6, ports } = &self.attributes;
         let (ipv4, ipv6) = (ipv4.map(|ip| ip.to_string()), ipv6.map(|ip| ip.to_string()));
         for (kind, text) in [
             (HOSTNAME, self.hostname.as_deref()),
@@ -112,6 +118,7 @@ impl Extensions {
         for (kind, port) in [CLIENT_PORT, CLIENT_TLS_PORT].into_iter().zip(ports).filter(|(_, port)| **port != 0) {
             put(kind, &port.to_be_bytes(), &[]);
         }
+        machine.iter().for_each(|machine| put(MACHINE, &machine.0.to_be_bytes(), &[]));
         self.forgotten.iter().for_each(|(id, seconds)| put(FORGOTTEN_NODE, id.as_bytes(), &seconds.to_be_bytes()));
         self.shard.iter().for_each(|shard| put(SHARD_ID, shard.as_bytes(), &[]));
         (count, out)
@@ -124,7 +131,9 @@ mod tests {
 
     #[test]
     fn truncated_extensions_are_malformed() {
-        for (kind, length) in [(FORGOTTEN_NODE, 40), (FORGOTTEN_NODE, 8), (SHARD_ID, 32), (CLIENT_PORT, 0)] {
+        for (kind, length) in
+            [(FORGOTTEN_NODE, 40), (FORGOTTEN_NODE, 8), (SHARD_ID, 32), (CLIENT_PORT, 0), (MACHINE, 0)]
+        {
             assert_eq!(Extensions::default().decode(kind, &[b'a'; 40][..length], true), None);
         }
     }

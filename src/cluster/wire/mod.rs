@@ -112,6 +112,8 @@ pub struct Terms {
     pub confirms: bool,
     /// It has replicated from its current primary, so that their offsets are comparable.
     pub has_stream: bool,
+    /// It considers zones and machines in replica migration. Older releases do not.
+    pub spreads_replicas: bool,
 }
 
 /// `mflags` of a packet.

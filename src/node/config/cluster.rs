@@ -1,6 +1,6 @@
 //! What the control plane goes by, from the configuration.
 
-use crate::cluster::attributes::{Attributes, Label};
+use crate::cluster::attributes::{Attributes, Label, MachineId};
 use crate::cluster::options::{EndpointType, Options};
 use crate::node::config::Config;
 use crate::slot::owner::OwnerMap;
@@ -23,6 +23,7 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         attributes: Attributes {
             name: Label::new(config.text("cluster-announce-human-nodename")),
             zone: Label::new(config.text("availability-zone")),
+            machine: MachineId::new(config.text("cluster-announce-machine")),
             ipv4: text("cluster-announce-client-ipv4").and_then(|ip| ip.parse().ok()),
             ipv6: text("cluster-announce-client-ipv6").and_then(|ip| ip.parse().ok()),
             ports: [config.number("cluster-announce-client-port"), config.number("cluster-announce-client-tls-port")],

@@ -17,6 +17,7 @@ impl Config {
         ServerSettings {
             import_mode: self.flag("import-mode"),
             availability_zone: String::from_utf8_lossy(self.text("availability-zone")).into_owned(),
+            machine: String::from_utf8_lossy(self.text("cluster-announce-machine")).into_owned(),
             certificate_user: match self.choice("tls-auth-clients-user") {
                 "CN" => Some(NameField::CommonName),
                 "URI" => Some(NameField::Uri),

@@ -169,9 +169,37 @@ fn clients_get_the_announced_address_and_zone() {
 }
 
 #[test]
+fn a_replica_on_another_machine_migrates_to_an_orphan() {
+    let mut nodes = [(); 5].map(|()| ours());
+    // Redis's rule would select the lower ID.
+    nodes.sort_by_cached_key(Node::id);
+    for (node, machine) in nodes.iter().zip(["ä", "b", "ä", "ö", "c"]) {
+        ok(node, &format!("CONFIG SET cluster-announce-machine {machine} cluster-node-timeout 5000"));
+    }
+    Node::form_cluster(&nodes.each_ref(), 2);
+    let [orphan, donor, near, far, lost] = nodes;
+    for (replica, primary) in [(&lost, &orphan), (&near, &donor), (&far, &donor)] {
+        replicate(replica, primary);
+    }
+    drop(lost);
+    await_replication(&far, &orphan);
+    assert!(!near.log().contains("Migrating to orphaned"));
+}
+
+#[test]
+fn info_shows_the_machine_on_one_line() {
+    let node = ours();
+    let mut client = node.connect();
+    assert!(client.run("INFO server").contains("\r\nmachine:\r\n"));
+    assert_eq!(client.call(&["CONFIG", "SET", "cluster-announce-machine", "rack 1\r\nrole:x"]), "+OK\r\n");
+    let info = client.run("INFO server");
+    assert!(info.contains("\r\nmachine:rack 1") && !info.contains("\nrole:x"), "{info:?}");
+}
+
+#[test]
 fn each_peer_gets_only_the_extensions_that_it_knows() {
     let nodes = [ours(), Node::redis(&ARGS), redis_8(), valkey()];
-    ok(&nodes[0], &format!("{ANNOUNCE} cluster-announce-human-nodename a,b"));
+    ok(&nodes[0], &format!("{ANNOUNCE} cluster-announce-human-nodename a,b cluster-announce-machine m"));
     ok(&nodes[2], "CONFIG SET cluster-announce-human-nodename second");
     ok(&nodes[3], "CONFIG SET cluster-announce-human-nodename third");
     // Separate clusters, because Redis and Valkey send each other unknown extensions.

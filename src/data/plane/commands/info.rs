@@ -104,6 +104,7 @@ fn server(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "config_file", &facts.config_file);
     field(out, "io_threads_active", 0);
     field(out, "availability_zone", &node.settings.server.availability_zone);
+    field(out, "machine", &node.settings.server.machine);
     if let Some(milliseconds) = report.node.ends_in {
         field(out, "shutdown_in_milliseconds", milliseconds);
     }

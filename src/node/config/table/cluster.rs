@@ -26,6 +26,7 @@ pub(super) const ROWS: &[Directive] = &[
         "Hostname to advertise; peers also use it to find this node after an IP change.",
     )
     .check(hostname),
+    text("cluster-announce-machine", "", "Name of this node's machine, for replica placement; empty means its IP."),
     number("cluster-announce-port", 0, PORT, "0", "Client port to advertise; 0 uses port."),
     number("cluster-announce-tls-port", 0, PORT, "0", "TLS port to advertise; 0 uses tls-port."),
     number("cluster-announce-bus-port", 0, PORT, "0", "Bus port to advertise; 0 uses the listening port."),

@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Directive] = &[
         "With replica, the proxy reads from replicas in its availability-zone.",
     ),
     number("route-reads-max-lag", 1, INT, "1000", "Maximum replica lag for route-reads, in milliseconds."),
-    text("availability-zone", "", "Zone of this node, used by route-reads."),
+    text("availability-zone", "", "Zone of this node, for replica placement and route-reads."),
     number(
         "http-port",
         0,
