@@ -143,6 +143,8 @@ fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable
             return Err(Corrupt::file(Problem::OwnPrimary));
         }
         nodes[replica].replicaof = Some(primary);
+        // The file omits this flag, without which no replica would migrate to the primary.
+        nodes[primary].flags = nodes[primary].flags.with(NodeFlags::MIGRATE_TO);
     }
     Ok(nodes)
 }

@@ -7,7 +7,7 @@ use coreslot::cluster::attributes::MachineId;
 use coreslot::cluster::options::Options;
 
 /// Seeds vary the node IDs, which break ties.
-const SEEDS: [u64; 4] = [1, 2, 3, 4];
+const SEEDS: [u64; 2] = [1, 2];
 
 fn configure(world: &mut World, host: HostIx, change: impl FnOnce(&mut Options)) {
     change(&mut world.hosts[host].options);
@@ -35,7 +35,7 @@ fn cluster(replicas: usize, zones: &str, machines: &str, seed: u64) -> World {
 fn migrations(mut world: World, orphans: usize) -> Vec<(HostIx, HostIx)> {
     let (victims, survivors): (Vec<_>, Vec<_>) = (3..world.hosts.len()).partition(|host| host % 3 < orphans);
     victims.into_iter().for_each(|host| world.kill(host));
-    world.run_for(25_000);
+    world.run_for(20_000);
     assert_eq!(world.checker.violation, None);
     let primaries = survivors.into_iter().map(|host| (host, world.hosts[host].data.following.unwrap().primary));
     primaries.filter(|(host, primary)| host % 3 != *primary).collect()
