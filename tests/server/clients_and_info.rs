@@ -1,5 +1,7 @@
 //! What clients and administrators are told: replies to strangers, words in the log, INFO while others are at work.
 
+mod metrics;
+
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 

@@ -290,6 +290,7 @@ impl Controller {
             Query::Stats(StatsQuery::ResetStats) => {
                 self.replication.counters = Default::default();
                 self.resizer.reset_stats();
+                self.migrations.reset_stats();
                 requester.answer(Answer::Done, outgoing);
             }
             Query::Sleep(time) => {

@@ -312,6 +312,7 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "scripts_left_slot", report.counters.scripts_left_slot);
     field(out, "ack_policy", node.settings.ack_policy);
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
+    proxy_acks_and_migrations(out, node, report);
     field(out, "loop_turns", report.counters.turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);
@@ -336,4 +337,26 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
         );
         field(out, &format!("core{core}"), share);
     }
+}
+
+fn proxy_acks_and_migrations(out: &mut String, node: &NodeState, report: &StatsReport) {
+    let (proxy, acks, migrations) = (report.proxy, report.acks, report.node.migrations);
+    field(out, "proxy_links", proxy.links);
+    field(out, "proxy_requests", proxy.requests);
+    field(out, "proxy_retries", proxy.retries);
+    field(out, "proxy_errors", proxy.errors);
+    field(out, "proxy_writes_in_doubt", proxy.in_doubt);
+    field(out, "ack_waiting", acks.waiting);
+    field(out, "ack_waits", acks.waits);
+    field(out, "ack_wait_usec", acks.wait_us);
+    field(out, "ack_unconfirmed", acks.unconfirmed);
+    field(out, "slot_exports", migrations.exports);
+    field(out, "slot_imports", migrations.imports);
+    field(out, "slot_migrations_succeeded", migrations.succeeded);
+    field(out, "slot_migrations_failed", migrations.failed);
+    field(out, "slot_migrations_cancelled", migrations.cancelled);
+    field(out, "slot_migration_pause_usec", migrations.paused_us);
+    field(out, "slots_exported", migrations.slots_exported);
+    field(out, "slots_imported", migrations.slots_imported);
+    field(out, "slots_open", node.topology.migrating.len() + node.topology.importing.len());
 }

@@ -69,6 +69,8 @@ impl Plane {
             census: self.stats.census(),
             local_ttls: self.replication.local_ttls.len() as u64,
             migrate_connections: self.cross_core.migrations.kept() as u64,
+            proxy: self.proxy.stats(),
+            acks: self.replication.confirmations.stats(),
             scripts: self.scripts.runtime.facts(),
             trackers: self.push.invalidations.client_count() as u64,
             peak_bytes: self.memory.usage.peak(),
@@ -104,6 +106,8 @@ impl Plane {
     pub(crate) fn reset_stats(&mut self) {
         self.stats.reset();
         self.access.reset_stats();
+        self.proxy.reset_stats();
+        self.replication.confirmations.reset_stats();
         self.outbox.take_forwarded();
         self.sync_store();
     }

@@ -101,6 +101,74 @@ impl Counters {
     }
 }
 
+/// Metrics of the cluster proxy.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProxyStats {
+    /// Open upstream connections.
+    pub links: u64,
+    /// Completed upstream requests.
+    pub requests: u64,
+    /// Requests that were routed again.
+    pub retries: u64,
+    /// Requests that the proxy itself ended with an error.
+    pub errors: u64,
+    /// Writes whose connection was lost before the reply.
+    pub in_doubt: u64,
+}
+
+impl ProxyStats {
+    fn add(&mut self, other: ProxyStats) {
+        self.links += other.links;
+        self.requests += other.requests;
+        self.retries += other.retries;
+        self.errors += other.errors;
+        self.in_doubt += other.in_doubt;
+    }
+}
+
+/// Metrics of withheld replies. A wait covers one client's replies of one turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AckStats {
+    /// Waits in progress.
+    pub waiting: u64,
+    /// Completed waits.
+    pub waits: u64,
+    /// Total time of all waits.
+    pub wait_us: u64,
+    /// Replies that became errors.
+    pub unconfirmed: u64,
+}
+
+impl AckStats {
+    fn add(&mut self, other: AckStats) {
+        self.waiting += other.waiting;
+        self.waits += other.waits;
+        self.wait_us += other.wait_us;
+        self.unconfirmed += other.unconfirmed;
+    }
+}
+
+/// Metrics of atomic slot migrations.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MigrationStats {
+    /// Running and queued exports.
+    pub exports: u64,
+    /// Running imports.
+    pub imports: u64,
+    /// Completed migrations.
+    pub succeeded: u64,
+    /// Failed migrations.
+    pub failed: u64,
+    /// Cancelled migrations.
+    pub cancelled: u64,
+    /// Slots of completed exports.
+    pub slots_exported: u64,
+    /// Slots of completed imports.
+    pub slots_imported: u64,
+    /// Total time for which exports paused writes.
+    pub paused_us: u64,
+}
+
 /// Recent per-second rates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rates {
@@ -129,6 +197,10 @@ pub struct StatsReport {
     pub local_ttls: u64,
     /// Connections that are kept for MIGRATE.
     pub migrate_connections: u64,
+    /// Proxy metrics.
+    pub proxy: ProxyStats,
+    /// Metrics of withheld replies.
+    pub acks: AckStats,
     /// Scripting metrics.
     pub scripts: ScriptFacts,
     /// Peak observed node-wide data and client memory.
@@ -263,6 +335,8 @@ impl StatsReport {
         self.rates.output += other.rates.output;
         self.clients += other.clients;
         self.census.add(other.census);
+        self.proxy.add(other.proxy);
+        self.acks.add(other.acks);
         self.local_ttls += other.local_ttls;
         self.migrate_connections += other.migrate_connections;
         // The script cache is shared, but each core has its own interpreter. Report the largest.
@@ -400,6 +474,8 @@ pub struct NodeReport {
     pub own_memory: u64,
     /// The last measurement of the heap.
     pub heap: crate::base::heap::HeapStats,
+    /// Atomic slot migrations.
+    pub migrations: MigrationStats,
     /// Bytes buffered by slot imports and by slot exports.
     pub migration_bytes: [u64; 2],
     /// Bytes of snapshot chunks that wait for a file or a replica.

@@ -25,6 +25,7 @@ impl Relay<'_> {
         let mut forwarder = self.proxy.take(at).unwrap_or_else(|| self.new_forwarder(at));
         let result = work(self, &mut forwarder);
         if forwarder.wave.open == 0 {
+            self.proxy.stats.requests += forwarder.wave.calls.len() as u64;
             forwarder.wave.clear();
         }
         self.proxy.put(forwarder);
@@ -223,6 +224,7 @@ impl Relay<'_> {
                 let is_named = |node: &NodeView| is_redirected && node.is_target_of(rest, slot, self.settings.tls);
                 let named = || self.topology.nodes.iter().position(is_named).map(|node| node as u16);
                 let node = *chosen.entry(slot).or_insert_with(|| named().unwrap_or(self.topology.owners[slot.index()]));
+                self.proxy.stats.retries += 1;
                 RarePath::ProxyRedirected.reached_if(is_redirected);
                 self.send_to_node(forwarder, index, node, code == "ASK");
             }

@@ -24,6 +24,7 @@ use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::settings::ProxySettings;
 use crate::contract::topology::Topology;
 use crate::data::plane::client::table::Clients;
+use crate::data::plane::message::stats::ProxyStats;
 use crate::data::plane::output::Out;
 use crate::data::plane::push::invalidation::Keys;
 use crate::data::route::Routes;
@@ -46,9 +47,20 @@ pub struct Proxy {
     effects: Vec<Effect>,
     /// Clients whose calls have all completed.
     resumable: Vec<ClientRef>,
+    stats: ProxyStats,
 }
 
 impl Proxy {
+    /// Returns the metrics for INFO.
+    pub(crate) fn stats(&self) -> ProxyStats {
+        ProxyStats { links: self.links.all.len() as u64, ..self.stats }
+    }
+
+    /// CONFIG RESETSTAT.
+    pub(crate) fn reset_stats(&mut self) {
+        self.stats = ProxyStats::default();
+    }
+
     fn forwarder(&self, at: ClientSlot) -> Option<&Forwarder> {
         self.forwarders.get(at.0 as usize)?.as_deref()
     }
@@ -176,6 +188,7 @@ mod tests {
             assert_eq!(relay.proxy.links.take_output(link), b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
             relay.received(link, b"$1\r\nv\r\n");
             assert_eq!((&relay.out.bytes[..], relay.proxy.resumable.len()), (&b"$1\r\nv\r\n"[..], 1));
+            assert!(matches!(relay.proxy.stats(), ProxyStats { requests: 1, retries: 1, in_doubt: 0, .. }));
         });
     }
 
@@ -184,6 +197,7 @@ mod tests {
         forwarded(&[b"INCR", b"k"], |relay, link| {
             relay.link_lost(link);
             assert!(matches!(relay.proxy.effects[..], [Effect::Close(_)]));
+            assert!(matches!(relay.proxy.stats(), ProxyStats { retries: 0, in_doubt: 1, .. }));
             assert!(relay.proxy.links.all.is_empty() && relay.out.bytes.is_empty() && relay.proxy.resumable.is_empty());
         });
     }

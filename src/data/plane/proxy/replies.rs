@@ -179,6 +179,7 @@ impl Relay<'_> {
     pub(super) fn fail_call(&mut self, forwarder: &mut Forwarder, index: usize, error: &Error) {
         let mut reply = Vec::new();
         Reply::new(&mut reply, forwarder.identity.proto).error(error);
+        self.proxy.stats.errors += 1;
         self.proxy.effects.push(Effect::CountError(error.clone()));
         self.end_call(forwarder, index, &reply);
     }
@@ -223,6 +224,7 @@ impl Relay<'_> {
         for expected in link.expected {
             let is_in_doubt =
                 link.ungreeted == 0 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
+            self.proxy.stats.in_doubt += u64::from(is_in_doubt);
             // Standalone clients handle disconnects, but may crash on an unknown error.
             if is_in_doubt && self.settings.closes_in_doubt {
                 self.proxy.effects.push(Effect::Close(expected.client));

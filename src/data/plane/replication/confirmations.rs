@@ -17,6 +17,7 @@ use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::data::plane::client::table::Clients;
 use crate::data::plane::client::withheld::Guard;
 use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply};
+use crate::data::plane::message::stats::AckStats;
 use crate::data::plane::output::Out;
 
 /// The clients that wait for each confirmation.
@@ -34,6 +35,9 @@ pub struct Confirmations {
     is_postponed: bool,
     /// Clients with new or newly confirmed replies.
     due: Vec<ClientRef>,
+    stats: AckStats,
+    /// When the previous turn ended, in microseconds, and the number of waits since then.
+    previous_turn: (u64, u64),
 }
 
 impl Confirmations {
@@ -54,6 +58,16 @@ impl Confirmations {
     /// Returns how many clients wait.
     pub fn waiting_clients(&self) -> usize {
         self.waiting
+    }
+
+    /// Returns the metrics for INFO.
+    pub(crate) fn stats(&self) -> AckStats {
+        AckStats { waiting: self.waiting as u64, ..self.stats }
+    }
+
+    /// CONFIG RESETSTAT.
+    pub(crate) fn reset_stats(&mut self) {
+        self.stats = AckStats::default();
     }
 
     /// Returns whether replies were confirmed in this turn.
@@ -90,6 +104,9 @@ impl Confirmations {
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
         }
+        let now_us = now_ns / 1000;
+        let (since_us, waits) = std::mem::replace(&mut self.previous_turn, (now_us, self.waiting as u64));
+        self.stats.wait_us += waits * now_us.saturating_sub(since_us);
         if std::mem::take(&mut self.is_postponed) && !self.unsent.is_empty() {
             self.unsent_since_ns.get_or_insert(now_ns);
             return Vec::new();
@@ -103,12 +120,14 @@ impl Confirmations {
         let mut failed = 0;
         for client in self.asked.remove(&ticket).into_iter().flatten() {
             self.waiting -= 1;
+            self.stats.waits += 1;
             if let Some(withheld) = clients.get_mut(client).and_then(|client| client.withheld.as_mut()) {
                 RarePath::WriteConfirmed.reached_if(result.is_ok());
                 failed += withheld.settle(ticket, result);
                 self.due.push(client);
             }
         }
+        self.stats.unconfirmed += failed as u64;
         RarePath::WriteUnconfirmed.reached_if(failed > 0);
         failed
     }
@@ -189,9 +208,10 @@ mod tests {
         for (ticket, released) in [(tickets[1], ""), (tickets[0], ":1\r\n:2\r\n")] {
             let mut out = Out::default();
             assert_eq!(state.settle(&mut clients, ticket, Ok(())), 0);
-            state.end_turn(&mut clients, &mut out, 0);
+            state.end_turn(&mut clients, &mut out, 7000);
             assert_eq!(out.bytes, released.as_bytes());
         }
         assert_eq!(state.waiting_clients(), 0);
+        assert!(matches!(state.stats(), AckStats { waits: 2, wait_us: 14, unconfirmed: 0, .. }));
     }
 }

@@ -28,6 +28,7 @@ use super::{AofState, Handled, cluster_disabled, now, parse_number, refusal, sec
 use crate::cluster::migration::handover::ASK_AFTER_MS;
 use crate::cluster::{Action, Cluster};
 use crate::contract::topology::NodeId;
+use crate::data::plane::message::stats::MigrationStats;
 use crate::node::config::Config;
 use crate::replication::{LinkId, Replication};
 use crate::resp::{Error, Proto, Reply};
@@ -60,6 +61,7 @@ pub struct SlotMigrations {
     history: VecDeque<Job>,
     last: u64,
     was_replica: bool,
+    stats: MigrationStats,
 }
 
 /// How a migration ended, and why.
@@ -78,6 +80,20 @@ pub enum LinkOwner<'a> {
 }
 
 impl SlotMigrations {
+    /// Returns the metrics for INFO.
+    pub(crate) fn stats(&self) -> MigrationStats {
+        MigrationStats {
+            exports: self.exports.len() as u64,
+            imports: (self.imports.all().len() + self.arrived.len()) as u64,
+            ..self.stats
+        }
+    }
+
+    /// CONFIG RESETSTAT.
+    pub(crate) fn reset_stats(&mut self) {
+        self.stats = MigrationStats::default();
+    }
+
     /// Returns the bytes buffered by imports and by exports.
     pub fn buffered_bytes(&self) -> [u64; 2] {
         let imports: usize = self.imports.all().iter().map(Import::waiting).sum();
@@ -157,6 +173,7 @@ impl SlotMigrations {
         if self.exports.is_empty() {
             return Err(Error::new("ERR No slot migration is in progress"));
         }
+        self.stats.cancelled += self.exports.len() as u64 - 1;
         self.exports.truncate(1);
         let Some(cluster) = cluster.filter(|cluster| cluster.hands_over()) else { return Ok(None) };
         // The other node may have the slots already.
@@ -183,11 +200,18 @@ impl SlotMigrations {
 
     /// Logs the outcome of a migration, and adds it to the history.
     fn archive(&mut self, mut job: Job, outcome: Outcome<'_>, config: &Config) {
-        let (state, message) = match outcome {
-            Outcome::Success => ("success", ""),
-            Outcome::Failed(reason) => ("failed", reason),
-            Outcome::Cancelled(reason) => ("cancelled", reason),
+        let stats = &mut self.stats;
+        let (state, message, count) = match outcome {
+            Outcome::Success => ("success", "", &mut stats.succeeded),
+            Outcome::Failed(reason) => ("failed", reason, &mut stats.failed),
+            Outcome::Cancelled(reason) => ("cancelled", reason, &mut stats.cancelled),
         };
+        *count += 1;
+        stats.paused_us += job.paused_us;
+        if matches!(outcome, Outcome::Success) {
+            let moved = if job.is_export { &mut stats.slots_exported } else { &mut stats.slots_imported };
+            *moved += job.slots.len() as u64;
+        }
         job.enter(state);
         job.message = message.to_owned();
         let way = if job.is_export { "from" } else { "to" };
