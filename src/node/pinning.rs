@@ -98,7 +98,7 @@ impl Pinning {
             return Err("this process has a CPU quota");
         }
         // Containers cannot see each other's claims, and would all choose the first CPUs.
-        if std::process::id() == 1 && cores + 1 < cpus.len() {
+        if !fills(cores, cpus.len()) && is_in_container() {
             return Err("this container may share its CPUs with others");
         }
         if is_filtered() && !may_pin() {
@@ -125,6 +125,20 @@ impl Pinning {
 /// The first CPU that no data core has, if they have the first ones.
 fn free_cpu(config: &Config, cpus: &[CoreId], cores: usize) -> Option<usize> {
     if config.cpu_list().is_empty() { cpus.get(cores).map(|cpu| cpu.id) } else { None }
+}
+
+/// Returns whether the data cores take most of the CPUs, and leave at most one for the bus core.
+fn fills(cores: usize, cpus: usize) -> bool {
+    cores + 1 >= cpus && 2 * cores > cpus
+}
+
+/// Detects a container by its PID namespace or, if it shares the host's, by the marker file of Docker or Podman.
+fn is_in_container() -> bool {
+    // The kernel gives the initial namespace a fixed inode number, `PROC_PID_INIT_INO`.
+    const HOST_NAMESPACE: &str = "pid:[4026531836]";
+    std::process::id() == 1
+        || std::fs::read_link("/proc/self/ns/pid").is_ok_and(|namespace| namespace.as_os_str() != HOST_NAMESPACE)
+        || ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| std::fs::metadata(marker).is_ok())
 }
 
 /// Another node has the CPU.
