@@ -3,8 +3,8 @@
 #   docker build -t coreslot --build-arg CORESLOT_COMMIT=$(git rev-parse HEAD) .
 #   docker run -v coreslot:/data -p 127.0.0.1:6379:6379 coreslot
 #
-# Arguments after the image name are directives, as for redis-server: `--requirepass SECRET --maxmemory 1gb`. Without any, anyone
-# who can reach the port has full access. Docker blocks io_uring by default, so the node uses epoll. To enable io_uring, add
+# Arguments after the image name are directives, a configuration file or a subcommand. Without a file or `--requirepass SECRET`,
+# anyone who can reach the port has full access. Docker blocks io_uring by default, so the node uses epoll. To enable io_uring, add
 # `--security-opt seccomp=tuning/seccomp.json`. For a cluster, see tuning/compose.yaml and tuning/kubernetes.yaml.
 FROM docker.io/library/rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libssl-dev pkg-config
@@ -18,11 +18,11 @@ FROM docker.io/library/debian:bookworm-slim
 RUN apt-get update && apt-get install --yes --no-install-recommends libssl3 && rm -rf /var/lib/apt/lists/* \
   && useradd --system --uid 999 --home-dir /data coreslot && install -d -o coreslot /data
 COPY --from=build /source/target/release/coreslot /usr/local/bin/
+COPY tuning/container/ /usr/local/bin/
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 999
 WORKDIR /data
 VOLUME /data
 EXPOSE 6379 16379
-HEALTHCHECK CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/6379 && printf 'PING\\r\\n' >&3 && read -r -t 5 <&3 && [[ $REPLY == [+-]* ]]"]
-ENTRYPOINT ["coreslot", "--dir", "/data", "--shutdown-on-sigterm", "failover"]
-CMD ["--protected-mode", "no"]
+HEALTHCHECK CMD ["coreslot-healthcheck"]
+ENTRYPOINT ["coreslot-entrypoint"]

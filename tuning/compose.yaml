@@ -23,7 +23,7 @@ x-node: &node
     - >-
       exec coreslot --cluster-enabled yes --appendonly yes --data-cores 1
       --cluster-announce-hostname "$$0" --cluster-preferred-endpoint-type hostname
-      --shutdown-on-sigterm failover --http-port 9121 --http-bind 0.0.0.0
+      --shutdown-on-sigterm failover --http-port 9121 --http-bind "* -::*"
       --requirepass "$$REDISCLI_AUTH" --masterauth "$$REDISCLI_AUTH"
   healthcheck:
     test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/9121 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep -q " 200 " <&3']

@@ -39,28 +39,41 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app: coreslot}}
+      # Not a second spread constraint: the scheduler ignores all of them on machines that have no zone label.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: coreslot}}}
       containers:
         - name: coreslot
           image: coreslot
           args:
             - --cluster-enabled=yes
             - --cluster-announce-hostname=$(POD).coreslot-nodes.$(NAMESPACE).svc
+            - --cluster-announce-machine=$(MACHINE)
+            - --availability-zone=$(ZONE)
             - --cluster-preferred-endpoint-type=hostname
             - --shutdown-on-sigterm=failover
             - --appendonly=yes
             - --data-cores=2
             - --maxmemory=1536mb
             - --http-port=9121
-            - --http-bind=0.0.0.0
+            - --http-bind=* -::*
+            # Keeps the node closed if the secret is empty.
+            - --protected-mode=yes
             - --requirepass=$(REDISCLI_AUTH)
             - --masterauth=$(REDISCLI_AUTH)
           env:
             - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: coreslot, key: password}}}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            # Kubernetes 1.35 and later copy this label from the machine to the pod. Without it, the zone is empty.
+            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
