@@ -26,8 +26,10 @@ fn descriptions_name_their_units() {
     for row in include_str!("../../../docs/metrics.md").lines().filter(|line| line.starts_with("| `")) {
         let (name, rest) = row.split_once("` |").unwrap();
         assert!(!rest.contains("INFO"), "{row}");
-        for (suffix, unit) in [("_bytes", "bytes"), ("_sec", " seconds"), ("_usec", "microseconds")] {
-            assert!(!name.contains(suffix) || rest.to_lowercase().contains(unit), "{row}");
+        for (suffix, unit) in
+            [("bytes", "bytes"), ("sec", " seconds"), ("seconds", " seconds"), ("usec", "microseconds")]
+        {
+            assert!(!name.split('_').any(|word| word == suffix) || rest.to_lowercase().contains(unit), "{row}");
         }
     }
 }
