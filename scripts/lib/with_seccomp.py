@@ -27,8 +27,8 @@ def install(profile: dict[str, Any], kills: bool) -> None:
         action = ACTIONS[rule["action"]] | rule.get("errnoRet", 0)
         if action == default:
             continue
-        args = rule.get("args", [])
-        packed = b"".join(struct.pack("IIQQ", arg["index"], OPERATORS[arg["op"]], arg["value"], arg.get("valueTwo", 0)) for arg in args)
+        args = [(arg["index"], OPERATORS[arg["op"]], arg["value"], arg.get("valueTwo", 0)) for arg in rule.get("args", [])]
+        packed = b"".join(struct.pack("IIQQ", *arg) for arg in args)
         for name in rule["names"]:
             number = library.seccomp_syscall_resolve_name(name.encode())
             if library.seccomp_rule_add_array(context, ctypes.c_uint32(action), number, len(args), packed):
