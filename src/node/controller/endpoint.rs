@@ -98,6 +98,7 @@ impl Controller {
             snapshot_bytes: (self.chunks.bytes()
                 + self.rdb.unwritten_bytes()
                 + self.replication.unsent_snapshot_bytes()) as u64,
+            migrations: self.migrations.stats(),
             migration_bytes: self.migrations.buffered_bytes(),
             certificates: if self.config.uses_tls() { self.identity.certificates() } else { Default::default() },
             ..self.memory.report()
