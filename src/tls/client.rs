@@ -1,6 +1,6 @@
 //! Blocking TLS for the command-line tools, with the options of redis-cli.
 
-use openssl::ssl::{SslConnector, SslFiletype, SslMethod, SslVerifyMode};
+use openssl::ssl::{Ssl, SslContext, SslFiletype, SslMethod, SslMode, SslOptions, SslVerifyMode};
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
@@ -27,22 +27,23 @@ impl ClientOptions {
     /// # Errors
     /// When a file cannot be loaded, or the handshake fails.
     pub fn connect<S: Read + Write + std::fmt::Debug>(&self, stream: S) -> io::Result<impl Read + Write + use<S>> {
-        let mut builder = SslConnector::builder(SslMethod::tls_client())?;
+        let mut builder = SslContext::builder(SslMethod::tls_client())?;
+        builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_SSLV3);
+        builder.set_mode(SslMode::AUTO_RETRY);
+        builder.set_cipher_list("HIGH:!aNULL")?;
+        builder.set_verify(if self.insecure { SslVerifyMode::NONE } else { SslVerifyMode::PEER });
         if self.ca_file.is_some() || self.ca_dir.is_some() {
-            builder.set_cert_store(openssl::x509::store::X509StoreBuilder::new()?.build());
             builder.load_verify_locations(self.ca_file.as_deref(), self.ca_dir.as_deref())?;
+        } else if !self.insecure {
+            // This takes much longer than a handshake.
+            builder.set_default_verify_paths()?;
         }
         if let Some(cert) = &self.cert {
             builder.set_certificate_chain_file(cert)?;
             builder.set_private_key_file(self.key.as_ref().unwrap_or(cert), SslFiletype::PEM)?;
         }
-        if self.insecure {
-            builder.set_verify(SslVerifyMode::NONE);
-        }
-        let session =
-            builder.build().configure()?.verify_hostname(false).use_server_name_indication(self.sni.is_some());
-        session
-            .connect(self.sni.as_deref().unwrap_or_default(), stream)
-            .map_err(|error| io::Error::other(error.to_string()))
+        let mut session = Ssl::new(&builder.build())?;
+        self.sni.iter().try_for_each(|name| session.set_hostname(name))?;
+        session.connect(stream).map_err(|error| io::Error::other(error.to_string()))
     }
 }

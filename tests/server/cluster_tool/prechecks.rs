@@ -34,7 +34,7 @@ fn move_in_locks_no_application_out_and_can_be_rolled_back() {
     let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), Counting::start(&old[0]));
     for (problem, remedy) in [
         ("is missing or disabled", "ACL SETUSER app on >b +@all"),
-        ("has another password", "ACL SETUSER app >a"),
+        ("has another password", "ACL SETUSER app >a <b"),
         ("lacks keys or channels", "ACL SETUSER app ~*"),
     ] {
         fails(fleet.run(&command), problem);
@@ -56,4 +56,13 @@ fn a_dry_run_finds_an_unsupported_key() {
     tool("create", &old).unwrap();
     assert_eq!(old[0].connect().run("VADD vector VALUES 1 1 a").int(), 1);
     fails(tool(&format!("move-in {} --dry-run --to", plain(&old[0])), &new), "cannot load key \"vector\"");
+}
+
+#[test]
+fn a_node_with_an_untrusted_certificate_is_rejected() {
+    let (fleet, other) = (Fleet::new(), Fleet::new());
+    let node = fleet.start(&["--tls-auth-clients no"]);
+    fails(other.run(&format!("create --dry-run {}", at(&node))), "certificate verify failed");
+    fails(tool(&format!("create --dry-run --tls {}", at(&node)), &[]), "certificate verify failed");
+    prints(other.run(&format!("create --dry-run --insecure {}", at(&node))), "primary for slots");
 }
