@@ -68,12 +68,13 @@ impl Feed {
 
 impl Spool {
     fn fill(self: &Arc<Spool>, mut client: SimpleClient, node: &Member, (id, offset): &(String, u64)) -> Result {
-        // Offset 0 keeps this copy from counting for WAIT.
-        let (mut ack, mut acked, mut heard) = (Vec::new(), Instant::now(), Instant::now());
-        write_command(&mut ack, &["REPLCONF", "ACK", "0"]);
+        let (mut acked, mut heard) = (Instant::now(), Instant::now());
         while Arc::strong_count(self) > 1 {
             let mut sent = Ok(());
             if acked.elapsed() >= ACK_INTERVAL {
+                // Slot migrations and shutdowns of the source wait for this.
+                let mut ack = Vec::new();
+                write_command(&mut ack, &["REPLCONF", "ACK", &(offset + lock(&self.state).written).to_string()]);
                 (sent, acked) = (client.send(&ack), Instant::now());
             }
             let is_alive = if heard.elapsed() < SILENCE { sent } else { Err(io::ErrorKind::TimedOut.into()) };
