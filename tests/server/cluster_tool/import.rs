@@ -37,7 +37,7 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
     let (nodes, source) = (fleet.cluster(3, 0, &["--cluster-databases 2"]), &redis[0]);
     fill(&redis, 200);
     run_all(source, "SELECT 1,SET flushed 1");
-    let (counting, (stop, stopped)) = (Counting::start(source), channel::<()>());
+    let (counting, (stop, stopped)) = (Counting::paced(source), channel::<()>());
     std::thread::scope(|scope| {
         let writer = scope.spawn(move || {
             let lines = "RPUSH q % %,LMOVE q taken LEFT RIGHT,MSET a% 1 b% 2,RENAME a% c,APPEND c x,DEL b% old:z%,\
@@ -77,7 +77,7 @@ fn a_cluster_is_imported_unless_it_is_resharded() {
     fill(&old, 50);
     let from = format!("--from {} {}", at(&old[1]), fleet.login("from-"));
     fails(fleet.run(&format!("import {} {from} --erase-target", at(&old[0]))), "belongs to the target");
-    let (arguments, counting) = (format!("{} {from}", at(&new[0])), Counting::start(&old[0]));
+    let (arguments, counting) = (format!("{} {from}", at(&new[0])), Counting::paced(&old[0]));
     let meanwhile = |_| {
         counting.finish(&old[0]);
         run_all(&old[0], "FLUSHALL,SET b 1");

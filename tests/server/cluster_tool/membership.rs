@@ -35,7 +35,7 @@ fn a_cluster_survives_the_loss_of_each_zone_and_is_repaired() {
             eventually("the failover", || admin(&nodes[node]).run("CLUSTER NODES").text().lines().all(is_served));
             eventually("it serves", || admin(&nodes[node]).run("CLUSTER INFO").contains("cluster_state:ok"));
         }
-        let writer = Counting::start(&nodes[survivor]);
+        let writer = Counting::paced(&nodes[survivor]);
         for node in lost {
             let dead = std::mem::replace(&mut nodes[node], start(node));
             prints(
@@ -54,7 +54,7 @@ fn shards_and_replicas_come_and_go_while_a_client_writes() {
     let fleet = Fleet::new();
     let (mut nodes, new) = (fleet.cluster(2, 0, &[]), [(); 4].map(|()| fleet.start(&[])));
     fill(&nodes, 50);
-    let (entry, expected, writer) = (at(&nodes[0]), contents(&nodes, "old:*"), Counting::start(&nodes[0]));
+    let (entry, expected, writer) = (at(&nodes[0]), contents(&nodes, "old:*"), Counting::paced(&nodes[0]));
     let run = |command: &str, rest: String| fleet.run(&format!("{command} {entry} {rest}"));
     prints(run("add --shard --dry-run", all(&new[..2])), "2731 slots");
     assert!(new[0].connect().run("CLUSTER INFO").contains("cluster_known_nodes:1\r"));

@@ -31,11 +31,11 @@ fn keys_are_not_moved_to_where_they_would_be_evicted() {
 fn move_in_locks_no_application_out_and_can_be_rolled_back() {
     let fleet = Fleet::new();
     let (old, new) = (fleet.cluster(1, 1, &["--user app on >a ~app:* +@all"]), fleet.start(&[]));
-    let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), Counting::start(&old[0]));
+    let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), Counting::paced(&old[0]));
     for (problem, remedy) in [
         ("is missing or disabled", "ACL SETUSER app on >b +@all"),
         ("has another password", "ACL SETUSER app >a <b"),
-        ("lacks keys or channels", "ACL SETUSER app ~*"),
+        ("lacks keys or channels", "ACL SETUSER app ~app:*"),
     ] {
         fails(fleet.run(&command), problem);
         admin(&new).run(remedy);

@@ -15,7 +15,7 @@ fn a_flushall_is_undone_while_clients_write() {
     let (expected, restore) = (contents(&nodes, "*"), format!("restore {}{folders} --before-flush", at(&nodes[0])));
     fails(fleet.run(&restore), "no FLUSHALL or FLUSHDB was found");
     nodes[..2].iter().for_each(|node| assert_eq!(node.connect().run("FLUSHALL"), "+OK\r\n"));
-    let writer = Counting::start(&nodes[0]);
+    let writer = Counting::paced(&nodes[0]);
     prints(fleet.run(&restore), "restored 600 keys");
     writer.finish(&nodes[0]);
     assert!(contents(&nodes, "old:*") == expected);

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 const KEYS: usize = 500;
 
@@ -51,12 +52,21 @@ pub struct Counting {
 
 impl Counting {
     pub fn start(first: &Node) -> Counting {
+        Counting::with_pause(first, Duration::ZERO)
+    }
+
+    /// Starts one that leaves most of the CPU to the rest of a long test.
+    pub fn paced(first: &Node) -> Counting {
+        Counting::with_pause(first, Duration::from_millis(2))
+    }
+
+    fn with_pause(first: &Node, pause: Duration) -> Counting {
         let (mut writer, stop) = (Writer::new(first), Arc::new(AtomicBool::new(false)));
         let stopped = stop.clone();
         let mut counts: Vec<i64> = (0..KEYS).map(|number| writer.count(&format!("counter:{number}"))).collect();
         let counts = thread::spawn(move || {
             while !stopped.load(Relaxed) {
-                count_once(&mut writer, &mut counts);
+                count_once(&mut writer, &mut counts, pause);
             }
             counts
         });
@@ -66,12 +76,13 @@ impl Counting {
     /// Stops it, and checks that the cluster of `node` has all its writes.
     pub fn finish(self, node: &Node) {
         self.stop.store(true, Relaxed);
-        count_once(&mut Writer::new(node), &mut self.counts.join().expect("the writer had no error"));
+        count_once(&mut Writer::new(node), &mut self.counts.join().expect("the writer had no error"), Duration::ZERO);
     }
 }
 
-fn count_once(writer: &mut Writer, counts: &mut [i64]) {
+fn count_once(writer: &mut Writer, counts: &mut [i64], pause: Duration) {
     for (number, count) in counts.iter_mut().enumerate() {
+        thread::sleep(pause);
         *count += 1;
         assert_eq!(writer.count(&format!("counter:{number}")), *count);
     }
