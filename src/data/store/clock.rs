@@ -1,4 +1,4 @@
-//! The access clock of an entry: 24 bits that tell when, or how often, it was used.
+//! The access clock of an entry: 24 bits that record its last access time or its access frequency.
 //!
 //! With an LFU policy the upper 16 bits are minutes and the lower 8 a logarithmic counter, as in Redis's `evict.c`;
 //! otherwise all are seconds. Both wrap around.
@@ -10,32 +10,32 @@ const MINUTES_MASK: u64 = 0xffff;
 /// The counter of a new key, so that it isn't the next victim at once. Source: Redis's `LFU_INIT_VAL`.
 const NEW_COUNTER: u32 = 5;
 
-/// What a use of a key does to its clock.
+/// How an access updates a key's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Uses {
-    /// It tells the last one (LRU).
+    /// It records the last access (LRU).
     #[default]
     Last,
     /// It records the last write (LRM).
     LastWrite,
-    /// It counts them (LFU).
+    /// It counts accesses (LFU).
     Counted,
-    /// Nothing for now, on account of CLIENT NO-TOUCH; else as [`Uses::Last`].
+    /// Like [`Uses::Last`], with updates suspended by CLIENT NO-TOUCH.
     LastPaused,
-    /// Nothing for now; else as [`Uses::Counted`].
+    /// Like [`Uses::Counted`], with updates suspended.
     CountedPaused,
 }
 
-/// What the access clocks of a store mean.
+/// The configuration of a store's access clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessClock {
-    /// What a use does.
+    /// How an access updates a clock.
     pub uses: Uses,
     /// Redis's `lfu-log-factor`.
     pub log_factor: u32,
     /// Redis's `lfu-decay-time`, minutes.
     pub decay_minutes: u32,
-    /// What time it is for a key that is used at time 0: when a replica executes what its primary sent.
+    /// The time to use when `now` is 0, as it is while a replica applies the replication stream.
     pub at_zero: u64,
 }
 
@@ -46,14 +46,14 @@ impl Default for AccessClock {
 }
 
 impl AccessClock {
-    /// The clock of a key made at `now`.
+    /// Returns the clock of a key created at `now`.
     #[inline(always)]
     pub fn new_key(&self, now: u64) -> u32 {
         let now = self.time(now);
         if self.is_lfu() { minutes(now) << 8 | NEW_COUNTER } else { seconds(now) }
     }
 
-    /// Returns what `clock` becomes when the key is used at `now`.
+    /// Returns the value of `clock` after an access at `now`.
     #[inline(always)]
     pub fn used(&self, clock: u32, now: u64, random: &mut Random) -> u32 {
         let now = self.time(now);
@@ -70,7 +70,7 @@ impl AccessClock {
         matches!(self.uses, Uses::Counted | Uses::CountedPaused)
     }
 
-    /// Has uses leave the clocks as they are, or not any more.
+    /// Suspends or resumes clock updates. Has no effect with LRM.
     pub fn pause(&mut self, paused: bool) {
         self.uses = match (self.is_lfu(), paused) {
             _ if self.uses == Uses::LastWrite => Uses::LastWrite,
@@ -93,7 +93,7 @@ impl AccessClock {
         minutes(now) << 8 | (counter + u32::from(lucky)).min(255)
     }
 
-    /// Seconds since the last use; with LFU, minutes' precision.
+    /// Returns the seconds since the last access. With LFU, the resolution is one minute.
     pub fn idle_seconds(&self, clock: u32, now: u64) -> u64 {
         if self.is_lfu() {
             u64::from(minutes(now).wrapping_sub(clock >> 8)) % (MINUTES_MASK + 1) * 60
@@ -102,7 +102,7 @@ impl AccessClock {
         }
     }
 
-    /// The use counter as it has decayed by `now`; 0 without LFU.
+    /// Returns the LFU counter after decay, or 0 without LFU.
     pub fn frequency(&self, clock: u32, now: u64) -> u8 {
         if !self.is_lfu() {
             return 0;
@@ -112,12 +112,12 @@ impl AccessClock {
         (clock & 0xff).saturating_sub(periods) as u8
     }
 
-    /// The clock of a key that was last used `seconds` ago.
+    /// Returns the clock of a key last accessed `idle` seconds ago.
     pub fn idle_since(&self, idle: u64, now: u64) -> u32 {
         seconds(now.saturating_sub(idle.saturating_mul(1000)))
     }
 
-    /// The clock of a key with this use counter.
+    /// Returns the clock of a key with this LFU counter.
     pub fn with_frequency(&self, frequency: u8, now: u64) -> u32 {
         minutes(now) << 8 | u32::from(frequency)
     }
@@ -139,7 +139,7 @@ mod tests {
     const LFU: AccessClock = AccessClock { uses: Uses::Counted, log_factor: 10, decay_minutes: 1, at_zero: 0 };
 
     #[test]
-    fn idle_time_is_that_since_the_last_use_even_across_the_wrap() {
+    fn idle_time_survives_wraparound() {
         let clock = AccessClock::default();
         let last = SECONDS_MASK * 1000;
         assert_eq!(clock.idle_seconds(clock.new_key(last), last + 5_000), 5);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_clock_does_not_notice_uses() {
+    fn paused_clock_ignores_accesses() {
         let mut random = Random::new(1);
         for mut clock in [AccessClock::default(), LFU] {
             let (before, is_lfu) = (clock.new_key(0), clock.is_lfu());
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_counter_grows_with_the_logarithm_of_the_uses_and_decays_with_time() {
+    fn lfu_counter_is_logarithmic_and_decays() {
         let mut random = Random::new(1);
         let mut clock = LFU.new_key(0);
         assert_eq!(LFU.frequency(clock, 0), 5);

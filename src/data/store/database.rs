@@ -1,7 +1,7 @@
-//! One logical database of one core: a table for each slot, and the list of the keys that have deadlines.
+//! One logical database of one core: a table for each slot, and an index of the keys with a TTL.
 //!
-//! Costs nothing until its first write. Keeps count of its keys by groups of slots, so that empty slots are skipped
-//! and a random key is found without asking each table.
+//! A database allocates nothing until its first write. It counts keys per group of slots, so that it can skip empty slots and
+//! pick a random key without visiting every table.
 
 use super::expiry_index::ExpiryIndex;
 use super::names::Names;
@@ -17,22 +17,22 @@ use crate::data::store::split_table::Parts;
 const GROUP: usize = 64;
 const GROUPS: usize = SLOTS / GROUP;
 
-/// See the module's description.
+/// The slot tables and expiry indexes of one logical database.
 #[derive(Default)]
 pub struct Database {
-    /// One for each slot, or none at all. That of a slot with very many keys has its entries in `divided`.
+    /// One table per slot, or empty before the first write. A very large slot keeps its entries in `divided`.
     tables: Vec<SlotTable>,
     divided: Slab<Parts>,
     /// Keys in each group of slots.
     groups: Vec<u32>,
-    /// Handles of the entries with deadlines; each entry knows its position here.
+    /// Handles of the entries with a TTL. Each entry stores its position in this index.
     pub volatile: ExpiryIndex,
-    /// Keys of which fields may have deadlines.
+    /// Hashes that may have field TTLs.
     pub expiring: Option<Box<Names>>,
     /// Streams with idempotent IDs.
     pub idempotent: Option<Box<Names>>,
     len: usize,
-    /// Milliseconds that keys with deadlines have left, on average: an estimate that expiry keeps.
+    /// The average TTL in milliseconds, as estimated by active expiry.
     pub average_ttl: u64,
 }
 
@@ -42,12 +42,12 @@ impl Database {
         self.len
     }
 
-    /// Bytes that grow with the keys, beside the arena. The array of tables does not, and no eviction frees it.
+    /// Returns the bytes of the expiry indexes. The table array is excluded: its size is fixed, and eviction cannot free it.
     pub fn bookkeeping(&self) -> usize {
         self.volatile.bytes() + self.expiring.iter().chain(&self.idempotent).map(|names| names.bytes()).sum::<usize>()
     }
 
-    /// The table that has the keys of `slot` with `hash`; `None`: there is none.
+    /// Returns the table for `hash` in `slot`, if there is one.
     #[inline(always)]
     pub fn table(&self, slot: usize, hash: u64) -> Option<&SlotTable> {
         let table = self.tables.get(slot)?;
@@ -65,19 +65,19 @@ impl Database {
         table.parts().map(|number| self.divided.get(number).part(hash))
     }
 
-    /// Returns what is to be brought nearer first of what [`table`](Self::table) looks at.
+    /// Returns the descriptor that [`table`](Self::table) reads first, for prefetching.
     #[inline(always)]
     pub fn slot(&self, slot: usize) -> Option<&SlotTable> {
         self.tables.get(slot)
     }
 
-    /// Keys of a slot.
+    /// Returns the number of keys in a slot.
     pub fn slot_len(&self, slot: usize) -> usize {
         self.tables.get(slot).map_or(0, SlotTable::len)
     }
 
-    /// The tables of a slot from the one with `share` of the hashes on, each with its first share: see
-    /// [`parts`](crate::data::store::split_table).
+    /// Iterates over a slot's tables, each with its first share, starting at the table that covers `share`. See
+    /// [`split_table`](crate::data::store::split_table).
     pub fn slot_tables(&self, slot: usize, share: u16) -> impl Iterator<Item = (u16, SlotTable)> {
         let table = self.tables.get(slot);
         let parts = table.and_then(SlotTable::parts).map(|number| self.divided.get(number).from(share));
@@ -90,7 +90,7 @@ impl Database {
         self.slot_tables(slot, 0).flat_map(move |(_, table)| table.iter(memory))
     }
 
-    /// Returns how many lines of its tables have 0, 1 ... entries.
+    /// Returns a histogram of table lines by entry count.
     pub fn line_counts(&self, memory: &[u8]) -> [u64; PLACES + 1] {
         let mut counts = [0; PLACES + 1];
         for slot in 0..self.tables.len() {
@@ -131,7 +131,8 @@ impl Database {
         }
     }
 
-    /// Gives the tables of a slot with keys to a database that has none of them. Returns them there, with their lines where they were.
+    /// Moves the tables of a non-empty slot to `to`, where the slot must be empty, and returns them. Their lines are still in the
+    /// source arena.
     pub fn give_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
         let table = self.tables[slot].detach();
         to.make_tables();
@@ -176,7 +177,7 @@ impl Database {
         self.len -= 1;
     }
 
-    /// Takes out all tables of a slot.
+    /// Removes and returns all tables of a slot.
     pub fn take_tables(&mut self, slot: usize) -> Vec<SlotTable> {
         let Some(table) = self.tables.get_mut(slot).filter(|table| table.len() > 0) else { return Vec::new() };
         self.groups[slot / GROUP] -= table.len() as u32;
@@ -191,7 +192,7 @@ impl Database {
         }
     }
 
-    /// Gives up all tables, and the list of keys with deadlines.
+    /// Consumes the database, and returns its tables and the handles in its expiry index.
     pub fn dissolve(self) -> (Vec<SlotTable>, Chunks<u32>) {
         let mut tables = self.tables;
         let mut divided = self.divided;
@@ -201,7 +202,7 @@ impl Database {
         (tables, self.volatile.into_handles())
     }
 
-    /// The first slot from `slot` on that has keys.
+    /// Returns the first non-empty slot at or after `slot`.
     pub fn next_slot(&self, mut slot: usize) -> Option<usize> {
         while slot < self.tables.len() {
             if self.groups[slot / GROUP] == 0 {
@@ -215,7 +216,7 @@ impl Database {
         None
     }
 
-    /// Any entry, each with the same probability.
+    /// Returns a uniformly random entry.
     pub fn random(&self, memory: &[u8], random: &mut Random) -> Option<u32> {
         let mut entry = None;
         self.random_run(memory, random, 1, |handle| entry = Some(handle));
@@ -246,7 +247,7 @@ impl Database {
         }
     }
 
-    /// Returns the slot and the share of a random entry's table, a line of it, and how many entries after that line's start it is.
+    /// Picks a random entry. Returns its slot, its table's first share, a line, and its offset in entries from that line.
     fn random_position(&self, memory: &[u8], random: &mut Random) -> Option<(usize, u16, usize, usize)> {
         if self.len == 0 {
             return None;
@@ -271,7 +272,7 @@ impl Database {
     }
 }
 
-/// Returns whether the key with `rank` is among the next `keys`; if not, its rank among those after them.
+/// Returns whether `rank` falls within the next `keys` keys. If not, subtracts `keys` from it.
 fn holds(rank: &mut usize, keys: usize) -> bool {
     let inside = *rank < keys;
     if !inside {

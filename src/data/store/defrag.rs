@@ -161,7 +161,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn entries_and_tables_move_without_a_trace_in_a_snapshot_or_in_expiry() {
+    fn defrag_preserves_snapshot_and_expiry() {
         let snapshots = [false, true].map(|defragments| {
             let (mut store, hasher) = store(2);
             // Entries of 64 bytes share runs with tables. One slot has a divided table, and some keys are long.

@@ -1,26 +1,26 @@
-//! How an entry lies in its cell.
+//! The byte layout of an entry in its cell.
 //!
 //! ```text
 //! byte  0            1..4          4..6        6..8
 //!       kind, flags  access clock  key length  value length
-//! then, only with VOLATILE:  deadline (8 bytes), position in the database's list of volatile keys (4)
-//! then the key; with LONG_KEY, its number among the long keys (4 bytes)
-//! then the value; with OUTSIDE, its number among the objects (4 bytes)
+//! then, only with VOLATILE:  expiry time (8 bytes), position in the database's expiry index (4)
+//! then the key; with LONG_KEY, its index in the slab of long keys (4 bytes)
+//! then the value; with OUTSIDE, its index in the object table (4 bytes)
 //! ```
 //!
-//! The cell's size follows from the header, so nothing else needs to know it. All numbers are little-endian and
-//! unaligned. Functions over bytes; no state, no thread.
+//! The cell's size is derived from the header and stored nowhere else. All integers are little-endian and unaligned. The
+//! functions here are stateless.
 
 use crate::data::store::cells::arena::{self, Class};
 use crate::data::types::value::{KIND, Kind};
 
-/// The entry has a deadline.
+/// The entry has a TTL.
 pub const VOLATILE: u64 = 1 << 3;
 /// The value is one of the store's objects.
 pub const OUTSIDE: u64 = 1 << 4;
 /// The key is one of the store's long keys.
 pub const LONG_KEY: u64 = 1 << 5;
-/// A string made by APPEND or SETRANGE: its encoding is "raw" whatever it looks like.
+/// A string modified by APPEND or SETRANGE. Its encoding is "raw" regardless of its contents.
 pub const RAW: u64 = 1 << 6;
 
 const CLOCK_SHIFT: u32 = 8;
@@ -30,9 +30,9 @@ const CLOCK: u64 = 0xff_ffff;
 
 /// Bytes of the header.
 pub const HEADER: usize = 8;
-/// Bytes of what a volatile entry has in addition.
+/// Extra bytes in an entry with a TTL.
 pub const VOLATILE_PART: usize = 12;
-/// Bytes of the number of an object or a long key.
+/// The size of an object's or long key's slab index, in bytes.
 pub const NUMBER: usize = 4;
 /// The longest key that is kept in its entry's cell.
 pub const LONGEST_KEY: usize = arena::LARGEST_ENTRY - HEADER - VOLATILE_PART - NUMBER;
@@ -42,7 +42,7 @@ pub const LONGEST_KEY: usize = arena::LARGEST_ENTRY - HEADER - VOLATILE_PART - N
 pub struct Header(u64);
 
 impl Header {
-    /// A header; `key` and `value` are their lengths in the cell.
+    /// Creates a header. `key` and `value` are their lengths in the cell.
     pub fn new(kind: Kind, flags: u64, clock: u32, key: usize, value: usize) -> Header {
         debug_assert!(key <= LONGEST_KEY && value <= arena::LARGEST_ENTRY);
         Header(
@@ -72,7 +72,7 @@ impl Header {
         self.0 & flags == flags
     }
 
-    /// The same with `flags` set to `on`.
+    /// Returns a copy with `flags` set or cleared.
     #[inline(always)]
     pub fn with(self, flags: u64, on: bool) -> Header {
         Header(if on { self.0 | flags } else { self.0 & !flags })
@@ -96,13 +96,13 @@ impl Header {
         (self.0 >> CLOCK_SHIFT & CLOCK) as u32
     }
 
-    /// The same with this access clock.
+    /// Returns a copy with this access clock.
     #[inline(always)]
     pub fn with_clock(self, clock: u32) -> Header {
         Header(self.0 & !(CLOCK << CLOCK_SHIFT) | (u64::from(clock) & CLOCK) << CLOCK_SHIFT)
     }
 
-    /// The same with this length of the value in the cell.
+    /// Returns a copy with this inline value length.
     #[inline(always)]
     pub fn with_value_len(self, length: usize) -> Header {
         debug_assert!(length <= arena::LARGEST_ENTRY);
@@ -146,58 +146,58 @@ impl Header {
     }
 }
 
-/// Returns what the cell holds as the key: the key itself, or with LONG_KEY its number.
+/// Returns the cell's key field: the key itself, or its slab index with LONG_KEY.
 #[inline(always)]
 pub fn key_part(memory: &[u8], handle: u32, header: Header) -> &[u8] {
     let start = arena::offset(handle) + header.key_start();
     &memory[start..start + header.key_len()]
 }
 
-/// Returns what the cell holds as the value: the value itself, or with OUTSIDE its object's number.
+/// Returns the cell's value field: the value itself, or its slab index with OUTSIDE.
 #[inline(always)]
 pub fn value_part(memory: &[u8], handle: u32, header: Header) -> &[u8] {
     let start = arena::offset(handle) + header.value_start();
     &memory[start..start + header.value_len()]
 }
 
-/// The same, to write.
+/// Returns the cell's value field, mutably.
 #[inline(always)]
 pub fn value_part_mut(memory: &mut [u8], handle: u32, header: Header) -> &mut [u8] {
     let start = arena::offset(handle) + header.value_start();
     &mut memory[start..start + header.value_len()]
 }
 
-/// The number of the object of an entry with OUTSIDE.
+/// Returns the slab index of an OUTSIDE entry's object.
 #[inline]
 pub fn object_number(memory: &[u8], handle: u32, header: Header) -> u32 {
     read_u32(memory, arena::offset(handle) + header.value_start())
 }
 
-/// The number of the key of an entry with LONG_KEY.
+/// Returns the slab index of a LONG_KEY entry's key.
 #[inline]
 pub fn long_key_number(memory: &[u8], handle: u32, header: Header) -> u32 {
     read_u32(memory, arena::offset(handle) + header.key_start())
 }
 
-/// The deadline of an entry with VOLATILE.
+/// Returns the expiry time of a VOLATILE entry.
 #[inline(always)]
 pub fn deadline(memory: &[u8], handle: u32) -> u64 {
     read_u64(memory, arena::offset(handle) + HEADER)
 }
 
-/// Writes the deadline of an entry with VOLATILE.
+/// Sets the expiry time of a VOLATILE entry.
 #[inline(always)]
 pub fn set_deadline(memory: &mut [u8], handle: u32, deadline: u64) {
     write_u64(memory, arena::offset(handle) + HEADER, deadline);
 }
 
-/// The position of an entry with VOLATILE in its database's list.
+/// Returns a VOLATILE entry's position in the expiry index.
 #[inline]
 pub fn position(memory: &[u8], handle: u32) -> usize {
     read_u32(memory, arena::offset(handle) + HEADER + 8) as usize
 }
 
-/// Writes it.
+/// Sets a VOLATILE entry's position in the expiry index.
 #[inline]
 pub fn set_position(memory: &mut [u8], handle: u32, position: usize) {
     let at = arena::offset(handle) + HEADER + 8;
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_keeps_its_fields_apart() {
+    fn header_fields_are_independent() {
         let header = Header::new(Kind::Zset, VOLATILE | RAW, 0xabcdef, 1234, 2000);
         assert_eq!(header.kind(), Kind::Zset);
         assert!(header.has(VOLATILE | RAW) && !header.has(OUTSIDE));

@@ -1,6 +1,6 @@
 //! Chooses keys to evict by sampling, as Redis does. A pool keeps the coldest keys of recent samples.
 //!
-//! A [`Rank`] compares the victims of different stores, so that several cores evict what one would.
+//! A [`Rank`] compares the victims of different stores, so that several cores evict the keys that a single store would.
 
 use super::Store;
 use super::cells::arena::offset;
@@ -14,7 +14,7 @@ use arrayvec::ArrayVec;
 /// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
 const POOL: usize = 16;
 
-/// The most samples that are neighbours.
+/// The maximum number of adjacent entries in one draw.
 const RUN: usize = 5;
 /// Neighbours that share a hash tag tend to be equally warm, so this many draws after a tagged key take independent samples.
 const AFTER_TAG: u8 = 16;
@@ -78,7 +78,7 @@ impl Store {
         self.next_victim(policy, samples, now).map(|victim| self.evict(victim)).is_some()
     }
 
-    /// Chooses that key without deleting it.
+    /// Chooses the next key to evict, without deleting it.
     pub fn next_victim(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> Option<Victim> {
         use EvictionPolicy::*;
         if std::mem::replace(&mut self.pool.policy, policy) != policy {
@@ -118,7 +118,7 @@ impl Store {
         self.pool.turnover = self.pool.turnover.max(other.turnover.saturating_sub(FULL_TURNOVER / 8));
     }
 
-    /// Returns whether there is, about, a key that this policy may delete.
+    /// Returns whether `policy` has a key to evict. May return a false positive.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
         !self.policy.forbid_eviction
             && self.databases.iter().any(|database| match needs_deadline(policy) {
@@ -128,7 +128,7 @@ impl Store {
             && Db::all(self.databases.len()).any(|db| !self.is_empty(db))
     }
 
-    /// Any key of the next database that has one.
+    /// Returns a random key from the next database that has one.
     fn random_victim(&mut self, volatile: bool) -> Option<(Db, u32)> {
         for _ in 0..self.databases.len() {
             let db = self.pool.next;
@@ -224,7 +224,7 @@ impl Pool {
     }
 }
 
-/// Returns whether a policy only deletes keys with deadlines.
+/// Returns whether a policy evicts only keys with a TTL.
 fn needs_deadline(policy: EvictionPolicy) -> bool {
     use EvictionPolicy::*;
     matches!(policy, VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl)
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_recently_used_go_first() {
+    fn lru_evicts_oldest_keys() {
         let (mut store, hasher) = store(1);
         for number in 0..1000_u64 {
             store.set_string(Db(0), &hasher.key(format!("{number}").as_bytes()), b"", Deadline::Clear, number * 1000);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_frequently_used_and_the_soonest_to_die_go_first() {
+    fn lfu_and_ttl_eviction_order() {
         let (mut store, hasher) = store(1);
         store.clock = AccessClock { uses: Uses::Counted, ..Default::default() };
         for number in 0..64 {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_for_keys_with_deadlines_leave_the_others() {
+    fn volatile_policies_keep_persistent_keys() {
         use EvictionPolicy::*;
         for policy in [VolatileLru, VolatileLfu, VolatileRandom, VolatileTtl] {
             let (mut store, hasher) = store(2);

@@ -13,7 +13,7 @@ use std::ops::Range;
 
 /// Keys sampled per estimate of the average TTL.
 const SAMPLE: usize = 20;
-/// When an expired key of a slot that is being imported or freed is checked again.
+/// The delay before rechecking an expired key in a slot that is being imported or freed.
 const RETRY_MS: u64 = 1000;
 
 impl Store {
@@ -59,26 +59,26 @@ impl Store {
         let (alive, left) = ttls.fold((0, 0_u64), |(count, sum), ttl| (count + 1, sum.saturating_add(ttl)));
         let database = &mut self.databases[db.index()];
         if let Some(average) = left.checked_div(alive) {
-            // A running average in which this sample counts for a fiftieth, as in Redis.
+            // A moving average in which this sample has a weight of 2%, as in Redis.
             let before = database.average_ttl;
             database.average_ttl = if before == 0 { average } else { before / 50 * 49 + average / 50 };
         }
     }
 
-    /// Deletes the entry `handle`, which is past its deadline; false: see [`remove_entry`](Store::remove_entry).
+    /// Deletes the expired entry `handle`. Returns the result of [`remove_entry`](Store::remove_entry).
     pub(super) fn expire_entry(&mut self, db: Db, handle: u32) -> bool {
         let deleted = self.remove_entry(db, handle, false);
         self.stats.expired += u64::from(deleted);
         deleted
     }
 
-    /// Deletes a key that is past its deadline, as whoever calls this has found.
+    /// Deletes a key that the caller has found to be expired.
     pub fn expire_now(&mut self, db: Db, handle: Handle) {
         self.assert_live(handle);
         self.expire_entry(db, handle.0);
     }
 
-    /// Deletes the entry `handle` and records why; false: it is in no table, but waits to be freed.
+    /// Deletes the entry `handle` and records the reason. Returns false if it was already flushed and is waiting to be freed.
     pub(super) fn remove_entry(&mut self, db: Db, handle: u32, evicted: bool) -> bool {
         let Some((slot, hash, place)) = self.place_of(db, handle) else { return false };
         if self.policy.record_removed {
@@ -93,7 +93,7 @@ impl Store {
         true
     }
 
-    /// Returns where the tables keep the entry `handle`.
+    /// Returns the slot, hash and table position of the entry `handle`.
     pub(super) fn place_of(&self, db: Db, handle: u32) -> Option<(usize, u64, Place)> {
         let memory = self.arena.memory();
         let key = key_at(memory, &self.long_keys, handle);
@@ -111,7 +111,7 @@ mod tests {
     use crate::base::ids::Db;
 
     #[test]
-    fn the_dead_are_deleted_and_reported_and_the_living_stay() {
+    fn deletes_and_reports_only_expired_keys() {
         let (mut store, hasher) = store(2);
         store.policy.record_removed = true;
         for number in 0..200 {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_budget_says_that_there_is_more() {
+    fn small_budget_reports_more_work() {
         let (mut store, hasher) = store(1);
         for number in 0..100 {
             store.set_string(Db(0), &hasher.key(format!("{number}").as_bytes()), b"v", Deadline::At(5), 1);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_waits_to_be_freed_is_not_deleted_twice() {
+    fn flushed_entry_is_not_expired() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         store.set_string(Db(0), &key, b"v", Deadline::At(5), 1);

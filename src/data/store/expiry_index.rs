@@ -9,7 +9,7 @@ use std::ops::Range;
 
 const FANOUT: usize = 8;
 
-/// See the module's description.
+/// The handles of keys with a TTL, and a tree of lower bounds of their expiry times.
 #[derive(Default)]
 pub struct ExpiryIndex {
     handles: Chunks<u32>,
@@ -99,7 +99,7 @@ impl ExpiryIndex {
         Some(children(leaf, self.len()))
     }
 
-    /// Follows a change of the list's length by one.
+    /// Resizes the tree after the list's length has changed by one.
     fn resize_tree(&mut self) {
         let (mut len, mut depth) = (self.len(), 0);
         while len > usize::from(depth > 0) {

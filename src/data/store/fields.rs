@@ -12,11 +12,11 @@ use crate::data::types::value::Value;
 
 /// Approximate number of fields that a command checks.
 const STRETCH: usize = 64;
-/// The walk ends when at most one in this many had something to delete.
+/// The sweep stops when at most one in this many names is stale.
 const ACCEPTED: usize = 10;
 
 impl Store {
-    /// Records that a field of the hash `name` got a TTL. The next cycle looks up when.
+    /// Records that a field of the hash `name` got a TTL. The next cycle looks up the expiry time.
     pub fn note_expiring(&mut self, db: Db, name: &[u8]) {
         self.schedule_fields(db, name, Some(0));
     }
@@ -26,12 +26,12 @@ impl Store {
         Names::schedule(&mut self.databases[db.index()].expiring, name, time, self.hasher, &mut self.used.bookkeeping);
     }
 
-    /// Returns how many hashes have fields with deadlines. One in a dropped slot counts until the walk has come to it.
+    /// Returns the number of hashes with field TTLs. Those in a flushed slot count until the sweep reaches them.
     pub fn expiring_len(&self, db: Db) -> usize {
         self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.count())
     }
 
-    /// Notes that the key `name` has no fields with deadlines any more.
+    /// Records that the key `name` no longer has field TTLs.
     #[cold]
     pub fn forget_expiring(&mut self, db: Db, name: &[u8]) {
         if self.databases[db.index()].expiring.is_some() {
@@ -84,7 +84,7 @@ impl Store {
         Some((handle, hash.expiring().map(Expiring::earliest)?))
     }
 
-    /// Deletes those of `fields` that are past their deadline, as a command has come upon them; with none named, a stretch of any.
+    /// Deletes the expired fields among `fields` on access. If `fields` is empty, checks a batch of arbitrary fields.
     #[cold]
     pub fn expire_lazily(&mut self, db: Db, key: &Key<'_>, fields: &[&[u8]], now: u64) {
         let Some(handle) = self.peek(db, key, now).filter(|_| !self.policy.keep_expired) else { return };
@@ -97,7 +97,7 @@ impl Store {
         });
     }
 
-    /// Lets `delete` take fields out of a hash, and reports them as expired. Returns how many it has looked at.
+    /// Runs `delete` on a hash and reports the removed fields as expired. Returns the number of fields checked.
     fn delete_fields(
         &mut self,
         db: Db,
@@ -112,7 +112,7 @@ impl Store {
             ((fields, seen, hash.is_empty()), is_changed)
         });
         let Ok(Some((fields, seen, emptied))) = edited else { return 1 };
-        // That was no use of it.
+        // Expiry does not count as an access.
         self.header(handle).with_clock(clock).write(self.arena.memory_mut(), handle.0);
         if emptied {
             self.remove(db, key, 0);
@@ -136,7 +136,7 @@ mod tests {
     use crate::data::types::value::Object;
 
     #[test]
-    fn fields_past_their_deadline_are_deleted_and_reported_with_keys_that_have_no_others() {
+    fn expired_fields_and_emptied_keys_are_reported() {
         let (mut store, hasher) = store(1);
         let limits = EncodingLimits::default();
         let encoding = EncodingConfig { limits: &limits, hasher };

@@ -1,8 +1,8 @@
-//! Slots that are on their way here as a whole: their keys are in their tables already, and nobody sees them.
+//! Hides slots during an atomic import, when their keys are already in the tables but must not be visible.
 //!
-//! Routing keeps clients from naming such a key. This keeps them out of what goes over all keys: DBSIZE, KEYS, SCAN,
-//! RANDOMKEY, and keeps expiry and eviction from them, which are their source's business until the slots have arrived.
-//! Snapshots have them: they follow the log, which has them too.
+//! Routing prevents clients from accessing these keys by name. This module excludes them from DBSIZE, KEYS, SCAN and RANDOMKEY,
+//! and from expiry and eviction, which the source node handles until the import completes. Snapshots include them, to stay
+//! consistent with the log.
 
 use super::Store;
 use super::lookup::key_at;
@@ -11,18 +11,18 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// How often a random key is drawn again because it was hidden, before any other is taken.
+/// Attempts to draw a visible key at random before falling back to the first visible one.
 const TRIES: usize = 50;
 
-/// See the module's header.
+/// The slots whose keys are hidden.
 pub(super) struct Hidden {
     slots: Arc<SlotSet>,
-    /// Whether databases were emptied or swapped meanwhile: keys may lack.
+    /// Whether a database was flushed or swapped during the import, so that keys may be missing.
     is_spoilt: bool,
 }
 
 impl Store {
-    /// Hides these slots and no others. Returns whether keys of those that were hidden may have been lost since.
+    /// Replaces the set of hidden slots. Returns whether keys may have been lost while they were hidden.
     pub fn hide(&mut self, slots: Option<Arc<SlotSet>>) -> bool {
         let is_spoilt = self.hidden.as_ref().is_some_and(|hidden| hidden.is_spoilt);
         self.hidden = slots.map(|slots| Box::new(Hidden { slots, is_spoilt }));
@@ -38,7 +38,7 @@ impl Store {
         result
     }
 
-    /// Notes that all keys are gone, or in another database.
+    /// Records that a flush or swap has invalidated the import.
     pub(super) fn spoil_hidden(&mut self) {
         self.hidden.iter_mut().for_each(|hidden| hidden.is_spoilt = true);
     }
@@ -49,7 +49,7 @@ impl Store {
         self.hidden.as_ref().zip(slot).is_some_and(|(hidden, slot)| hidden.slots.has(slot))
     }
 
-    /// Returns whether an entry is of a hidden slot.
+    /// Returns whether an entry is in a hidden slot.
     pub(super) fn is_entry_hidden(&self, handle: u32) -> bool {
         let key = || key_at(self.arena.memory(), &self.long_keys, handle);
         self.hidden.as_ref().is_some_and(|hidden| hidden.slots.has(Slot::of_key(key())))
@@ -61,7 +61,7 @@ impl Store {
         hidden.slots.iter().map(|slot| self.databases[db.index()].slot_len(slot.index())).sum()
     }
 
-    /// Any entry that is not hidden, each with about the same probability.
+    /// Returns a random visible entry, with roughly uniform probability.
     pub(super) fn random_visible(&mut self, db: Db) -> Option<u32> {
         for _ in 0..TRIES {
             let handle = self.databases[db.index()].random(self.arena.memory(), &mut self.random)?;
@@ -89,7 +89,7 @@ mod tests {
     use crate::contract::settings::EvictionPolicy;
 
     #[test]
-    fn nobody_sees_expires_or_evicts_keys_of_hidden_slots() {
+    fn hidden_keys_are_not_listed_expired_or_evicted() {
         let (mut store, hasher) = store(1);
         let put = |store: &mut Store, key: &str| {
             store.set_string(Db(0), &hasher.key(key.as_bytes()), b"v", Deadline::At(5), 1);

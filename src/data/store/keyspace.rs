@@ -1,4 +1,4 @@
-//! What concerns whole databases and slots: counting, listing, emptying, swapping; and watching keys.
+//! Operations on whole databases and slots (count, list, flush, swap), and WATCH.
 
 use super::lookup::key_at;
 use super::{Handle, Store, Used};
@@ -8,7 +8,7 @@ use crate::data::store::values::lazy_free::Doomed;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-/// How often a random key is drawn again because it was past its deadline, if it can't be deleted.
+/// Attempts to draw a live key at random when expired keys cannot be deleted.
 const RANDOM_TRIES: usize = 100;
 
 impl Store {
@@ -17,7 +17,7 @@ impl Store {
         self.databases.len()
     }
 
-    /// Keys in a database, those past their deadline included.
+    /// Returns the number of visible keys in a database, including expired ones.
     pub fn len(&self, db: Db) -> usize {
         self.databases[db.index()].len() - self.hidden_len(db)
     }
@@ -27,18 +27,18 @@ impl Store {
         self.len(db) == 0
     }
 
-    /// Keys with a deadline in a database.
+    /// Returns the number of keys with a TTL in a database.
     pub fn volatile_len(&self, db: Db) -> usize {
-        // Some may be hidden; they are not worth a walk.
+        // This may include hidden keys. An exact count would need a scan.
         self.databases[db.index()].volatile.len().min(self.len(db))
     }
 
-    /// Milliseconds the keys with a deadline have left, on average, as active expiry estimated it.
+    /// Returns the average TTL in milliseconds, as estimated by active expiry.
     pub fn average_ttl(&self, db: Db) -> u64 {
         self.databases[db.index()].average_ttl
     }
 
-    /// Keys of a slot.
+    /// Returns the number of keys in a slot.
     pub fn slot_len(&self, db: Db, slot: Slot) -> usize {
         self.databases[db.index()].slot_len(slot.index())
     }
@@ -61,14 +61,14 @@ impl Store {
         (sizes.iter().sum::<usize>() + unsampled).min(self.used_bytes())
     }
 
-    /// Shows at most `limit` keys of a slot.
+    /// Visits at most `limit` keys of a slot.
     pub fn slot_keys(&self, db: Db, slot: Slot, limit: usize, mut visit: impl FnMut(&[u8])) {
         let memory = self.arena.memory();
         let entries = self.databases[db.index()].entries(slot.index(), memory).take(limit);
         entries.for_each(|handle| visit(key_at(memory, &self.long_keys, handle)));
     }
 
-    /// Any key of a database, each with the same probability; deletes those it meets that are past their deadline.
+    /// Returns a uniformly random key, deleting any expired keys that it draws.
     pub fn random_key(&mut self, db: Db, now: u64) -> Option<Handle> {
         let mut tries = 0;
         loop {
@@ -79,7 +79,7 @@ impl Store {
             if self.policy.keep_expired {
                 tries += 1;
                 if tries == RANDOM_TRIES {
-                    // Perhaps all are: Redis answers one of them too.
+                    // All keys may be expired. Redis also returns an expired key in this case.
                     return Some(self.handle(handle));
                 }
             } else {
@@ -88,7 +88,7 @@ impl Store {
         }
     }
 
-    /// Shows every key of a database that is not past its deadline.
+    /// Visits every live key of a database.
     pub fn keys(&self, db: Db, now: u64, mut visit: impl FnMut(&[u8], Handle)) {
         let (database, memory) = (&self.databases[db.index()], self.arena.memory());
         let mut slot = 0;
@@ -101,8 +101,7 @@ impl Store {
         }
     }
 
-    /// Deletes all keys of a database, or of all of them. O(1): [`reclaim`](Store::reclaim) frees the memory, when the
-    /// snapshot, if there is one, has what it needs of it.
+    /// Flushes one database, or all, in O(1). [`reclaim`](Store::reclaim) frees the memory once no snapshot needs it.
     pub fn flush(&mut self, db: Option<Db>) {
         self.spoil_hidden();
         match db {
@@ -123,7 +122,7 @@ impl Store {
         self.used.bookkeeping -= old.bookkeeping();
         self.lazy_free.free_names_later(old.expiring.take());
         self.lazy_free.free_names_later(old.idempotent.take());
-        // Whatever was to be freed of it is no longer in a list of volatile keys either.
+        // Entries of previously flushed slots must no longer refer to this database's expiry index.
         self.lazy_free.unlist(db);
         self.snapshot_unlist(db);
         let (tables, volatile) = old.dissolve();
@@ -145,8 +144,8 @@ impl Store {
         self.used = Used::default();
     }
 
-    /// Deletes all keys of a slot, in every database. O(databases): [`reclaim`](Store::reclaim) frees the entries, when the
-    /// snapshot has what it needs of them.
+    /// Flushes a slot in every database, in O(databases). [`reclaim`](Store::reclaim) frees the entries once no snapshot needs
+    /// them.
     pub fn flush_slot(&mut self, slot: Slot) {
         if Db::all(self.databases()).any(|db| self.slot_len(db, slot) > 0) {
             self.tracking.all_changed();
@@ -159,14 +158,12 @@ impl Store {
         }
     }
 
-    /// Takes over the data of `new`, and returns what is left of the old store: its address space, to be given back where
-    /// that may take its time. What is watched has changed for those who watch it, and what waits for keys goes on waiting.
-    /// Ends a snapshot.
+    /// Replaces this store's data with that of `new`, and aborts any snapshot. Watched keys count as modified, and blocked
+    /// commands keep waiting. Returns the emptied old store, so that the caller can unmap it on a thread that may block.
     pub fn replace(&mut self, new: Box<Store>) -> Box<Store> {
         let mut old = new;
         std::mem::swap(self, &mut old);
-        // What it has on the heap is freed from here, in steps like all else: another thread would take the locks of this
-        // core's part of the allocator.
+        // Free the old heap data incrementally on this core. Another thread would contend for this core's allocator locks.
         old.snapshot_end();
         old.flush_all();
         self.lazy_free.inherit(&mut old.lazy_free);
@@ -203,7 +200,7 @@ impl Store {
         self.snapshot_swap(a, b);
     }
 
-    /// Begins to watch a key: returns its version. Each `watch` needs an [`unwatch`](Store::unwatch).
+    /// Watches a key and returns its version. Each `watch` needs an [`unwatch`](Store::unwatch).
     pub fn watch(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
         let writes = self.watches.add(db, key);
         self.refresh_observed();
@@ -216,14 +213,14 @@ impl Store {
         !self.watches.is_empty()
     }
 
-    /// Ends one watching of a key.
+    /// Removes one watcher of a key.
     pub fn unwatch(&mut self, db: Db, key: &Key<'_>) {
         self.watches.remove(db, key);
         self.refresh_observed();
     }
 
-    /// The version of a watched key: the same as it was, if and only if the key has not changed. A key that expired
-    /// in between has changed; one that had expired before and is deleted has not.
+    /// Returns the version of a watched key, which changes if and only if the key does. Expiry counts as a change; deleting an
+    /// already expired key does not.
     pub fn watch_version(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
         let writes = self.watches.writes(db, key);
         self.version(db, key, writes, now)
@@ -243,7 +240,7 @@ mod tests {
     use std::collections::HashMap;
 
     #[test]
-    fn a_random_key_is_any_key_with_the_same_probability() {
+    fn random_key_is_uniform() {
         let (mut store, hasher) = store(1);
         // Most in one slot, the others each in its own.
         for number in 0..40 {
@@ -262,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_key_is_not_past_its_deadline_unless_such_keys_are_kept() {
+    fn random_key_skips_expired_unless_kept() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         store.set_string(Db(0), &key, b"", Deadline::At(5), 1);
@@ -274,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_lists_and_loses_its_keys() {
+    fn list_and_flush_slot() {
         let (mut store, hasher) = store(2);
         for number in 0..30 {
             store.set_string(Db(0), &hasher.key(format!("{{tag}}{number}").as_bytes()), b"", Deadline::Clear, 1);

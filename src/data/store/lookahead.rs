@@ -1,7 +1,8 @@
-//! Brings the entries of many keys nearer before they are looked up, so that the waits for memory overlap.
+//! Prefetches the entries of many keys before they are looked up, so that the cache misses overlap.
 //!
-//! An entry is three cache misses away: its slot's table, the line of that, the entry. Each stage fetches for all keys what the
-//! next one reads. Spreading the stages over other work was measured to be no faster. Runs on the core that has the store.
+//! A lookup takes three dependent cache misses: the slot's table, the table line and the entry. Each stage prefetches, for all
+//! keys, what the next stage reads. Interleaving the stages with other work was measured to be no faster. Runs on the core that
+//! holds the store.
 
 use super::Store;
 use super::cells::arena;
@@ -11,11 +12,11 @@ use crate::base::prefetch::prefetch;
 use crate::data::key::Key;
 use arrayvec::ArrayVec;
 
-/// Keys that go through the stages together.
+/// Keys per prefetch batch.
 const TOGETHER: usize = 32;
 
 impl Store {
-    /// Brings the entries of these keys nearer.
+    /// Prefetches the entries of `keys`.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (Db, Key<'k>)> + Clone) {
         keys.clone().filter_map(|(db, key)| self.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
@@ -33,7 +34,7 @@ impl Store {
         self.prefetch_entries(&probes);
     }
 
-    /// Does the same for the first [`TOGETHER`] keys of several stores.
+    /// Prefetches the entries of the first [`TOGETHER`] keys, which may be in different stores.
     pub(super) fn prefetch_across<'a, 'k>(db: Db, keys: impl Iterator<Item = (&'a Store, Key<'k>)>) {
         let keys: ArrayVec<_, TOGETHER> = keys.take(TOGETHER).collect();
         keys.iter().filter_map(|(store, key)| store.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
@@ -50,7 +51,7 @@ impl Store {
         probes.iter().filter_map(|probe| probe.guess()).for_each(|handle| self.prefetch_handle(handle));
     }
 
-    /// Brings an entry nearer: two cache lines, as most entries are that long, and few start with one.
+    /// Prefetches two cache lines of an entry, because entries are rarely aligned and most span two.
     #[inline(always)]
     pub(super) fn prefetch_handle(&self, handle: u32) {
         let start = arena::offset(handle);

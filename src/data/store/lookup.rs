@@ -1,4 +1,4 @@
-//! Finding entries by key; what a lookup does besides: count, mark as used, delete what is past its deadline.
+//! Key lookup and its side effects: hit and miss counts, access clock updates and lazy expiry.
 
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::table::Place;
@@ -10,8 +10,8 @@ use crate::data::store::cells::slab::Slab;
 use crate::data::store::interest::tracking::Cause;
 
 impl Store {
-    /// Looks a key up for a command: counts a hit or a miss, marks the key as used. A key past its deadline is
-    /// absent, and deleted unless `keep_expired`.
+    /// Looks up a key for a command, counts a hit or miss, and updates its access clock. An expired key is treated as absent, and
+    /// is deleted unless `keep_expired` is set.
     #[inline]
     pub fn find(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<Handle> {
         let Some((place, handle)) = self.locate(db, key) else {
@@ -29,7 +29,7 @@ impl Store {
         Some(self.handle(handle))
     }
 
-    /// The same without counting or marking.
+    /// Like `find`, but does not update the hit and miss counts or the access clock.
     #[inline]
     pub fn peek(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<Handle> {
         self.locate_live(db, key, now).map(|(_, handle)| self.handle(handle))
@@ -50,7 +50,7 @@ impl Store {
         }
     }
 
-    /// Returns where `key` is, dead or alive.
+    /// Locates `key`, even if it has expired.
     #[inline(always)]
     pub(super) fn locate(&self, db: Db, key: &Key<'_>) -> Option<(Place, u32)> {
         self.locate_bytes(db, key.slot.index(), key.hash, key.bytes)
@@ -63,7 +63,7 @@ impl Store {
         self.databases[db.index()].table(slot, hash)?.find(memory, hash, is)
     }
 
-    /// Returns where `key` is if it isn't past its deadline; deletes it then, unless `keep_expired`.
+    /// Locates `key` if it is live. Deletes an expired key unless `keep_expired` is set.
     #[inline]
     pub(super) fn locate_live(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<(Place, u32)> {
         let (place, handle) = self.locate(db, key)?;
@@ -74,19 +74,19 @@ impl Store {
         Some((place, handle))
     }
 
-    /// Returns whether an entry with a deadline is past it.
+    /// Returns whether an entry has expired. The entry must have a TTL.
     #[inline]
     pub(super) fn is_past(&self, handle: u32, now: u64) -> bool {
         now > entry::deadline(self.arena.memory(), handle) && !self.policy.ignore_expiry
     }
 
-    /// Returns whether an entry is not past its deadline, should it have one.
+    /// Returns whether an entry has no TTL or has not expired yet.
     #[inline]
     pub(super) fn is_live(&self, handle: u32, now: u64) -> bool {
         !Header::read(self.arena.memory(), handle).has(VOLATILE) || !self.is_past(handle, now)
     }
 
-    /// Deletes an entry that was found past its deadline, unless `keep_expired`.
+    /// Deletes an expired entry, unless `keep_expired` is set.
     #[cold]
     fn expire(&mut self, db: Db, key: &Key<'_>, place: Place, handle: u32) {
         if !self.policy.keep_expired {
@@ -97,14 +97,14 @@ impl Store {
         }
     }
 
-    /// Has those who have read a key told that it is gone though no command deleted it.
+    /// Invalidates an expired key for tracking clients.
     pub(super) fn is_gone(&mut self, key: &[u8]) {
         if self.tracking.is_active() {
             self.tracking.changed(key, Cause::Gone);
         }
     }
 
-    /// Remembers that a key is gone, if anybody wants to know.
+    /// Records an expiry or eviction if `record_removed` is set.
     pub(super) fn record(&mut self, db: Db, key: Box<[u8]>, evicted: bool) {
         if self.policy.record_removed {
             self.removed.push(Removed { db, key, evicted, fields: Vec::new(), emptied: false });

@@ -1,22 +1,22 @@
-//! The stores of the data cores: keys, values, deadlines and access clocks.
+//! The stores of the data cores: keys, values, expiry times and access clocks.
 //!
-//! One [`Store`] holds what one data core owns, in each of the logical databases; only that core's thread touches it,
-//! unless it is lent to another as a whole. Nothing here reads a clock or does input or output: time comes in as
-//! `now`, Unix milliseconds.
+//! A [`Store`] holds one data core's keys in all logical databases. Only that core's thread accesses it, except while another
+//! core holds its shard lock, which moves the whole store there. This module performs no I/O and reads no clock: callers pass the
+//! time as `now`, in Unix milliseconds.
 //!
 //! ```text
-//! Store ── Database ── one SlotTable a slot ── lines of handles ─┐
+//! Store ── Database ── a SlotTable per slot ── lines of handles ─┐
 //!   │                                                            │ both in the Arena
-//!   │          entry: header, deadline?, key, value  <───────────┘
-//!   └───────── objects, long keys: what is too large for a cell
+//!   │          entry: header, expiry?, key, value  <─────────────┘
+//!   └───────── objects, long keys: data too large for a cell
 //! ```
 //!
-//! To read: `arena` (memory), `entry` (an entry's bytes), `table` (handles by hash), `parts`, `database`, then `lookup`
-//! and `write`. Invariants: every entry is in exactly one table; an entry with a deadline is at its position in its
-//! database's `volatile`; an object belongs to one entry. Whatever could take long is left to the lazy free list and freed
-//! in small steps by [`Store::reclaim`].
+//! Suggested reading order: `arena` (memory), `entry` (byte layout), `table` (hash index), `split_table`, `database`, `lookup`,
+//! `write`. Invariants: every entry is in exactly one table; an entry with a TTL records its position in its database's
+//! `volatile` index; an object belongs to one entry. Data that is slow to free goes to the lazy free list, which
+//! [`Store::reclaim`] drains in small steps.
 //!
-//! A replica that applies its primary's stream does so with `now` 0: then no key is past its deadline.
+//! A replica applies the replication stream with `now` set to 0, so that no key appears expired.
 
 mod cells;
 mod entry;
@@ -78,7 +78,8 @@ use entry::Header;
 use eviction::Pool;
 use snapshot::Snapshot;
 
-/// An entry. Valid until it is deleted or moved, which a write to it can do. Debug builds panic on a later use.
+/// A reference to an entry. Valid until the entry is deleted or moved, which any write to it can do. Debug builds panic on a
+/// later use.
 #[derive(Clone, Copy, Debug)]
 pub struct Handle(u32, Epoch);
 
@@ -92,7 +93,7 @@ impl PartialEq for Handle {
 
 impl Eq for Handle {}
 
-/// What a write does to its key's deadline.
+/// How a write affects its key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
     /// Leaves it as it is.
@@ -112,14 +113,14 @@ enum Extent {
     Whole,
 }
 
-/// What a store is made with.
+/// Options for creating a store.
 #[derive(Clone, Copy)]
 pub struct StoreOptions {
-    /// Logical databases.
+    /// The number of logical databases.
     pub databases: usize,
-    /// The process's key hash.
+    /// The process-wide key hasher.
     pub hasher: KeyHasher,
-    /// What random choices follow from.
+    /// The seed of the random number generator.
     pub seed: u64,
 }
 
@@ -129,20 +130,20 @@ impl Default for StoreOptions {
     }
 }
 
-/// What a store counts.
+/// A store's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// Lookups that found a key.
     pub hits: u64,
     /// Lookups that did not.
     pub misses: u64,
-    /// Keys deleted because they were past their deadline.
+    /// Keys deleted because they expired.
     pub expired: u64,
-    /// Fields of hashes deleted for the same reason.
+    /// Hash fields deleted because they expired.
     pub expired_fields: u64,
     /// Keys evicted.
     pub evicted: u64,
-    /// The work of defragmentation.
+    /// Defragmentation statistics.
     pub defrag: DefragStats,
 }
 
@@ -166,7 +167,7 @@ pub struct DefragStats {
 }
 
 impl DefragStats {
-    /// Adds those of another core.
+    /// Merges in the statistics of another core.
     pub fn merge(&mut self, other: &DefragStats) {
         self.hits += other.hits;
         self.misses += other.misses;
@@ -178,22 +179,22 @@ impl DefragStats {
     }
 }
 
-/// A key that is gone though no command deleted it: to be replicated and announced.
+/// An expiry or eviction that has yet to be replicated and published as a keyspace notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removed {
     /// The database it was in.
     pub db: Db,
     /// The key.
     pub key: Box<[u8]>,
-    /// Whether its memory was needed; otherwise it was past its deadline.
+    /// True if the key was evicted, false if it expired.
     pub evicted: bool,
-    /// Only these fields of its hash were past theirs, not the key.
+    /// The hash fields that expired. Empty if the key itself expired or was evicted.
     pub fields: Vec<Box<[u8]>>,
-    /// Whether the hash has lost its last field by that, and the key is gone, too.
+    /// Whether those were the hash's last fields, so that the key was deleted too.
     pub emptied: bool,
 }
 
-/// One data core's keys. See the module's description.
+/// One data core's shard of the keyspace, across all logical databases.
 pub struct Store {
     arena: Arena,
     databases: Vec<Database>,
@@ -205,8 +206,7 @@ pub struct Store {
     watches: Watches,
     tracking: Tracking,
     snapshot: Option<Box<Snapshot>>,
-    /// Whether writes are to be told: keys are watched or were read, or a snapshot is under way. One question on the
-    /// way of a write.
+    /// Whether WATCH, client tracking or a snapshot must be notified of writes. Cached so that the write path tests one flag.
     observed: bool,
     waits: Waits,
     lazy_free: LazyFree,
@@ -214,41 +214,41 @@ pub struct Store {
     pool: Pool,
     /// The database active expiry looks at next.
     expire_next: Db,
-    /// What was counted so far.
+    /// Cumulative statistics.
     pub stats: StoreStats,
-    /// What access clocks mean. Changing it does not change those of existing keys, as in Redis.
+    /// How access clocks are interpreted. As in Redis, a change does not convert the clocks of existing keys.
     pub clock: AccessClock,
-    /// What it does in cases that others decide.
+    /// Behavior set by the node or by DEBUG.
     pub policy: StorePolicy,
-    /// Slots whose keys are on their way here, if there are any.
+    /// The slots that are being imported atomically, if any.
     hidden: Option<Box<hidden::Hidden>>,
     #[cfg(debug_assertions)]
     checks: invariants::Schedule,
 }
 
-/// Bytes of a store beside its arena and tables.
+/// A store's memory usage outside its arena and tables, in bytes.
 #[derive(Default)]
 struct Used {
-    /// Of the objects and long keys, on the heap.
+    /// Heap memory of objects and long keys.
     heap: usize,
-    /// Of the databases' own bookkeeping, as far as it grows with their keys.
+    /// The databases' indexes that grow with the number of keys.
     bookkeeping: usize,
 }
 
-/// What a store does in cases that its node, or DEBUG, decides.
+/// Store behavior that is set by the node or by DEBUG.
 #[derive(Clone, Copy)]
 pub struct StorePolicy {
-    /// Keys past their deadline are only treated as absent, not deleted: for replicas, and while clients are paused.
+    /// Expired keys are treated as absent but not deleted. Set on replicas and while clients are paused.
     pub keep_expired: bool,
     /// Expired keys count as live. Set during a command of an import source.
     pub ignore_expiry: bool,
     /// No key is evicted, whatever `maxmemory-policy` says.
     pub forbid_eviction: bool,
-    /// Whether [`take_removed`](Store::take_removed) is wanted.
+    /// Whether to record expired and evicted keys for [`take_removed`](Store::take_removed).
     pub record_removed: bool,
     /// The shortest element of a list that gets a node of its own. DEBUG QUICKLIST-PACKED-THRESHOLD changes it.
     pub large_element: usize,
-    /// RESTORE looks at no checksum. DEBUG SET-SKIP-CHECKSUM-VALIDATION changes it, for tests of damaged payloads.
+    /// RESTORE skips checksum validation. Set by DEBUG SET-SKIP-CHECKSUM-VALIDATION, for tests of corrupt payloads.
     pub trusts_checksums: bool,
 }
 
@@ -267,7 +267,7 @@ impl Default for StorePolicy {
 }
 
 impl Store {
-    /// An empty store. Takes address space, but memory only as it is filled.
+    /// Creates an empty store. It reserves address space, and commits memory only as it fills.
     pub fn new(options: StoreOptions) -> Store {
         Store {
             arena: Arena::new(),
@@ -295,7 +295,7 @@ impl Store {
         }
     }
 
-    /// Takes over what the settings say about access clocks.
+    /// Applies the settings for access clocks and keyspace notifications.
     pub fn configure(&mut self, settings: &Settings) {
         use EvictionPolicy::*;
         self.clock = AccessClock {
@@ -312,7 +312,7 @@ impl Store {
             [Class::EXPIRED, Class::EVICTED, Class::HASH].iter().any(|class| settings.notify.contains(*class));
     }
 
-    /// A random source for one command, which may use it while it reads the store.
+    /// Returns an independent random number generator, which a command can use while it borrows the store.
     pub fn fork_random(&mut self) -> Random {
         self.random.fork()
     }
@@ -323,7 +323,7 @@ impl Store {
         self.header(handle).kind()
     }
 
-    /// Returns how many lines of a database's tables have 0, 1 ... entries, and last, how many keys have deadlines.
+    /// Returns a histogram of a database's table lines by entry count, followed by the number of keys with a TTL.
     pub fn table_lines(&self, db: Db) -> Vec<u64> {
         let database = &self.databases[db.index()];
         let mut counts = database.line_counts(self.arena.memory()).to_vec();
@@ -365,7 +365,7 @@ impl Store {
         }
     }
 
-    /// Returns when an entry dies, in Unix milliseconds.
+    /// Returns an entry's expiry time, in Unix milliseconds.
     #[inline]
     pub fn deadline(&self, handle: Handle) -> Option<u64> {
         let memory = self.arena.memory();
@@ -382,19 +382,19 @@ impl Store {
         self.clock.frequency(self.header(handle).clock(), now)
     }
 
-    /// Makes an entry look as if last used `seconds` ago.
+    /// Sets an entry's idle time.
     pub fn set_idle_seconds(&mut self, handle: Handle, seconds: u64, now: u64) {
         let clock = self.clock.idle_since(seconds, now);
         self.header(handle).with_clock(clock).write(self.arena.memory_mut(), handle.0);
     }
 
-    /// Sets an entry's use counter.
+    /// Sets an entry's LFU counter.
     pub fn set_frequency(&mut self, handle: Handle, frequency: u8, now: u64) {
         let clock = self.clock.with_frequency(frequency, now);
         self.header(handle).with_clock(clock).write(self.arena.memory_mut(), handle.0);
     }
 
-    /// Bytes an entry takes, with its part of the tables and what it has outside.
+    /// Returns the bytes that an entry uses, including its table overhead and heap allocations.
     pub fn memory_usage(&self, handle: Handle) -> usize {
         let header = self.header(handle);
         let mut bytes = cells::arena::cell_size(header.class()) + table::BYTES_AN_ENTRY;
@@ -410,8 +410,8 @@ impl Store {
         bytes
     }
 
-    /// Bytes in use: what maxmemory is judged by. Counts what the lazy free list holds of the entries of flushed slots and
-    /// databases until it is freed, so [`reclaim`](Store::reclaim) before evicting. O(1).
+    /// Returns the bytes that count toward `maxmemory`, in O(1). Entries of flushed slots and databases count until they are
+    /// freed, so call [`reclaim`](Store::reclaim) before evicting.
     pub fn used_bytes(&self) -> usize {
         let slabs = self.objects.overhead() + self.long_keys.overhead();
         self.arena.live()
@@ -422,20 +422,20 @@ impl Store {
             + self.tracking.bytes()
     }
 
-    /// Returns whether the core's address space for keys and short values (32 GiB, or what the system granted) is used up but
-    /// for a reserve. A write without any room aborts the process, so ordinary writes are refused from here on.
+    /// Returns whether only a reserve remains of the address space for keys and short values (32 GiB, or what the OS granted).
+    /// Exhausting it aborts the process, so ordinary writes are rejected from this point.
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
         self.arena.is_nearly_full()
     }
 
-    /// Returns whether keys expired or were evicted since last asked, or those who have read keys have something to hear.
+    /// Returns whether any expiries, evictions or tracking invalidations are pending.
     #[inline(always)]
     pub fn has_news(&self) -> bool {
         !self.removed.is_empty() | self.has_changes()
     }
 
-    /// The keys that expired or were evicted since last asked, oldest first.
+    /// Returns the keys that expired or were evicted since the last call, oldest first.
     pub fn take_removed(&mut self) -> Vec<Removed> {
         std::mem::take(&mut self.removed)
     }

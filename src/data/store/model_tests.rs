@@ -1,4 +1,4 @@
-//! The store against a model: a map of what should be in it.
+//! Tests the store against a map as the reference model.
 
 use super::*;
 use crate::data::key::Key;
@@ -6,7 +6,7 @@ use crate::slot::Slot;
 use proptest::prelude::*;
 use std::collections::HashMap;
 
-/// An empty store and its hash.
+/// Returns an empty store and its key hasher.
 pub fn store(databases: usize) -> (Store, KeyHasher) {
     let hasher = KeyHasher::new(7);
     (Store::new(StoreOptions { databases, hasher, seed: 1 }), hasher)
@@ -65,7 +65,7 @@ fn name(key: u8) -> Vec<u8> {
     }
 }
 
-/// Value and deadline by database and key.
+/// Maps database and key to value and expiry time.
 #[derive(Default)]
 struct Model(HashMap<(Db, Vec<u8>), Content>);
 
@@ -158,7 +158,7 @@ impl Model {
         }
     }
 
-    /// Compares everything that is alive.
+    /// Compares all live keys with the model.
     fn check(&mut self, store: &mut Store, hasher: KeyHasher, now: u64) {
         #[cfg(debug_assertions)]
         store.check_all();
@@ -205,7 +205,7 @@ proptest! {
             store.check_invariants();
         }
         model.check(&mut store, hasher, now);
-        // Nothing is left of what was deleted, whatever way it went.
+        // No deletion path may leak memory.
         for ((db, key), _) in model.0.drain() {
             prop_assert!(store.remove(db, &hasher.key(&key), now));
         }
@@ -220,8 +220,8 @@ proptest! {
 }
 
 #[test]
-fn a_store_of_many_keys_takes_little_memory_beyond_them() {
-    // As many keys a slot as with two million in all, in some of the slots.
+fn per_key_overhead_is_small() {
+    // Fill a subset of the slots to the density of a store with two million keys.
     for (value, goal) in [(8, 24), (64, 24), (256, 32)] {
         let (mut store, hasher) = store(1);
         let (mut number, mut keys) = (0_u64, 0);
@@ -234,7 +234,7 @@ fn a_store_of_many_keys_takes_little_memory_beyond_them() {
             }
             number += 1;
         }
-        // These keys' part of the database's array of tables, which is not counted.
+        // Add these slots' share of the table array, which `used_bytes` excludes.
         let bytes = store.used_bytes() + 512 * size_of::<table::SlotTable>();
         if let Some(each) = bytes.checked_div(keys) {
             assert!(each - 16 - value <= goal, "{} bytes beyond key and value", each - 16 - value);
@@ -299,7 +299,7 @@ fn a_watched_key_changes_when_it_is_written_deleted_or_expires() {
 }
 
 #[test]
-fn a_watched_key_that_had_expired_before_does_not_change_when_it_is_deleted() {
+fn deleting_expired_key_keeps_watch_version() {
     let (mut store, hasher) = store(1);
     let key = hasher.key(b"k");
     store.policy.keep_expired = true;
@@ -323,7 +323,7 @@ fn a_large_value_is_adopted_and_counted() {
 }
 
 #[test]
-fn a_kept_key_that_is_written_anew_is_told_to_have_expired() {
+fn overwriting_expired_key_reports_expiry() {
     let (mut store, hasher) = store(1);
     (store.policy.record_removed, store.policy.keep_expired) = (true, true);
     store.set_string(Db(0), &hasher.key(b"k"), b"old", Deadline::At(10), 1);

@@ -49,7 +49,7 @@ impl Names {
         self.names.len()
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn bytes(&self) -> usize {
         if self.names.is_empty() { 0 } else { self.names.heap_bytes() + self.queue_bytes }
     }
@@ -77,7 +77,7 @@ impl Names {
         }
     }
 
-    /// Returns a name whose time has come.
+    /// Returns a name that is due for a check.
     pub fn due(&self, now: u64) -> Option<Box<[u8]>> {
         self.queue.first().filter(|(time, _)| *time <= now).map(|(_, name)| name.clone())
     }

@@ -1,14 +1,14 @@
-//! SCAN: an iteration that survives changes between its calls.
+//! SCAN: iteration that tolerates changes between calls.
 //!
 //! ```text
 //! cursor  bits 0..14: slot; 14..24: generation of a table; 24..37: line and place in it; 37..53: its first share
 //! ```
 //!
-//! It stays under 2^53, because some clients keep cursors in floating point. Entries don't move while the table's
-//! generation stays the same; if it has changed, the table is visited again from its start. A slot with very many keys has
-//! several tables, each with a part of the hashes from a first share on ([`parts`](crate::data::store::split_table));
-//! if another table now has that share, it is visited from its start, and what comes before was visited. So every key
-//! that is there from the start of an iteration to its end is visited, some of them twice: Redis's guarantee.
+//! Cursors stay below 2^53, because some clients store them as floats. Entries do not move within a table generation; if the
+//! generation has changed, the scan restarts that table. A very large slot has several tables, each covering a hash range that
+//! begins at its first share ([`split_table`](crate::data::store::split_table)). If a different table now covers the cursor's
+//! share, the scan restarts that table; all lower ranges have been visited. This gives Redis's guarantee: every key that exists
+//! throughout the iteration is returned at least once.
 
 use super::lookup::key_at;
 use super::table::{PLACES, TAGGED};
@@ -26,29 +26,28 @@ const POSITION_MASK: usize = (1 << POSITION_BITS) - 1;
 
 const _: () = assert!(SLOTS == 1 << SLOT_BITS && SHARE_SHIFT + u16::BITS == 53 && TAGGED * PLACES <= POSITION_MASK);
 
-/// The cursor that starts at a slot: for going on in the next core's store.
+/// Returns the cursor for the start of `slot`, used to continue in the next core's store.
 pub fn cursor_at(slot: usize) -> u64 {
     slot as u64
 }
 
-/// The slot a cursor has come to: which core's store can go on with it.
+/// Returns a cursor's slot, which determines the store that continues the scan.
 pub fn slot_of_cursor(cursor: u64) -> usize {
     cursor as usize & (SLOTS - 1)
 }
 
-/// What of a store one call visits.
+/// The range that one scan call visits.
 pub struct Stretch {
-    /// Where to begin.
+    /// The starting cursor.
     pub cursor: u64,
-    /// The slot before which to end.
+    /// The end slot, exclusive.
     pub end: usize,
-    /// How many keys, about.
+    /// The approximate number of keys to visit.
     pub count: usize,
 }
 
 impl Store {
-    /// Visits the keys of a stretch that are not past their deadline; returns where to go on, 0: nowhere. Those that are
-    /// past it are added to `dead`.
+    /// Visits the live keys in a range and adds expired ones to `dead`. Returns the next cursor, or 0 at the end of the range.
     pub fn scan(
         &self,
         db: Db,
@@ -73,7 +72,7 @@ impl Store {
                 for line in start.line..table.lines() {
                     for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= start.place) {
                         let here = Position { line, place, ..start };
-                        // (A table too large for a cursor, of hashes that are alike, is visited in one go.)
+                        // Hash collisions can make a table too large for a cursor. Its remainder is then visited in one call.
                         if seen >= count.max(1) && here.in_table() <= POSITION_MASK {
                             return here.cursor();
                         }
@@ -93,7 +92,7 @@ impl Store {
     }
 }
 
-/// What a cursor says.
+/// A decoded cursor.
 #[derive(Clone, Copy)]
 struct Position {
     slot: usize,
@@ -120,7 +119,7 @@ impl Position {
     }
 
     fn cursor(self) -> u64 {
-        // Never 0: one comes here only after a first key, so slot, share or position has moved on.
+        // Never 0: at least one key has been visited, so the slot, share or position has advanced.
         u64::from(self.share) << SHARE_SHIFT
             | (self.in_table() as u64) << POSITION_SHIFT
             | self.generation << SLOT_BITS
@@ -136,7 +135,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn whoever_stays_is_visited_while_others_come_and_go() {
+    fn scan_visits_stable_keys_during_resizes() {
         let (mut store, hasher) = store(1);
         // One slot's table, so that it is rebuilt in both directions during the iteration.
         let name = |number: usize| format!("{{tag}}{number}").into_bytes();
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undisturbed_scan_visits_each_key_once_and_the_ranges_of_cores_add_up() {
+    fn scan_visits_each_key_once_across_ranges() {
         let (mut store, hasher) = store(1);
         for number in 0..500 {
             store.set_string(Db(0), &hasher.key(format!("{number}").as_bytes()), b"", Deadline::Clear, 1);

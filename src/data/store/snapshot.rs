@@ -14,8 +14,8 @@
 //!
 //! Invariant: each key that existed at the start is written once, as it was then, and no other key is.
 //!
-//! A step takes its budget and one element, about 1 ms for some megabytes. Freezing copies the pending entries of a stream's groups,
-//! 1 ms for 50,000. The first change of a frozen piece copies it, in 0.2 ms.
+//! A step may exceed its budget by one element (about 1 ms for a few megabytes). Freezing a stream copies its groups' pending
+//! entries (1 ms for 50,000). The first change to a frozen piece copies it (0.2 ms).
 
 mod changes;
 mod kept;
@@ -36,46 +36,46 @@ use notes::Notes;
 use queue::Queue;
 use std::sync::Arc;
 
-/// What a slot that is passed over, or a key looked at, counts for when a step's work is measured in bytes.
+/// The cost, in bytes of a step's budget, of skipping a slot or visiting a key.
 const VISIT: usize = 64;
-/// The least work of a step: to get past a line of keys that are done already.
+/// The minimum budget of a step: enough to pass a line of keys that are already captured.
 const LEAST: usize = 2 * PLACES * VISIT;
 
-/// A snapshot under way.
+/// A snapshot in progress.
 pub struct Snapshot {
-    /// What the bus core calls it by.
+    /// The ID assigned by the bus core.
     number: u64,
     /// The bytes of old data that it may keep before writers have to wait.
     budget: usize,
     /// The store's size at the start.
     initial_bytes: usize,
     queue: Queue,
-    /// The slot the walk is at, the first share of the table it is in there, and the line in that.
+    /// The walk's position: database, slot, first share of the table, and line.
     db: Db,
     slot: usize,
     share: u16,
     line: usize,
-    /// The generation the table had when the walk came to its line: entries move when that changes.
+    /// The table's generation when the walk reached `line`. A different generation means that entries have moved.
     generation: u32,
     notes: Notes,
     /// The entries of the current slot that this step has captured.
     visited: Vec<u32>,
-    /// What was emptied since it began. All databases here go by the numbers they had then.
+    /// The databases and slots flushed since the start. The snapshot identifies databases by their original numbers.
     emptied: Emptied,
-    /// What was kept of that and written in this step, to be freed behind it.
+    /// Flushed tables that this step has finished writing, to be freed after it.
     released: Vec<Doomed>,
-    /// The slots that it is of, if not of all.
+    /// The slots to include, or `None` for all.
     only: Option<Arc<SlotSet>>,
 }
 
-/// What a step has made.
+/// The result of a snapshot step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// How far the snapshot is.
+    /// The snapshot's status.
     pub progress: Progress,
     /// How many keys were written.
     pub keys: usize,
-    /// Whether it ends in the middle of a record, which the next step goes on with.
+    /// Whether the output ends inside a record, which the next step continues.
     pub is_open: bool,
 }
 
@@ -85,19 +85,19 @@ impl From<Progress> for Step {
     }
 }
 
-/// How far a snapshot is.
+/// The status of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// There is more to come.
     More,
     /// Everything was written.
     Complete,
-    /// There is none: it was ended, or the store's data replaced, or it took room that was needed.
+    /// There is no snapshot: it was ended, the store's data was replaced, or its memory was needed.
     Lost,
 }
 
 impl Store {
-    /// Begins snapshot `number` of the store as it is now; ends the one under way, if there is one.
+    /// Starts snapshot `number` of the store's current state, aborting any snapshot in progress.
     pub fn snapshot_begin(&mut self, number: u64, style: Style, now: u64) {
         self.snapshot_end();
         let budget =
@@ -121,14 +121,14 @@ impl Store {
         self.refresh_observed();
     }
 
-    /// Leaves out all but these slots of the snapshot that has just begun.
+    /// Restricts a newly started snapshot to `slots`.
     pub fn snapshot_only(&mut self, slots: Arc<SlotSet>) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.only = Some(slots);
         }
     }
 
-    /// Makes the snapshot that has just begun consist of commands. Each step yields whole ones.
+    /// Makes a newly started snapshot emit commands instead of RDB records. Each step yields complete commands.
     pub fn snapshot_as_commands(&mut self) {
         self.snapshot.iter_mut().for_each(|snapshot| snapshot.queue.use_commands());
     }
@@ -138,8 +138,7 @@ impl Store {
         self.snapshot.as_ref().map_or(0, |it| it.queue.bytes() + it.notes.former_bytes() + it.notes.bitmap_bytes())
     }
 
-    /// Goes on with the snapshot for about `budget` bytes, and adds what was written to `out`: records, each piece with
-    /// the databases they are in.
+    /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of records selects its database.
     pub fn snapshot_step(&mut self, budget: usize, out: &mut Vec<u8>) -> Step {
         let Some(mut snapshot) = self.snapshot.take() else { return Progress::Lost.into() };
         let step = snapshot.step(self, budget.max(LEAST), out);
@@ -167,7 +166,7 @@ impl Store {
         }
     }
 
-    /// Ends a snapshot that keeps deleted data from being freed; false: there is none.
+    /// Aborts the snapshot if it retains flushed data. Returns whether it did.
     pub fn snapshot_give_way(&mut self) -> bool {
         let keeps = self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.emptied.kept.is_empty());
         if keeps {
@@ -176,7 +175,7 @@ impl Store {
         keeps
     }
 
-    /// Leaves the tables of database `db` to be freed, when the snapshot has what it needs of them.
+    /// Queues the tables of database `db` to be freed once the snapshot no longer needs them.
     pub(super) fn doom_database(&mut self, db: Db, doomed: Doomed) {
         let left = match &mut self.snapshot {
             Some(snapshot) => snapshot.emptied_database(db, doomed),
@@ -185,7 +184,7 @@ impl Store {
         left.into_iter().for_each(|doomed| self.lazy_free.doom(doomed));
     }
 
-    /// The same for the tables of a slot.
+    /// Like `doom_database`, for the tables of one slot.
     pub(super) fn doom_slot(&mut self, db: Db, slot: usize, doomed: Doomed) {
         let left = match &mut self.snapshot {
             Some(snapshot) => snapshot.emptied_slot(db, slot, doomed),
@@ -194,21 +193,21 @@ impl Store {
         left.into_iter().for_each(|doomed| self.lazy_free.doom(doomed));
     }
 
-    /// Notes that two databases have changed places.
+    /// Records that two databases were swapped.
     pub(super) fn snapshot_swap(&mut self, a: Db, b: Db) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.emptied.swap(a, b);
         }
     }
 
-    /// Notes that database `db` has lost its list of volatile keys.
+    /// Records that the expiry index of `db` was dropped.
     pub(super) fn snapshot_unlist(&mut self, db: Db) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.emptied.unlist(db);
         }
     }
 
-    /// Returns whether a snapshot is under way.
+    /// Returns whether a snapshot is in progress.
     pub fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -220,12 +219,12 @@ impl Store {
         (snapshot.queue.charged_bytes() + snapshot.notes.former_bytes()).saturating_sub(freed)
     }
 
-    /// Returns that budget.
+    /// Returns the bytes of old data that the snapshot may retain before writers have to wait.
     pub fn snapshot_budget(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.budget)
     }
 
-    /// Takes note whether writes are to be told to anybody.
+    /// Recomputes whether a snapshot, WATCH or tracking must be notified of writes.
     pub(super) fn refresh_observed(&mut self) {
         self.observed = self.snapshot.is_some() || !self.watches.is_empty() || self.tracking.is_active();
     }
@@ -256,18 +255,18 @@ impl Snapshot {
         Step { progress, keys: self.queue.take_key_count(), is_open: self.queue.is_in_record() }
     }
 
-    /// Returns whether nothing that is in this slot now is to be written.
+    /// Returns whether the snapshot needs none of the slot's current keys.
     fn is_passed(&self, db: Db, slot: usize) -> bool {
         (db, slot) < (self.db, self.slot) || self.emptied.is_younger(db, slot) || self.leaves_out(slot)
     }
 
-    /// Returns whether it is not of this slot.
+    /// Returns whether the slot is excluded from the snapshot.
     fn leaves_out(&self, slot: usize) -> bool {
         let has = |slots: &Arc<SlotSet>| Slot::new(slot as u16).is_some_and(|slot| slots.has(slot));
         self.only.as_ref().is_some_and(|slots| !has(slots))
     }
 
-    /// Keeps the tables of database `db`, which was emptied; returns them if nothing of them is to be written.
+    /// Retains the tables of the flushed database `db`, or returns them if the snapshot does not need them.
     fn emptied_database(&mut self, db: Db, doomed: Doomed) -> Option<Doomed> {
         let db = self.emptied.original(db);
         if db < self.db || self.emptied.is_younger_database(db) {
@@ -278,7 +277,7 @@ impl Snapshot {
         None
     }
 
-    /// The same for the tables of a slot.
+    /// Like `emptied_database`, for the tables of one slot.
     fn emptied_slot(&mut self, db: Db, slot: usize, doomed: Doomed) -> Option<Doomed> {
         let db = self.emptied.original(db);
 
@@ -289,7 +288,7 @@ impl Snapshot {
         None
     }
 
-    /// Writes what was kept until the budget is spent or a large value comes; true: all.
+    /// Writes the retained tables until the budget is spent or a large value is queued. Returns true when all are written.
     fn write_kept(&mut self, store: &Store, spent: &mut usize, budget: usize) -> bool {
         while let Some(mut kept) = self.emptied.kept.pop() {
             loop {
@@ -309,7 +308,7 @@ impl Snapshot {
         true
     }
 
-    /// Walks on until the budget is spent or a large value comes; true: to the end.
+    /// Continues the walk until the budget is spent or a large value is queued. Returns true when it is complete.
     fn walk(&mut self, store: &Store, spent: &mut usize, budget: usize) -> bool {
         if !self.write_kept(store, spent, budget) {
             return false;
@@ -337,18 +336,18 @@ impl Snapshot {
         !self.queue.has_large()
     }
 
-    /// Leaves the slot, and all before another one.
+    /// Advances the walk to the start of a slot.
     fn go_to(&mut self, (db, slot): (Db, usize)) {
         (self.db, self.slot, self.share, self.line) = (db, slot, 0, 0);
     }
 
-    /// Writes keys of the slot until the budget is spent or a large value comes; true: there are no more.
+    /// Writes the current slot's keys until the budget is spent or a large value is queued. Returns true when the slot is done.
     fn walk_slot(&mut self, store: &Store, spent: &mut usize, budget: usize) -> bool {
         let database = &store.databases[self.emptied.current(self.db).index()];
         self.visited.clear();
         for (share, table) in database.slot_tables(self.slot, self.share) {
             if (share, table.generation()) != (self.share, self.generation) {
-                // It is another table, or entries have moved. Those that were written are noted as done.
+                // A different table, or its entries have moved. Entries that were already written are marked as done.
                 (self.share, self.line, self.generation) = (share, 0, table.generation());
             }
             for line in self.line..table.lines() {

@@ -1,33 +1,33 @@
-//! The table of a slot with very many keys, in parts: so that no insert or delete rebuilds more than one of them.
+//! Splits the table of a very large slot into parts, to bound the rebuild work of an insert or delete.
 //!
 //! ```text
 //! shares (bits 32..48 of the hash)   0 ------- 0x4000 - 0x6000 - 0x8000 --------------- 0xffff
 //! parts, each a SlotTable            |    0    |   1    |   2    |          3            |
 //! ```
 //!
-//! A part that is full is divided in the middle of its shares; two halves that have become small are joined again. So
-//! a part always has 2^n shares, from a multiple of 2^n on, and what was in a part stays within its shares: that is
-//! what SCAN's cursors and snapshots rely on. A part that begins where an earlier one did has a later generation.
+//! A full part is split at the midpoint of its share range, and two halves that have become small are merged. A part therefore
+//! always covers an aligned range of 2^n shares, and its entries stay within that range. SCAN cursors and snapshots rely on this.
+//! A part has a later generation than any earlier part with the same start.
 //!
-//! Parts are full at different sizes, so that they are not all divided at the same time: as the slot grows, one is
-//! divided about every [`FULL`] inserts. Owned by the data core.
+//! Parts have different capacities, so that they do not all split at once: a growing slot splits one about every [`FULL`]
+//! inserts. Owned by the data core.
 
 use crate::data::store::cells::arena::Arena;
 use crate::data::store::table::{FULL, Place, SlotTable};
 
-/// Two halves of a part that together have fewer entries than this are joined. Less than any part has when divided.
+/// Sibling parts with fewer entries than this in total are merged. It is below the size at which any part splits.
 const FEW: usize = FULL / 4;
 
 /// One more than the last share.
 const SHARES: u32 = 1 << 16;
 
-/// Returns which part of the hashes this one belongs to. Neither the tag nor the home within a table depends on it.
+/// Returns the hash bits that select a part. They are independent of the tag and the home line.
 #[inline]
 pub fn share(hash: u64) -> u16 {
     (hash >> 32) as u16
 }
 
-/// See the module's description. Never without a part, but for the default, which is for free places of a slab.
+/// The tables of a split slot, ordered by share. Only the default value, used for vacant slab entries, is empty.
 #[derive(Default)]
 pub struct Parts {
     /// The first share of each, ascending; the first is 0.
@@ -36,12 +36,12 @@ pub struct Parts {
 }
 
 impl Parts {
-    /// `table` as the only part.
+    /// Creates a split table with `table` as its only part.
     pub fn of(table: SlotTable) -> Parts {
         Parts { starts: vec![0], tables: vec![table] }
     }
 
-    /// The part that has `hash`, or would have it.
+    /// Returns the part that covers `hash`.
     pub fn part(&self, hash: u64) -> &SlotTable {
         &self.tables[self.index(share(hash))]
     }
@@ -52,13 +52,13 @@ impl Parts {
         &mut self.tables[index]
     }
 
-    /// All parts from the one with `share` on, each with its first share.
+    /// Iterates over the parts, each with its first share, starting at the part that covers `share`.
     pub fn from(&self, share: u16) -> impl Iterator<Item = (u16, SlotTable)> {
         let parts = self.starts.iter().copied().zip(self.tables.iter().copied());
         parts.skip(self.index(share))
     }
 
-    /// An empty table that comes after all of them.
+    /// Returns an empty table with a later generation than every part.
     pub fn successor(&self) -> SlotTable {
         let mut table = SlotTable::default();
         self.tables.iter().for_each(|part| table.follow(part));
@@ -66,7 +66,7 @@ impl Parts {
         table
     }
 
-    /// The tables, to be changed where they are.
+    /// Returns the tables, mutably.
     pub fn tables_mut(&mut self) -> &mut [SlotTable] {
         &mut self.tables
     }
@@ -76,7 +76,7 @@ impl Parts {
         self.tables
     }
 
-    /// Adds an entry that none of them has.
+    /// Inserts an entry, which must not be present.
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
         let part = self.index(share(hash));
         if self.tables[part].len() >= most(self.starts[part]) {
@@ -86,7 +86,7 @@ impl Parts {
         self.tables[part].insert(arena, hash, handle, rehash);
     }
 
-    /// Takes the entry at `place` with `hash` out.
+    /// Removes the entry with `hash` at `place`.
     pub fn remove(&mut self, arena: &mut Arena, hash: u64, place: Place, rehash: impl Fn(&[u8], u32) -> u64) {
         let part = self.index(share(hash));
         self.tables[part].remove(arena, hash, place, &rehash);
@@ -97,7 +97,7 @@ impl Parts {
         }
     }
 
-    /// The one table that has all `len` entries, if they are so few that one will do.
+    /// Returns a single table with all `len` entries, if the slot no longer needs to be split.
     pub fn whole(&self, len: usize) -> Option<SlotTable> {
         match self.tables.as_slice() {
             [table] => (len < FEW).then_some(*table),
@@ -115,7 +115,7 @@ impl Parts {
         self.starts.get(part + 1).map_or(SHARES, |&start| u32::from(start)) - u32::from(self.starts[part])
     }
 
-    /// The part that was divided from this one, or that this one was divided from, if it is in one piece.
+    /// Returns a part's sibling, unless the sibling has been split further.
     fn other_half(&self, part: usize) -> Option<usize> {
         let width = self.width(part);
         let is_second = u32::from(self.starts[part]) & width != 0;
@@ -127,7 +127,7 @@ impl Parts {
     fn divide(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
         let width = self.width(part);
         if width == 1 {
-            // Nothing tells its entries apart: it grows as a whole.
+            // All entries have the same share, so the part grows instead.
             return;
         }
         let middle = (u32::from(self.starts[part]) + width / 2) as u16;
@@ -143,7 +143,7 @@ impl Parts {
         self.tables.insert(part + 1, second);
     }
 
-    /// Joins a part with the one behind it.
+    /// Merges a part with the next one.
     #[cold]
     fn join(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
         let mut entries = Vec::with_capacity(FEW);
@@ -156,7 +156,7 @@ impl Parts {
     }
 }
 
-/// Returns how many entries fill a part that begins here: between a half and all of what a table can have, evenly spread.
+/// Returns the capacity of the part that begins at `start`. Capacities are spread evenly between `FULL / 2` and `FULL`.
 fn most(start: u16) -> usize {
     FULL - ((FULL / 2 * start.reverse_bits() as usize) >> 16)
 }
@@ -171,13 +171,13 @@ mod tests {
 
     const SLOT: usize = 5;
 
-    /// How much the hashes of made-up handles are alike.
+    /// How much the hashes of the synthetic handles collide.
     #[derive(Clone, Copy, Debug)]
     enum Alike {
         Not,
-        /// They have all shares but one in common.
+        /// They fall into only two shares.
         Mostly,
-        /// Only tags tell them apart.
+        /// They all have the same share.
         InTheirShare,
     }
 
@@ -190,7 +190,7 @@ mod tests {
         }
     }
 
-    /// A database of one slot beside what should be in it. Handles name no entries: they are their own keys.
+    /// A single-slot database and its reference model. Handles serve as keys and refer to no entries.
     struct Checked {
         arena: Arena,
         database: Database,
@@ -272,7 +272,7 @@ mod tests {
             let parts = checked.parts().len();
             assert!(parts <= before + 1, "one insert divides one part");
             if parts > before {
-                // Divisions that come at once after another.
+                // Count splits in close succession.
                 runs = if handle - last < 5 { runs + 1 } else { 0 };
                 assert!(runs < 8, "{runs} at {handle}");
                 (before, last) = (parts, handle);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn any_entry_of_a_divided_slot_is_drawn() {
+    fn random_reaches_every_entry_of_split_slot() {
         let mut checked = Checked::new(Alike::Not);
         let keys = 2 * FULL as u32;
         (1..=keys).for_each(|handle| checked.set(handle, true));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_out_is_everything_and_what_follows_is_newer() {
+    fn take_tables_returns_all_and_advances_generation() {
         let mut checked = Checked::new(Alike::Not);
         (1..=4 * FULL as u32).for_each(|handle| checked.set(handle, true));
         let newest = checked.parts().iter().map(|(_, table)| table.generation()).max();

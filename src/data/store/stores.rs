@@ -1,4 +1,4 @@
-//! The stores a core can reach: its own, and now and then those of other cores that were lent to it.
+//! The stores that a core can access: its own, and those of the shards that it has locked.
 
 use super::{Removed, Store};
 use crate::base::ids::{CoreId, Db};
@@ -6,13 +6,13 @@ use crate::data::key::Key;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 
-/// One core's own store and those lent to it. Lending is how commands that concern the whole node run on one core.
+/// The stores that a core holds. Locking a shard moves its store here, so that a multi-shard command runs on one core.
 pub struct Stores {
     home: CoreId,
     owners: OwnerMap,
-    /// By core.
+    /// Indexed by the owning core.
     here: Vec<Option<Box<Store>>>,
-    /// How many of them are other cores'.
+    /// The number of stores held that belong to other cores.
     lent: usize,
     /// Whether this core's own store is in a [`Withdrawn`].
     is_home_withdrawn: bool,
@@ -31,19 +31,19 @@ impl Withdrawn {
 }
 
 impl Stores {
-    /// The stores of core `home` among `cores` cores: its own.
+    /// Creates the set for core `home` out of `cores`, holding only its own store.
     pub fn new(home: CoreId, owners: OwnerMap, cores: usize, store: Store) -> Stores {
         let mut here: Vec<_> = (0..cores).map(|_| None).collect();
         here[home.index()] = Some(Box::new(store));
         Stores { home, owners, here, lent: 0, is_home_withdrawn: false }
     }
 
-    /// The store of a process that has one core.
+    /// Creates the set for a single-core process.
     pub fn single(store: Store) -> Stores {
         Stores::new(CoreId(0), OwnerMap::even(1), 1, store)
     }
 
-    /// Returns whose stores these are.
+    /// Returns the core that holds these stores.
     pub fn home_core(&self) -> CoreId {
         self.home
     }
@@ -53,7 +53,7 @@ impl Stores {
         &self.owners
     }
 
-    /// Goes by other owners from now on, who may be more.
+    /// Replaces the slot ownership map, which may add cores.
     pub fn set_owners(&mut self, owners: OwnerMap) {
         self.here.resize_with(owners.cores().count(), || None);
         self.owners = owners;
@@ -62,14 +62,14 @@ impl Stores {
     /// The store that holds `slot`.
     ///
     /// # Panics
-    /// When it isn't here: routing sent a command to the wrong core, or the store is lent to another.
+    /// If this core does not hold it: the command was misrouted, or another core has locked the shard.
     #[inline(always)]
     pub fn of(&mut self, slot: Slot) -> &mut Store {
         let core = if self.lent == 0 { self.home } else { self.owners.of(slot) };
         self.at(core).expect(ELSEWHERE)
     }
 
-    /// The same, to look at.
+    /// Like `of`, but returns a shared reference.
     pub fn see(&self, slot: Slot) -> &Store {
         let core = if self.lent == 0 { self.home } else { self.owners.of(slot) };
         self.here[core.index()].as_deref().expect(ELSEWHERE)
@@ -80,7 +80,7 @@ impl Stores {
         self.here[self.owners.of(slot).index()].is_some()
     }
 
-    /// Brings the entries of `keys` nearer, whose stores are here.
+    /// Prefetches the entries of `keys`, whose stores this core must hold.
     pub fn prefetch(&self, db: Db, keys: &[Key<'_>]) {
         if self.lent == 0 {
             return self.home().prefetch(keys.iter().map(|key| (db, *key)));
@@ -102,7 +102,7 @@ impl Stores {
         self.here[self.home.index()].as_deref().expect(ELSEWHERE)
     }
 
-    /// The same, to change.
+    /// Like `home`, but returns a mutable reference.
     #[inline(always)]
     pub fn home_mut(&mut self) -> &mut Store {
         self.at(self.home).expect(ELSEWHERE)
@@ -120,14 +120,14 @@ impl Stores {
         stores.filter_map(|(core, store)| Some((CoreId(core as u8), store.as_deref_mut()?)))
     }
 
-    /// Gives a store away: the own one to a core that borrows it, or a borrowed one back. `None`: it isn't here.
+    /// Removes a store, to grant a lock on this core's shard or to release another shard. Returns `None` if it is not held.
     pub fn take(&mut self, core: CoreId) -> Option<Box<Store>> {
         let store = self.here[core.index()].take()?;
         self.lent -= usize::from(core != self.home);
         Some(store)
     }
 
-    /// Takes a store: the own one back, or another core's as a loan.
+    /// Adds a store: this core's own after an unlock, or that of a newly locked shard.
     pub fn put(&mut self, core: CoreId, store: Box<Store>) {
         let before = self.here[core.index()].replace(store);
         debug_assert!(before.is_none(), "each core has one store");
@@ -165,8 +165,7 @@ impl Stores {
         self.lent > 0
     }
 
-    /// Returns whether keys are gone from a store that is here though no command deleted them, or somebody is to be told of
-    /// keys that have changed.
+    /// Returns whether any held store has pending expiries, evictions or tracking invalidations.
     #[inline(always)]
     pub fn has_news(&self) -> bool {
         if self.lent == 0 {
@@ -175,18 +174,18 @@ impl Stores {
         self.here.iter().flatten().any(|store| store.has_news())
     }
 
-    /// Returns whether a store that is here keeps keys past their deadlines.
+    /// Returns whether any held store retains expired keys.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.here.iter().flatten().any(|store| store.policy.keep_expired)
     }
 
-    /// Returns whether somebody is to be told of keys that have changed.
+    /// Returns whether any held store has pending tracking invalidations.
     pub fn has_changes(&self) -> bool {
         self.here.iter().flatten().any(|store| store.has_changes())
     }
 
-    /// Those keys, since last asked.
+    /// Returns the keys that expired or were evicted since the last call.
     pub fn take_removed(&mut self) -> Vec<Removed> {
         self.here.iter_mut().flatten().flat_map(|store| store.take_removed()).collect()
     }
@@ -200,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lent_store_serves_its_slots_until_it_goes_back() {
+    fn locked_shard_is_accessible_until_released() {
         let owners = OwnerMap::even(2);
         let (mut first, _) = store(1);
         first.stats.hits = 1;

@@ -3,26 +3,24 @@
 //! ```text
 //! line (64 bytes, one cache line)
 //!   0..20   ten tags: the upper 16 bits of the entries' hashes
-//!   20..24  bits 0..10: which places are taken; bits 16..24: how many entries went past this line (255: many)
+//!   20..24  bits 0..10: occupancy bitmap; bits 16..24: overflow count (saturates at 255)
 //!   24..64  ten handles
 //! ```
 //!
-//! A table is a row of lines in the [arena](crate::data::store::cells::arena). An entry belongs into the line its hash
-//! names, its home; if that is full, into the next one with room, and each line it passes counts that. A search that
-//! meets a line nobody went past is over. In tables of up to [`TAGGED`] lines the home follows from the tag, so growing
-//! such a table reads no entry. Tables grow by an eighth at a time, because being dense matters and copying a few lines
-//! is cheap. What would be larger is divided into several tables ([`parts`](crate::data::store::split_table)), unless
-//! hashes are too much alike.
+//! A table is an array of lines in the [arena](crate::data::store::cells::arena). An entry's hash selects its *home* line. If
+//! that is full, the entry goes into the next line with room, and increments the overflow count of each line that it skips. A
+//! lookup stops at a line whose count is zero. In tables of up to [`TAGGED`] lines, the tag determines the home line, so growing
+//! reads no entries. Tables grow by an eighth, because density matters and copying a few lines is cheap. Larger tables are split
+//! ([`split_table`](crate::data::store::split_table)), unless hash collisions prevent it.
 //!
-//! Entries stay where they are until the table is rebuilt, to grow or to shrink, which changes its generation: that
-//! is what SCAN's cursors rely on. An insertion may move all lines together, out of a sparse run.
-//! Owned by the data core.
+//! Entries keep their positions until a resize rebuilds the table and changes its generation. SCAN cursors rely on this. An
+//! insertion may move all lines together, out of a sparse run. Owned by the data core.
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
 use wide::{CmpEq, i16x16};
 
-/// What a table takes for each of its entries, about.
+/// Approximate table overhead per entry, in bytes.
 pub const BYTES_AN_ENTRY: usize = 8;
 /// Entries in a line.
 pub const PLACES: usize = 10;
@@ -33,27 +31,28 @@ const HANDLES: usize = 24;
 const META: usize = 20;
 const TAKEN: u32 = (1 << PLACES) - 1;
 const PAST_SHIFT: u32 = 16;
-/// A count of entries that went past that is no longer exact.
+/// The value at which an overflow count saturates.
 const MANY: u32 = 255;
 
-/// Lines in a run, and the most lines whose home is told by the tag alone: 8 bits of the tag are left to tell entries apart.
+/// Lines per run, and the largest table in which the tag alone selects the home line. This leaves 8 tag bits to distinguish
+/// entries.
 pub const TAGGED: usize = RUN / LINE;
 
-/// Entries that fill a table of as many lines. One that would have more is divided: see
-/// [`parts`](crate::data::store::split_table). (Sooner in tests, so that small models are divided.)
+/// The capacity of a table of `TAGGED` lines, beyond which it is [split](crate::data::store::split_table). Lower in tests, so
+/// that small models split too.
 pub const FULL: usize = if cfg!(test) { 200 } else { capacity(TAGGED) };
 
-/// The fewest lines of a table that leaves a sparse run. Tables outgrow their cells at different times, and a few late ones
-/// would keep the runs of all.
+/// The minimum lines of a table that is moved out of a sparse run. Tables outgrow their cells at different times, and a few
+/// stragglers would otherwise pin all the runs.
 const COMPACTED: usize = 4;
 
-/// How many lines ahead of the one that is moved the entries are prefetched, when moving reads them.
+/// The prefetch distance, in lines, when entries are read for rehashing.
 const AHEAD: usize = 3;
 
 const _: () = assert!(META + 4 == HANDLES && HANDLES + 4 * PLACES == LINE && 2 * PLACES <= META);
 const _: () = assert!(LINE.is_multiple_of(GRANULE));
 
-/// See the module's description. Without lines it takes nothing from the arena.
+/// An open-addressing hash table of entry handles. An empty table uses no arena memory.
 #[derive(Clone, Copy, Default)]
 pub struct SlotTable {
     /// The first line.
@@ -94,7 +93,7 @@ impl SlotTable {
         self.len as usize
     }
 
-    /// Returns how many lines.
+    /// Returns the number of lines.
     pub fn lines(&self) -> usize {
         self.lines as usize
     }
@@ -104,7 +103,7 @@ impl SlotTable {
         self.generation
     }
 
-    /// The entry with `hash` that `is` says yes to.
+    /// Finds the entry with `hash` that satisfies `is`.
     #[inline(always)]
     pub fn find(&self, memory: &[u8], hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<(Place, u32)> {
         let lines = self.all(memory);
@@ -129,7 +128,7 @@ impl SlotTable {
         None
     }
 
-    /// Brings the home line of `hash` nearer, and returns it without having read it.
+    /// Prefetches the home line of `hash`, and returns it without reading it.
     #[inline(always)]
     pub fn probe<'m>(&self, memory: &'m [u8], hash: u64) -> Option<Probe<'m>> {
         let line = memory.as_chunks().0.get(self.first() + home(hash, self.lines()))?;
@@ -137,7 +136,7 @@ impl SlotTable {
         Some(Probe { line, tag: tag(hash) })
     }
 
-    /// Adds an entry that is not in the table. `rehash` tells the hash of any entry.
+    /// Inserts an entry, which must not be present. `rehash` computes the hash of an existing entry.
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
         if self.len() >= capacity(self.lines()) {
             self.rebuild(arena, self.lines() + (self.lines() / 8).max(1), rehash);
@@ -148,7 +147,7 @@ impl SlotTable {
         self.len += 1;
     }
 
-    /// Takes the entry at `place` with `hash` out of the table.
+    /// Removes the entry with `hash` at `place`.
     pub fn remove(&mut self, arena: &mut Arena, hash: u64, place: Place, rehash: impl Fn(&[u8], u32) -> u64) {
         let target = place.line as usize - self.first();
         let lines = self.all_mut(arena.memory_mut());
@@ -170,14 +169,14 @@ impl SlotTable {
         }
     }
 
-    /// Writes another handle over that at `place`, of an entry with the same hash.
+    /// Replaces the handle at `place`. The new entry must have the same hash.
     #[inline]
     pub fn replace(memory: &mut [u8], place: Place, handle: u32) {
         let at = place.line as usize * LINE + HANDLES + 4 * place.index as usize;
         memory[at..at + 4].copy_from_slice(&handle.to_le_bytes());
     }
 
-    /// Moves the lines to another arena as they are: each entry keeps its place, and its old handle until that is replaced.
+    /// Moves the lines unchanged to another arena. Entries keep their positions; the caller must replace their handles.
     pub fn move_lines(&mut self, from: &mut Arena, to: &mut Arena) {
         let old = *self;
         self.at = match self.lines() {
@@ -212,7 +211,7 @@ impl SlotTable {
         })
     }
 
-    /// Forgets all entries and gives the lines back.
+    /// Empties the table and frees its lines, but not its entries.
     pub fn clear(&mut self, arena: &mut Arena) {
         let lines = self.detach();
         release(arena, lines.at, lines.lines());
@@ -229,7 +228,7 @@ impl SlotTable {
         self.clear(arena);
     }
 
-    /// Gives an empty table these entries, each with its hash.
+    /// Fills an empty table from (hash, handle) pairs.
     pub fn fill(&mut self, arena: &mut Arena, entries: impl ExactSizeIterator<Item = (u64, u32)>) {
         if entries.len() > 0 {
             self.len = entries.len() as u32;
@@ -240,23 +239,23 @@ impl SlotTable {
         }
     }
 
-    /// Returns what stands for a slot's table that was divided: it has `len` entries, but no lines; its parts have number `at`.
+    /// Returns the placeholder for a split table with `len` entries. It has no lines; `at` is the slab index of its parts.
     pub fn divided(at: u32, len: usize) -> SlotTable {
         SlotTable { at, lines: 0, len: len as u32, generation: 0 }
     }
 
-    /// The number of its parts, if this stands for a table that was divided.
+    /// Returns the slab index of the parts, if this is the placeholder for a split table.
     #[inline]
     pub fn parts(&self) -> Option<u32> {
         (self.lines == 0 && self.len > 0).then_some(self.at)
     }
 
-    /// Makes sure that the generation comes after that of `other`, too.
+    /// Raises the generation to at least that of `other`.
     pub fn follow(&mut self, other: &SlotTable) {
         self.generation = self.generation.max(other.generation);
     }
 
-    /// Leaves an empty table; the old one, with its lines, is what is returned.
+    /// Returns the table, leaving an empty one with the next generation in its place.
     pub fn detach(&mut self) -> SlotTable {
         let empty = SlotTable { generation: self.generation.wrapping_add(1), ..SlotTable::default() };
         std::mem::replace(self, empty)
@@ -295,7 +294,7 @@ impl SlotTable {
         &mut memory.as_chunks_mut().0[self.first()..self.first() + self.lines()]
     }
 
-    /// Moves all entries to a row of at least `lines` lines.
+    /// Moves all entries to a new array of at least `lines` lines.
     #[cold]
     fn rebuild(&mut self, arena: &mut Arena, lines: usize, rehash: impl Fn(&[u8], u32) -> u64) {
         let (at, lines) = reserve(arena, lines);
@@ -330,15 +329,15 @@ impl SlotTable {
     }
 }
 
-/// Returns how many entries `lines` lines hold before there must be more of them: 85 %, where most are still in their home.
+/// Returns the capacity of `lines` lines. At a load factor of 85%, most entries are still in their home line.
 const fn capacity(lines: usize) -> usize {
     if lines == 1 { PLACES } else { lines * 17 / 2 }
 }
 
-/// At least `lines` lines of memory: where, and how many it is.
+/// Allocates at least `lines` lines. Returns their handle and the actual count.
 fn reserve(arena: &mut Arena, lines: usize) -> (u32, usize) {
     if lines > TAGGED {
-        // By a quarter: of a table this large every entry must be read again.
+        // Grow by a quarter in total, because rebuilding a table this large reads every entry.
         let runs = (lines + lines / 8).div_ceil(TAGGED);
         return (arena.allocate_runs(runs), runs * TAGGED);
     }
@@ -380,13 +379,13 @@ fn tag(hash: u64) -> u16 {
     (hash >> 48) as u16
 }
 
-/// The line `hash` belongs into.
+/// Returns the home line of `hash`.
 #[inline(always)]
 fn home(hash: u64, lines: usize) -> usize {
     if lines <= TAGGED {
         (tag(hash) as usize * lines) >> 16
     } else {
-        // The lower half: the tag must still tell apart the entries of a line.
+        // Use the low 32 bits, so that the tag still distinguishes the entries of a line.
         (((hash & 0xffff_ffff) * lines as u64) >> 32) as usize
     }
 }
@@ -409,7 +408,7 @@ fn set_meta(line: &mut Line, meta: u32) {
 #[inline(always)]
 fn handle_at(line: &Line, index: u32) -> u32 {
     let (handles, _) = line[HANDLES..].as_chunks();
-    // Held down so that the compiler sees that it is inside the line.
+    // Clamped so that the compiler can omit the bounds check.
     u32::from_le_bytes(handles[(index as usize).min(PLACES - 1)])
 }
 
@@ -423,7 +422,7 @@ fn u32_at(line: &Line, at: usize) -> u32 {
     u32::from_le_bytes([line[at], line[at + 1], line[at + 2], line[at + 3]])
 }
 
-/// Returns the places of `line` whose tag is `tag`, as bits; taken or not.
+/// Returns a bitmask of the positions in `line` whose tag is `tag`, including vacant ones.
 #[inline(always)]
 fn matching(line: &Line, tag: u16) -> u32 {
     let tags = i16x16::new(std::array::from_fn(|index| tag_at(line, index as u32) as i16));
@@ -446,7 +445,7 @@ mod tests {
         table.find(arena.memory(), hash(handle, same), |candidate| candidate == handle)
     }
 
-    /// Made-up handles name no entries, so that a large table must not prefetch them beyond the memory: they are small.
+    /// Checks `steps` against a set. The synthetic handles must be small, so that prefetching them stays within the arena.
     fn check(steps: &[(bool, u32)], same: bool) {
         let (mut arena, mut table, mut model) = (Arena::new(), SlotTable::default(), HashSet::new());
         for &(add, handle) in steps {

@@ -1,6 +1,6 @@
-//! Giving a slot to another core's store. Nobody can tell: deadlines, access clocks, watches, readers and SCAN's cursors stay.
+//! Moves a slot to another core's store, preserving TTLs, access clocks, watches, tracking and SCAN cursors.
 //!
-//! Collections, long strings and long keys change hands where they are. Cells and table lines are copied, since the slots of a
+//! Collections, long strings and long keys change owner without a copy. Cells and table lines are copied, because the slots of a
 //! store share its arena.
 
 use super::Store;
@@ -12,11 +12,11 @@ use crate::base::prefetch::prefetch;
 use crate::data::types::value::Value;
 use crate::slot::Slot;
 
-/// How many entries ahead of the one that moves are fetched.
+/// The prefetch distance, in entries.
 const AHEAD: usize = 8;
 
 impl Store {
-    /// Returns whether slots may leave or come now.
+    /// Returns whether slots can move into or out of this store now.
     pub fn can_transfer(&self) -> bool {
         self.snapshot.is_none() && self.hidden.is_none() && !self.has_ready()
     }
@@ -26,7 +26,7 @@ impl Store {
         self.databases.iter().map(|database| database.slot_len(slot.index())).sum()
     }
 
-    /// Gives the keys of a slot, and who has read them, to a store that has none of them.
+    /// Moves a slot's keys and tracking entries to `to`, where the slot must be empty.
     pub fn give_slot(&mut self, slot: Slot, to: &mut Store) {
         for db in Db::all(self.databases()) {
             if self.slot_len(db, slot) == 0 {
@@ -50,7 +50,7 @@ impl Store {
         to.refresh_observed();
     }
 
-    /// Gives the versions of watched keys to a store that has got their slots.
+    /// Moves the versions of watched keys to the store that received their slots.
     pub fn give_watches(&mut self, to: &mut Store, has_got: impl Fn(Slot) -> bool) {
         self.watches.give(&mut to.watches, |key| has_got(Slot::of_key(key)));
         self.refresh_observed();

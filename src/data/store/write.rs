@@ -1,4 +1,4 @@
-//! Writing whole values: set, remove, move, and deadlines.
+//! Whole-value writes: set, remove, move, and TTL changes.
 
 use super::entry::{self, HEADER, Header, LONG_KEY, LONGEST_KEY, NUMBER, OUTSIDE, RAW, VOLATILE, VOLATILE_PART};
 use super::lookup::key_at;
@@ -11,13 +11,13 @@ use crate::data::store::interest::tracking::Cause;
 use crate::data::types::value::{Kind, Object};
 use std::sync::Arc;
 
-/// A value lifted out of its key, with what belongs to it.
+/// A value detached from its key, with its metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DetachedValue {
     content: TakenContent,
     flags: u64,
     clock: u32,
-    /// When it dies, in Unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     pub deadline: Option<u64>,
 }
 
@@ -27,22 +27,22 @@ enum TakenContent {
     Object(Object),
 }
 
-/// A value on its way in.
+/// A value to be stored.
 pub(super) enum Content<'v> {
     /// A string that fits into a cell.
     Bytes(&'v [u8]),
     Object(Object),
 }
 
-/// Returns whether a value of this length is kept in its entry. Room for a deadline is always counted, so that getting one
-/// never moves a value out.
+/// Returns whether a value of this length is stored inline. Space for a TTL is always counted, so that setting one never forces
+/// the value out of the cell.
 pub(super) fn fits(key: &[u8], value: usize) -> bool {
     let key = if key.len() > LONGEST_KEY { NUMBER } else { key.len() };
     HEADER + VOLATILE_PART + key + value <= arena::LARGEST_ENTRY
 }
 
 impl Store {
-    /// Makes `key` the string `value`, whatever it was.
+    /// Sets `key` to the string `value`, replacing any existing value.
     #[inline]
     pub fn set_string(&mut self, db: Db, key: &Key<'_>, value: &[u8], deadline: Deadline, now: u64) -> Handle {
         self.written(db, key);
@@ -60,7 +60,7 @@ impl Store {
         self.store(db, key, found, content, 0, deadline, now)
     }
 
-    /// Gives the string at `key`, whose entry was just found, another value. Keeps its deadline.
+    /// Replaces the string at `key`, whose `entry` was just looked up. Keeps the TTL.
     #[inline]
     pub fn replace_string(&mut self, db: Db, key: &Key<'_>, entry: Handle, value: &[u8], now: u64) {
         self.assert_live(entry);
@@ -69,7 +69,7 @@ impl Store {
         }
     }
 
-    /// Does as [`set_string`](Self::set_string); a large value is kept as it is, without a copy.
+    /// Like [`set_string`](Self::set_string), but stores a large value without copying it.
     pub fn set_string_owned(&mut self, db: Db, key: &Key<'_>, value: Vec<u8>, deadline: Deadline, now: u64) -> Handle {
         if fits(key.bytes, value.len()) {
             return self.set_string(db, key, &value, deadline, now);
@@ -77,19 +77,19 @@ impl Store {
         self.set_object(db, key, Object::string(value), deadline, now)
     }
 
-    /// Makes `key` hold `object`, whatever it was.
+    /// Sets `key` to `object`, replacing any existing value.
     pub fn set_object(&mut self, db: Db, key: &Key<'_>, object: Object, deadline: Deadline, now: u64) -> Handle {
         self.written(db, key);
         let found = self.locate(db, key);
         self.store(db, key, found, Content::Object(object), 0, deadline, now)
     }
 
-    /// Frees a part of a value that was taken out of it, later if it is large.
+    /// Frees a detached part of a value, lazily if it is large.
     pub fn free_later(&mut self, object: Object) {
         self.lazy_free.free_later(object);
     }
 
-    /// Sets or clears the deadline of `key`; false: no such key.
+    /// Sets or clears the expiry time of `key`. Returns false if the key does not exist.
     pub fn set_deadline(&mut self, db: Db, key: &Key<'_>, deadline: Option<u64>, now: u64) -> bool {
         let Some((place, handle)) = self.locate_live(db, key, now) else { return false };
         if self.observed {
@@ -104,10 +104,10 @@ impl Store {
         true
     }
 
-    /// Deletes `key`; false: no such key. A large value is freed by [`reclaim`](Store::reclaim).
+    /// Deletes `key` and returns whether it existed. A large value is freed by [`reclaim`](Store::reclaim).
     pub fn remove(&mut self, db: Db, key: &Key<'_>, now: u64) -> bool {
         let was_live = self.locate_live(db, key, now).is_some();
-        // A key past its deadline that is kept is deleted too: that is its primary's word.
+        // Also delete a retained expired key: on a replica, the deletion comes from the primary.
         if let Some((place, handle)) = self.locate(db, key) {
             if was_live {
                 self.written(db, key);
@@ -119,7 +119,7 @@ impl Store {
         was_live
     }
 
-    /// Lifts the value of `key` out, and deletes the key.
+    /// Deletes `key` and returns its value.
     pub fn take(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<DetachedValue> {
         let (place, handle) = self.locate_live(db, key, now)?;
         self.written(db, key);
@@ -135,7 +135,7 @@ impl Store {
         Some(taken)
     }
 
-    /// A copy of an entry's value with its deadline and access clock.
+    /// Returns a copy of an entry's value with its expiry time and access clock.
     pub fn copy_of(&self, handle: Handle) -> DetachedValue {
         let (memory, header) = (self.arena.memory(), self.header(handle));
         let content = match self.outside(handle) {
@@ -151,7 +151,7 @@ impl Store {
         DetachedValue { content, flags, clock: header.clock(), deadline: self.deadline(handle) }
     }
 
-    /// Gives `key` a value that was taken, whatever it was before.
+    /// Sets `key` to a detached value, replacing any existing value.
     pub fn put(&mut self, db: Db, key: &Key<'_>, taken: DetachedValue, now: u64) -> Handle {
         self.written(db, key);
         let found = self.locate(db, key);
@@ -162,7 +162,7 @@ impl Store {
                 short = bytes;
                 Content::Bytes(&short)
             }
-            // A longer key than it had leaves less room beside it, and the other way round.
+            // The new key's length may change whether the value fits inline.
             TakenContent::Bytes(bytes) => Content::Object(Object::string(bytes.into_vec())),
             TakenContent::Object(Object::String(bytes)) if fits(key.bytes, bytes.len()) => {
                 short = Arc::unwrap_or_clone(bytes).into_boxed_slice();
@@ -175,7 +175,7 @@ impl Store {
         handle
     }
 
-    /// Says that `key` is about to be written, to those who watch it and to the snapshot. To be called before the change.
+    /// Notifies WATCH, tracking and the snapshot of a write to `key`. Must precede the change.
     #[inline(always)]
     pub(super) fn written(&mut self, db: Db, key: &Key<'_>) {
         if self.observed {
@@ -184,7 +184,7 @@ impl Store {
         }
     }
 
-    /// The first half of that, where the change itself tells whether it was one.
+    /// Notifies the snapshot before an in-place edit, which may turn out to change nothing.
     #[inline(always)]
     pub(super) fn before_edit(&mut self, db: Db, key: &Key<'_>) {
         if self.observed {
@@ -192,7 +192,7 @@ impl Store {
         }
     }
 
-    /// The second half.
+    /// Notifies WATCH and tracking after an in-place edit has changed the value.
     #[inline(always)]
     pub(super) fn edited(&mut self, db: Db, key: &Key<'_>) {
         if self.observed {
@@ -208,7 +208,7 @@ impl Store {
         }
     }
 
-    /// Overwrites the string in the entry `handle` where it is, if nothing has to move for that.
+    /// Overwrites the string in the entry `handle` in place, if possible. Returns whether it did.
     #[inline(always)]
     fn overwrite(&mut self, handle: u32, value: &[u8], deadline: Deadline, now: u64) -> bool {
         let old = Header::read(self.arena.memory(), handle);
@@ -236,8 +236,8 @@ impl Store {
         true
     }
 
-    /// Makes `key`, that was `found` in the table or not, hold `content`.
-    #[allow(clippy::too_many_arguments)] // One place where all of a write comes together.
+    /// Stores `content` at `key`. `found` is the key's existing entry, if any.
+    #[allow(clippy::too_many_arguments)] // The common path of all whole-value writes.
     pub(super) fn store(
         &mut self,
         db: Db,
@@ -250,8 +250,8 @@ impl Store {
     ) -> Handle {
         let found = match found {
             Some((_, handle)) if !self.is_live(handle, now) => {
-                // What is past its deadline leaves nothing to the new value. If it is kept, it is still there, and on
-                // replicas too, which would build on it: a command can be under way when a pause begins.
+                // The new value must not build on an expired one. A retained key still exists on replicas, so record its expiry
+                // for them. This happens when a command is in flight as a pause begins.
                 self.locate_live(db, key, now);
                 self.locate(db, key).inspect(|_| self.record(db, key.bytes.into(), false)).map(|found| (found, true))
             }
@@ -306,7 +306,7 @@ impl Store {
         self.handle(handle)
     }
 
-    /// Adds an entry for a key that has none; its value, and deadline, are to be written.
+    /// Creates the entry for a new key. The caller writes the value and the expiry time.
     fn create(&mut self, db: Db, key: &Key<'_>, kind: Kind, flags: u64, length: usize, now: u64) -> (u32, Header) {
         let long = key.bytes.len() > LONGEST_KEY;
         let (flags, key_len) = if long { (flags | LONG_KEY, NUMBER) } else { (flags, key.bytes.len()) };
@@ -333,8 +333,8 @@ impl Store {
         (handle, header)
     }
 
-    /// Gives an entry the layout of header `new`, in another cell if need be. Keeps its key, its deadline if it still
-    /// has one, and as much of its value's bytes as there is room for. Returns the new handle.
+    /// Converts an entry to the layout of `new`, moving it to another cell if needed. Keeps the key, the expiry time if `new` has
+    /// one, and as much of the value as fits. Returns the new handle.
     pub(super) fn reshape(&mut self, db: Db, place: Place, handle: u32, old: Header, new: Header) -> u32 {
         if new.key_start() == old.key_start() && new.class() == old.class() {
             new.write(self.arena.memory_mut(), handle);
@@ -369,7 +369,7 @@ impl Store {
 
     pub(super) fn unlink_at(&mut self, db: Db, slot: usize, hash: u64, place: Place, handle: u32) {
         if !self.waits.is_empty() && self.kind(self.handle(handle)) == Kind::Stream {
-            // Those who wait for a stream are told when it is gone, whoever deletes it.
+            // Any deletion of a stream wakes the clients that are blocked on it.
             let key: Box<[u8]> = key_at(self.arena.memory(), &self.long_keys, handle).into();
             self.mark_ready(db, &self.hasher.key(&key));
         }
@@ -391,8 +391,7 @@ impl Store {
         self.discard(Some(db), handle);
     }
 
-    /// Frees an entry that is in no table any more. `listed` is the database whose list of volatile keys has it, if
-    /// it has a deadline.
+    /// Frees an entry that is no longer in a table. `listed` is the database whose expiry index lists it, if it has a TTL.
     pub(super) fn discard(&mut self, listed: Option<Db>, handle: u32) {
         let header = Header::read(self.arena.memory(), handle);
         if let Some(db) = listed

@@ -7,19 +7,19 @@
 //!            a free cell holds the number of the next free one
 //! ```
 //!
-//! A [`Handle`](crate::data::store::Handle) is a cell's offset in units of 8 bytes, so 32 bits reach 32 GiB. Cells hold
-//! entries and table lines alike, so that what tables outgrow serves entries, and forgetting everything is O(1). Owned
-//! by the data core; everything here is safe code over one byte slice.
+//! A [`Handle`](crate::data::store::Handle) is a cell's offset in units of 8 bytes, so 32 bits address 32 GiB. Cells hold both
+//! entries and table lines, so entries can reuse the memory that tables outgrow, and clearing the store is O(1). The arena is
+//! owned by the data core, and is all safe code over one byte slice.
 //!
-//! Invariants: a run in a class's list has at least one cell to give; a run without live cells is in no list but in
-//! `warm` (its pages may be resident) or `cold` (they are not); handle 0 is never given.
+//! Invariants: a run in a class's list has at least one free cell; an empty run is only in `warm` (its pages may be resident) or
+//! `cold` (they are not); handle 0 is never allocated.
 
 mod evacuation;
 
 use super::free_log::FreeLog;
 use crate::base::pages::{self, Pages};
 
-/// Bytes in a unit of a handle.
+/// The unit of a handle, in bytes.
 pub const GRANULE: usize = 8;
 /// Bytes in a run.
 pub const RUN: usize = 16 * 1024;
@@ -30,31 +30,31 @@ const RUN_GRANULES: u32 = (RUN / GRANULE) as u32;
 /// Sizes up to this have a class every 8 bytes.
 const FINE: usize = 1024;
 const FINE_CLASSES: usize = FINE / GRANULE;
-/// Above, a class for each way to share a run out fairly: into 15 cells, 14 ... down to 1.
+/// Larger sizes have one class for each even division of a run, from 15 cells down to 1.
 const COARSE_CLASSES: usize = 15;
 const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
-/// Empty runs kept resident for whoever needs one next, at least; otherwise 1/128 of those in use.
+/// Empty runs kept resident for reuse: this many, or 1/128 of those in use if that is more.
 const KEEP_WARM: usize = 8;
 /// How far above the frontier pages may stay resident.
 const KEEP_ABOVE: usize = 256 << 10;
-/// How much memory is fetched at once at the frontier.
+/// Bytes prefaulted at a time at the frontier.
 const POPULATED_AHEAD: usize = 4 * RUN;
-/// How much one step of [`Arena::trim`] gives back at most.
+/// The maximum bytes that one step of [`Arena::trim`] releases.
 const TRIM_STEP: usize = 256 << 10;
 const NONE: u32 = u32::MAX;
 const NO_CELL: u16 = u16::MAX;
 /// The class of a run in `cold`.
 const COLD: u16 = u16::MAX;
 
-/// The address space asked for, and the least that will do.
+/// The preferred and the minimum size of the address space.
 const MOST: usize = GRANULE << 32;
 const LEAST: usize = 16 << 20;
-/// Address space that is kept from ordinary writes: more than one command can fill, or a quarter if there is less.
+/// Address space withheld from ordinary writes: more than one command can fill. Capped at a quarter of the capacity.
 const RESERVE: usize = 2 << 30;
 
 const _: () = assert!(LARGEST_ENTRY <= RUN / 8 && RUN_GRANULES < NO_CELL as u32);
 
-/// A cell size's number.
+/// The index of a size class.
 pub type Class = usize;
 
 /// The class of the smallest cell with room for `bytes`, 1..=RUN.
@@ -72,7 +72,7 @@ fn coarse_class(bytes: usize) -> Class {
     class
 }
 
-/// Whole cache lines, so that a table's lines can live in such cells.
+/// Returns the cell size for `cells` cells per run, rounded down to whole cache lines so that table lines stay aligned.
 fn size_of_share(cells: usize) -> usize {
     (RUN / cells) & !63
 }
@@ -87,22 +87,22 @@ fn cells_per_run(class: Class) -> u32 {
     (RUN / cell_size(class)) as u32
 }
 
-/// What is known of a run.
+/// A run's metadata.
 #[derive(Clone, Copy)]
 struct Run {
-    /// Neighbours in the list of its class's runs with room.
+    /// Links in its class's list of runs with free cells.
     previous: u32,
     next: u32,
-    /// Cells handed out.
+    /// The number of allocated cells.
     live: u16,
-    /// First of the chain of freed cells: its granule in the run.
+    /// The head of the free list, as a granule offset in the run.
     free: u16,
-    /// Granule of the first cell that was never handed out.
+    /// The granule offset of the first cell that was never allocated.
     fresh: u16,
     class: u16,
 }
 
-/// See the module's description.
+/// A size-class allocator over one reserved mapping.
 pub struct Arena {
     pages: Pages,
     /// The size to which the mapping can grow, as far as is known.
@@ -110,7 +110,7 @@ pub struct Arena {
     /// More than 1 where pages are larger than runs.
     runs_per_page: usize,
     runs: Vec<Run>,
-    /// For each class, the first of its runs with room.
+    /// For each class, the first run with a free cell.
     rooms: [u32; CLASSES],
     /// For each class, the free cells in those runs.
     spare: [u32; CLASSES],
@@ -118,7 +118,7 @@ pub struct Arena {
     cold: Vec<u32>,
     /// Bytes in live cells.
     live: usize,
-    /// The pages from here on were never written since they were last given back.
+    /// Pages from this offset on have not been written since they were last released.
     touched: usize,
     free_log: FreeLog,
 }
@@ -127,7 +127,7 @@ impl Arena {
     /// Reserves all address space at once, or grows on demand where that is limited.
     ///
     /// # Panics
-    /// When the system refuses even the least: nothing could be stored.
+    /// If the OS refuses even the minimum reservation.
     pub fn new() -> Arena {
         Arena::within(if pages::address_space_is_limited() { LEAST } else { MOST }, MOST)
     }
@@ -135,7 +135,7 @@ impl Arena {
     fn within(initial: usize, capacity: usize) -> Arena {
         let pages =
             Pages::reserve(initial, LEAST.min(initial)).expect("the system refuses to reserve memory for the data");
-        // Room for all runs there can be: pages that are not written cost nothing, and growing would copy megabytes.
+        // Reserve for the maximum number of runs: untouched pages cost nothing, and growing would copy megabytes.
         let mut runs = Vec::new();
         let _ = runs.try_reserve_exact(pages.len() / RUN);
         let mut arena = Arena {
@@ -161,7 +161,7 @@ impl Arena {
         &self.pages
     }
 
-    /// All of the memory, to write.
+    /// Returns the whole mapping, mutably.
     #[inline(always)]
     pub fn memory_mut(&mut self) -> &mut [u8] {
         &mut self.pages
@@ -178,21 +178,21 @@ impl Arena {
         self.live
     }
 
-    /// Returns whether the address space is used up but for a reserve that one command can't exhaust.
+    /// Returns whether only the reserve remains, which a single command cannot exhaust.
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
         self.room() < RESERVE.min(self.capacity / 4)
     }
 
-    /// Bytes that can still be handed out before the address space is used up, at least.
+    /// Returns a lower bound of the bytes that can still be allocated.
     fn room(&self) -> usize {
         self.capacity - (self.runs.len() - self.warm.len() - self.cold.len()) * RUN
     }
 
-    /// A cell of `class`; what it holds is unspecified.
+    /// Allocates a cell of `class`, with unspecified contents.
     ///
     /// # Panics
-    /// When the address space is used up, as other programs do when memory ends.
+    /// If the address space is exhausted.
     #[inline]
     pub fn allocate(&mut self, class: Class) -> u32 {
         let mut number = self.rooms[class];
@@ -221,7 +221,7 @@ impl Arena {
         first + u32::from(cell)
     }
 
-    /// Takes back the cell `handle` of `class`.
+    /// Frees the cell `handle` of `class`.
     #[inline]
     pub fn free(&mut self, handle: u32, class: Class) {
         self.free_log.record(handle);
@@ -247,7 +247,7 @@ impl Arena {
         }
     }
 
-    /// Moves a cell to the run that is being filled, if a quarter of its own run is unused. Returns where it is then.
+    /// Moves a cell to the run that is being filled, if a quarter of its own run is unused. Returns its current handle.
     #[inline]
     pub fn compact(&mut self, handle: u32) -> u32 {
         let number = handle / RUN_GRANULES;
@@ -260,7 +260,7 @@ impl Arena {
         self.relocate(handle)
     }
 
-    /// `count` runs in a row, for what is larger than one. Looks through all empty runs, so it is not for every day.
+    /// Allocates `count` contiguous runs. This scans all empty runs, so it must stay off the hot path.
     pub fn allocate_runs(&mut self, count: usize) -> u32 {
         self.live += count * RUN;
         let mut empty: Vec<u32> = self.warm.iter().chain(&self.cold).copied().collect();
@@ -283,14 +283,14 @@ impl Arena {
         first * RUN_GRANULES
     }
 
-    /// Takes back the `count` runs that start at `handle`.
+    /// Frees the `count` runs that start at `handle`.
     pub fn free_runs(&mut self, handle: u32, count: usize) {
         self.live -= count * RUN;
         let first = handle / RUN_GRANULES;
         self.warm.extend(first..first + count as u32);
     }
 
-    /// Forgets every cell at once. The memory stays resident until [`trim`](Arena::trim) gives it back.
+    /// Frees all cells at once. The memory stays resident until [`trim`](Arena::trim) releases it.
     pub fn clear(&mut self) {
         self.free_log.record_all();
         self.touched = self.resident_end();
@@ -300,11 +300,11 @@ impl Arena {
         self.warm.clear();
         self.cold.clear();
         self.live = 0;
-        // Run 0 is never given: a table marks an empty place with handle 0.
+        // Run 0 is reserved, so that handle 0 is never allocated.
         self.extend();
     }
 
-    /// Gives a little of the memory that is not needed back to the system: true if there is more of it.
+    /// Releases a bounded amount of unused memory to the OS. Returns whether more may remain.
     pub fn trim(&mut self) -> bool {
         let page = self.runs_per_page * RUN;
         let keep = (self.runs.len() * RUN + KEEP_ABOVE).next_multiple_of(page);
@@ -329,12 +329,12 @@ impl Arena {
         true
     }
 
-    /// Returns what the bookkeeping itself takes.
+    /// Returns the size of the arena's metadata, in bytes.
     pub fn overhead(&self) -> usize {
         self.runs.len() * size_of::<Run>() + (self.warm.capacity() + self.cold.capacity()) * size_of::<u32>()
     }
 
-    /// Makes an empty run one of `class` and lists it.
+    /// Assigns an empty run to `class` and adds it to that class's list.
     #[cold]
     fn open_run(&mut self, class: Class) -> u32 {
         let number = self.warm.pop().unwrap_or_else(|| self.take_cold_run());
@@ -345,7 +345,7 @@ impl Arena {
         number
     }
 
-    /// Returns an empty run that has no memory yet, after giving it some.
+    /// Prefaults and returns a cold or new run.
     fn take_cold_run(&mut self) -> u32 {
         let reused = self.cold.pop();
         let number = reused.unwrap_or_else(|| self.extend());
@@ -411,7 +411,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_arena_says_that_it_is_nearly_full_while_a_quarter_is_left() {
+    fn nearly_full_with_a_quarter_left() {
         let mut arena = Arena::within(8 * RUN, 64 * RUN);
         let mut handles = Vec::new();
         while !arena.is_nearly_full() {
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn clearing_forgets_all_and_trimming_gives_the_pages_back() {
+    fn clear_and_trim_release_pages() {
         let mut arena = Arena::new();
         let rounds = if cfg!(miri) { 8 } else { 1000 };
         for _ in 0..rounds {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_in_a_row_come_back_as_single_ones() {
+    fn contiguous_runs_are_reused() {
         let mut arena = Arena::new();
         let handle = arena.allocate_runs(5);
         arena.free_runs(handle, 5);

@@ -1,4 +1,4 @@
-//! The memory of a store: cells of fixed sizes in an arena ([`arena`]), and numbered places ([`slab`]). [`free_log`] detects stale handles.
+//! A store's allocators: fixed-size cells ([`arena`]) and indexed values ([`slab`]). [`free_log`] detects stale handles.
 
 pub(crate) mod arena;
 pub(crate) mod free_log;

@@ -1,9 +1,9 @@
-//! Things too large for a cell, each with a number that stays the same while it lives.
+//! Storage for values that are too large for a cell, addressed by a stable index.
 
 use crate::base::chunks::{CHUNK, Chunks};
 use std::collections::BTreeMap;
 
-/// Places. One that is free holds the default, which is to have no memory of its own.
+/// A slab allocator. Vacant entries hold the default value, which must not allocate.
 pub struct Slab<T> {
     places: Chunks<T>,
     /// The non-zero words of a bitmap of the vacant entries. The lowest is reused first, so that the slab can shrink.
@@ -18,12 +18,12 @@ impl<T: Default> Default for Slab<T> {
 }
 
 impl<T: Default> Slab<T> {
-    /// An empty one, without memory.
+    /// Creates an empty slab without allocating.
     pub const fn new() -> Slab<T> {
         Slab { places: Chunks::new(), free: BTreeMap::new(), vacant: 0 }
     }
 
-    /// Keeps `thing`; returns its number.
+    /// Inserts a value and returns its index.
     pub fn insert(&mut self, thing: T) -> u32 {
         let Some(mut word) = self.free.first_entry() else { return self.append(thing) };
         let number = word.key() * u64::BITS + word.get().trailing_zeros();
@@ -43,10 +43,10 @@ impl<T: Default> Slab<T> {
         number as u32
     }
 
-    /// Takes out what has `number`.
+    /// Removes and returns the value at `number`.
     ///
     /// # Panics
-    /// When there never was such a number, as do the next two: numbers come from entries, which would be corrupt.
+    /// If `number` is out of bounds, as do `get` and `get_mut`. Indexes come from store entries, so this indicates corruption.
     pub fn remove(&mut self, number: u32) -> T {
         let (word, bit) = (self.free.entry(number / u64::BITS).or_default(), 1 << (number % u64::BITS));
         debug_assert!(*word & bit == 0, "nothing has number {number}");
@@ -64,7 +64,7 @@ impl<T: Default> Slab<T> {
         self.insert(value)
     }
 
-    /// Drops up to a chunk of vacant entries from the end. Returns whether it was that many.
+    /// Drops up to a chunk of vacant entries from the end. Returns whether it dropped a full chunk.
     pub fn trim(&mut self) -> bool {
         for _ in 0..CHUNK {
             let Some(mut word) = self.free.last_entry() else { return false };
@@ -87,35 +87,35 @@ impl<T: Default> Slab<T> {
         self.vacant * size_of::<T>()
     }
 
-    /// Returns what has `number`.
+    /// Returns the value at `number`.
     #[inline]
     pub fn get(&self, number: u32) -> &T {
         &self.places[number as usize]
     }
 
-    /// Returns what has `number`, to change.
+    /// Returns the value at `number`, mutably.
     #[inline]
     pub fn get_mut(&mut self, number: u32) -> &mut T {
         &mut self.places[number as usize]
     }
 
-    /// Takes the last place off, whatever it holds. For a slab that is being dismantled: free places are forgotten.
+    /// Removes the last entry, vacant or not. Only for tearing down a slab, because it invalidates the free bitmap.
     pub fn pop(&mut self) -> Option<T> {
         self.free.pop_last();
         self.places.pop()
     }
 
-    /// Returns how many places there are, free ones too.
+    /// Returns the number of entries, including vacant ones.
     pub fn places(&self) -> usize {
         self.places.len()
     }
 
-    /// Returns whether no place is left.
+    /// Returns whether there are no entries, not even vacant ones.
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    /// Bytes of the places themselves.
+    /// Returns the bytes of the entries, excluding their heap allocations.
     pub fn overhead(&self) -> usize {
         self.places.bytes()
     }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_kept_in_chunks_and_none_is_left_when_all_were_taken_off() {
+    fn grows_in_chunks_and_pops_to_empty() {
         let mut slab = Slab::new();
         let count = 3 * CHUNK as u32 + 5;
         (0..count).for_each(|number| assert_eq!(slab.insert(number), number));

@@ -1,5 +1,4 @@
-//! Keys that somebody wants to hear of: commands that wait for them ([`waits`]), WATCH ([`watch`]), and clients that
-//! have read them ([`tracking`]).
+//! Observers of keys: blocked commands ([`waits`]), WATCH ([`watch`]) and client tracking ([`tracking`]).
 
 pub(crate) mod tracking;
 pub(crate) mod waits;

@@ -1,8 +1,8 @@
-//! Which clients have read which keys, for client-side caching: they are told when such a key changes, once.
+//! The tracking table for client-side caching. A client that has read a key gets one invalidation when the key changes.
 //!
-//! The table belongs to the store, so it is where the keys are, also when the store is lent. A key stands for itself in
-//! every database, as in Redis. A background sweep removes the clients that have disconnected.
-//! Who wants to hear of every key that begins with some prefix is not known here, only the prefixes are.
+//! The table is part of the store, so it moves with the keys under a shard lock. As in Redis, keys are tracked by name,
+//! regardless of database. A background sweep removes disconnected clients. For broadcast mode, the store knows only the
+//! prefixes, not their subscribers.
 
 use crate::base::heap::rounded;
 use crate::data::origin::Origin;
@@ -10,10 +10,10 @@ use crate::slot::Slot;
 use indexmap::IndexMap;
 use std::sync::Arc;
 
-/// What keys begin with that somebody wants to hear of.
+/// The key prefixes tracked in broadcast mode.
 pub type Prefixes = Arc<[Box<[u8]>]>;
 
-/// Keys of a table that is no longer needed which are freed in one step.
+/// Keys freed per step from a discarded table.
 const FREED: usize = 1000;
 
 /// Approximate number of entries that one step of the sweep checks.
@@ -25,17 +25,17 @@ fn entry_bytes(key: &[u8], readers: &Vec<Origin>) -> usize {
     TABLE_ENTRY + rounded(key.len()) + readers.capacity() * size_of::<Origin>()
 }
 
-/// For each key who has read it, ascending.
+/// Maps each key to the sorted list of clients that have read it.
 type Readers = IndexMap<Box<[u8]>, Vec<Origin>>;
 
-/// The table of one store, and what has changed of late.
+/// A store's tracking table and pending invalidations.
 #[derive(Default)]
 pub struct Tracking {
-    /// By slot, since a slot can go to another store. None is empty.
+    /// Grouped by slot, because a slot can move to another store. No inner map is empty.
     readers: IndexMap<Slot, Readers>,
     /// Keys in the table.
     keys: usize,
-    /// Clients in the table, each as often as it is there.
+    /// The number of (key, client) pairs.
     items: usize,
     /// The sum of [`entry_bytes`].
     bytes: usize,
@@ -47,7 +47,7 @@ pub struct Tracking {
     old: Vec<Readers>,
 }
 
-/// What clients have to be told.
+/// Pending invalidations.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Keys, in order.
@@ -56,41 +56,41 @@ pub struct Changes {
     pub all: bool,
 }
 
-/// A key that is not what it was.
+/// The invalidation of one key.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Change {
     /// The key.
     pub key: Arc<[u8]>,
-    /// Who has read it since it changed last.
+    /// The clients that have read it since its last change.
     pub readers: Vec<Origin>,
-    /// Why they are told.
+    /// The reason for the invalidation.
     pub cause: Cause,
 }
 
-/// Why clients are told of a key.
+/// The reason why a key is invalidated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// A command changed it.
     Written,
     /// It expired, or was evicted.
     Gone,
-    /// There is no room to remember who has read it.
+    /// It was evicted from the full tracking table.
     Forgotten,
 }
 
 impl Tracking {
-    /// Returns whether anybody wants to hear of any key.
+    /// Returns whether any key or prefix is tracked.
     pub fn is_active(&self) -> bool {
         !self.readers.is_empty() || !self.prefixes.is_empty()
     }
 
-    /// Returns whether there is something to tell.
+    /// Returns whether invalidations are pending.
     #[inline(always)]
     pub fn has_changes(&self) -> bool {
         self.changes.all || !self.changes.keys.is_empty()
     }
 
-    /// Returns how many keys are in the table, and how many clients, each as often as it is there.
+    /// Returns the number of keys and of (key, client) pairs.
     pub fn counts(&self) -> (usize, usize) {
         (self.keys, self.items)
     }
@@ -160,7 +160,7 @@ impl Tracking {
         (before - self.items) * 10 > seen
     }
 
-    /// Gives the readers of a slot to a table that has none of them.
+    /// Moves a slot's readers to `to`, which must have none for that slot.
     pub fn give_slot(&mut self, slot: Slot, to: &mut Tracking) {
         let Some(table) = self.readers.swap_remove(&slot) else { return };
         let items: usize = table.values().map(Vec::len).sum();
@@ -171,7 +171,7 @@ impl Tracking {
         to.readers.insert(slot, table);
     }
 
-    /// Notes that a key changes. What it is remembered for is over with that.
+    /// Queues an invalidation for `key` and stops tracking it.
     pub fn changed(&mut self, key: &[u8], cause: Cause) {
         let heard = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
         let readers = self.forget(key).unwrap_or_default();
@@ -180,7 +180,7 @@ impl Tracking {
         }
     }
 
-    /// Notes that every key may have changed.
+    /// Invalidates all keys.
     pub fn all_changed(&mut self) {
         (self.keys, self.items, self.bytes) = (0, 0, 0);
         self.changes.keys.clear();
@@ -188,7 +188,7 @@ impl Tracking {
         self.old.extend(std::mem::take(&mut self.readers).into_values());
     }
 
-    /// Frees a part of what is no longer needed; false: there is nothing.
+    /// Frees part of the discarded tables. Returns false if there was nothing to free.
     pub fn free_some(&mut self) -> bool {
         let mut left = FREED;
         while let Some(table) = self.old.pop_if(|table| table.len() <= left) {
@@ -199,13 +199,13 @@ impl Tracking {
 }
 
 impl crate::data::store::Store {
-    /// Remembers that a client has read `key`, and is to be told when it changes.
+    /// Records that a tracking client has read `key`.
     pub fn remember_reader(&mut self, key: &[u8], reader: Origin) {
         self.tracking.remember(key, reader);
         self.refresh_observed();
     }
 
-    /// Takes note of what keys begin with that anybody wants to hear of.
+    /// Sets the prefixes tracked in broadcast mode.
     pub fn set_heard_prefixes(&mut self, prefixes: &Prefixes) {
         self.tracking.prefixes = prefixes.clone();
         self.refresh_observed();
@@ -228,7 +228,7 @@ impl crate::data::store::Store {
         has_more
     }
 
-    /// Forgets who has read some keys, drawn by lot, and has their readers told.
+    /// Evicts up to `keys` random keys from the tracking table and invalidates them.
     pub fn forget_readers(&mut self, keys: usize) {
         for _ in 0..keys.min(self.tracking.keys) {
             let table = &self.tracking.readers[self.random.index(self.tracking.readers.len())];
@@ -240,13 +240,13 @@ impl crate::data::store::Store {
         self.refresh_observed();
     }
 
-    /// Returns whether there is something to tell to those who have read keys.
+    /// Returns whether tracking invalidations are pending.
     #[inline(always)]
     pub fn has_changes(&self) -> bool {
         self.tracking.has_changes()
     }
 
-    /// Returns what is to be told to those who have read keys, since last asked.
+    /// Takes the pending invalidations.
     pub fn take_changes(&mut self) -> Changes {
         let changes = std::mem::take(&mut self.tracking.changes);
         self.refresh_observed();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_read_a_key_hear_of_its_next_change_only() {
+    fn readers_are_invalidated_once() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         for who in [2, 1, 2] {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_heard_of_by_prefix() {
+    fn prefixes_select_invalidations() {
         let (mut store, hasher) = store(1);
         store.set_heard_prefixes(&Arc::from([Box::from(&b"a:"[..])]));
         for key in ["a:1", "b:1", "a:2"] {
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_is_one_change_and_the_table_goes_step_by_step() {
+    fn flush_invalidates_once_and_frees_incrementally() {
         let (mut store, _) = store(1);
         (0..5000_u32).for_each(|key| store.remember_reader(&key.to_le_bytes(), reader(1)));
         store.forget_readers(10);

@@ -1,8 +1,8 @@
-//! Who waits for which keys: the queues behind BLPOP and its kin.
+//! Per-key wait queues for blocking commands such as BLPOP.
 //!
-//! A queue belongs to the store that holds its key and travels with it when the store is lent, and so does the list of
-//! keys that are *ready*: whoever holds the store can queue a command or make a key ready, and no wake-up is ever lost
-//! between two cores. The store only keeps count; to run waiting commands is the plane's part ([`blocking`]).
+//! The queues and the list of *ready* keys are part of the store, and move with it under a shard lock. The core that holds the
+//! store can queue a command or mark a key ready, so no wakeup is lost between cores. The store only does the bookkeeping; the
+//! data plane runs the blocked commands ([`blocking`]).
 //!
 //! [`blocking`]: crate::data::plane::cross_core::blocking
 
@@ -32,9 +32,9 @@ pub struct Waits {
     timers: BTreeSet<(u64, Db, Box<[u8]>)>,
 }
 
-/// A key that those who wait for it are to look at.
+/// A key whose waiters should be retried.
 struct Ready {
-    /// When it became ready, among the keys of all stores that are with the same core.
+    /// A logical timestamp that orders the ready keys of all stores held by one core.
     moment: u64,
     db: Db,
     key: Box<[u8]>,
@@ -44,9 +44,9 @@ struct Awaited {
     db: Db,
     hash: u64,
     key: Box<[u8]>,
-    /// Who waits, the first first.
+    /// The waiters, in FIFO order.
     queue: BTreeMap<u64, Arc<Waiter>>,
-    /// How many of them are to run also when the key is gone.
+    /// How many of them are also woken by the key's deletion.
     on_deletion: usize,
     /// How many of them need the stores of several cores.
     multi_core: usize,
@@ -60,12 +60,12 @@ enum State {
     Quiet,
     /// It is in the list of ready keys.
     Ready,
-    /// Its queue stands still until the command at this place, which needs other stores too, was run again.
+    /// Its queue is stalled until the multi-core command at this position has been retried.
     StalledKey(u64),
 }
 
 impl Waits {
-    /// Returns whether nobody waits for anything.
+    /// Returns whether there are no waiters.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
@@ -82,7 +82,7 @@ impl Waits {
         }
     }
 
-    /// Marks what `changed` says of a database.
+    /// Marks all awaited keys ready in the databases that match `changed`.
     pub fn mark_where(&mut self, changed: impl Fn(Db) -> bool) {
         let (keys, ready) = (&mut self.keys, &mut self.ready);
         for awaited in keys.iter_mut().filter(|awaited| changed(awaited.db)) {
@@ -120,7 +120,7 @@ impl Waits {
                 self.timers.remove(&(time, db, key));
             }
         } else if awaited.state == State::StalledKey(place) {
-            // Those behind it had to wait for its turn.
+            // The removed waiter was stalling the rest of the queue.
             awaited.state = State::Ready;
             self.ready.push_back(Ready { moment: self.moment, db: waiter.db, key: key.bytes.into() });
         }
@@ -146,13 +146,13 @@ impl Awaited {
         self.db == db && *self.key == *key.bytes
     }
 
-    /// Notes that it is ready; whether it must be listed for that.
+    /// Marks the key ready. Returns whether it must be added to the ready list.
     fn becomes_ready(&mut self) -> bool {
         let quiet = self.state == State::Quiet;
         if quiet {
             self.state = State::Ready;
         }
-        // A parked one is looked at again in any case.
+        // A parked key is rechecked when it is unparked.
         quiet
     }
 }
@@ -163,7 +163,7 @@ impl Store {
         (self.waits.keys.len(), self.waits.woken_by_deletion)
     }
 
-    /// Notes that those who wait for `key` may find something there now.
+    /// Marks `key` ready, so that its waiters are retried.
     #[inline]
     pub fn mark_ready(&mut self, db: Db, key: &Key<'_>) {
         if !self.waits.is_empty() {
@@ -208,21 +208,21 @@ impl Store {
         !self.waits.ready.is_empty()
     }
 
-    /// Gives what becomes ready from now on this number.
+    /// Sets the logical timestamp for keys that become ready from now on.
     pub fn begin_moment(&mut self, moment: u64) {
         self.waits.moment = moment;
     }
 
-    /// The number of the key that has been ready for longest.
+    /// Returns the logical timestamp of the oldest ready key.
     pub fn first_ready(&self) -> Option<u64> {
         self.waits.ready.front().map(|ready| ready.moment)
     }
 
-    /// The next ready key, with its database.
+    /// Takes the next ready key, with its database.
     pub fn take_ready(&mut self) -> Option<(Db, Box<[u8]>)> {
         loop {
             let Ready { db, key, .. } = self.waits.ready.pop_front()?;
-            // The last who waited may have gone.
+            // The key's last waiter may have been removed.
             if let Some(awaited) = self.waits.find(db, &self.hasher.key(&key)) {
                 awaited.state = State::Quiet;
                 return Some((db, key));
@@ -230,7 +230,7 @@ impl Store {
         }
     }
 
-    /// Puts a command into the queues of those of its keys that are `here`.
+    /// Queues a command on each of its keys for which `here` returns true.
     pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, here: impl Fn(&Key<'_>) -> bool) {
         self.waits.waiters.insert(waiter.id, waiter.clone());
         self.waits.multi_core += usize::from(waiter.is_multi_core());
@@ -246,7 +246,7 @@ impl Store {
         }
     }
 
-    /// Takes a command out of all queues; none: it does not wait here any more.
+    /// Removes a command from all queues. Returns `None` if it is no longer waiting in this store.
     pub fn remove_waiter(&mut self, id: &WaiterId) -> Option<Arc<Waiter>> {
         let waiter = self.waits.waiters.remove(id)?;
         self.waits.multi_core -= usize::from(waiter.is_multi_core());
@@ -275,12 +275,12 @@ impl Store {
         self.waits.multi_core > 0
     }
 
-    /// Returns whether one of them waits for `key`.
+    /// Returns whether a multi-core command waits for `key`.
     pub fn has_multi_core_waiter(&mut self, db: Db, key: &Key<'_>) -> bool {
         self.has_multi_core_waiters() && self.waits.find(db, key).is_some_and(|awaited| awaited.multi_core > 0)
     }
 
-    /// The same for the key in any database.
+    /// Returns whether a multi-core command waits for `key` in any database.
     pub fn has_multi_core_waiter_anywhere(&self, key: &Key<'_>) -> bool {
         let found = |awaited: &Awaited| awaited.multi_core > 0 && *awaited.key == *key.bytes;
         self.has_multi_core_waiters() && self.waits.keys.find(key.hash, found).is_some()
@@ -299,7 +299,7 @@ impl Store {
         queue.map(|(_, waiter)| waiter).filter(move |waiter| exists || waiter.on_deletion)
     }
 
-    /// Lets the queue of `key` stand still until the command at place `at` was run again, or is gone.
+    /// Stalls the queue of `key` until the command at position `at` is retried or removed.
     pub fn park(&mut self, db: Db, key: &Key<'_>, at: u64) {
         if let Some(awaited) = self.waits.find(db, key) {
             awaited.state = State::StalledKey(at);
@@ -311,7 +311,7 @@ impl Store {
         self.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::StalledKey(_)))
     }
 
-    /// Ends what [`park`](Store::park) began: the key is ready again.
+    /// Undoes [`park`](Store::park) and marks the key ready again.
     pub fn unpark(&mut self, db: Db, key: &Key<'_>, place: u64) {
         let Some(awaited) = self.waits.find(db, key).filter(|awaited| awaited.state == State::StalledKey(place)) else {
             return;

@@ -1,8 +1,7 @@
 //! Versions of watched keys, for WATCH.
 //!
-//! A version tells two things: how often the key was written since somebody began to watch it, and whether it is
-//! there. So a key that expires changes for those who saw it alive, without anybody doing anything; and one that had
-//! already expired does not change when it is deleted at last, as in Redis 7.
+//! A version combines the number of writes since the key was first watched with whether the key exists. Expiry therefore changes
+//! the version without a write, while deleting an already expired key does not, as in Redis 7.
 
 use crate::base::heap;
 use crate::base::ids::Db;
@@ -30,13 +29,13 @@ impl crate::data::store::Store {
 }
 
 impl Watches {
-    /// Returns whether nobody watches anything.
+    /// Returns whether no key is watched.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Adds a watcher; returns the writes so far.
+    /// Adds a watcher and returns the key's write count.
     pub fn add(&mut self, db: Db, key: &Key<'_>) -> u64 {
         let hash = key.hash;
         let entry = self.0.entry(hash, |watch| watch.is(db, key), |watch| watch.hash);
@@ -50,7 +49,7 @@ impl Watches {
         watch.writes
     }
 
-    /// Takes one watcher away.
+    /// Removes one watcher.
     pub fn remove(&mut self, db: Db, key: &Key<'_>) {
         if let Ok(mut entry) = self.0.find_entry(key.hash, |watch| watch.is(db, key)) {
             entry.get_mut().watchers -= 1;
@@ -63,14 +62,14 @@ impl Watches {
         }
     }
 
-    /// Gives the keys that `goes` says yes to, with their watchers, to a table that has none of them.
+    /// Moves the watches whose keys match `goes` to `to`, which must not contain them.
     pub fn give(&mut self, to: &mut Watches, goes: impl Fn(&[u8]) -> bool) {
         for watch in self.0.extract_if(|watch| goes(&watch.key)) {
             to.0.insert_unique(watch.hash, watch, |watch| watch.hash);
         }
     }
 
-    /// The writes so far.
+    /// Returns the key's write count.
     pub fn writes(&self, db: Db, key: &Key<'_>) -> u64 {
         self.0.find(key.hash, |watch| watch.is(db, key)).map_or(0, |watch| watch.writes)
     }
@@ -88,7 +87,7 @@ impl Watches {
         self.0.iter_mut().for_each(|watch| watch.writes += 1);
     }
 
-    /// Counts a write to each key that `is_there` in either of two databases that are about to change places.
+    /// Counts a write to each key that exists in either of two databases that are about to be swapped.
     pub fn swapped(&mut self, a: Db, b: Db, is_there: impl Fn(Db, u64, &[u8]) -> bool) {
         for watch in self.0.iter_mut().filter(|watch| watch.db == a || watch.db == b) {
             if is_there(a, watch.hash, &watch.key) || is_there(b, watch.hash, &watch.key) {

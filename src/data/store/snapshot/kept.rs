@@ -1,39 +1,38 @@
-//! What a snapshot has still to write of databases and slots that were emptied meanwhile. Their entries stay where they are
-//! until it has come past them, and are freed then.
+//! Databases and slots that were flushed during a snapshot. Their entries stay in the arena until the snapshot has written them.
 
 use crate::base::ids::Db;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::lazy_free::Doomed;
 use std::collections::BTreeSet;
 
-/// Which databases and slots have only keys that are younger than the snapshot, and what it keeps of the older ones.
+/// The databases and slots flushed since the snapshot began, and their retained tables.
 pub struct Emptied {
-    /// For each database the number that it had when the snapshot began, and the other way round.
+    /// Maps each database's current number to its original number at the start of the snapshot. `current` is the inverse.
     original: Vec<Db>,
     current: Vec<Db>,
-    /// Databases, by their first numbers, and slots that were emptied.
+    /// The flushed databases and slots, by original database number.
     databases: BTreeSet<Db>,
     slots: BTreeSet<(Db, usize)>,
-    /// What is to be written of them.
+    /// Their tables that have yet to be written.
     pub kept: Vec<Kept>,
 }
 
-/// Tables that were taken out of a database.
+/// Tables detached by a flush.
 pub struct Kept {
     doomed: Doomed,
-    /// The database's first number.
+    /// The database's original number.
     pub db: Db,
-    /// The first slot that was not written when they were taken out, and those behind it that have nothing to write.
+    /// The first slot that was unwritten at the flush. `younger` lists slots to skip, because they hold only newer keys.
     first: usize,
     younger: BTreeSet<usize>,
-    /// How far writing has come: table, line, and place in that.
+    /// The write position: table, line and entry within the line.
     table: usize,
     line: usize,
     place: usize,
 }
 
 impl Emptied {
-    /// Of a snapshot that begins, of so many databases.
+    /// Creates the initial state for a store with `databases` databases.
     pub fn new(databases: usize) -> Emptied {
         Emptied {
             original: Db::all(databases).collect(),
@@ -49,22 +48,22 @@ impl Emptied {
         self.original[db.index()]
     }
 
-    /// Returns the number that the database with this first number has now.
+    /// Maps an original database number to the current one.
     pub fn current(&self, original: Db) -> Db {
         self.current[original.index()]
     }
 
-    /// Returns whether all keys of this slot are younger than the snapshot. The database is given by its first number.
+    /// Returns whether all keys in a slot are newer than the snapshot. `db` is an original number.
     pub fn is_younger(&self, db: Db, slot: usize) -> bool {
         self.databases.contains(&db) || self.slots.contains(&(db, slot))
     }
 
-    /// Returns whether all keys of this database are.
+    /// Returns whether all keys in a database are newer than the snapshot.
     pub fn is_younger_database(&self, db: Db) -> bool {
         self.databases.contains(&db)
     }
 
-    /// Notes that two databases have changed places.
+    /// Records that two databases were swapped.
     pub fn swap(&mut self, a: Db, b: Db) {
         self.original.swap(a.index(), b.index());
         self.current[self.original[a.index()].index()] = a;
@@ -72,12 +71,12 @@ impl Emptied {
         self.kept.iter_mut().for_each(|kept| kept.doomed.swap(a, b));
     }
 
-    /// Notes that database `db` has lost its list of volatile keys.
+    /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
         self.kept.iter_mut().for_each(|kept| kept.doomed.unlist(db));
     }
 
-    /// Keeps the tables of database `db`, by its first number, of which all slots before `first` are written.
+    /// Retains the tables of the database with the original number `db`. Slots before `first` are already written.
     pub fn keep_database(&mut self, db: Db, first: usize, doomed: Doomed) {
         let younger = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
         self.databases.insert(db);
@@ -113,13 +112,13 @@ impl Kept {
         slot >= self.first && !self.younger.contains(&slot)
     }
 
-    /// Gives up what was kept, to be freed.
+    /// Returns the retained tables for freeing.
     pub fn release(self) -> Doomed {
         self.doomed
     }
 }
 
-/// The entry with this number in a line.
+/// Returns the nth entry of a line.
 fn entry(table: &SlotTable, memory: &[u8], line: usize, number: usize) -> Option<u32> {
     table.in_line(memory, line).nth(number).map(|(_, handle)| handle)
 }

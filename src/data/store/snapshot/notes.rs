@@ -1,4 +1,4 @@
-//! What a snapshot knows about entries that its walk has not passed yet, by their cells.
+//! A snapshot's state for the entries that its walk has not passed yet, indexed by cell.
 
 use crate::data::rdb::undo::Undo;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Notes {
         self.done[page].get_or_insert_with(|| Box::new([0; WORDS]))[word] ^= mask;
     }
 
-    /// Follows an entry to another cell.
+    /// Updates the state of an entry that has moved to another cell.
     pub fn relocate(&mut self, from: u32, to: u32) {
         self.set_done(to, self.is_done(from));
         if let Some(former) = self.former.remove(&from) {

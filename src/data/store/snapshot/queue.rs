@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// About what one change copies of a frozen collection.
+/// Approximate bytes of a frozen collection that one change copies.
 const COPIED_PIECE: usize = 16 * 1024;
 
 /// A value that is serialized in several steps.
@@ -40,16 +40,16 @@ pub struct Queue {
     as_commands: bool,
     /// The time of the snapshot, in Unix milliseconds.
     now: u64,
-    /// Runs of whole records, each of which selects its database. `selected` is that at the end of the open one.
+    /// Runs of complete records. Each run selects its database; `selected` is the database at the end of `open`.
     sealed: VecDeque<Vec<u8>>,
     sealed_bytes: usize,
     open: Vec<u8>,
     selected: Option<Db>,
     large: VecDeque<Large>,
-    /// The serial numbers of those by cell, and that of the first.
+    /// The sequence numbers of the `large` values, by cell. `first` is the number of the front one.
     numbers: BTreeMap<u32, usize>,
     first: usize,
-    /// The sum of their unshared bytes, and the same with at most `max_charge` for each.
+    /// The total unshared bytes of the `large` values. `charged` is the total with each value capped at `max_charge`.
     unshared: usize,
     charged: usize,
     max_charge: usize,

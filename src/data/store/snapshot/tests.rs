@@ -1,4 +1,4 @@
-//! Tests of snapshots: against the state at their beginning, whatever changes meanwhile.
+//! Tests that a snapshot equals the state at its start, despite concurrent changes.
 
 use super::super::model_tests::store;
 use super::super::{Collection, Deadline, StoreOptions};
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 type Content = BTreeMap<(Db, Vec<u8>), (Object, Option<u64>)>;
 
-/// Returns what is in a store, dead or alive.
+/// Returns a store's contents, including expired keys.
 fn content(store: &Store) -> Content {
     let mut content = Content::new();
     for db in Db::all(store.databases()) {
@@ -32,7 +32,7 @@ fn content(store: &Store) -> Content {
                 Value::List(list) => Object::List(list.clone()),
                 Value::Set(set) => Object::Set(set.clone()),
                 Value::Hash(hash) => Object::Hash(hash.clone()),
-                // What a stream takes, and the form of a sorted set, depend on how they came to be.
+                // A stream's memory usage and a sorted set's encoding depend on their history.
                 Value::Stream(_) | Value::Zset(_) => read_again(store.value(handle)),
             };
             content.insert((db, key.to_vec()), (value, store.deadline(handle)));
@@ -46,7 +46,7 @@ fn read_again(value: Value<'_>) -> Object {
     dump::restore(&dump::dump(value, Style::default()), encoding).unwrap()
 }
 
-/// Returns what the pieces of a snapshot tell; each key once.
+/// Parses a snapshot's output, and asserts that no key occurs twice.
 fn told(pieces: &[u8]) -> Content {
     let mut reader = Reader::new(LIMITS, KeyHasher::new(7), true);
     reader.push(b"REDIS0010");
@@ -112,7 +112,7 @@ fn changes() -> impl Strategy<Value = Vec<Change>> {
     prop::collection::vec(change, 0..if cfg!(miri) { 30 } else { 300 })
 }
 
-/// Small, so that there are large forms of all types.
+/// Low limits, so that every type reaches its large encoding.
 const LIMITS: EncodingLimits = EncodingLimits {
     hash_entries: 4,
     hash_value: 64,
@@ -127,7 +127,7 @@ const LIMITS: EncodingLimits = EncodingLimits {
     stream_idempotency: IdempotencyLimits::DEFAULT,
 };
 
-/// Changes a collection, made of `fresh` if there is none.
+/// Modifies a collection, starting from `fresh` if the key does not exist.
 fn put<C: Collection>(store: &mut Store, key: &Key<'_>, mut fresh: C, mut change: impl FnMut(&mut C)) {
     if store.edit(Db(0), key, 50, |old: &mut C| (change(old), true)) == Ok(None) {
         change(&mut fresh);
@@ -135,7 +135,7 @@ fn put<C: Collection>(store: &mut Store, key: &Key<'_>, mut fresh: C, mut change
     }
 }
 
-/// Puts `member` into the collection with a number, or takes it out.
+/// Adds `member` to collection `number`, or removes it.
 fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u16, is_in: bool) {
     let name = format!("{{tag}}many:{number}").into_bytes();
     let (key, encoding, text) =
@@ -222,7 +222,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 200 }))]
 
     #[test]
-    fn it_is_the_state_at_its_beginning_whatever_changes_meanwhile(
+    fn snapshot_is_point_in_time(
         before in changes(), during in changes(), deadlines in prop::collection::vec(0..400_u16, 0..40),
     ) {
         let (mut store, hasher) = store(2);
@@ -230,7 +230,7 @@ proptest! {
             apply(&mut store, hasher, Db(number as u32 % 2), change, &mut Vec::new());
         }
         for key in deadlines {
-            // Past at the time of the changes: it goes when somebody looks, or later.
+            // Already expired when the changes run, so lazy or active expiry may delete it.
             store.set_string(Db(0), &hasher.key(&name(key)), b"dies", Deadline::At(20), 1);
         }
         let beginning = content(&store);
@@ -249,7 +249,7 @@ proptest! {
         }
         prop_assert_eq!(told(&out), beginning);
         prop_assert_eq!(store.snapshot_step(500, &mut out).progress, Progress::Lost);
-        // All entries are freed one by one, those that were kept for it, too.
+        // Free every entry individually, including those that the snapshot retained.
         store.snapshot_begin(1, Style::default(), 1);
         store.flush(None);
         store.snapshot_end();
@@ -259,7 +259,7 @@ proptest! {
 }
 
 #[test]
-fn a_step_does_about_as_much_as_it_may_even_in_one_large_slot() {
+fn step_respects_budget_in_large_slot() {
     let (mut store, hasher) = store(1);
     for number in 0..3000 {
         store.set_string(Db(0), &hasher.key(format!("{{tag}}{number}").as_bytes()), &[7; 30], Deadline::Clear, 1);
@@ -281,7 +281,7 @@ fn a_step_does_about_as_much_as_it_may_even_in_one_large_slot() {
 }
 
 #[test]
-fn a_large_value_is_written_on_however_much_waits_behind_it() {
+fn large_value_progresses_despite_backlog() {
     let (mut store, hasher) = store(1);
     let name = |number: usize| format!("key {number}").into_bytes();
     store.set_string(Db(0), &hasher.key(b"large"), &vec![7; 300_000], Deadline::Clear, 1);
@@ -298,7 +298,7 @@ fn a_large_value_is_written_on_however_much_waits_behind_it() {
 }
 
 #[test]
-fn what_it_keeps_of_flushed_data_is_freed_behind_it_or_when_there_is_no_room() {
+fn flushed_data_is_freed_on_completion_or_abort() {
     let (mut store, hasher) = store(2);
     for gives_way in [false, true] {
         for number in 0..1000 {
@@ -330,7 +330,7 @@ fn what_it_keeps_of_flushed_data_is_freed_behind_it_or_when_there_is_no_room() {
 }
 
 #[test]
-fn other_data_ends_it_and_watching_goes_on() {
+fn replace_aborts_snapshot_and_keeps_watches() {
     let (mut store, hasher) = store(2);
     let key = hasher.key(b"k");
     let version = store.watch(Db(0), &key, 1);
@@ -342,7 +342,7 @@ fn other_data_ends_it_and_watching_goes_on() {
 }
 
 #[test]
-fn memory_is_counted_right_when_a_string_grows_that_it_has() {
+fn growing_shared_string_is_accounted() {
     let (mut store, hasher) = store(1);
     let key = hasher.key(b"k");
     store.set_string(Db(0), &key, &[7; 5000], Deadline::Clear, 1);

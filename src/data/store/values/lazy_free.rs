@@ -1,6 +1,6 @@
-//! What was deleted and would take long to free: freed a little at a time.
+//! Incremental freeing of deleted data that is too large to free at once.
 //!
-//! Each step is bounded: some hundred entries, or a megabyte given back to the system.
+//! Each step is bounded: it frees a few hundred entries, or releases a megabyte to the OS.
 
 use crate::base::chunks::Chunks;
 use crate::base::ids::Db;
@@ -13,25 +13,25 @@ use crate::data::store::{Slab, Store};
 use crate::data::types::value::Object;
 use std::sync::Arc;
 
-/// A value with more on the heap than this is not freed at once.
+/// A value with more heap bytes than this is freed lazily.
 const LARGE: usize = 64 * 1024;
-/// Nor is a stream of more nodes. Source: Redis's `LAZYFREE_THRESHOLD`.
+/// A stream with more nodes than this is freed lazily. Source: Redis's `LAZYFREE_THRESHOLD`.
 const NODES: usize = 64;
-/// How much of a large vector is given back in one step.
+/// Bytes of a large vector that are released in one step.
 const PIECE: usize = limits::FREED_AT_ONCE;
 /// How many entries or objects are freed in one step.
 const ENTRIES: usize = 256;
 /// How many chunks of a list are freed in one step.
 const CHUNKS: usize = 64;
-/// How many empty tables are passed in one step.
+/// How many empty tables are skipped in one step.
 const TABLES: usize = 4096;
 
-/// See the module's description.
+/// The data that is waiting to be freed.
 #[derive(Default)]
 pub struct LazyFree {
     /// Large objects.
     objects: Vec<Object>,
-    /// What a snapshot had of large values.
+    /// Frozen values released by snapshots.
     frozen: Vec<Frozen>,
     /// Indexes of field TTLs and idempotent IDs of flushed databases.
     names: Vec<Names>,
@@ -42,39 +42,39 @@ pub struct LazyFree {
     /// The slabs of stores that were flushed.
     slabs: Vec<ObjectTable>,
     long_keys: Vec<Slab<Box<[u8]>>>,
-    /// Lists of volatile keys, of databases that were flushed.
+    /// The expiry indexes of flushed databases.
     lists: Vec<Chunks<u32>>,
     /// Tables that have nothing in the arena any more.
     tables: Vec<Vec<SlotTable>>,
 }
 
-/// Tables that were flushed alone, while the arena goes on.
+/// The tables of a flushed slot or database. The arena remains in use, so their entries are freed individually.
 pub struct Doomed {
     tables: Vec<SlotTable>,
-    /// How far it has come: table and line.
+    /// The next table and line to free.
     table: usize,
     line: usize,
-    /// The database in whose list of volatile keys the entries with deadlines still are.
+    /// The database whose expiry index still lists these entries.
     listed: Option<Db>,
 }
 
 impl Doomed {
-    /// `tables` to be freed. `listed`: see there.
+    /// Wraps `tables` for freeing. `listed` is the database whose expiry index still lists their entries.
     pub fn new(tables: Vec<SlotTable>, listed: Option<Db>) -> Doomed {
         Doomed { tables, table: 0, line: 0, listed }
     }
 
-    /// The tables, before any of it was freed.
+    /// Returns the tables. Valid only before freeing starts.
     pub fn tables(&self) -> &[SlotTable] {
         &self.tables
     }
 
-    /// Database `db` has lost its list of volatile keys.
+    /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
         self.listed.take_if(|listed| *listed == db);
     }
 
-    /// Two databases have changed places.
+    /// Records that two databases were swapped.
     pub fn swap(&mut self, a: Db, b: Db) {
         self.listed = self.listed.map(|listed| match listed {
             listed if listed == a => b,
@@ -87,14 +87,14 @@ impl Doomed {
 impl LazyFree {
     /// Frees an object, later if it is large.
     pub fn free_later(&mut self, object: Object) {
-        // What is one step anyway goes at once: the next value gets its memory, in the place of fresh pages.
+        // A string that would take one step is freed now, so that the next value reuses its memory instead of new pages.
         let is_one_step = matches!(object, Object::String(_)) && object.heap_bytes() <= 2 * PIECE;
         if is_large(&object) && !is_one_step {
             self.objects.push(object);
         }
     }
 
-    /// Leaves what a snapshot had of a value to be freed.
+    /// Queues a snapshot's frozen values.
     pub fn free_frozen_later(&mut self, frozen: impl IntoIterator<Item = Frozen>) {
         self.frozen.extend(frozen);
     }
@@ -104,21 +104,21 @@ impl LazyFree {
         self.names.extend(names.map(|names| *names));
     }
 
-    /// Leaves a list of volatile keys to be freed.
+    /// Queues the handle list of an expiry index.
     pub fn free_list_later(&mut self, list: Chunks<u32>) {
         if !list.is_empty() {
             self.lists.push(list);
         }
     }
 
-    /// Leaves tables to be freed that have nothing in the arena.
+    /// Queues tables that no longer own arena memory.
     pub fn free_tables_later(&mut self, tables: Vec<SlotTable>) {
         if !tables.is_empty() {
             self.tables.push(tables);
         }
     }
 
-    /// Takes over what another one was left.
+    /// Takes over the pending work of `other`.
     pub fn inherit(&mut self, other: &mut LazyFree) {
         let LazyFree { objects, frozen, names, freed, doomed, slabs, long_keys, lists, tables } = other;
         debug_assert!(doomed.is_empty(), "entries stay with their arena");
@@ -132,25 +132,25 @@ impl LazyFree {
         self.tables.append(tables);
     }
 
-    /// Leaves the slabs of a flushed store to be freed.
+    /// Queues the slabs of a flushed store.
     pub fn free_slabs_later(&mut self, objects: ObjectTable, long_keys: Slab<Box<[u8]>>) {
         self.slabs.push(objects);
         self.long_keys.push(long_keys);
     }
 
-    /// Leaves tables to be freed, with all their entries.
+    /// Queues tables together with their entries.
     pub fn doom(&mut self, doomed: Doomed) {
         if !doomed.tables.is_empty() {
             self.doomed.push(doomed);
         }
     }
 
-    /// Database `db` has lost its list of volatile keys.
+    /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
         self.doomed.iter_mut().for_each(|doomed| doomed.unlist(db));
     }
 
-    /// Two databases have changed places.
+    /// Records that two databases were swapped.
     pub fn swap(&mut self, a: Db, b: Db) {
         self.doomed.iter_mut().for_each(|doomed| doomed.swap(a, b));
     }
@@ -161,12 +161,12 @@ impl LazyFree {
         !self.doomed.is_empty()
     }
 
-    /// The arena was cleared: nothing of the doomed tables is left in it.
+    /// Records that the arena was cleared, so the queued tables have no entries left to free.
     pub fn forget_doomed(&mut self) {
         self.tables.extend(self.doomed.drain(..).map(|doomed| doomed.tables));
     }
 
-    /// Frees something that is not in the arena; false: there is nothing.
+    /// Frees some memory outside the arena. Returns false if there was nothing to free.
     fn step(&mut self) -> bool {
         if let Some(object) = self.objects.last_mut() {
             if shrink(object) {
@@ -219,7 +219,7 @@ impl LazyFree {
 }
 
 impl Store {
-    /// Frees a little of what was deleted, in at most `steps` steps of well under 200 us each; true: more is left.
+    /// Frees deleted data in at most `steps` steps of well under 200 us each. Returns whether more may remain.
     pub fn reclaim(&mut self, steps: usize) -> bool {
         let mut step = || {
             self.lazy_free.step()
@@ -235,19 +235,18 @@ impl Store {
         has_more
     }
 
-    /// Returns how much waits to be freed (large values, and what flushed stores have left), and how many large values
-    /// were freed since last asked to forget them.
+    /// Returns the number of pending items (large values and flushed data), and of large values freed since the last reset.
     pub fn freed_later(&self) -> (usize, u64) {
         let LazyFree { objects, slabs, doomed, freed, .. } = &self.lazy_free;
         (objects.len() + doomed.len() + slabs.iter().map(ObjectTable::places).sum::<usize>(), *freed)
     }
 
-    /// Forgets how many were.
+    /// Resets the count of lazily freed values.
     pub fn forget_freed(&mut self) {
         self.lazy_free.freed = 0;
     }
 
-    /// Frees some entries of doomed tables; false: there are none.
+    /// Frees some entries of flushed tables. Returns false if there are none.
     fn free_doomed_later(&mut self) -> bool {
         let Some(mut doomed) = self.lazy_free.doomed.pop() else { return false };
         let mut entries = 0;
@@ -284,13 +283,13 @@ fn is_large(object: &Object) -> bool {
     object.heap_bytes() > LARGE || matches!(object, Object::Stream(stream) if stream.node_count() > NODES)
 }
 
-/// Frees a piece of an object; true: so little is left that it can be dropped.
+/// Frees part of an object. Returns true when the rest is small enough to drop.
 fn shrink(object: &mut Object) -> bool {
     match object {
         Object::String(bytes) => {
-            // A snapshot that has it, too, frees it.
+            // If the string is shared, as with a snapshot, its last owner frees it.
             let Some(bytes) = Arc::get_mut(bytes) else { return true };
-            // Shrinking such a large vector gives pages back where it lies, without a copy.
+            // Shrinking a vector this large releases pages in place, without a copy.
             let kept = bytes.capacity().saturating_sub(PIECE);
             bytes.truncate(kept);
             bytes.shrink_to(kept);
@@ -318,7 +317,7 @@ mod tests {
     use crate::data::types::stream::{Id, NodeLimits, Stream};
     use crate::data::types::zset::Zset;
 
-    /// Sets `count` keys in each of two databases, every third with a deadline.
+    /// Sets `count` keys in each of two databases, every third with a TTL.
     fn filled(count: usize) -> (Store, KeyHasher) {
         let (mut store, hasher) = store(2);
         for number in 0..count * 2 {
@@ -330,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn one_flushed_database_is_freed_in_steps_and_the_other_stays() {
+    fn flush_frees_one_database_incrementally() {
         let count = if cfg!(miri) { 20 } else { 5000 };
         let (mut store, hasher) = filled(count);
         let before = store.arena.live();
@@ -354,9 +353,9 @@ mod tests {
     }
 
     #[test]
-    fn flushing_all_counts_at_once_and_is_freed_in_steps() {
+    fn flush_all_resets_usage_and_frees_incrementally() {
         let (mut store, _) = filled(if cfg!(miri) { 20 } else { 2000 });
-        // What waits to be freed piece by piece goes with the rest.
+        // The full flush also covers the entries that the first flush queued.
         store.flush(Some(Db(1)));
         store.flush(None);
         assert_eq!(
@@ -383,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn a_collection_of_any_type_is_freed_in_steps_that_do_not_grow_with_it() {
-        /// No element of these takes more with its part of the structure.
+    fn collections_are_freed_in_bounded_steps() {
+        /// An upper bound of the bytes per element, including overhead.
         const EACH: usize = 256;
         let limits = EncodingLimits::default();
         let encoding = EncodingConfig { limits: &limits, hasher: KeyHasher::new(1) };
@@ -418,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_a_flushed_slot_keep_their_deadlines_apart_from_later_databases() {
+    fn flushed_slot_follows_expiry_index_across_swap() {
         let (mut store, hasher) = store(2);
         let key = hasher.key(b"k");
         store.set_string(Db(0), &key, b"v", Deadline::At(9), 1);

@@ -1,5 +1,4 @@
-//! Values that do not fit beside their key: strings, collections and streams ([`object_table`]), and how they are freed
-//! in small steps ([`lazy_free`]).
+//! Values stored outside their entry's cell ([`object_table`]), and their incremental freeing ([`lazy_free`]).
 
 pub(crate) mod lazy_free;
 pub(crate) mod object_table;

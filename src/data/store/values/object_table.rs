@@ -1,5 +1,5 @@
-//! The values that are too large for a cell, or no strings: a slab for each type, since an entry tells the type of its value.
-//! Millions of small collections are to take no more than they must, and each slab's places are as small as its type.
+//! Storage for collections and for strings that are too large for a cell. An entry records its value's type, so each type has its
+//! own slab with elements of exactly its size. This minimizes the overhead of millions of small collections.
 
 use crate::base::heap::{Defrag, Relocator, shared_bytes};
 use crate::data::store::cells::slab::Slab;
@@ -8,7 +8,7 @@ use crate::data::types::value::{Kind, Object, Value};
 use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
 use std::sync::Arc;
 
-/// See the module's description. A value's number is its own among those of its kind.
+/// One slab per value type. An index is unique only within its type.
 #[derive(Default)]
 pub struct ObjectTable {
     strings: Slab<Option<Arc<Vec<u8>>>>,
@@ -21,17 +21,17 @@ pub struct ObjectTable {
     pub(crate) schemas: Schemas,
 }
 
-/// Which value: that of an entry with [`OUTSIDE`](crate::data::store::entry::OUTSIDE).
+/// The location of the value of an entry with [`OUTSIDE`](crate::data::store::entry::OUTSIDE).
 #[derive(Clone, Copy)]
 pub struct At {
     /// Its kind.
     pub kind: Kind,
-    /// Its number among those.
+    /// Its index in the slab for that kind.
     pub number: u32,
 }
 
 impl ObjectTable {
-    /// Keeps `object`; returns its number.
+    /// Inserts `object` and returns its index.
     pub fn insert(&mut self, object: Object) -> u32 {
         match object {
             Object::String(bytes) => self.strings.insert(Some(bytes)),
@@ -55,7 +55,7 @@ impl ObjectTable {
         }
     }
 
-    /// The same, and its number is free.
+    /// Removes a value and frees its index.
     pub fn remove(&mut self, at: At) -> Object {
         match at.kind {
             Kind::String => Object::String(self.strings.remove(at.number).unwrap_or_default()),
@@ -67,7 +67,7 @@ impl ObjectTable {
         }
     }
 
-    /// A value, to read.
+    /// Returns a reference to a value.
     #[inline]
     pub fn value(&self, at: At) -> Value<'_> {
         match at.kind {
@@ -85,7 +85,7 @@ impl ObjectTable {
         self.strings.get(number).as_ref().expect(THERE)
     }
 
-    /// A long string, to change.
+    /// Returns a long string, mutably.
     pub fn string_mut(&mut self, number: u32) -> &mut Arc<Vec<u8>> {
         self.strings.get_mut(number).as_mut().expect(THERE)
     }
@@ -102,7 +102,7 @@ impl ObjectTable {
         }
     }
 
-    /// Bytes a value has on the heap. O(1).
+    /// Returns a value's heap usage in bytes. O(1).
     pub fn heap_bytes(&self, at: At) -> usize {
         match at.kind {
             Kind::String => shared_bytes(self.string(at.number)),
@@ -154,7 +154,7 @@ impl ObjectTable {
             + self.streams.vacant_bytes()
     }
 
-    /// Bytes of a place for a value of this kind.
+    /// Returns the size of a slab entry for this kind.
     pub fn place_bytes(kind: Kind) -> usize {
         match kind {
             Kind::String | Kind::Stream => size_of::<Option<Arc<Vec<u8>>>>(),
@@ -165,13 +165,13 @@ impl ObjectTable {
         }
     }
 
-    /// Bytes of all places, and of shared fields.
+    /// Returns the bytes of all slabs and shared hash schemas.
     pub fn overhead(&self) -> usize {
         let plain = self.lists.overhead() + self.sets.overhead() + self.zsets.overhead() + self.hashes.overhead();
         plain + self.strings.overhead() + self.streams.overhead() + self.schemas.heap_bytes()
     }
 
-    /// Takes off the last place of some slab, whatever it holds; none: there is no more. For when all are to go.
+    /// Removes the last entry, vacant or not, of any non-empty slab. Only for tearing down the table.
     pub fn pop(&mut self) -> Option<Object> {
         let string = |bytes: Option<Arc<Vec<u8>>>| Object::String(bytes.unwrap_or_default());
         let stream = |stream: Option<Box<Stream>>| Object::Stream(stream.unwrap_or_default());
@@ -183,7 +183,7 @@ impl ObjectTable {
             .or_else(|| self.streams.pop().map(stream))
     }
 
-    /// Returns how many places there are, free ones too.
+    /// Returns the number of slab entries, including vacant ones.
     pub fn places(&self) -> usize {
         let plain = self.lists.places() + self.sets.places() + self.zsets.places() + self.hashes.places();
         plain + self.strings.places() + self.streams.places()
@@ -192,6 +192,6 @@ impl ObjectTable {
 
 const THERE: &str = "an entry's value is there as long as it is";
 
-// Two words for a collection, however small: form, and where it is.
+// Every collection takes two words: its encoding and a pointer.
 const _: () = assert!(size_of::<List>() == 16 && size_of::<Set>() == 16 && size_of::<Zset>() == 16);
 const _: () = assert!(size_of::<Hash>() == 16 && size_of::<Option<Box<Stream>>>() == 8);

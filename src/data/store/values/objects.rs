@@ -11,9 +11,9 @@ use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset:
 pub trait Collection: Sized {
     /// `value`, if it is of this type.
     fn of(value: Value<'_>) -> Option<&Self>;
-    /// The value outside of cells that is there, to change, if it is of this type.
+    /// Returns the value at `at` mutably, if it is of this type.
     fn of_mut(outside: &mut ObjectTable, at: At) -> Option<&mut Self>;
-    /// As a value of a key.
+    /// Converts the collection into a storable object.
     fn into_object(self) -> Object;
     /// Returns the bytes that it has on the heap.
     fn heap_bytes(&self) -> usize;
@@ -68,8 +68,8 @@ impl Store {
         C::of(self.value(handle)).ok_or(OtherType)
     }
 
-    /// Lets `edit` change the collection at `key` in place, and marks it used; `edit` also tells whether it changed
-    /// anything. `None`: there is no such key. An emptied collection is the caller's to remove.
+    /// Runs `edit` on the collection at `key` and updates its access clock. `edit` also returns whether it changed anything.
+    /// Returns `None` if the key does not exist. The caller must remove a collection that becomes empty.
     pub fn edit<C: Collection, R>(
         &mut self,
         db: Db,
@@ -102,7 +102,7 @@ mod tests {
     use crate::data::store::model_tests::store;
 
     #[test]
-    fn a_collection_is_changed_where_it_is_and_its_memory_counted() {
+    fn in_place_edit_updates_memory_usage() {
         let (mut store, hasher) = store(1);
         let limits = crate::contract::settings::EncodingLimits::default();
         let encoding = crate::data::types::EncodingConfig { limits: &limits, hasher };

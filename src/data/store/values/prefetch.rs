@@ -1,4 +1,4 @@
-//! Brings the values of a pipeline's keys nearer, step by step, so that the waits for memory overlap.
+//! Prefetches the values of a pipeline's keys in stages, so that the cache misses overlap.
 
 use crate::base::ids::Db;
 use crate::base::prefetch::{prefetch, prefetch_lines};
@@ -11,13 +11,13 @@ use crate::data::types::value::{Kind, Value};
 use crate::data::types::{dict, zset};
 use arrayvec::ArrayVec;
 
-/// Values that are fetched together at most.
+/// The maximum number of values per batch.
 const MOST: usize = 32;
-/// Cache lines that are fetched of a listpack.
+/// Cache lines prefetched per listpack.
 const LINES: usize = 4;
 
 impl Store {
-    /// Brings nearer the hashes, sets and sorted sets of these keys, whose entries are near, and where they keep these members.
+    /// Prefetches the hashes, sets and sorted sets at these keys, and the given members. The entries should already be cached.
     pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
         let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); MOST], 0);
         for (key, member) in wanted.take(MOST) {
@@ -39,7 +39,7 @@ impl Store {
     }
 }
 
-/// The way to a member of a large collection, in three steps of which each fetches what the next one reads.
+/// A three-stage prefetch of a member of a large collection. Each stage fetches what the next one reads.
 enum Probe<'v> {
     Set(dict::Probe<'v, ()>),
     Hash(dict::Probe<'v, dict::Bytes>),
@@ -47,7 +47,7 @@ enum Probe<'v> {
 }
 
 impl<'v> Probe<'v> {
-    /// Takes the first step. To a listpack it is the only one.
+    /// Runs the first stage, which is the only one for a listpack.
     #[inline(always)]
     fn begin(value: Value<'v>, member: Option<&[u8]>) -> Option<Probe<'v>> {
         let listpack = match value {
@@ -68,7 +68,7 @@ impl<'v> Probe<'v> {
         None
     }
 
-    /// Takes the second step, or with `is_last` the third.
+    /// Runs the second stage, or the third if `is_last` is set.
     #[inline(always)]
     fn step(&self, is_last: bool) {
         match self {

@@ -1,4 +1,4 @@
-//! Changing strings in part, and what encoding a string appears to have.
+//! Partial updates of strings, and the encoding that is reported for them.
 
 use crate::base::heap::touched;
 use crate::base::ids::Db;
@@ -17,8 +17,8 @@ const EMBEDDED: usize = 44;
 const LARGEST_RESERVE: usize = 1 << 20;
 
 impl Store {
-    /// Adds `tail` to the string at `key`, or makes it one; returns the new length. The caller has checked that it
-    /// is a string, and the length.
+    /// Appends `tail` to the string at `key`, creating it if needed. Returns the new length. The caller must check the type and
+    /// the length limit.
     pub fn append(&mut self, db: Db, key: &Key<'_>, tail: &[u8], now: u64) -> usize {
         let Some(length) = self.string_len(db, key, now) else {
             self.set_string(db, key, tail, Deadline::Clear, now);
@@ -27,8 +27,8 @@ impl Store {
         self.set_range(db, key, length, tail, now)
     }
 
-    /// Overwrites a part of the string at `key`, with zeroes before it where there was nothing; returns the new
-    /// length. The caller has checked that it is a string, and the length.
+    /// Overwrites part of the string at `key`, padding with zeros up to `offset`. Returns the new length. The caller must check
+    /// the type and the length limit.
     pub fn set_range(&mut self, db: Db, key: &Key<'_>, offset: usize, part: &[u8], now: u64) -> usize {
         let end = offset + part.len();
         self.edit_ranges(db, key, slice::from_ref(&(offset..end)), now, |bytes| {
@@ -37,8 +37,8 @@ impl Store {
         })
     }
 
-    /// Lets `edit` change the bytes of the string at `key`, made `least` long with zeroes first if it is shorter or
-    /// absent. Its encoding is "raw" from then on. Keeps the deadline. The caller has checked that it is a string.
+    /// Runs `edit` on the string at `key`, after creating it or padding it with zeros to at least `least` bytes. Keeps the TTL
+    /// and sets the encoding to "raw". The caller must check the type.
     pub fn edit_string<R>(
         &mut self,
         db: Db,
@@ -50,8 +50,7 @@ impl Store {
         self.edit_string_if(db, key, least, now, |bytes| (edit(bytes), true))
     }
 
-    /// The same; `edit` also tells whether it changed anything, which a caller that lets the string grow answers with
-    /// yes.
+    /// Like `edit_string`, but `edit` also returns whether it changed anything. It must return true if the string grew.
     pub fn edit_string_if<R>(
         &mut self,
         db: Db,
@@ -141,7 +140,7 @@ impl Store {
             return edit(entry::value_part_mut(self.arena.memory_mut(), handle.0, header));
         }
         let number = entry::object_number(self.arena.memory(), handle.0, header);
-        // While a snapshot has the string, this makes a copy, which has no room to spare.
+        // If a snapshot shares the string, `make_mut` creates a copy without spare capacity.
         let before = touched(self.objects.string(number).capacity());
         let bytes = Arc::make_mut(self.objects.string_mut(number));
         if bytes.len() < least {
@@ -159,12 +158,12 @@ impl Store {
         self.string(handle).map(<[u8]>::len)
     }
 
-    /// Returns an entry's string without a copy, if it is a long one. Who changes it meanwhile makes the copy.
+    /// Returns a copy-on-write reference to an entry's string, if it is stored outside the cell.
     pub fn share_string(&self, handle: Handle) -> Option<Arc<Vec<u8>>> {
         self.outside(handle).filter(|at| at.kind == Kind::String).map(|at| self.objects.string(at.number).clone())
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self, handle: Handle) -> &'static str {
         let value = match self.value(handle) {
             Value::Bytes(bytes) => bytes,
@@ -180,7 +179,7 @@ impl Store {
     }
 }
 
-/// Returns whether `text` is how a 64-bit integer is written, and no other way of writing it.
+/// Returns whether `text` is the canonical decimal form of an `i64`.
 fn is_integer(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = match digits {
@@ -221,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_changed_in_part_is_raw_until_it_is_set_again() {
+    fn partial_update_makes_string_raw() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         assert_eq!(store.append(Db(0), &key, b"12", 1), 2);
@@ -235,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_grows_out_of_its_cell_and_keeps_its_bytes_and_deadline() {
+    fn outgrowing_cell_keeps_contents_and_ttl() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         store.set_string(Db(0), &key, b"start", Deadline::At(99), 1);
