@@ -1,23 +1,23 @@
-//! What has to be so before a client is told that its write is done.
+//! The conditions that a write must meet before it is acknowledged to the client.
 
 use std::fmt;
 
-/// The places that must have a write. `Default` is `memory`: none but this node's memory, as in Redis.
+/// Where a write must be stored before it is acknowledged. The default is `memory`: only this node's memory, as in Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AckPolicy {
     /// This node's disk.
     pub disk: bool,
-    /// So many replicas.
+    /// The number of replicas that must have received it.
     pub replicas: u8,
-    /// The disks of so many replicas.
+    /// The number of replicas that must have it on disk.
     pub replica_disks: u8,
 }
 
 impl AckPolicy {
-    /// What is told to somebody who names no policy.
+    /// The error message for an invalid policy.
     pub const USAGE: &str = "the policy must be memory, disk, replicas N or replicas-disk N, with N from 1 to 255";
 
-    /// Reads `memory`, `disk`, `replicas N` or `replicas-disk N`.
+    /// Parses `memory`, `disk`, `replicas N` or `replicas-disk N`.
     pub fn parse(words: &[&[u8]]) -> Option<AckPolicy> {
         let (name, rest) = words.split_first()?;
         let count = |text: &[u8]| str::from_utf8(text).ok()?.parse().ok().filter(|count| *count > 0);
@@ -31,17 +31,17 @@ impl AckPolicy {
         }
     }
 
-    /// Returns whether it asks for more than Redis does.
+    /// Returns whether the policy is stricter than `memory`.
     pub fn is_strict(self) -> bool {
         self != AckPolicy::default()
     }
 
-    /// Returns whether replicas have a part in it.
+    /// Returns whether the policy requires acknowledgments from replicas.
     pub fn needs_replicas(self) -> bool {
         self.replicas > 0 || self.replica_disks > 0
     }
 
-    /// Returns what meets both.
+    /// Returns the weakest policy that satisfies both.
     pub fn and(self, other: AckPolicy) -> AckPolicy {
         AckPolicy {
             disk: self.disk || other.disk,
@@ -62,7 +62,7 @@ impl fmt::Display for AckPolicy {
     }
 }
 
-/// Why replies are not confirmed.
+/// The reason why a reply could not be confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the texts say it")]
 pub enum Shortfall {

@@ -1,8 +1,8 @@
-//! The log: what the commands of a data core changed, on its way to being merged with the logs of the other cores into
-//! the one stream that replicas and the append-only log get.
+//! A data core's write log. The logs of all cores are merged into one stream for the replicas and the AOF.
 //!
-//! A core sends one batch a turn. Batches of one core keep their order. Where a store was lent, [`after`](LogBatch::after) says
-//! which batches of other cores come first. With several cores each command also has a [`Place`] in the order of the whole node.
+//! A core submits one batch per turn, and its batches stay in order. When a shard lock has moved a store between cores,
+//! [`after`](LogBatch::after) lists the batches of other cores that must come first. With several cores, each command also has a
+//! [`Place`] in the node-wide order.
 
 use crate::base::ids::{CoreId, Db};
 
@@ -12,32 +12,32 @@ pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
 /// What one core logged in one turn.
 #[derive(Debug, Default)]
 pub struct LogBatch {
-    /// Whose it is.
+    /// The core that logged it.
     pub core: CoreId,
-    /// Its place among the batches of that core, counted from 1.
+    /// Its sequence number on that core, starting at 1.
     pub number: u64,
-    /// Whether its node copied another: then it is for the node's own disk only, and replicas have it from elsewhere.
+    /// Whether it was logged on a replica. It then goes only to the local AOF; sub-replicas receive the primary's stream.
     pub of_replica: bool,
-    /// When it was made, by the monotonic clock in ns.
+    /// Its creation time on the monotonic clock, in nanoseconds.
     pub made_ns: u64,
     /// Batches of other cores that come before it.
     pub after: Vec<LogMark>,
     /// Commands in RESP, without SELECT.
     pub bytes: Vec<u8>,
-    /// What `bytes` are, in order.
+    /// The segments of `bytes` and the markers between them, in order.
     pub parts: Vec<LogPart>,
 }
 
-/// A place in the log of a core: behind the batch with this number.
+/// A position in a core's log, just after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogMark {
-    /// Whose log.
+    /// The core that owns the log.
     pub core: CoreId,
-    /// The batch; 0: before the first.
+    /// The batch number, or 0 for the start of the log.
     pub number: u64,
 }
 
-/// Who is to have commands of the log: all, but where a script says otherwise (`redis.set_repl`).
+/// The destinations of logged commands. `All`, unless a script calls `redis.set_repl`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Audience {
     /// Replicas and the append-only log.
@@ -56,54 +56,54 @@ pub enum LogPart {
     Commands {
         /// The database.
         db: Db,
-        /// Who is to have them.
+        /// Their destinations.
         to: Audience,
         /// One past their last byte.
         end: usize,
     },
-    /// The point in time of the snapshot with this number: all before it is in the snapshot, nothing behind it is.
+    /// The cut of the snapshot with this number. The snapshot contains all earlier writes and no later ones.
     Cut(u64),
-    /// The parts behind this one have this place. For the sequencer.
+    /// Sets the node-wide position of the following parts. For the sequencer.
     At(Place),
     /// The core begins a share of the round with this stamp. For the sequencer.
     Begin(Share, u64),
-    /// It has logged all of that share. For the sequencer.
+    /// The end of that share. For the sequencer.
     End(Share),
 }
 
-/// A place in the order of the whole node. Places never fall in a core's log, nor from a cause to its effect.
+/// A position in the node-wide order. It never decreases within a core's log, or from a cause to its effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// A stamp of the mesh.
     pub stamp: u64,
-    /// The number of a command among those of the round that has this stamp.
+    /// The command's index within the round that has this stamp.
     pub order: u64,
 }
 
 impl Place {
-    /// The place behind all commands of rounds up to this stamp.
+    /// Returns the position after all commands of the rounds up to `stamp`.
     pub const fn behind(stamp: u64) -> Place {
         Place { stamp, order: u64::MAX }
     }
 }
 
-/// A batch of commands that belongs to a *round*: commands with one order, which a thread has sent to several cores at once.
+/// One batch of a *round*: an ordered sequence of commands that a thread has sent to several cores at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Share {
-    /// The thread.
+    /// The sending thread.
     pub sender: u16,
-    /// The number of the round among those of that thread.
+    /// The round's sequence number on that thread.
     pub round: u64,
     /// How many shares the round has.
     pub of: u32,
 }
 
-/// How far a core's log was when a store left it: all that is done to the store later comes behind that.
+/// The end of a core's log when it handed over a store. All later writes to that store are ordered after it.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
     /// Its last batch.
     pub mark: LogMark,
-    /// The stamp of its last place.
+    /// The stamp of its last position in the node-wide order.
     pub stamp: u64,
 }
 
@@ -116,7 +116,7 @@ pub fn extend_parts(parts: &mut Vec<LogPart>, db: Db, to: Audience, end: usize) 
     }
 }
 
-/// The command by which a stream of commands goes on with another database; MIGRATE names those of other servers by any number.
+/// Encodes a SELECT command. `db` is generic because MIGRATE may name any database number on another server.
 pub fn select(db: impl std::fmt::Display) -> Vec<u8> {
     let number = db.to_string();
     format!("*2\r\n$6\r\nSELECT\r\n${}\r\n{number}\r\n", number.len()).into_bytes()

@@ -1,4 +1,4 @@
-//! What the two planes say to each other. Plain data, no behaviour, owned by no thread.
+//! Types shared by the data plane and the control plane. They are plain data, owned by no thread.
 
 pub mod ack_policy;
 pub mod log;

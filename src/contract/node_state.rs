@@ -1,6 +1,6 @@
-//! How the node stands in replication, as far as its data cores must know: an immutable snapshot that the bus core makes.
+//! The node's replication and persistence state: an immutable snapshot that the bus core publishes to the data cores.
 
-/// Why nothing can be saved.
+/// A persistence failure that causes writes to be rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskError {
     /// The last snapshot failed, and `stop-writes-on-bgsave-error` is on.
@@ -9,66 +9,65 @@ pub enum DiskError {
     Log(String),
 }
 
-/// Whose commands wait for the node's next state.
+/// The clients that are paused until the next state is published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PausedClients {
-    /// Nobody's.
+    /// No clients.
     #[default]
     Nobody,
-    /// Those that write.
+    /// Clients that send writes.
     Writers,
-    /// All.
+    /// All clients.
     Everybody,
 }
 
-/// What this node's own disk means for its data cores.
+/// The persistence state that the data cores need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// Whether the append-only log wants to know what changes.
+    /// Whether writes must be logged for the AOF.
     pub logs: bool,
-    /// Whether replies wait until the append-only log has what they are about.
+    /// Whether replies wait until the writes that they depend on are in the AOF.
     pub durable: bool,
     /// Whether the data is being loaded.
     pub loading: bool,
-    /// Whether that takes long: clients are let in, and told of it.
+    /// Whether loading is slow, so that connections are accepted and receive LOADING errors.
     pub loads_long: bool,
     /// Why writes are refused, if they are.
     pub error: Option<DiskError>,
 }
 
-/// What the data cores go by.
+/// The node's role and status, as seen by the data cores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeState {
-    /// Whether somebody wants the log of what commands change.
+    /// Whether the write log has a consumer.
     pub log: bool,
-    /// Whether this node copies another.
+    /// Whether this node is a replica.
     pub replica: bool,
-    /// A replica's: where its primary is, `host:port`.
+    /// On a replica, the primary's `host:port`.
     pub primary: Option<String>,
     /// Whether FAILOVER has demoted this node, and `primary` has yet to accept its new role.
     pub handing_over: bool,
-    /// A replica's: whether it is connected to its primary and has its data.
+    /// On a replica, whether it is connected to its primary and synchronized.
     pub link_up: bool,
-    /// Whether the data is being loaded or replaced by a snapshot, and nothing is to be answered from the old.
+    /// Whether the dataset is being loaded or replaced, and the old data must not be served.
     pub loading: bool,
-    /// Whether it is being replaced while the old serves.
+    /// Whether a new dataset is being loaded while the old one is still served.
     pub loading_beside: bool,
-    /// This node's own disk.
+    /// The persistence state.
     pub disk: Disk,
-    /// Whether replicas get the stream: replies wait until it has been sent to them.
+    /// Whether replicas receive the stream. If so, replies wait until it has been sent to them.
     pub followed: bool,
-    /// Replicas that have lately acknowledged the stream.
+    /// The number of replicas that have recently acknowledged the stream.
     pub good_replicas: usize,
-    /// Who waits. A state that allows more than the one before has those wait who profit, until all cores go by it:
-    /// what one core would have another do already, that one would not log yet, and a client that was served by one
-    /// would be refused by another. Writers wait, too, while a replica that is to be a primary hears its former one out.
+    /// The paused clients. When a state lifts a restriction, the affected clients wait until all cores have adopted it. Otherwise
+    /// a core could forward a write to one that does not log yet, or a client could be served by one core and rejected by
+    /// another. Writers also wait while a replica that is being promoted drains its former primary's stream.
     pub waits: PausedClients,
 }
 
 impl NodeState {
-    /// Returns the state of a node that starts: no client is served until the bus core has settled the node's role, its
-    /// place in the stream and its append-only log. Data cores and bus core begin with it, whether there is data to load or
-    /// not.
+    /// Returns the startup state, in which no client is served until the bus core has determined the node's role, replication
+    /// offset and AOF state. All cores start in it, even if there is no data to load.
     pub fn of_start() -> NodeState {
         let disk = Disk { loading: true, ..Disk::default() };
         NodeState { loading: true, disk, ..NodeState::default() }
@@ -79,13 +78,13 @@ impl NodeState {
         self.replica || self.loading || self.disk.error.is_some()
     }
 
-    /// Returns whether a write that arrives now waits for the next state, and is judged by that: a replica may be about to be none.
-    /// What is past its admission can't wait, and goes by this one.
+    /// Returns whether new writes wait to be checked against the next state, because a replica may be about to be promoted.
+    /// Commands that were already admitted cannot wait, and use this state.
     pub fn defers_writes(&self) -> bool {
         self.waits != PausedClients::Nobody
     }
 
-    /// Returns who profits from this state in the place of `before`.
+    /// Returns the clients that this state serves and `before` rejected.
     pub fn opens_to(&self, before: &NodeState) -> PausedClients {
         if before.loading && !self.loading {
             PausedClients::Everybody

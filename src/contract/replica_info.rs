@@ -1,12 +1,12 @@
-//! What a replica says of itself to its primary before it asks to be synchronised (REPLCONF).
+//! The information that a replica sends with REPLCONF before it requests synchronization.
 
-/// The kinds of snapshots: bits of a snapshot's number, by which the data cores know.
+/// Flag bits in a snapshot's number, which select what the data cores write.
 pub mod snapshot_kind {
     /// It has no keys.
     pub const NO_DATA: u64 = 1 << 62;
-    /// It has no libraries of functions.
+    /// It has no function libraries.
     pub const NO_FUNCTIONS: u64 = 1 << 61;
-    /// It is in Valkey's own format, the only one in which Valkey reads deadlines of fields.
+    /// It uses Valkey's RDB format, the only one from which Valkey loads field TTLs.
     pub const FOR_VALKEY: u64 = 1 << 60;
     /// All of these bits.
     pub const ALL: u64 = NO_DATA | NO_FUNCTIONS | FOR_VALKEY;
@@ -14,10 +14,10 @@ pub mod snapshot_kind {
     pub const CHECKSUMMED: u64 = 1 << 57;
 }
 
-/// Numbers of snapshots and of pieces to execute have this bit that are of slots on their way between nodes.
+/// The flag that marks a snapshot number, apply window or wait ticket as part of a slot migration.
 pub const FOR_SLOTS: u64 = 1 << 59;
 
-/// See the module's header.
+/// A replica's address, capabilities and synchronization options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaInfo {
     /// The address its connection comes from.
@@ -30,14 +30,14 @@ pub struct ReplicaInfo {
     pub knows_end_mark: bool,
     /// `capa psync2`.
     pub psync2: bool,
-    /// It said SYNC: it acknowledges nothing.
+    /// Whether it sent SYNC rather than PSYNC, and so sends no acknowledgments.
     pub is_old: bool,
-    /// `rdb-only`: it wants no stream.
+    /// `rdb-only`: it requests a snapshot without the replication stream.
     pub snapshot_only: bool,
-    /// What follows from `rdb-filter-only` and `version`: bits of [`snapshot_kind`].
+    /// The [`snapshot_kind`] bits derived from `rdb-filter-only` and `version`.
     pub snapshot_kind: u64,
-    /// `version`: Valkey's replicas tell the first number of theirs.
+    /// `version`: the major version that a Valkey replica reports.
     pub valkey_version: u16,
-    /// `capa any-format`: it is no Valkey, though it tells a version.
+    /// `capa any-format`: it reports a version, but is not Valkey.
     pub reads_any_format: bool,
 }

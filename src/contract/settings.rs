@@ -1,9 +1,8 @@
 //! The node's settings as the data plane reads them: an immutable snapshot.
 //!
-//! The bus core makes a new one whenever CONFIG SET changes something and sends every data core an
-//! `Arc` of it; a data core reads its copy without asking anybody. Directives that only the control
-//! plane or the start of the node needs are not here but in the config table (`node::config`), and the
-//! table's rows say what each directive means.
+//! After each change by CONFIG SET, the bus core sends every data core an `Arc` of a new snapshot, which the core reads without
+//! synchronization. Directives needed only by the control plane or at startup are only in the config table (`node::config`),
+//! which also documents every directive.
 
 use super::ack_policy::AckPolicy;
 use super::server_settings::ServerSettings;
@@ -21,13 +20,13 @@ pub enum EvictionPolicy {
     AllKeysLfu,
     /// Any key at random.
     AllKeysRandom,
-    /// Keys with a deadline, least recently used.
+    /// Keys with a TTL, least recently used.
     VolatileLru,
-    /// Keys with a deadline, least frequently used.
+    /// Keys with a TTL, least frequently used.
     VolatileLfu,
-    /// Keys with a deadline, at random.
+    /// Keys with a TTL, at random.
     VolatileRandom,
-    /// Keys with a deadline, the soonest to die.
+    /// Keys with a TTL, earliest expiry time first.
     VolatileTtl,
     /// Any key, least recently modified.
     AllKeysLrm,
@@ -54,20 +53,20 @@ pub enum Fsync {
     EverySecond,
     /// Before the reply.
     Always,
-    /// When the kernel likes.
+    /// Left to the kernel.
     No,
 }
 
-/// Up to which size collections keep their compact encodings.
+/// The maximum sizes at which collections keep their compact encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodingLimits {
     /// Fields of a hash that is a listpack.
     pub hash_entries: usize,
     /// Bytes of a field or value of a hash that is a listpack.
     pub hash_value: usize,
-    /// `list-max-listpack-size`: entries of a list node if positive, a class of bytes if negative.
+    /// `list-max-listpack-size`: entries per list node if positive, a size class if negative.
     pub list_size: i32,
-    /// List nodes at each end that are not compressed; 0: none are.
+    /// Uncompressed nodes at each end of a list; 0 disables compression.
     pub list_compress_depth: usize,
     /// Members of a set that is an intset.
     pub set_intset_entries: usize,
@@ -107,7 +106,7 @@ impl Default for IdempotencyLimits {
     }
 }
 
-/// What a data core needs to know of the configuration.
+/// The configuration that a data core needs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// Whether this is a cluster node.
@@ -118,7 +117,7 @@ pub struct Settings {
     pub databases: usize,
     /// Whether there are save points (`save`).
     pub has_save_points: bool,
-    /// Refuse clients from outside when no password and no bind is given.
+    /// Reject non-local clients when neither a password nor a bind address is configured.
     pub protected_mode: bool,
     /// Clients the node accepts, all cores together.
     pub maxclients: usize,
@@ -142,9 +141,9 @@ pub struct Settings {
     pub defrag: DefragSettings,
     /// How victims are chosen.
     pub maxmemory_policy: EvictionPolicy,
-    /// How many keys are looked at for each victim.
+    /// Keys sampled per eviction.
     pub maxmemory_samples: usize,
-    /// How long eviction may hold up clients, 0..=100; 100: without end.
+    /// How long eviction may delay clients, 0..=100; 100: no limit.
     pub maxmemory_eviction_tenacity: u32,
     /// Bytes all clients together may use; 0: no limit.
     pub maxmemory_clients: u64,
@@ -152,19 +151,19 @@ pub struct Settings {
     pub lfu_log_factor: u32,
     /// Redis's `lfu-decay-time`, minutes.
     pub lfu_decay_time: u32,
-    /// Redis's `hz`: turns of the background work a second.
+    /// Redis's `hz`: background task cycles per second.
     pub hz: u32,
     /// Redis's `active-expire-effort`, 1..=10.
     pub active_expire_effort: u32,
-    /// FLUSHALL and FLUSHDB are ASYNC unless told otherwise.
+    /// FLUSHALL and FLUSHDB default to ASYNC.
     pub lazyfree_user_flush: bool,
-    /// DEL behaves as UNLINK.
+    /// `lazyfree-lazy-user-del`: GETDEL is replicated as UNLINK rather than DEL.
     pub lazyfree_user_del: bool,
-    /// Values that a command overwrites are freed in the background.
+    /// `lazyfree-lazy-server-del`: implicit deletions are replicated as UNLINK rather than DEL.
     pub lazyfree_server_del: bool,
-    /// Expired values are freed in the background.
+    /// `lazyfree-lazy-expire`: expiry is replicated as UNLINK rather than DEL.
     pub lazyfree_expire: bool,
-    /// Evicted values are freed in the background.
+    /// `lazyfree-lazy-eviction`: eviction is replicated as UNLINK rather than DEL.
     pub lazyfree_eviction: bool,
     /// Sizes of compact encodings.
     pub encodings: EncodingLimits,
@@ -172,7 +171,7 @@ pub struct Settings {
     pub small_set_entries: usize,
     /// The longest member of such a set, in bytes.
     pub small_set_value: usize,
-    /// The events that are announced.
+    /// The enabled classes of keyspace notifications.
     pub notify: Class,
     /// Commands slower than this many microseconds are logged; negative: none.
     pub slowlog_log_slower_than: i64,
@@ -180,21 +179,21 @@ pub struct Settings {
     pub slowlog_max_len: usize,
     /// Which requests COMMANDLOG keeps.
     pub large_requests: LargeCommands,
-    /// Which replies.
+    /// Which replies COMMANDLOG keeps.
     pub large_replies: LargeCommands,
-    /// Whether the time of commands is counted for each slot, and whether their bytes are.
+    /// Whether CPU time and network bytes, respectively, are counted per slot.
     pub slot_stats: [bool; 2],
-    /// Milliseconds from which the latency monitor records; 0: off.
+    /// The latency monitor's threshold in milliseconds; 0: off.
     pub latency_monitor_threshold: u64,
-    /// Whether LATENCY HISTOGRAM counts.
+    /// Whether latencies are recorded for LATENCY HISTOGRAM.
     pub latency_tracking: bool,
-    /// The percentiles that INFO latencystats tells.
+    /// The percentiles that INFO latencystats reports.
     pub latency_percentiles: Box<[f64]>,
-    /// Milliseconds of a script after which clients are told BUSY; 0: never.
+    /// Milliseconds that a script may run before clients receive BUSY; 0: no limit.
     pub busy_reply_threshold: u64,
     /// `lua-enable-deprecated-api`.
     pub lua_enable_deprecated_api: bool,
-    /// Keys that client-side caching remembers; 0: no limit.
+    /// The maximum number of keys in the tracking table; 0: no limit.
     pub tracking_table_max_keys: usize,
     /// Entries ACL LOG keeps.
     pub acllog_max_len: usize,
@@ -204,19 +203,19 @@ pub struct Settings {
     pub rdb_compression: bool,
     /// Snapshots end with a checksum, and it is verified.
     pub rdb_checksum: bool,
-    /// The version that snapshots are written for; 0: the first one that can hold the data.
+    /// The RDB version to write; 0: the oldest that can represent the data.
     pub rdb_version: u16,
-    /// Options of logging, diagnostics and data import.
+    /// Options of authentication, diagnostics and data import.
     pub server: ServerSettings,
-    /// Snapshots of unknown versions are read as far as they can be.
+    /// Load snapshots of unknown RDB versions on a best-effort basis.
     pub rdb_any_version: bool,
-    /// Keys of types that are not there are left out of what is loaded, instead of being an error.
+    /// Skip keys of unsupported types when loading, instead of failing.
     pub rdb_skip_unsupported_keys: bool,
-    /// `rdb-key-save-delay`, in microseconds a key; less than 0: one for so many keys.
+    /// `rdb-key-save-delay`, in microseconds per key. A value of -N means one microsecond per N keys.
     pub rdb_key_save_delay: i64,
     /// `snapshot-memory-budget`.
     pub snapshot_memory_budget: usize,
-    /// `key-load-delay`, the same.
+    /// `key-load-delay`, in the same units as `rdb_key_save_delay`.
     pub key_load_delay: i64,
     /// Whether writes are logged to disk.
     pub appendonly: bool,
@@ -224,15 +223,15 @@ pub struct Settings {
     pub appendfsync: Fsync,
     /// Refuse clients' writes on a replica.
     pub replica_read_only: bool,
-    /// Answer from old data while the primary is away.
+    /// Serve stale data while the link to the primary is down.
     pub replica_serve_stale_data: bool,
     /// A replica leaves eviction to its primary.
     pub replica_ignore_maxmemory: bool,
     /// Refuse writes with fewer good replicas; 0: off.
     pub min_replicas_to_write: usize,
-    /// Seconds of silence up to which a replica is good.
+    /// The maximum seconds since its last acknowledgment for a replica to count as good.
     pub min_replicas_max_lag: u64,
-    /// What the proxy goes by.
+    /// The proxy's settings.
     pub proxy: ProxySettings,
     /// `ack-policy`.
     pub ack_policy: AckPolicy,
@@ -244,15 +243,15 @@ pub struct Settings {
     pub core_balancing: bool,
     /// Whether each core port answers as a shard of its own.
     pub core_port_shards: bool,
-    /// Microseconds a core that waits for hops looks at its queues before it sleeps.
+    /// Microseconds that a core with hops in flight polls its queues before it sleeps.
     pub hop_spin_us: u32,
     /// Microseconds a fully busy core waits for more requests before it serves those it has; 0: none.
     pub batch_wait_us: u32,
-    /// Microseconds an idle core looks at its ring before it sleeps.
+    /// Microseconds that an idle core polls its ring before it sleeps.
     pub busy_poll_us: u32,
-    /// Answer no data commands while slots are uncovered.
+    /// Reject data commands while any slot is uncovered.
     pub cluster_require_full_coverage: bool,
-    /// Reject the calls with which a script leaves its slot.
+    /// Reject a script's accesses to keys outside its slot.
     pub cluster_confine_scripts: bool,
     /// Serve reads while the cluster is down.
     pub cluster_allow_reads_when_down: bool,
@@ -284,18 +283,18 @@ impl Settings {
         self.cluster_enabled && self.cluster_confine_scripts
     }
 
-    /// Returns whether this is a cluster's node with one database, which refuses the others as Redis Cluster does.
+    /// Returns whether this is a cluster node with one database, which rejects other database numbers as Redis Cluster does.
     pub fn has_one_database_for_cluster(&self) -> bool {
         self.cluster_enabled && self.databases == 1
     }
 }
 
-/// What one of COMMANDLOG's logs keeps.
+/// The limits of COMMANDLOG's log of large requests or replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LargeCommands {
-    /// From how many bytes on.
+    /// The minimum size to log, in bytes.
     pub from: usize,
-    /// How many entries.
+    /// The maximum number of entries.
     pub max_len: usize,
 }
 
@@ -342,7 +341,7 @@ impl Default for ProxySettings {
 }
 
 impl Default for Settings {
-    /// The defaults of the config table, which a test holds these to.
+    /// Returns the config table's defaults. A test checks that the two match.
     fn default() -> Self {
         const MIB: u64 = 1024 * 1024;
         Settings {

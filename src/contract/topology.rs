@@ -1,8 +1,8 @@
 //! The cluster as the data plane sees it: an immutable snapshot, shared as an `Arc`.
 //!
-//! The control plane (`cluster`) makes a new one whenever something that routing depends on has changed, and the
-//! bus core sends it to every data core. A data core decides by its copy alone whether a command runs here, hops
-//! to another core, or is answered with MOVED, ASK or CLUSTERDOWN; it never asks anybody.
+//! The control plane (`cluster`) builds a new snapshot whenever routing information changes, and the bus core sends it to every
+//! data core. A data core needs only its own copy to decide whether a command runs locally, hops to another core, or gets MOVED,
+//! ASK or CLUSTERDOWN.
 //!
 //! Invariants: every node index stored here is either [`NO_NODE`] or valid in `nodes`; `nodes[me]` is this node;
 //! `migrating` and `importing` are sorted by slot.
@@ -13,10 +13,10 @@ use crate::slot::owner::CorePorts;
 use crate::slot::set::SlotSet;
 use std::fmt;
 
-/// Stands for "nobody" wherever a node index is expected.
+/// The node index that means "no node".
 pub const NO_NODE: u16 = u16::MAX;
 
-/// The way of an open slot.
+/// The direction of a slot migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     /// Away from this node.
@@ -33,7 +33,7 @@ impl NodeId {
     /// Characters of a node id. Source: the cluster specification.
     pub const LENGTH: usize = 40;
 
-    /// The id written as `text`, or `None` when it is not 40 characters of `0-9a-z`.
+    /// Parses a node ID. Returns `None` unless `text` is 40 characters of `0-9a-z`.
     pub fn parse(text: &[u8]) -> Option<NodeId> {
         let bytes: [u8; NodeId::LENGTH] = text.try_into().ok()?;
         bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z')).then_some(NodeId(bytes))
@@ -71,7 +71,7 @@ impl NodeFlags {
     pub const PRIMARY: NodeFlags = NodeFlags(1);
     /// The node is a replica.
     pub const REPLICA: NodeFlags = NodeFlags(2);
-    /// This node alone believes that the node is down.
+    /// This node suspects that the node is down, but no majority has confirmed it.
     pub const PFAIL: NodeFlags = NodeFlags(4);
     /// A majority agreed that the node is down.
     pub const FAIL: NodeFlags = NodeFlags(8);
@@ -111,13 +111,13 @@ impl NodeFlags {
 /// Why data commands are refused with CLUSTERDOWN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DownReason {
-    /// A primary that has just started waits for news before it takes writes.
+    /// A newly started primary waits for configuration updates before it accepts writes.
     Starting,
     /// A slot has no owner, or its owner has failed, and full coverage is required.
     SlotsUncovered,
     /// Fewer than a majority of the primaries with slots are reachable.
     Minority,
-    /// A primary back with the majority waits for news before it takes writes.
+    /// A primary that has rejoined the majority waits for configuration updates before it accepts writes.
     Rejoining,
 }
 
@@ -151,7 +151,7 @@ pub struct NodeView {
     pub config_epoch: u64,
     /// `host:port` for clients: the preferred endpoint, and the TLS port if there are two.
     pub endpoint: Box<str>,
-    /// The same for clients without TLS, where that is another.
+    /// The endpoint for clients without TLS, if it differs.
     pub plain_endpoint: Option<Box<str>>,
     /// The host for IPv6 clients, if it differs.
     pub ipv6_host: Option<Box<str>>,
@@ -185,29 +185,29 @@ impl NodeView {
             || redirection == format!("{} {}:{}", slot.number(), self.ip, self.port)
     }
 
-    /// `host:port` for a client that came over TLS, or without.
+    /// Returns `host:port` for a TLS or plaintext client.
     pub fn endpoint_for(&self, tls: bool) -> &str {
         self.plain_endpoint.as_deref().filter(|_| !tls).unwrap_or(&self.endpoint)
     }
 }
 
-/// The snapshot.
+/// An immutable snapshot of the cluster's nodes and slot ownership.
 #[derive(Clone, Debug)]
 pub struct Topology {
     /// This node's index in `nodes`.
     pub me: u16,
     /// Every known node.
     pub nodes: Vec<NodeView>,
-    /// Who owns each slot: an index into `nodes`, or [`NO_NODE`].
+    /// Each slot's owner: an index into `nodes`, or [`NO_NODE`].
     pub owners: Box<[u16; SLOTS]>,
-    /// Slots of this node on their way to another one; with [`NO_NODE`], one that was granted to another, which has not yet
-    /// said whether it has taken it.
+    /// Migrating slots and their targets. [`NO_NODE`] marks a slot that was granted to a target that has not yet confirmed the
+    /// takeover.
     pub migrating: Vec<(Slot, u16)>,
-    /// Slots on their way here from another node.
+    /// Importing slots and their sources.
     pub importing: Vec<(Slot, u16)>,
     /// Why the cluster is down; `None` when it is not.
     pub down: Option<DownReason>,
-    /// How many nodes know nothing of leases: Redis, Valkey, older releases.
+    /// The number of nodes without lease support: Redis, Valkey and older releases.
     pub foreign_nodes: usize,
     /// Set on a replica whose primary supports atomic imports: the slots that the primary imports key by key instead.
     pub visible_imports: Option<Vec<Slot>>,
@@ -252,18 +252,18 @@ impl Topology {
         Some(hidden)
     }
 
-    /// The node `slot` is on its way to.
+    /// Returns the node that `slot` is migrating to.
     #[inline]
     pub fn migrating_to(&self, slot: Slot) -> Option<&NodeView> {
         self.node(lookup(&self.migrating, slot)?)
     }
 
-    /// Returns whether writes to `slot` are refused, as another node may have it by now.
+    /// Returns whether writes to `slot` are rejected because another node may already own it.
     pub fn is_held(&self, slot: Slot) -> bool {
         lookup(&self.migrating, slot) == Some(NO_NODE)
     }
 
-    /// The node `slot` is on its way here from.
+    /// Returns the node that `slot` is being imported from.
     #[inline]
     pub fn importing_from(&self, slot: Slot) -> Option<&NodeView> {
         self.node(lookup(&self.importing, slot)?)
@@ -274,7 +274,7 @@ impl Topology {
     }
 }
 
-/// Almost always there is no open slot at all, so that the first test is the only one.
+/// Returns the peer of a migrating or importing slot. The list is almost always empty, so that is checked first.
 #[inline]
 fn lookup(open: &[(Slot, u16)], slot: Slot) -> Option<u16> {
     if open.is_empty() {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_mine_anothers_or_nobodys() {
+    fn slot_owner_lookup() {
         let topology = two_nodes();
         assert!(topology.is_mine(slot(9)));
         assert!(!topology.is_mine(slot(10)));
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_sent_to_the_port_that_fits_its_connection() {
+    fn endpoint_depends_on_tls() {
         let mut node = node(b'a', "10.0.0.1:7000", NO_NODE);
         assert_eq!((node.endpoint_for(true), node.endpoint_for(false)), ("10.0.0.1:7000", "10.0.0.1:7000"));
         node.plain_endpoint = Some("10.0.0.1:6000".into());
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_slot_names_its_other_node() {
+    fn migration_peer_lookup() {
         let topology = two_nodes();
         assert_eq!(topology.migrating_to(slot(3)).unwrap().id, topology.nodes[1].id);
         assert!(topology.migrating_to(slot(4)).is_none());
