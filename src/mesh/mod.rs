@@ -1,53 +1,52 @@
-//! Queues between the cores of the process: how a core says something to another one.
+//! Message queues between the cores of the process.
 //!
-//! The mesh has one bounded single-producer single-consumer [`queue`] for each ordered pair of
-//! nodes (data cores and the bus core), and one [`parker`] for each node, which tells the others
-//! whether it sleeps. [`Mesh`] makes them all and gives each node its [`Endpoint`]; a port belongs
-//! to one thread.
+//! The mesh has one bounded single-producer single-consumer [`queue`] for each ordered pair of nodes (data cores and the bus
+//! core), and one [`parker`] per node, which shows whether that node is asleep. [`Mesh`] creates them and gives each node its
+//! [`Endpoint`], which belongs to one thread.
 //!
 //! ```text
 //!   node i                                       node j
 //!   push(j, ..)*  --staged-->  [ queue i -> j ]
 //!   flush(wake)   publishes to all at once
 //!                 asks parker j: wake(j) if j sleeps
-//!                                                look()   what has been published?
-//!                                                take()*  the oldest first, whoever it is from
-//!                                                prepare_park: sets the flag, looks at all queues again
+//!                                                look()   polls for published messages
+//!                                                take()*  oldest first, across all senders
+//!                                                prepare_park: sets the flag, rechecks all queues
 //! ```
 //!
-//! # Cause before effect
+//! # Causal order
 //!
-//! Who acts because of something finds it done, on every core: if node i has sent *a* to node j, and anything that followed
-//! from what i has published with *a* or later has sent *b* to j, then j takes *a* before *b*. "Followed" goes by messages
-//! and by sockets: a client reads a reply and asks another core. It takes three things:
+//! Messages are delivered in causal order. If node i sends *a* to node j, and that flush or a later flush of i causes any node to
+//! send *b* to j, then j takes *a* before *b*. Causality includes paths through sockets, as when a client reads a reply and then
+//! sends a request to another core. Three rules ensure this:
 //!
-//! 1. What a node flushes becomes visible to all others by one store, of its stamp in `published`; replies leave later.
-//! 2. A message has the stamp of its flush, which is above those of all messages taken before it, and not below the clock,
-//!    which all cores share: so an effect has a higher stamp than its cause, by whatever way it went.
-//! 3. [`Endpoint::look`] reads how far each node has published, and then again those that were not yet as far as the newest
-//!    message it found, until nobody has moved. What is taken then is closed: the cause of each of these messages was
-//!    published before the message, so one of the readings behind it has seen it. [`Endpoint::take`] gives them by their stamps.
+//! 1. A flush becomes visible to all nodes through one atomic store of its stamp in `published`. Replies are sent later.
+//! 2. A message carries its flush's stamp, which exceeds those of all messages that the sender has taken, and is at least the
+//!    time on the shared clock. An effect therefore has a higher stamp than its cause, by any path.
+//! 3. [`Endpoint::look`] reads each node's published stamp, then rereads those that are behind the newest message found, until
+//!    none changes. The result is causally closed: a cause is published before its effect, so one of the later reads has seen it.
+//!    [`Endpoint::take`] returns the messages in stamp order.
 //!
 //! A full queue does not weaken this: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
 //! replies until they are published.
 //!
-//! # One order for all
+//! # Total order
 //!
-//! Two flushes of which neither follows from the other can be taken in one order here and in the other there. Where that
-//! matters, they are *ordered* ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, and then takes its
-//! stamp and publishes it under a mutex. So the first is a cause of the second, and every node takes them in order.
+//! Different nodes may take two concurrent flushes in different orders. Where that matters, the flushes are *ordered*
+//! ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, then assigns and publishes the stamp under a
+//! mutex. The first thus causally precedes the second, and every node takes them in the same order.
 //!
 //! # Cuts
 //!
-//! The same readings of all nodes, whether they have sent anything to this one or not, are a [`Cut`]: a moment of the whole
-//! node, of which each core can tell whether it has dealt with all that concerns it.
+//! Reading the stamps of all nodes in this way, including those that sent nothing to the reader, yields a [`Cut`]: a consistent
+//! point in time across the process. Each core can determine whether it has processed all its messages up to that point.
 //!
 //! Invariants:
-//! - This is the only module with atomics and shared memory. What crosses it is moved, never shared, but for the figures
-//!   of [`shared_stats`], on which nobody waits, and for a [`watermark`].
-//! - Nothing waits here: a full queue gives the message back, an empty one gives `None`. Sleeping and
-//!   waking are system calls and the caller's; the mesh only says when they are needed. The one exception is an ordered
-//!   flush, which holds its mutex for a few stores. If the holder is descheduled there, the others sleep.
+//! - This is the only module with atomics and shared memory. Data is moved between threads, never shared, except for the counters
+//!   in [`shared_stats`], on which no thread waits, and a [`watermark`].
+//! - Nothing here blocks: a full queue returns the message, and an empty one returns `None`. The caller makes the system calls to
+//!   sleep and wake; the mesh only reports when they are needed. The exception is an ordered flush, which holds its mutex for a
+//!   few stores. If the holder is descheduled there, other ordered flushes block.
 //! - No wake-up is lost: see [`parker`].
 //!
 //! The orderings are checked by loom: `scripts/test loom`.
@@ -64,11 +63,11 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use sync::{Arc, AtomicU64, Mutex, Ordering, Padded};
 
-/// The stamp of a message that is not there.
+/// The stamp of an absent or unpublished message.
 const NOTHING: u64 = u64::MAX;
 
-/// What all nodes had published at one moment: of each, up to which stamp. It is closed: what follows from something outside
-/// of it is outside, too.
+/// A consistent cut: the stamp up to which each node had published. It is causally closed, so it contains every cause of each
+/// message in it.
 #[derive(Clone, Debug)]
 pub struct Cut(Box<[Progress<u64>]>);
 
@@ -93,9 +92,9 @@ impl Cut {
     }
 }
 
-/// Makes the ports of a process, at its start or later.
+/// Creates the endpoints of a process, at startup or later.
 pub struct Mesh {
-    /// Of each node so far: how far it has published, and what wakes it.
+    /// Each node's published stamps and unparker.
     nodes: Vec<(Arc<Padded<Progress<AtomicU64>>>, Unparker)>,
     ordered: Arc<Padded<Mutex<u64>>>,
     capacity: usize,
@@ -114,7 +113,7 @@ impl Stamp {
     fn get(&self) -> u64 {
         match self {
             Stamp::Known(stamp) => *stamp,
-            // Relaxed: it counts only up to the sender's published stamp, which is stored later.
+            // Relaxed: the value is used only once the sender's published stamp, which is stored later, has reached it.
             Stamp::Ordered(stamp) => stamp.load(Ordering::Relaxed),
         }
     }
@@ -127,7 +126,7 @@ enum Entry<T> {
     Many(VecDeque<T>),
 }
 
-/// What a node has of one peer.
+/// A node's connection to one peer.
 pub struct Link<T> {
     sender: Sender<(Stamp, Entry<T>)>,
     receiver: Receiver<(Stamp, Entry<T>)>,
@@ -135,13 +134,13 @@ pub struct Link<T> {
 }
 
 impl Mesh {
-    /// A mesh without nodes. Each queue holds `capacity` messages, rounded up to a power of two. `clock` is the same on all
-    /// threads and never goes back.
+    /// Creates an empty mesh. Each queue holds `capacity` messages, rounded up to a power of two. `clock` must be monotonic
+    /// across all threads.
     pub fn new(capacity: usize, clock: fn() -> u64) -> Mesh {
         Mesh { nodes: Vec::new(), ordered: Arc::new(Padded(Mutex::new(0))), capacity, clock }
     }
 
-    /// Returns the ports of its first nodes.
+    /// Creates the endpoints of the initial nodes.
     pub fn begin<T: Send>(&mut self, nodes: usize) -> Vec<Endpoint<T>> {
         let mut ports: Vec<Endpoint<T>> = Vec::new();
         for _ in 0..nodes {
@@ -152,7 +151,7 @@ impl Mesh {
         ports
     }
 
-    /// Returns the port of one more node, and what each earlier one has to [`attach`](Endpoint::attach).
+    /// Adds a node. Returns its endpoint, and the link that each existing node must [`attach`](Endpoint::attach).
     pub fn add_node<T: Send>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
         let (parker, unparker) = parker::pair();
         let new = (Arc::new(Padded(Progress::default())), unparker);
@@ -190,13 +189,13 @@ impl Mesh {
     }
 }
 
-/// One node's ends of the mesh. Peers are named by the order in which they were added. A node
-/// is a peer of its own too, so that a message to oneself needs no special case.
+/// One node's connection to the mesh. Peers are numbered in the order in which they were added. A node is also its own peer, so
+/// that sending to itself needs no special case.
 pub struct Endpoint<T> {
     me: usize,
     senders: Vec<Sender<(Stamp, Entry<T>)>>,
     receivers: Vec<Receiver<(Stamp, Entry<T>)>>,
-    /// The stamp of what each node published last.
+    /// Each node's last published stamp.
     published: Vec<Arc<Padded<Progress<AtomicU64>>>>,
     /// The stamp of the last ordered flush of any node.
     ordered: Arc<Padded<Mutex<u64>>>,
@@ -204,28 +203,28 @@ pub struct Endpoint<T> {
     ordered_stamp: Option<Arc<AtomicU64>>,
     is_passive: bool,
     clock: fn() -> u64,
-    /// The stamp of what is staged, or a lower bound during an ordered flush.
+    /// The stamp of the staged messages, or a lower bound during an ordered flush.
     stamp: Option<u64>,
-    /// The highest stamp so far of what was published here, or taken.
+    /// The highest stamp that this node has published or observed.
     latest: u64,
-    /// What `published` was when last looked at.
+    /// The values last read from `published`.
     seen: Vec<u64>,
     /// The stamps of the oldest messages of each peer that may be taken, as `stamp << 64 | peer`.
     heads: BinaryHeap<Reverse<u128>>,
-    /// Up to this stamp messages may be taken.
+    /// The highest stamp that may be taken.
     horizon: u64,
     /// The stamp of the message that was taken last.
     taken: u64,
     unparkers: Vec<Unparker>,
     parker: Parker,
-    /// The peers for which something is staged.
+    /// The peers with staged messages.
     staged: Vec<usize>,
     /// Messages per peer in [`Endpoint::push_all`]: all zero between calls.
     counts: Vec<usize>,
 }
 
 impl<T: Send> Endpoint<T> {
-    /// Adds the next node to the peers. What it has sent is seen by the next [`look`](Endpoint::look).
+    /// Adds the next node as a peer. The next [`look`](Endpoint::look) finds any messages that it has already sent.
     pub fn attach(&mut self, Link { sender, receiver, peer: (published, unparker) }: Link<T>) {
         self.senders.push(sender);
         self.receivers.push(receiver);
@@ -242,8 +241,8 @@ impl<T: Send> Endpoint<T> {
 
     /// Stages a message for `peer`, which sees it after the next [`flush`](Endpoint::flush).
     ///
-    /// Gives it back when the queue is full: then flush, so that the peer can work it off, and take no
-    /// more of such work from clients until it has.
+    /// Returns the message if the queue is full. The caller should then flush, and apply backpressure to clients until the peer
+    /// has drained the queue.
     #[inline]
     pub fn push(&mut self, peer: usize, message: T) -> Result<(), T> {
         if !self.senders[peer].has_room(1) {
@@ -306,8 +305,8 @@ impl<T: Send> Endpoint<T> {
         self.is_passive = is_passive;
     }
 
-    /// Returns a stamp for what happens here after the clock has shown `time`: it is above all that were taken, and not
-    /// above that of the next flush.
+    /// Returns a stamp for a local event after clock time `time`. It exceeds the stamps of all taken messages, and is at most
+    /// that of the next flush.
     pub fn stamp_at(&mut self, time: u64) -> u64 {
         self.latest = self.latest.max(time);
         self.latest + 1
@@ -320,21 +319,20 @@ impl<T: Send> Endpoint<T> {
         *self.stamp.get_or_insert_with(|| clock().max(latest + 1))
     }
 
-    /// Publishes all that is staged and calls `wake` for each peer that was sent something and sleeps.
+    /// Publishes all staged messages and calls `wake` for each sleeping recipient.
     ///
-    /// `wake` must end that peer's sleep in the kernel, also if that sleep is only about to begin. With
-    /// nothing staged this costs no fence.
+    /// `wake` must interrupt the peer's sleep in the kernel, even if that sleep has not begun yet. An empty flush costs no fence.
     pub fn flush(&mut self, wake: impl FnMut(usize)) {
         self.flush_except(None, wake);
     }
 
-    /// Returns whether the caller must wake `peer` for what has been published, because it sleeps and does not [poll](Self::set_polling).
+    /// Returns whether the caller must wake `peer` after a flush, because it is asleep and not [polling](Self::set_polling).
     pub fn needs_lazy_wakeup(&self, peer: usize) -> bool {
         let (unparker, published) = (&self.unparkers[peer], Published::now());
         !unparker.is_polling(&published) && unparker.wake_needed(&published)
     }
 
-    /// Like [`flush`](Endpoint::flush), but leaves it to the caller when to wake the peer `silent`.
+    /// Like [`flush`](Endpoint::flush), but the caller decides when to wake the peer `silent`.
     pub fn flush_except(&mut self, silent: Option<usize>, mut wake: impl FnMut(usize)) {
         let ordered_stamp = self.ordered_stamp.take();
         let Some(earliest) = self.stamp.take() else { return };
@@ -374,7 +372,7 @@ impl<T: Send> Endpoint<T> {
         })
     }
 
-    /// Looks at what has been published: [`take`](Endpoint::take) gives that, and nothing else until the next look.
+    /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only these.
     pub fn look(&mut self) {
         self.horizon = 0;
         if !self.has_messages() {
@@ -389,8 +387,8 @@ impl<T: Send> Endpoint<T> {
         self.see_causes();
     }
 
-    /// Looks at all that anybody has published, to whomever. [`take`](Endpoint::take) gives what is left of it for this node, and
-    /// the cut is complete here when there is nothing more.
+    /// Returns a cut of all published messages, for any recipient. This node has processed its part of the cut once
+    /// [`take`](Endpoint::take) returns `None`.
     pub fn cut(&mut self) -> Cut {
         (0..self.nodes()).for_each(|peer| _ = self.see(peer));
         self.horizon = self.seen.iter().copied().max().unwrap_or(0);
@@ -401,8 +399,8 @@ impl<T: Send> Endpoint<T> {
         Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
-    /// Reads again how far those have published that had not come as far as the horizon: it may be a cause of what was found
-    /// behind them.
+    /// Rereads the stamps of peers that are behind the horizon until none changes. They may since have published a cause of a
+    /// message that was found after their stamp was read.
     fn see_causes(&mut self) {
         while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.see(*peer)).count() > 0 {}
         self.heads.clear();
@@ -417,21 +415,21 @@ impl<T: Send> Endpoint<T> {
         }
     }
 
-    /// Reads how far a peer has published. Returns whether that has moved.
+    /// Reads a peer's published stamp. Returns whether it has changed.
     fn see(&mut self, peer: usize) -> bool {
         // Acquire: pairs with the store in `publish`.
         let stamp = self.published[peer].0.any.load(Ordering::Acquire);
         std::mem::replace(&mut self.seen[peer], stamp) != stamp
     }
 
-    /// The stamp of the oldest message of a peer, if that was seen to be published.
+    /// Returns the stamp of a peer's oldest message, or `NOTHING` if none is known to be published.
     #[inline(always)]
     fn head(&mut self, peer: usize) -> u64 {
         let seen = self.seen[peer];
         self.receivers[peer].peek().map(|(stamp, _)| stamp.get()).filter(|stamp| *stamp <= seen).unwrap_or(NOTHING)
     }
 
-    /// The next message and whose it is, the oldest first.
+    /// Returns the next message in stamp order, with its sender.
     #[inline]
     pub fn take(&mut self) -> Option<(usize, T)> {
         if self.horizon == 0 {
@@ -458,10 +456,10 @@ impl<T: Send> Endpoint<T> {
         self.taken
     }
 
-    /// Announces that this node is going to sleep in the kernel; from now on peers wake it. Returns
-    /// false when a message has come meanwhile: then the node is up again and must not sleep.
+    /// Announces that this node is about to sleep, so that peers wake it. Returns false if a message has arrived, in which case
+    /// the node is marked awake again and must not sleep.
     ///
-    /// Flush before: a message that is still staged would sleep too.
+    /// Flush first, or staged messages stay undelivered during the sleep.
     #[must_use]
     pub fn prepare_park(&mut self) -> bool {
         debug_assert!(!self.senders.iter().any(Sender::has_staged));
@@ -478,7 +476,7 @@ impl<T: Send> Endpoint<T> {
         self.parker.set_polling(is_polling);
     }
 
-    /// Announces that this node is awake. To be called after each sleep, whatever ended it.
+    /// Announces that this node is awake. Call it after every sleep, regardless of what ended it.
     pub fn end_park(&mut self) {
         self.parker.end_park();
     }

@@ -1,4 +1,4 @@
-//! Sleeping nodes: one flag for each, and the protocol by which no wake-up is lost.
+//! A sleep flag for each node, and the protocol that prevents lost wake-ups.
 //!
 //! ```text
 //!   sleeper (Parker)                       producer (Unparker)
@@ -8,25 +8,24 @@
 //!   S4  sleep in the kernel
 //! ```
 //!
-//! The fences S2 and P2 have one order. If S2 is first, P3 sees the flag of S1 (or that another
-//! producer has taken it since, who wakes the sleeper instead). If P2 is first, S3 sees the tail of P1.
-//! So either the producer wakes or the sleeper does not sleep. A producer that loses the flag to
-//! another one is served as well: the sleeper does S1 to S3 again before it sleeps again, and by the
-//! same argument its S3 sees what that producer published.
+//! The fences S2 and P2 are totally ordered. If S2 is first, P3 sees the flag set by S1, unless another producer has cleared it
+//! and wakes the sleeper instead. If P2 is first, S3 sees the tail stored by P1. So either the sleeper is woken or it does not
+//! sleep. A producer that loses the race for the flag is covered too: the sleeper repeats S1 to S3 before its next sleep, and by
+//! the same argument S3 sees that producer's messages.
 //!
-//! All writes of the flag are swaps. Stores would do for the sleeper's (a producer's swap follows what
-//! it has read immediately, so it cannot come after a later S1), but loom does not follow that
-//! argument and would report a stale flag.
+//! All writes to the flag are swaps. Plain stores would suffice for the sleeper: a producer's swap directly follows the value
+//! that it read in modification order, so it cannot overwrite a later S1. However, loom does not model this and would report a
+//! stale flag.
 //!
-//! A wake-up can come too late, when the sleeper is up again: callers take it as a spurious one. The kernel
-//! must keep a wake-up that comes between S3 and S4 (a ring's completion and an eventfd both do).
+//! A wake-up can arrive when the sleeper is already awake; callers treat it as spurious. The kernel must retain a wake-up that
+//! arrives between S3 and S4, as it does for both an io_uring completion and an eventfd.
 //!
 //! A sleeper with a short timer can announce that it is *polling*. Producers then skip P3 for messages that are not urgent.
 //! Clearing that flag is followed by a fence and a look at the queues, so the same argument applies.
 
 use crate::mesh::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
-/// Makes the two ends of a node: its own, and the one by which others wake it.
+/// Creates a node's parker, and the unparker that other nodes use to wake it.
 pub fn pair() -> (Parker, Unparker) {
     let asleep = Arc::new(Padded(AtomicBool::new(false)));
     let polling = Arc::new(AtomicBool::new(false));
@@ -47,17 +46,17 @@ impl Parker {
         fence(Ordering::SeqCst);
     }
 
-    /// Says that this node is going to sleep (S1, S2). It must look at all its queues again before it does.
+    /// Announces that this node is about to sleep (S1, S2). It must recheck all its queues before sleeping.
     pub fn prepare_park(&mut self) {
-        // Relaxed: the fence orders it; no data is handed over by it.
+        // Relaxed: the fence orders it, and the flag publishes no data.
         self.asleep.0.swap(true, Ordering::Relaxed);
         // Pairs with the fence in `Published::now`.
         fence(Ordering::SeqCst);
     }
 
-    /// Says that this node is awake. What was published while it slept is found by looking at the queues.
+    /// Announces that this node is awake. It must poll its queues for messages published while it slept.
     pub fn end_park(&mut self) {
-        // Relaxed: seen late, it costs a spurious wake-up.
+        // Relaxed: a stale read only causes a spurious wake-up.
         self.asleep.0.swap(false, Ordering::Relaxed);
     }
 }
@@ -75,19 +74,18 @@ impl Unparker {
         self.polling.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the caller must wake the node (P3). Of several producers only one is told to.
+    /// Returns whether the caller must wake the node (P3). Only one of several competing producers gets true.
     pub fn wake_needed(&self, _published: &Published) -> bool {
-        // Relaxed: `Published` has fenced. The load first, so that an awake node's line stays shared.
+        // Relaxed: `Published` has fenced. Load first, so that an awake node's cache line stays shared.
         self.asleep.0.load(Ordering::Relaxed) && self.asleep.0.swap(false, Ordering::Relaxed)
     }
 }
 
-/// The proof that a fence (P2) lies between publishing and looking at unparkers. One serves for all
-/// that was published before it.
+/// Proof that a fence (P2) separates publishing from checking the unparkers. One fence covers all earlier flushes.
 pub struct Published(());
 
 impl Published {
-    /// Fences. To be called after the last `flush`.
+    /// Issues the fence. Call it after the last `flush`.
     pub fn now() -> Published {
         // Pairs with the fence in `Parker::prepare_park`.
         fence(Ordering::SeqCst);

@@ -5,11 +5,10 @@
 //!                    ^head     ^tail  ^sender.next
 //! ```
 //!
-//! `head` counts messages taken and is written by the receiver only; `tail` counts messages
-//! published and is written by the sender only. Both only grow (and wrap at 2^64); a slot's index is
-//! its counter modulo the capacity. Each end keeps a copy of the other's counter and looks at the
-//! shared one only when the copy says that the queue is full, or empty. So a sender that has room and
-//! a receiver that has messages touch no cache line that the other writes, but for the slots.
+//! `head` counts consumed messages and is written only by the receiver; `tail` counts published messages and is written only by
+//! the sender. Both increase and wrap at 2^64; a slot's index is the counter modulo the capacity. Each end caches the other's
+//! counter, and reloads it only when the queue appears full or empty. Apart from the slots, a sender with room and a receiver
+//! with messages therefore touch no cache line that the other writes.
 //!
 //! Invariants: `head <= tail <= sender.next <= head + capacity`. The slots `head..sender.next` are
 //! initialized; the receiver may access `head..tail`, the sender all others.
@@ -18,7 +17,7 @@
 use super::sync::{Arc, AtomicUsize, Ordering, Padded, UnsafeCell};
 use std::mem::MaybeUninit;
 
-/// The two ends of a new queue that holds `capacity` messages, rounded up to a power of two.
+/// Creates a queue that holds `capacity` messages, rounded up to a power of two.
 pub fn queue<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let capacity = capacity.next_power_of_two();
     let ring = Arc::new(Ring {
@@ -29,7 +28,7 @@ pub fn queue<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     (Sender { ring: ring.clone(), next: 0, published: 0, head: 0 }, Receiver { ring, next: 0, tail: 0 })
 }
 
-/// What the two ends share.
+/// The state shared by both ends.
 struct Ring<T> {
     /// Messages taken. Written by the receiver.
     head: Padded<AtomicUsize>,
@@ -43,7 +42,7 @@ struct Ring<T> {
 //   take `&mut self`, so at most two threads access a ring at a time, one from each end.
 // - The counters keep them to different slots (the module's invariants), and hand slots over with
 //   release and acquire.
-// - Messages move between threads, hence `T: Send`; no `&T` is ever given out, hence no `T: Sync`.
+// - Messages move between threads, hence `T: Send`. Only the receiver can borrow one, so `T: Sync` is not needed.
 unsafe impl<T: Send> Sync for Ring<T> {}
 // SAFETY: as above; the last end to be dropped drops messages that the other end's thread made.
 unsafe impl<T: Send> Send for Ring<T> {}
@@ -61,38 +60,36 @@ impl<T> Drop for Ring<T> {
         let mut head = self.head.0.load(Ordering::Relaxed);
         let tail = self.tail.0.load(Ordering::Relaxed);
         while head != tail {
-            // SAFETY: slots `head..tail` are initialized (the sender published before it went), nobody
-            // else accesses them, and each is visited once.
+            // SAFETY: slots `head..tail` are initialized (the sender flushed when it was dropped), no other thread accesses them,
+            // and each is visited once.
             self.slot(head).with_mut(|slot| unsafe { (*slot).assume_init_drop() });
             head = head.wrapping_add(1);
         }
     }
 }
 
-/// The end that messages go in. Belongs to one thread.
+/// The sending end. Belongs to one thread.
 pub struct Sender<T> {
     ring: Arc<Ring<T>>,
     /// Messages pushed.
     next: usize,
-    /// What `ring.tail` holds.
+    /// A local copy of `ring.tail`.
     published: usize,
-    /// What `ring.head` was when last looked at.
+    /// The value last read from `ring.head`.
     head: usize,
 }
 
 impl<T> Sender<T> {
-    /// Puts `message` into the queue; the receiver sees it after the next [`flush`](Sender::flush).
-    /// Gives it back when the queue is full.
+    /// Stages `message`, which the receiver sees after the next [`flush`](Sender::flush). Returns it if the queue is full.
     #[inline]
     pub fn push(&mut self, message: T) -> Result<(), T> {
         if !self.has_room(1) {
             return Err(message);
         }
         // SAFETY:
-        // - `next < head + capacity`, so the slot is not among `head..next`: it holds no message that
-        //   writing would forget.
-        // - It is not among `head..tail`, so the receiver does not access it; the receiver's reading
-        //   of what it held before happened before its store of `head`, which `has_room` has acquired.
+        // - `next < head + capacity`, so the slot is outside `head..next` and holds no message that the write would leak.
+        // - It is outside `head..tail`, so the receiver does not access it. The receiver's read of the previous message happened
+        //   before its store of `head`, which `has_room` has acquired.
         self.ring.slot(self.next).with_mut(|slot| unsafe {
             (*slot).write(message);
         });
@@ -107,7 +104,7 @@ impl<T> Sender<T> {
         if !self.has_staged() {
             return false;
         }
-        // Release: pairs with the load of `tail` in `Receiver::has_messages`, which so sees the slots written.
+        // Release: pairs with the load of `tail` in `Receiver::has_messages`, and makes the written slots visible.
         self.ring.tail.0.store(self.next, Ordering::Release);
         self.published = self.next;
         true
@@ -137,18 +134,18 @@ impl<T> Sender<T> {
 }
 
 impl<T> Drop for Sender<T> {
-    /// Publishes, so that the receiver, or the ring when it goes, drops what was staged.
+    /// Flushes, so that staged messages are dropped by the receiver or with the ring.
     fn drop(&mut self) {
         self.flush();
     }
 }
 
-/// The end that messages come out of. Belongs to one thread.
+/// The receiving end. Belongs to one thread.
 pub struct Receiver<T> {
     ring: Arc<Ring<T>>,
-    /// What `ring.head` holds.
+    /// A local copy of `ring.head`.
     next: usize,
-    /// What `ring.tail` was when last looked at.
+    /// The value last read from `ring.tail`.
     tail: usize,
 }
 
@@ -160,9 +157,8 @@ impl<T> Receiver<T> {
             return None;
         }
         // SAFETY:
-        // - `next < tail`, so the slot is initialized; the load of `tail` in `has_messages` has acquired
-        //   the writing of it.
-        // - `head` moves behind it below, before anything else can be read, so it is read once.
+        // - `next < tail`, so the slot is initialized. The acquire load of `tail` in `has_messages` made the write visible.
+        // - `head` advances past the slot below, before any other read, so the message is read only once.
         let message = self.ring.slot(self.next).with(|slot| unsafe { (*slot).assume_init_read() });
         self.next = self.next.wrapping_add(1);
         // Release: pairs with the load of `head` in `Sender::has_room`: the sender overwrites only what has been read.
@@ -170,14 +166,14 @@ impl<T> Receiver<T> {
         Some(message)
     }
 
-    /// The oldest message, which stays where it is.
+    /// Returns the oldest message without removing it.
     #[inline]
     pub fn peek(&mut self) -> Option<&T> {
         if !self.has_messages() {
             return None;
         }
-        // SAFETY: `next < tail`, so the slot is initialized, as in `pop`. The sender does not write to it before `head` has
-        // moved behind it, which takes `&mut self`: not while the reference lives.
+        // SAFETY: `next < tail`, so the slot is initialized, as in `pop`. The sender does not write to it until `head` advances
+        // past it. That requires `&mut self`, so it cannot happen while the reference lives.
         Some(self.ring.slot(self.next).with(|slot| unsafe { (*slot).assume_init_ref() }))
     }
 
@@ -191,7 +187,7 @@ impl<T> Receiver<T> {
         Some(self.ring.slot(self.next).with_mut(|slot| unsafe { (*slot).assume_init_mut() }))
     }
 
-    /// Returns whether [`pop`](Receiver::pop) would give a message.
+    /// Returns whether [`pop`](Receiver::pop) would return a message.
     #[inline]
     pub fn has_messages(&mut self) -> bool {
         if self.next == self.tail {
@@ -225,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_message_can_be_looked_at() {
+    fn peek_returns_oldest_message() {
         model(|| {
             let (mut sender, mut receiver) = queue(2);
             assert_eq!(receiver.peek(), None);
@@ -239,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_gives_the_message_back() {
+    fn full_queue_returns_message() {
         model(|| {
             let (mut sender, mut receiver) = queue(2);
             assert_eq!([sender.push('a'), sender.push('b'), sender.push('c')], [Ok(()), Ok(()), Err('c')]);
@@ -267,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_took_is_dropped_once() {
+    fn unreceived_messages_are_dropped_once() {
         model(|| {
             let probe = Arc::new(());
             let (mut sender, mut receiver) = queue(4);
@@ -333,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn either_end_may_go_first() {
+    fn ends_drop_in_any_order() {
         model(|| {
             let probe = Arc::new(());
             let (mut sender, mut receiver) = queue(2);

@@ -1,11 +1,10 @@
-//! What nodes of the mesh know of each other without a message: a [`Sequence`] that numbers for all of them, [`Counts`] that
-//! all of them keep, and a [`SharedStats`] on which each shows some figures of its own.
+//! State that mesh nodes share without messages: a global [`Sequence`], shared [`Counts`], and per-node [`SharedStats`].
 //!
-//! Nothing here orders anything else: who is to act on what it reads is sent a message.
+//! These types do not order other memory accesses. A node that must act on a change is sent a message.
 
 use crate::mesh::sync::{Arc, AtomicU64, Ordering, Padded};
 
-/// Numbers that no two nodes are given. For what is rare: each number moves a cache line.
+/// A generator of unique numbers across nodes. For infrequent use, because each call contends for one cache line.
 #[derive(Clone)]
 pub struct Sequence(Arc<Padded<AtomicU64>>);
 
@@ -16,9 +15,9 @@ impl Default for Sequence {
 }
 
 impl Sequence {
-    /// The next number, from 0 on. Whoever takes one because of what another node did gets a higher one than that node.
+    /// Returns the next number, starting at 0. A call that causally follows another returns a higher number.
     pub fn take(&self) -> u64 {
-        // Relaxed: one counter alone has one order, which agrees with that of the messages.
+        // Relaxed: a single atomic has one modification order, which is consistent with the order of messages.
         self.0.0.fetch_add(1, Ordering::Relaxed)
     }
 }
@@ -50,47 +49,47 @@ impl Drop for HeldPermit {
     }
 }
 
-/// Numbers that every node may count up and down. For what is read far more often than it changes.
+/// Counters that any node may increment or decrement. For values that are read far more often than written.
 #[derive(Clone)]
 pub struct Counts(Arc<Box<[AtomicU64]>>);
 
 impl Counts {
-    /// So many numbers, all zero.
+    /// Creates `count` counters, all zero.
     pub fn new(count: usize) -> Counts {
         Counts(Arc::new((0..count).map(|_| AtomicU64::new(0)).collect()))
     }
 
-    /// Adds to a number. Whoever acts because of what this node does later sees that.
+    /// Adds to a counter. The change is visible to anything caused by this node's later actions.
     pub fn add(&self, index: usize, change: i64) {
         self.0[index].fetch_add(change as u64, Ordering::Relaxed);
     }
 
-    /// Returns a number.
+    /// Returns a counter's value.
     #[inline]
     pub fn get(&self, index: usize) -> u64 {
         self.0[index].load(Ordering::Relaxed)
     }
 }
 
-/// `N` figures of each node. A node writes its own row, on cache lines that nobody else writes, and may read all.
+/// `N` statistics per node. Each node writes only its own row, which has its own cache lines, and may read all rows.
 #[derive(Clone)]
 pub struct SharedStats<const N: usize>(Arc<Box<[Padded<[AtomicU64; N]>]>>);
 
 impl<const N: usize> SharedStats<N> {
-    /// A board of so many rows, all zero.
+    /// Creates `rows` rows, all zero.
     pub fn new(rows: usize) -> SharedStats<N> {
         SharedStats(Arc::new((0..rows).map(|_| Padded(std::array::from_fn(|_| AtomicU64::new(0)))).collect()))
     }
 
-    /// Shows these figures in a row.
+    /// Publishes a row's values.
     pub fn show(&self, row: usize, figures: [u64; N]) {
         for (place, figure) in self.0[row].0.iter().zip(figures) {
-            // Relaxed: each figure is true for itself, and about.
+            // Relaxed: the values are independent and approximate.
             place.store(figure, Ordering::Relaxed);
         }
     }
 
-    /// Returns what was shown in a row; some of it may be newer than the rest.
+    /// Reads a row. The read is not atomic, so some values may be newer than others.
     pub fn see(&self, row: usize) -> [u64; N] {
         std::array::from_fn(|place| self.0[row].0[place].load(Ordering::Relaxed))
     }
@@ -137,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_seen_as_it_was_shown() {
+    fn published_row_is_readable() {
         model(|| {
             let board: SharedStats<2> = SharedStats::new(2);
             board.show(1, [3, 4]);

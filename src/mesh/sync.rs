@@ -1,4 +1,4 @@
-//! What the mesh needs of `std::sync`, or loom's model of it under `--cfg loom`.
+//! The mesh's synchronization primitives: those of `std::sync`, or loom's under `--cfg loom`.
 
 #[cfg(loom)]
 pub use loom::{
@@ -25,25 +25,25 @@ impl<T> UnsafeCell<T> {
         UnsafeCell(std::cell::UnsafeCell::new(value))
     }
 
-    /// Access to read from.
+    /// Calls `access` with a pointer for reading.
     #[inline]
     pub fn with<R>(&self, access: impl FnOnce(*const T) -> R) -> R {
         access(self.0.get())
     }
 
-    /// Access to write to.
+    /// Calls `access` with a pointer for writing.
     #[inline]
     pub fn with_mut<R>(&self, access: impl FnOnce(*mut T) -> R) -> R {
         access(self.0.get())
     }
 }
 
-/// Gives `T` cache lines of its own: two, for processors fetch lines in pairs.
+/// Aligns `T` to prevent false sharing. It uses two cache lines, because processors fetch them in pairs.
 #[repr(align(128))]
 pub struct Padded<T>(pub T);
 
-/// Runs `check`; under loom, once for each interleaving of its threads (with at most three
-/// preemptions, which is what finds practically all faults and ends in seconds).
+/// Runs `check`. Under loom, runs it for every interleaving with at most three preemptions, which finds nearly all bugs and
+/// finishes in seconds.
 #[cfg(test)]
 pub fn model(check: impl Fn() + Send + Sync + 'static) {
     #[cfg(loom)]

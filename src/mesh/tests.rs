@@ -1,9 +1,9 @@
-//! Ports among each other, and that sleepers are woken.
+//! Tests of message delivery, ordering and wake-ups between endpoints.
 
 use super::sync::{Arc, Condvar, Mutex, model, thread};
 use super::*;
 
-/// The kernel's part: a sleep that ends when somebody wakes, or has done so already.
+/// Simulates sleeping in the kernel. A wake-up that arrives before the sleep is retained.
 #[derive(Clone)]
 struct Kernel(Arc<(Mutex<bool>, Condvar)>);
 
@@ -42,7 +42,7 @@ fn take(port: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize>
     }
 }
 
-/// A mesh whose clock stands: stamps alone tell what comes first.
+/// Creates a mesh with a stopped clock, so that only logical stamps determine the order.
 fn mesh(nodes: usize, capacity: usize) -> Vec<Endpoint<usize>> {
     Mesh::new(capacity, || 0).begin(nodes)
 }
@@ -73,7 +73,7 @@ fn every_node_reaches_every_node() {
 }
 
 #[test]
-fn a_flush_wakes_the_sleepers_it_sent_something() {
+fn flush_wakes_only_sleeping_recipients() {
     model(|| {
         let mut ports = mesh(3, 4);
         assert!(ports[1].prepare_park() && ports[2].prepare_park());
@@ -88,7 +88,7 @@ fn a_flush_wakes_the_sleepers_it_sent_something() {
 }
 
 #[test]
-fn who_has_messages_does_not_sleep() {
+fn pending_messages_prevent_parking() {
     model(|| {
         let (mut one, mut two) = pair();
         one.push(1, 7).unwrap();
@@ -144,7 +144,7 @@ fn no_wake_up_of_two_producers_is_lost() {
 }
 
 #[test]
-fn a_question_and_its_answer_wake_both() {
+fn request_and_reply_wake_both_nodes() {
     model(|| {
         let (mut one, mut two) = pair();
         let (kernel_one, kernel_two) = (Kernel::new(), Kernel::new());
@@ -166,7 +166,7 @@ fn a_cause_is_taken_before_its_effect() {
     model(|| {
         let mut ports = mesh(3, 2).into_iter();
         let (mut first, mut second, mut third) = (ports.next().unwrap(), ports.next().unwrap(), ports.next().unwrap());
-        // The second node acts because of what the first has sent it, and does not know what the third was sent.
+        // The second node reacts to the first node's message, unaware of the one sent to the third.
         let acting = thread::spawn(move || {
             first.push(1, 1).unwrap();
             first.push(2, 2).unwrap();
@@ -214,7 +214,7 @@ fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
 }
 
 #[test]
-fn a_flush_is_published_whole_or_not_at_all_when_a_queue_overflows() {
+fn flush_is_atomic_on_overflow() {
     model(|| {
         let mut ports = Mesh::new(2, || 0).begin::<usize>(3);
         let kernel = Kernel::new();
@@ -233,7 +233,7 @@ fn a_flush_is_published_whole_or_not_at_all_when_a_queue_overflows() {
 }
 
 #[test]
-fn a_sender_that_stops_during_an_ordered_flush_delays_no_other_node() {
+fn stalled_ordered_sender_blocks_no_other_node() {
     model(|| {
         let mut ports = mesh(3, 2);
         ports[0].order_next_flush();
