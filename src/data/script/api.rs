@@ -1,7 +1,7 @@
-//! What Rust gives to the sandbox: `redis.*`, random numbers, and what `prelude.lua` itself needs.
+//! The native functions of the sandbox: `redis.*`, random numbers, and helpers for `prelude.lua`.
 //!
-//! An error of these functions travels through Lua as a [`Failure`] within mlua's own error value; wherever a script can
-//! catch one, the prelude turns it into a table as Redis's errors are (`problem`).
+//! Their errors propagate through Lua as a [`Failure`] inside mlua's error value. Wherever a script can catch one, the prelude
+//! converts it to a Redis-style error table (`problem`).
 
 use super::bridge::Bridge;
 use super::{call, library};
@@ -12,7 +12,7 @@ use crate::data::script::registration::Registering;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
-/// An error as scripts see it.
+/// Converts an error to the table that scripts see.
 fn problem(lua: &Lua, error: &mlua::Error) -> Result<Table> {
     let text = match error.downcast_ref::<Failure>() {
         Some(failure) => failure.text.clone(),
@@ -21,14 +21,14 @@ fn problem(lua: &Lua, error: &mlua::Error) -> Result<Table> {
     one_field(lua, "err", text)
 }
 
-/// A table that says `field` = `text`, as errors and statuses are told.
+/// Creates the table `{field = text}`, which represents an error or status reply.
 fn one_field(lua: &Lua, field: &str, text: impl AsRef<[u8]>) -> Result<Table> {
     let table = lua.create_table_with_capacity(0, 2)?;
     table.raw_set(field, lua.create_string(text)?)?;
     Ok(table)
 }
 
-/// All of it, as `prelude.lua` expects it. `bridge` must outlive the interpreter.
+/// Builds the `native` table that `prelude.lua` receives. `bridge` must outlive the interpreter.
 pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, deprecated: bool) -> Result<Table> {
     let native = lua.create_table()?;
     native.set("deprecated", deprecated)?;
@@ -80,7 +80,7 @@ fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
         let digest = sha1_smol::Sha1::from(text.map(|text| text.as_bytes().to_vec()).unwrap_or_default()).digest();
         digest.to_string().into_lua(lua)
     })?;
-    // These two return what is wrong instead of raising it, as in Redis.
+    // As in Redis, these two return argument errors instead of raising them.
     add(lua, &table, "error_reply", |lua, args: MultiValue| {
         let [Value::String(text)] = args.as_slices().0 else { return returned(lua, WRONG) };
         one_field(lua, "err", error_text(&text.as_bytes())).map(Value::Table)
@@ -126,12 +126,12 @@ fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
 
 const WRONG: &str = "wrong number or type of arguments";
 
-/// An error as a result.
+/// Returns an error table instead of raising it.
 fn returned(lua: &Lua, text: &str) -> Result<Value> {
     one_field(lua, "err", format!("ERR {text}")).map(Value::Table)
 }
 
-/// The text of an error reply: with a code word, without the dash that may lead it. One word alone is no code.
+/// Normalizes the text of an error reply: strips a leading dash, and adds the code ERR to a single word.
 fn error_text(text: &[u8]) -> Vec<u8> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
     if memchr::memchr(b' ', text).is_some() { text.to_vec() } else { [b"ERR ", text].concat() }

@@ -1,14 +1,12 @@
-//! The way out of a running script: native functions of Lua, which are made once and live as long as the
-//! interpreter, reach the coroutine of the script that calls them.
+//! Connects native Lua functions, which live as long as the interpreter, to the coroutine of the calling script.
 //!
-//! A script runs on a stack of its own ([`corosensei`]). When it calls a command, or has used up its slice of time, it
-//! suspends, and the core goes on; so a script never holds the core's data while it thinks, and a slow one holds up
-//! nobody but those who need its keys.
+//! A script runs on its own stack ([`corosensei`]). It yields to the core when it calls a command or exhausts its time slice. Lua
+//! code therefore never holds a reference to the core's data, and a slow script delays only clients that need its keys.
 //!
-//! Owned by the data core's thread. Invariant: `yielder` is set exactly while a coroutine's body runs, and not while it is
-//! suspended: the core may use the interpreter meanwhile (it compiles what others send), and must not get into that coroutine.
+//! Owned by the data core's thread. Invariant: `yielder` is set exactly while a coroutine's body runs. While that is suspended,
+//! the core may use the interpreter to compile other scripts, and must not yield through the suspended coroutine.
 
-#![allow(unsafe_code)] // A pointer from native functions of Lua to their coroutine, one to a reply on its way; a function of Lua's.
+#![allow(unsafe_code)] // Raw pointers to the coroutine's yielder and to a reply being converted; one Lua C API call.
 
 use crate::base::limits;
 use corosensei::Yielder;
@@ -16,29 +14,29 @@ use mlua::{Lua, Table};
 use std::cell::{Cell, RefCell};
 use std::ptr;
 
-/// Why a script stands still.
+/// The reason that a script has yielded.
 pub enum Suspend {
-    /// It calls the command that lies in the bridge's [`Arguments`].
+    /// It calls the command in the bridge's [`Arguments`].
     Call,
-    /// It asks whether the command that lies there would be allowed.
+    /// It requests an ACL check of that command.
     Check,
-    /// It has used up its slice of time.
+    /// Its time slice has expired.
     Slice,
-    /// It is debugged: its user is to be told what lies in the bridge, and to say what is next.
+    /// The debugger has stopped it, to send the bridge's `lines` to the client and await a command.
     Stop,
 }
 
-/// What a script goes on with.
+/// The value with which a script is resumed.
 pub enum Resume {
-    /// It begins, or goes on thinking.
+    /// Start or continue without a value.
     GoOn,
     /// The command's reply, in RESP.
     Reply(Vec<u8>),
-    /// What the user of the debugger says; none: what is no command.
+    /// The arguments of a debugger command, or `None` after a protocol error.
     Words(Option<Vec<Vec<u8>>>),
 }
 
-/// Words on their way into a script or out of it. Their memory is used again by the next ones.
+/// A reusable buffer for arguments passed to or from a script.
 #[derive(Default)]
 pub struct Arguments {
     bytes: Vec<u8>,
@@ -46,25 +44,25 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Forgets the arguments, keeping a bounded amount of memory.
+    /// Removes all arguments, keeping a bounded amount of memory.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(limits::SCRIPT_KEPT);
         self.ends.clear();
     }
 
-    /// Returns how many bytes they have together.
+    /// Returns their total length in bytes.
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds one.
+    /// Appends an argument.
     pub fn push(&mut self, argument: &[u8]) {
         self.bytes.extend_from_slice(argument);
         self.ends.push(self.bytes.len());
     }
 
-    /// All of them.
+    /// Iterates over the arguments.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.ends.iter().enumerate().map(|(index, end)| {
             let start = if index == 0 { 0 } else { self.ends[index - 1] };
@@ -73,14 +71,14 @@ impl Arguments {
     }
 }
 
-/// A reply while it is carried into Lua ([`Bridge::lend`]).
+/// A reply that is being converted to a Lua value ([`Bridge::lend`]).
 pub struct Lent<'b> {
-    /// It.
+    /// The reply, in RESP.
     pub bytes: &'b [u8],
     index: usize,
 }
 
-/// See the module's header.
+/// The state shared by the engine, the running script and the native functions.
 pub struct Bridge {
     yielder: Cell<*const Yielder<Resume, Suspend>>,
     /// Addresses near the start of the thread's stack and of the running script's.
@@ -88,32 +86,32 @@ pub struct Bridge {
     script_stack: Cell<usize>,
     /// The command a script calls.
     pub arguments: RefCell<Arguments>,
-    /// KEYS and ARGV of the script that begins.
+    /// KEYS and ARGV of the script being started.
     pub inputs: [RefCell<Arguments>; 2],
-    /// Replies on their way into Lua, each with the place of its frame on the script's stack.
+    /// The replies being converted, each with the stack address of the frame that borrowed it.
     lent: RefCell<Vec<(usize, Vec<u8>)>>,
     /// Memory for the next reply.
     spare: Cell<Vec<u8>>,
-    /// What the debugger tells its user.
+    /// The debugger's output for its client.
     pub lines: RefCell<Vec<Vec<u8>>>,
-    /// Whether the script is to end at once.
+    /// Whether the script has been killed.
     pub killed: Cell<bool>,
     /// Whether the script reads replies as RESP3 (`redis.setresp`).
     pub resp3: Cell<bool>,
-    /// Where what the script changes goes (`redis.set_repl`): 1 the file, 2 the replicas.
+    /// The destinations of the script's writes (`redis.set_repl`), as flags: 1 for the AOF, 2 for replicas.
     pub replicate: Cell<u8>,
-    /// When the slice of time is over, by `clock`.
+    /// The end of the time slice, according to `clock`.
     pub slice_ends: Cell<u64>,
-    /// When a library must be loaded, by `clock`.
+    /// The time at which loading a library times out, according to `clock`.
     pub load_ends: Cell<u64>,
-    /// Nanoseconds on a clock that never goes back.
+    /// A monotonic clock, in nanoseconds.
     pub clock: fn() -> u64,
-    /// State of `math.random`: a 48-bit generator, as that of Redis.
+    /// The state of `math.random`, the same 48-bit generator as in Redis.
     pub random: Cell<u64>,
 }
 
 impl Bridge {
-    /// A bridge that nobody is on.
+    /// Creates a bridge with no running script.
     pub fn new(clock: fn() -> u64) -> Bridge {
         Bridge {
             yielder: Cell::new(ptr::null()),
@@ -134,9 +132,9 @@ impl Bridge {
         }
     }
 
-    /// Runs `body`, the body of a coroutine, with `yielder` as its way out.
+    /// Runs a coroutine's `body` with `yielder` installed.
     pub fn enter<R>(&self, yielder: &Yielder<Resume, Suspend>, body: impl FnOnce() -> R) -> R {
-        /// Takes the way out back, however the body ends.
+        /// Clears the yielder on return or unwinding.
         struct Leave<'b>(&'b Bridge);
         impl Drop for Leave<'_> {
             fn drop(&mut self) {
@@ -149,24 +147,24 @@ impl Bridge {
         body()
     }
 
-    /// Keeps a reply while it is carried into Lua. Lua may leave the frame that does so without dropping what it owns
-    /// (`stack`), so that owns nothing: what such a frame has left here is dropped by the next.
+    /// Holds a reply while it is converted to a Lua value. A Lua error skips the converting frame's destructors (see `stack`), so
+    /// that frame must not own the reply. A later call frees replies that were abandoned this way.
     pub fn lend(&self, reply: Vec<u8>) -> Lent<'_> {
         let frame = 0_u8;
         let place = (&raw const frame).addr();
         let mut lent = self.lent.borrow_mut();
-        // Stacks grow downwards: the frames that wait for this one lie above it, those below are gone. (There are such
-        // that wait: a script's finalizer may call a command while a reply takes memory.)
+        // The stack grows downwards, so live callers have higher addresses and all other entries are abandoned. Calls can nest:
+        // an allocation during a conversion may run a finalizer that calls a command.
         lent.retain(|(other, _)| *other > place);
         let bytes: *const [u8] = &*reply;
         let index = lent.len();
         lent.push((place, reply));
-        // SAFETY: the bytes lie on the heap and are not touched before they are given back, or before the frame that
-        // asked is gone.
+        // SAFETY: the bytes are on the heap, and are neither modified nor freed until `give_back` is called or the borrowing
+        // frame has exited.
         Lent { bytes: unsafe { &*bytes }, index }
     }
 
-    /// The reply has been carried.
+    /// Releases a converted reply, and recycles its buffer.
     pub fn give_back(&self, reply: Lent<'_>) {
         let mut lent = self.lent.borrow_mut();
         lent.truncate(reply.index + 1);
@@ -175,19 +173,19 @@ impl Bridge {
         }
     }
 
-    /// Memory for a reply.
+    /// Returns an empty buffer for a reply.
     pub fn buffer(&self) -> Vec<u8> {
         self.spare.take()
     }
 
-    /// Takes back what was got by [`Bridge::buffer`].
+    /// Recycles a buffer from [`Bridge::buffer`].
     pub fn recycle(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         buffer.shrink_to(limits::SCRIPT_KEPT);
         self.spare.set(buffer);
     }
 
-    /// The script is done: nobody carries anything any more.
+    /// Frees any abandoned replies after the script has finished.
     pub fn finish(&self) {
         self.lent.borrow_mut().clear();
     }
@@ -210,15 +208,15 @@ impl Bridge {
         !self.yielder.get().is_null()
     }
 
-    /// Leaves the script until it is resumed; none: it is no script that has come here, but code that is being loaded.
+    /// Suspends the script until it is resumed. Returns `None` outside a script, such as while a library is loading.
     pub fn suspend(&self, why: Suspend) -> Option<Resume> {
         let yielder = self.yielder.replace(ptr::null());
         if yielder.is_null() {
             return None;
         }
-        // SAFETY: `enter` set the pointer from a reference that outlives its call of `body`, and takes it back before
-        // it returns. It is null while the body is suspended, so it is the body that has come here: one interpreter
-        // has one coroutine at a time (`Engine::running`), on one thread, since neither is `Send`.
+        // SAFETY: `enter` sets the pointer from a reference that outlives `body`, and clears it before returning. It is null
+        // while the body is suspended, so the caller is that body: an interpreter has one coroutine at a time
+        // (`Engine::running`), and both stay on one thread because neither is `Send`.
         let resume = unsafe { &*yielder }.suspend(why);
         self.yielder.set(yielder);
         Some(resume)
@@ -233,14 +231,14 @@ fn stack_position() -> usize {
 
 /// Lua's own `debug` library, which no script may see.
 pub fn debug_library(lua: &Lua) -> mlua::Result<Table> {
-    // SAFETY: `luaopen_debug` is a function of this interpreter that wants no arguments and a few places of its stack, which
-    // `exec_raw` has made sure of; it leaves one table there, and may fail, in protected mode.
+    // SAFETY: `luaopen_debug` takes no arguments and needs a few stack slots, which `exec_raw` guarantees. It leaves one table on
+    // the stack, and runs in protected mode, so it may raise an error.
     let library: Table = unsafe {
         lua.exec_raw((), |state| {
             mlua::ffi::luaopen_debug(state);
         })
     }?;
-    // It has made itself a global, too.
+    // `luaopen_debug` also registers the library as a global.
     lua.globals().raw_set("debug", mlua::Value::Nil)?;
     Ok(library)
 }
@@ -252,7 +250,7 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn a_body_leaves_through_the_bridge_and_nobody_else_does() {
+    fn only_the_running_coroutine_can_suspend() {
         let bridge = Rc::new(Bridge::new(|| 0));
         assert!(bridge.suspend(Suspend::Slice).is_none());
         let inner = bridge.clone();
@@ -269,7 +267,7 @@ mod tests {
         assert!(!bridge.is_inside());
     }
 
-    /// Carries a reply into Lua, and is left as Lua leaves a frame by an error: nothing is given back.
+    /// Borrows a reply without releasing it, as happens when a Lua error skips the frame.
     #[inline(never)]
     fn carry_until_an_error(bridge: &Bridge, length: usize) -> u8 {
         bridge.lend(vec![7; length]).bytes[length - 1]
@@ -282,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_error_left_lent_is_dropped_by_the_next_and_what_still_waits_is_not() {
+    fn lend_frees_only_abandoned_replies() {
         let bridge = Bridge::new(|| 0);
         let outer = bridge.lend(b"outer".to_vec());
         assert_eq!(carry_deeper(&bridge, 1000), 7);

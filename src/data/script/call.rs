@@ -1,7 +1,7 @@
-//! `redis.call`, `redis.pcall` and `redis.acl_check_cmd`: a script steps out for a command and goes on with its reply.
+//! `redis.call`, `redis.pcall` and `redis.acl_check_cmd`: the script yields a command and is resumed with its reply.
 //!
-//! What is raised is a table as Redis's errors are: `err`, and `ignore_error_stats_update` if it was counted when the
-//! command failed.
+//! As in Redis, errors are tables with the field `err`, plus `ignore_error_stats_update` if the error statistics already count
+//! the failed command.
 
 use super::bridge::{Bridge, Lent, Resume, Suspend};
 use super::convert;
@@ -11,7 +11,7 @@ use crate::data::script::native::COUNTED;
 use crate::resp::double;
 use mlua::{Lua, Result, Table};
 
-/// Adds the three to the table `redis`. `bridge` must outlive the interpreter.
+/// Adds the three functions to the `redis` table. `bridge` must outlive the interpreter.
 ///
 /// # Errors
 /// When there is not enough memory.
@@ -37,7 +37,7 @@ impl IsNative for ProtectedCall {
     };
 }
 
-/// Calls a command; leaves its reply. True: that is an error.
+/// Calls a command and pushes its reply. Returns whether the reply is an error.
 fn call(stack: &Stack, bridge: &Bridge) -> bool {
     if !bridge.is_inside() {
         raise(stack, "ERR redis.call/pcall can only be called inside a script invocation");
@@ -84,7 +84,7 @@ impl IsNative for Check {
     };
 }
 
-/// Leaves the script for a reply.
+/// Suspends the script until the core provides a reply.
 fn leave<'b>(stack: &Stack, bridge: &'b Bridge, why: Suspend) -> Lent<'b> {
     let lent = match bridge.suspend(why) {
         Some(Resume::Reply(reply)) => Some(bridge.lend(reply)),
@@ -93,13 +93,13 @@ fn leave<'b>(stack: &Stack, bridge: &'b Bridge, why: Suspend) -> Lent<'b> {
     lent.unwrap_or_else(|| raise(stack, "ERR Script killed by user with SCRIPT KILL..."))
 }
 
-/// Lays the arguments of a command out where the core finds them.
+/// Copies the command's arguments from the Lua stack to the bridge.
 fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'static str> {
     let count = stack.top();
     if count == 0 {
         return Err("ERR Please specify at least one argument for this redis lib call");
     }
-    // Nothing is raised while it is borrowed: what is there is only looked at.
+    // No Lua error can be raised during this borrow, because the stack is only read.
     let mut arguments = bridge.arguments.borrow_mut();
     arguments.clear();
     for place in 1..=count {
@@ -118,7 +118,7 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
     Ok(())
 }
 
-/// Raises an error of the script's own making.
+/// Raises an error that does not come from a command.
 fn raise(stack: &Stack, text: &'static str) -> ! {
     convert::push_field(stack, "err", text.as_bytes());
     stack.raise()

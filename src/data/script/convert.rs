@@ -1,5 +1,5 @@
-//! Replies of commands as Lua's values, and Lua's values as replies. The rules are those of Redis 7.0
-//! (`script_lua.c`): what RESP2 can't say, a table with one named field says.
+//! Converts between RESP replies and Lua values by the rules of Redis 7.0 (`script_lua.c`). A reply type with no Lua equivalent
+//! is a table with one named field.
 
 use super::stack::{Kind, Stack};
 use crate::base::limits;
@@ -7,16 +7,15 @@ use crate::base::number::parse_i64;
 use crate::resp::{Error, Proto, Reply};
 use std::ffi::c_int;
 
-/// How deep a value may be nested that a script returns. (Redis: some thousands, where Lua's stack ends.)
+/// The maximum nesting depth of a script's result. Redis allows a few thousand levels, limited by Lua's stack.
 const DEEPEST: usize = 200;
 
-/// Pushes a reply as a value. The bytes come from one of our own commands, so they are well-formed; should they not be,
-/// the script sees nil.
+/// Pushes a reply as a Lua value. The reply comes from a local command, so it is well-formed; an unknown type becomes nil.
 pub fn push(stack: &Stack, reply: &[u8]) {
     Parser { stack, rest: reply }.value();
 }
 
-/// Pushes a table that says `field` = `text`, as errors and statuses are told.
+/// Pushes the table `{field = text}`, which represents an error or status reply.
 pub fn push_field(stack: &Stack, field: &str, text: &[u8]) {
     stack.push_table(0, 2);
     stack.push(field.as_bytes());
@@ -30,7 +29,7 @@ struct Parser<'r> {
 }
 
 impl<'r> Parser<'r> {
-    /// The text of the line that begins here, and its type.
+    /// Reads a line, and returns its type byte and text.
     fn line(&mut self) -> (u8, &'r [u8]) {
         let end = self.rest.iter().position(|byte| *byte == b'\r').unwrap_or(self.rest.len());
         let (line, rest) = self.rest.split_at(end);
@@ -38,14 +37,14 @@ impl<'r> Parser<'r> {
         line.split_first().map_or((b'_', line), |(kind, text)| (*kind, text))
     }
 
-    /// The next `length` bytes and a line's end.
+    /// Reads `length` bytes, and skips the CRLF after them.
     fn bytes(&mut self, length: usize) -> &'r [u8] {
         let (bytes, rest) = self.rest.split_at(length.min(self.rest.len()));
         self.rest = rest.get(2..).unwrap_or_default();
         bytes
     }
 
-    /// Pushes the value that begins here.
+    /// Parses and pushes the next value.
     fn value(&mut self) {
         let stack = self.stack;
         let (kind, text) = self.line();
@@ -94,7 +93,7 @@ impl<'r> Parser<'r> {
                 stack.push(format);
                 stack.set(-3);
             }),
-            // Attributes are for clients; what they belong to follows.
+            // Scripts do not see attributes. Skip to the value that they annotate.
             b'|' => {
                 for _ in 0..2 * number().max(0) {
                     self.value();
@@ -117,15 +116,15 @@ impl<'r> Parser<'r> {
     }
 }
 
-/// Writes the last value on the stack, which a script returned. `resp3`: the script has chosen RESP3 (`redis.setresp`),
-/// which is how its booleans are meant. An error that the script returns is a reply like any other.
+/// Writes a script's result, which is on top of the stack. `resp3` (`redis.setresp`) selects how booleans are converted. A
+/// returned error table is written like any other reply.
 pub fn write(stack: &Stack, resp3: bool, reply: &mut Reply<'_>) {
     write_value(stack, resp3, reply, 0);
 }
 
 fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
     match stack.kind(-1) {
-        // A few tables that hold each other again and again can say more than any memory holds.
+        // Tables that reference each other repeatedly can expand to an exponentially large reply.
         _ if reply.position() > limits::SCRIPT_REPLY => {
             stack.push(b"the reply of the script is too long");
             stack.raise();
@@ -148,7 +147,7 @@ fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) 
 
 /// Writes the table at `place`; may leave values above it.
 fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
-    // The fields that say what a table means, one after the other.
+    // Try each field that marks a special reply type.
     let field = |name: &str| {
         stack.keep(place);
         stack.field(place, name)
@@ -179,7 +178,7 @@ fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, 
         let map = stack.top();
         reply.map(count(stack, map));
         return each(stack, map, |stack| {
-            // Key and value; the key goes on being needed.
+            // Write a copy of the key, because the iteration needs the original.
             stack.copy(-2);
             write_value(stack, resp3, reply, depth + 1);
             stack.keep(map + 2);
@@ -209,7 +208,7 @@ fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, 
     }
 }
 
-/// Shows `see` each key and value of the table at `place`, as the last two on the stack.
+/// Calls `see` for each entry of the table at `place`, with the key and value on top of the stack.
 fn each(stack: &Stack, place: c_int, mut see: impl FnMut(&Stack)) {
     stack.push_nil();
     while stack.next(place) {
@@ -235,7 +234,7 @@ fn write_verbatim(format: &[u8], text: &[u8], reply: &mut Reply<'_>) {
     }
 }
 
-/// A text for a reply of one line.
+/// Sanitizes text for a single-line reply: trims trailing line breaks, and replaces the others with spaces.
 fn one_line(text: &[u8]) -> Vec<u8> {
     let end = text.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).map_or(0, |last| last + 1);
     text[..end].iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect()
@@ -258,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_survive_a_way_through_lua() {
+    fn replies_round_trip_through_lua() {
         for reply in [
             &b":12\r\n"[..],
             b"$3\r\na\0b\r\n",
@@ -283,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_array_ends_at_its_first_nil_and_a_circle_at_the_stack_limit() {
+    fn arrays_stop_at_nil_and_cycles_at_depth_limit() {
         let lua = Lua::new();
         let answer = |code: &str| {
             let value: Value = lua.load(code).eval().unwrap();

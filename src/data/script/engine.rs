@@ -19,49 +19,49 @@ use std::cell::Ref;
 use std::ffi::c_int;
 use std::rc::Rc;
 
-/// Steps of garbage collection at once; each goes through some kilobytes.
+/// Garbage collection steps per call. Each processes a few kilobytes.
 const GC_STEPS: usize = 8;
 
 /// The growth of the Lua heap, in bytes, that starts a background collection.
 const IDLE_GC_BYTES: usize = 1 << 20;
 
-/// Calls of [`Engine::collect_some`] in one step of it.
+/// Calls of [`Engine::collect_some`] per background collection step.
 const IDLE_GC_CALLS: usize = 64;
 
-/// A script on its way.
+/// The coroutine of a running script.
 type Running = Coroutine<Resume, Suspend, Outcome, DefaultStack>;
 
 /// How a script ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// With this reply.
+    /// It returned this reply.
     Reply(Vec<u8>),
-    /// With an error: its text with a code word, where in the script it happened, and whether it was counted already.
+    /// It failed.
     Error {
-        /// The text.
+        /// The message, including its error code.
         text: Vec<u8>,
         /// Source and line.
         position: Option<(String, i64)>,
-        /// Whether it was counted when the command that caused it failed.
+        /// Whether the error statistics already count it as a failed command.
         counted: bool,
     },
 }
 
-/// What a script wants next.
+/// The action that a script needs from the core.
 pub enum Step {
-    /// The command in [`Engine::arguments`] executed, and [`Engine::reply`] with its reply.
+    /// Execute the command in [`Engine::arguments`], and pass its reply to [`Engine::reply`].
     Call,
-    /// To know whether that command would be allowed: [`Engine::reply`] with 1, 0 or an error.
+    /// Check that command's ACL permissions, and pass 1, 0 or an error to [`Engine::reply`].
     Check,
-    /// A pause; then [`Engine::go_on`].
+    /// The time slice has expired. Resume later with [`Engine::go_on`].
     Slice,
-    /// To tell the user of its debugger [`Engine::lines`], and [`Engine::obey`]; [`Engine::go_on`] if nobody is there.
+    /// Send [`Engine::lines`] to the debugging client, then call [`Engine::obey`], or [`Engine::go_on`] if it has disconnected.
     Stop,
-    /// Nothing more.
+    /// The script has finished.
     Done(Outcome),
 }
 
-/// What is to run, and with what.
+/// A script or function to run, with its arguments.
 pub struct Invocation<'a> {
     /// The compiled script or function.
     pub function: Kept,
@@ -71,27 +71,27 @@ pub struct Invocation<'a> {
     pub keys: &'a [&'a [u8]],
     /// ARGV.
     pub args: &'a [&'a [u8]],
-    /// How its reply is to be written.
+    /// The protocol version of its reply.
     pub proto: Proto,
-    /// When its first slice of time is over, by the engine's clock.
+    /// The end of its first time slice, according to the engine's clock.
     pub slice_ends: u64,
 }
 
-/// What runs a script. It lives as long as the interpreter, and the bridge in it longer: see the order of drops.
+/// The state needed to run a script. The field order matters: the bridge must be dropped after the interpreter.
 struct Runner {
     entrance: Entrance,
     /// The globals that scripts see, behind their proxy.
     globals: RegistryKey,
-    /// What gives an error its place in the script.
+    /// The error handler that adds the script's source and line.
     located: RegistryKey,
     bridge: Rc<Bridge>,
 }
 
-/// See the module's header.
+/// A sandboxed Lua interpreter that runs one script at a time.
 pub struct Engine {
     pub(super) lua: Lua,
     pub(super) bridge: Rc<Bridge>,
-    /// What the debugger works with, and that.
+    /// The sandbox internals that the debugger needs.
     pub(super) tools: Table,
     pub(super) debugger: Option<Debugger>,
     runner: Rc<Runner>,
@@ -115,24 +115,24 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An interpreter that knows no script. `clock`: nanoseconds that never go back. `deprecated`: scripts may use
-    /// what Redis took away (`lua-enable-deprecated-api`). The calling thread needs a stack of [`limits::SCRIPT_STACK`].
+    /// Creates an interpreter. `clock` returns monotonic nanoseconds. `deprecated` exposes the functions that Redis has removed
+    /// (`lua-enable-deprecated-api`). The calling thread needs a stack of [`limits::SCRIPT_STACK`].
     ///
     /// # Errors
     /// When there is not enough memory.
     pub fn new(clock: fn() -> u64, deprecated: bool) -> mlua::Result<Engine> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-        // A panic ends the process, so Lua's own `xpcall` will do: mlua's makes a closure for each script that runs.
+        // A panic aborts the process, so Lua's own `xpcall` is sufficient. mlua's allocates a closure for each script run.
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
         lua.set_memory_limit(limits::SCRIPT_MEMORY)?;
         let bridge = Rc::new(Bridge::new(clock));
         let registering = Registering::default();
         let native = api::native(&lua, &bridge, &registering, deprecated)?;
         let sandbox: Table = lua.load(include_str!("prelude.lua")).set_name("=sandbox").call(native)?;
-        // What the compiler of the prelude left.
+        // Free the garbage from compiling the prelude.
         lua.gc_collect()?;
-        // Many cores have many interpreters: none waits until it has twice what it needs. (At 110 a short script spent
-        // a tenth of its time on going through what all scripts share.)
+        // Every core has an interpreter, so collect before the heap doubles. With a pause of 110, a short script spent 10% of its
+        // time traversing the shared globals.
         lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(150)));
         let register = |name: &str| lua.create_registry_value(sandbox.get::<Value>(name)?);
         let (entrance, globals, located) = (Entrance::new(&lua)?, register("globals")?, register("located")?);
@@ -155,13 +155,13 @@ impl Engine {
             lua,
         };
         engine.watch()?;
-        // What forgets a kept function needs memory the first time, and has nobody to tell if there is none: so now.
+        // Dropping the first registry value allocates and cannot report a failure, so do it now while memory is available.
         drop(keep(&engine.lua, &engine.compile)?);
         engine.lua.expire_registry_values();
         Ok(engine)
     }
 
-    /// Has scripts look at the clock now and then.
+    /// Installs the instruction hook that enforces time slices, the library load timeout and SCRIPT KILL.
     pub(super) fn watch(&self) -> mlua::Result<()> {
         let hooked = self.bridge.clone();
         let triggers = HookTriggers::new().every_nth_instruction(Threshold::ScriptInstructions.get() as u32);
@@ -189,7 +189,7 @@ impl Engine {
         result
     }
 
-    /// Compiles a script; what is wrong with it otherwise.
+    /// Compiles a script, or returns the error message.
     pub fn compile(&self, text: &[u8], source: &str) -> Result<Function, Vec<u8>> {
         let text = self.lua.create_string(text).map_err(|error| error.to_string().into_bytes())?;
         match self.ignoring_kill(|| self.compile.call::<(Value, Value)>((text, source))) {
@@ -200,7 +200,7 @@ impl Engine {
         }
     }
 
-    /// Compiles a script and keeps it; what is wrong with it otherwise.
+    /// Compiles a script into the Lua registry, or returns the error message.
     pub fn compile_and_keep(&self, text: &[u8], source: &str) -> Result<Kept, Vec<u8>> {
         let function = self.compile(text, source)?;
         keep(&self.lua, &function).map_err(|error| native::message(&error).into_bytes())
@@ -211,7 +211,7 @@ impl Engine {
         self.deprecated
     }
 
-    /// Bytes of memory that Lua has.
+    /// Returns the size of the Lua heap in bytes.
     pub fn memory(&self) -> usize {
         self.lua.used_memory()
     }
@@ -221,7 +221,7 @@ impl Engine {
         self.running.is_some()
     }
 
-    /// Runs a library's text, to the end; what it has registered until then, and what went wrong.
+    /// Runs a library's top-level code without yielding. Returns the result, and the functions registered before any error.
     pub(super) fn run_library(&self, library: Function) -> (Result<(), Vec<u8>>, Vec<Defined>) {
         *self.registering.borrow_mut() = Some(Vec::new());
         self.bridge.load_ends.set((self.bridge.clock)() + limits::LIBRARY_LOAD_NS);
@@ -242,7 +242,7 @@ impl Engine {
         self.bridge.resp3.get()
     }
 
-    /// Returns who is to have what the script changes, as it says (`redis.set_repl`); none: nobody.
+    /// Returns the destinations of the script's writes (`redis.set_repl`), or `None` for `REPL_NONE`.
     pub fn audience(&self) -> Option<Audience> {
         match self.bridge.replicate.get() {
             0 => None,
@@ -257,7 +257,7 @@ impl Engine {
         self.bridge.arguments.borrow()
     }
 
-    /// Begins a script. None may be running.
+    /// Starts a script. No other script may be running.
     pub fn start(&mut self, invocation: Invocation<'_>) -> Step {
         debug_assert!(self.running.is_none(), "an engine runs one script at a time");
         let Invocation { function, is_function, keys, args, proto, slice_ends } = invocation;
@@ -279,30 +279,30 @@ impl Engine {
         self.resume(Resume::GoOn)
     }
 
-    /// Memory for the reply to the command that is called.
+    /// Returns an empty buffer for the called command's reply.
     pub fn buffer(&self) -> Vec<u8> {
         self.bridge.buffer()
     }
 
-    /// The reply of a script is where it belongs: its memory is free again.
+    /// Recycles the buffer of a script's reply after delivery.
     pub fn recycle(&mut self, mut reply: Vec<u8>) {
         reply.clear();
         reply.shrink_to(limits::SCRIPT_KEPT);
         self.spare = reply;
     }
 
-    /// Goes on with the reply to the command that was called.
+    /// Resumes the script with the called command's reply.
     pub fn reply(&mut self, reply: Vec<u8>) -> Step {
         self.resume(Resume::Reply(reply))
     }
 
-    /// Goes on after a pause, until `slice_ends`.
+    /// Resumes the script with a time slice that lasts until `slice_ends`.
     pub fn go_on(&mut self, slice_ends: u64) -> Step {
         self.bridge.slice_ends.set(slice_ends);
         self.resume(Resume::GoOn)
     }
 
-    /// Makes the running script end with an error when it goes on.
+    /// Makes the running script fail when it is resumed.
     pub fn kill(&mut self) {
         self.bridge.killed.set(self.is_running());
     }
@@ -325,7 +325,7 @@ impl Engine {
         }
     }
 
-    /// Now and then a piece of garbage collection, so that no script waits for all of it.
+    /// Collects garbage incrementally every 50 scripts, so that no script pays for a full cycle.
     fn collect(&mut self) {
         self.runs += 1;
         if self.runs.is_multiple_of(50) {
@@ -333,8 +333,8 @@ impl Engine {
         }
     }
 
-    /// A piece of garbage collection; all of it if there is little, so that what is taken stays near what is needed.
-    /// True: a round of it has come to its end.
+    /// Runs a bounded amount of garbage collection, which is a full cycle for a small heap and keeps it near its live size.
+    /// Returns whether a cycle finished.
     pub fn collect_some(&self) -> bool {
         self.lua.expire_registry_values();
         (0..GC_STEPS).any(|_| self.lua.gc_step().unwrap_or(true))
@@ -356,15 +356,15 @@ impl Engine {
         }
     }
 
-    /// Collects what was just forgotten, if that does not take long: on this core perhaps no script runs any more.
+    /// Collects recently dropped scripts with bounded work, because this core may never run another script to trigger that.
     pub fn collect_forgotten(&self) {
-        // What was marked before it was forgotten goes with the round after this.
+        // Objects that were marked before being dropped survive the current cycle, so try to finish two.
         (0..GC_STEPS).filter(|_| self.collect_some()).nth(1);
     }
 }
 
 impl Runner {
-    /// Runs a script to its end, on the stack of its own. `bytes`: memory for its reply.
+    /// Runs a script to completion on its coroutine stack. `bytes` is the buffer for its reply.
     fn run(
         &self,
         yielder: &Yielder<Resume, Suspend>,
@@ -378,7 +378,7 @@ impl Runner {
         let inputs = self.bridge.inputs.each_ref().map(|words| words.borrow());
         let [keys, args] = inputs.each_ref().map(|words| &**words);
         let mut reply = Reply::new(&mut bytes, proto);
-        // Whether it is the error of a command that the script has ended with.
+        // Whether the script's return value is a failed command's error.
         let mut returns_error = false;
         let mut work = |stack: &Stack| {
             let inputs = if is_function {
@@ -404,7 +404,7 @@ impl Runner {
             }
             convert::write(stack, self.bridge.resp3.get(), &mut reply);
         };
-        // Around the protected call, not within: an error that leaves it drops nothing.
+        // `enter` must wrap the protected call, because a Lua error skips the destructors inside it.
         let inputs = [&self.globals, &self.located, function];
         let ended = self.bridge.enter(yielder, || self.entrance.run(inputs, &mut work));
         self.bridge.finish();
@@ -416,7 +416,7 @@ impl Runner {
     }
 }
 
-/// Pushes words as a table.
+/// Pushes the arguments as a Lua array.
 fn push_words(stack: &Stack, words: &Arguments) {
     let words = words.iter();
     stack.push_table(words.len(), 0);
@@ -428,7 +428,7 @@ fn push_words(stack: &Stack, words: &Arguments) {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // A script that still runs would have to be unwound through the interpreter's frames. The process is ending.
+        // Dropping a suspended script would unwind through the interpreter's C frames. The process is exiting, so leak it.
         std::mem::forget(self.running.take());
     }
 }
@@ -438,8 +438,7 @@ fn out_of_memory(error: &dyn std::fmt::Display) -> Outcome {
     Outcome::Error { text: text.into_bytes(), position: None, counted: false }
 }
 
-/// The error a script ended with: a table, as `prelude.lua` leaves it, but for one that came when even that was not
-/// possible any more.
+/// Converts the error that ended a script. It is a table from `prelude.lua`, unless the error handler could not build one.
 fn error_of(problem: &Value) -> Outcome {
     let table = match problem {
         Value::Table(table) => table,
@@ -456,13 +455,13 @@ fn error_of(problem: &Value) -> Outcome {
     Outcome::Error { text, position: source.zip(line), counted: is_counted(problem) }
 }
 
-/// Returns whether a value is the error of a command, which was counted when that failed.
+/// Returns whether a value is a command's error that the error statistics already count.
 fn is_counted(value: &Value) -> bool {
     let Value::Table(table) = value else { return false };
     table.raw_get::<Option<bool>>(COUNTED).ok().flatten().unwrap_or(false)
 }
 
-/// Runs a script alone: no command, no pause. For tests.
+/// Compiles and starts a script with an unlimited time slice. For tests.
 #[cfg(test)]
 pub fn evaluate(engine: &mut Engine, text: &str, keys: &[&[u8]], args: &[&[u8]]) -> Step {
     let function = match engine.compile_and_keep(text.as_bytes(), native::SCRIPT_SOURCE) {

@@ -1,7 +1,7 @@
-//! Libraries of functions: what FUNCTION LOAD makes of a library's text, and the functions that FCALL finds.
+//! Function libraries: loading them for FUNCTION LOAD, and looking up functions for FCALL.
 //!
-//! A library runs once, when it is loaded, in an environment of its own that has nothing but
-//! `redis.register_function`, the log and the version. What it registers is called later, in that of scripts.
+//! A library's top-level code runs once, at load time, with access to only `redis.register_function`, `redis.log` and constants
+//! such as the version. The registered functions later run in the normal script environment.
 
 use super::engine::Engine;
 use crate::base::bytes::to_lower;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// One library.
 #[derive(Clone)]
 pub struct Library {
-    /// Its text, with its first line.
+    /// Its source code, including the shebang line.
     pub code: Arc<[u8]>,
     /// The names of its functions, in the order in which they were registered.
     pub functions: Vec<Vec<u8>>,
@@ -27,24 +27,24 @@ pub struct Library {
 pub struct Libraries {
     /// By name.
     pub libraries: BTreeMap<Vec<u8>, Library>,
-    /// By name in lower case: functions are called in any case.
+    /// By lowercase name, because function names are case-insensitive.
     functions: HashMap<Vec<u8>, Rc<Defined>>,
     code_bytes: usize,
 }
 
-/// What FUNCTION RESTORE does with what is there already.
+/// How FUNCTION RESTORE treats existing libraries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
-    /// Deletes all of it first.
+    /// Deletes them first.
     Flush,
-    /// Keeps it, and fails where names meet.
+    /// Keeps them, and fails on a name collision.
     Append,
     /// Replaces libraries of the same name.
     Replace,
 }
 
 impl Libraries {
-    /// The function of this name.
+    /// Looks up a function, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&Rc<Defined>> {
         self.functions.get(name).or_else(|| self.functions.get(&*to_lower(name)))
     }
@@ -60,10 +60,10 @@ impl Libraries {
         self.code_bytes + self.count() * PER_FUNCTION
     }
 
-    /// Loads a library; its name.
+    /// Loads a library, and returns its name.
     ///
     /// # Errors
-    /// What is wrong with it. Nothing has changed then.
+    /// If the library is invalid or a name is taken. Nothing is changed in that case.
     pub fn load(&mut self, engine: &Engine, code: &[u8], replace: bool) -> Result<Vec<u8>, Error> {
         let (name, start) = metadata(code)?;
         if !is_name(&name) {
@@ -92,7 +92,7 @@ impl Libraries {
         Ok(name)
     }
 
-    /// Deletes a library; whether there was one.
+    /// Deletes a library, and returns whether it existed.
     pub fn delete(&mut self, name: &[u8]) -> bool {
         let Some(library) = self.libraries.remove(name) else { return false };
         self.code_bytes -= library.code.len();
@@ -100,10 +100,10 @@ impl Libraries {
         true
     }
 
-    /// Loads the libraries of a dump; all of them or, with an error, none.
+    /// Loads the libraries of a dump atomically.
     ///
     /// # Errors
-    /// What is wrong with one of them.
+    /// If any library fails to load.
     pub fn restore(&mut self, engine: &Engine, codes: &[Vec<u8>], policy: Policy) -> Result<(), Error> {
         let mut restored = if policy == Policy::Flush { Libraries::default() } else { self.clone() };
         for code in codes {
@@ -118,7 +118,7 @@ impl Libraries {
     }
 }
 
-/// The name in a library's first line, and where Lua's part begins.
+/// Parses a library's shebang line. Returns the name and the offset of the Lua code.
 fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), Error> {
     if !code.starts_with(b"#!") {
         return Err(Error::new("ERR Missing library metadata"));
@@ -145,7 +145,7 @@ fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), Error> {
 }
 
 impl Engine {
-    /// Runs a library's text; the functions it registers.
+    /// Compiles and runs a library, and returns the functions that it registers.
     fn load_library(&self, text: &[u8]) -> Result<Vec<Defined>, Error> {
         let failed = |what: &[u8], problem: &[u8]| Error::Bytes([b"ERR ", what, b": ", problem].concat());
         let library =
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_library_is_told() {
+    fn invalid_libraries_are_reported() {
         for (code, expected) in [
             ("return 1", "ERR Missing library metadata"),
             ("#!lua name=x", "ERR Invalid library metadata"),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dump_that_fails_changes_nothing() {
+    fn failed_restore_changes_nothing() {
         let (_, mut libraries) = loaded("#!lua name=a\nredis.register_function('f', function() end)").unwrap();
         let engine = Engine::new(|| 0, false).unwrap();
         let same = b"#!lua name=b\nredis.register_function('f', function() end)".to_vec();

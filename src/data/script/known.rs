@@ -89,12 +89,12 @@ impl Known {
         &self.texts
     }
 
-    /// Returns how many there are.
+    /// Returns the number of cached scripts.
     pub fn len(&self) -> usize {
         self.texts.count()
     }
 
-    /// Returns whether there are none.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -104,17 +104,17 @@ impl Known {
         self.texts.bodies().into_iter()
     }
 
-    /// Bytes they take, about.
+    /// Returns their approximate memory usage in bytes.
     pub fn bytes(&self) -> usize {
         self.texts.gauge(Gauge::Bytes) as usize
     }
 
-    /// Returns whether every core can run the script with this SHA-1, in either case.
+    /// Returns whether every core can run the script with this SHA-1 (case-insensitive).
     pub fn has(&self, sha: &[u8]) -> bool {
         normalized(sha).is_some_and(|sha| self.texts.get(&sha).is_some())
     }
 
-    /// Returns the script with this SHA-1, in either case.
+    /// Returns the script with this SHA-1 (case-insensitive).
     pub fn find(&self, sha: &[u8]) -> Option<(Sha, Cow<'_, Script>)> {
         let sha = normalized(sha)?;
         match self.compiled.get(&sha).filter(|_| self.is_current()) {
@@ -252,8 +252,8 @@ fn compile(engine: &Engine, text: &[u8]) -> Result<Kept, Error> {
         .map_err(|problem| Error::Bytes([b"ERR Error compiling script (new function): ", &*problem].concat()))
 }
 
-/// Returns what a script's first line says of it, and where Lua's part begins: at the end of that line, so that lines keep
-/// their numbers.
+/// Parses a script's shebang line. Returns the flags and the offset of the Lua code, which includes the line's newline so that
+/// line numbers are preserved.
 pub fn shebang(body: &[u8]) -> Result<(Flags, usize), Error> {
     if !body.starts_with(b"#!") {
         return Ok((Flags::COMPATIBLE, 0));
@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_says_what_a_script_may_do() {
+    fn shebang_sets_flags() {
         let flags = |body: &str| shebang(body.as_bytes()).map(|(flags, _)| flags).map_err(|error| error.to_string());
         assert_eq!(flags("return 1"), Ok(Flags::COMPATIBLE));
         assert_eq!(flags("#!lua\nreturn 1"), Ok(Flags::default()));
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_is_known_by_its_sha_in_any_case() {
+    fn sha_lookup_ignores_case() {
         let engine = Engine::new(|| 0, false).unwrap();
         let mut known = Known::default();
         let (sha, new) = known.load(&engine, b"return 1").unwrap();

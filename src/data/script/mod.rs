@@ -1,20 +1,19 @@
-//! Scripts and functions: the Lua interpreter of one data core, the sandbox it runs scripts in, and what it knows.
+//! Scripts and functions: a data core's Lua interpreter, its sandbox and the script cache.
 //!
 //! ```text
-//! EVAL -> Engine::start -> a coroutine with a stack of its own: prelude.lua, the script
-//!                            | redis.call(...)          | too long
+//! EVAL -> Engine::start -> a coroutine with its own stack: prelude.lua, the script
+//!                            | redis.call(...)          | time slice expired
 //!         Step::Call  <------+                          |
 //!         Step::Slice <---------------------------------+
 //!         Step::Done  <- the script's value as a reply
 //! ```
 //!
-//! The engine never sees the core's data. A script that calls a command steps out of its coroutine, the core executes
-//! the command and resumes it with the reply; one that has thought for too long steps out too, so that the core can
-//! see to others. Owned by the data core's thread; a script runs on the core that owns its keys, and every core has
-//! every script.
+//! The engine never accesses the core's data. To call a command, a script yields; the core executes the command and resumes it
+//! with the reply. A script also yields when its time slice expires, so that the core can serve other clients. Each engine
+//! belongs to its data core's thread. A script runs on the core that owns its keys, and every core can run every script.
 //!
-//! Invariants: at most one script runs in an engine. Scripts see nothing that they could change for others
-//! (`prelude.lua`). What they take is bounded: memory by `SCRIPT_MEMORY`, depth by Lua and by the stack.
+//! Invariants: an engine runs at most one script at a time. The tables that scripts share are read-only (`prelude.lua`). Memory
+//! is bounded by `SCRIPT_MEMORY`, and recursion depth by Lua's limits and the stack size.
 
 pub mod api;
 pub mod bridge;

@@ -1,29 +1,29 @@
-//! Functions that are Rust's, as Lua has them: how they are added to a table, and how they fail.
+//! Helpers for Lua functions implemented in Rust: registration and errors.
 
 use mlua::{FromLuaMulti, Lua, Result, Table, Value};
 
-/// The sources of scripts and of libraries of functions, as error texts show them.
+/// The chunk name of scripts, as shown in error messages.
 pub const SCRIPT_SOURCE: &str = "@user_script";
-/// See [`SCRIPT_SOURCE`].
+/// Like [`SCRIPT_SOURCE`], for function libraries.
 pub const LIBRARY_SOURCE: &str = "@user_function";
 
-/// The field of an error that was counted when its command failed.
+/// The field that marks an error as already counted in the error statistics.
 pub(crate) const COUNTED: &str = "ignore_error_stats_update";
 
-/// What went wrong in a native function.
+/// An error raised by a native function.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(.text))]
 pub struct Failure {
-    /// What, with its code word.
+    /// The message, including its error code.
     pub text: Vec<u8>,
 }
 
-/// The error of a native function: `text` with the code word ERR.
+/// Returns a native function error with the code ERR.
 pub fn failure<T>(text: impl std::fmt::Display) -> Result<T> {
     Err(mlua::Error::external(Failure { text: format!("ERR {text}").into_bytes() }))
 }
 
-/// The number that a value is. Lua has one kind of them, mlua two.
+/// Returns a numeric value as a float. Lua 5.1 has one number type, but mlua has two.
 pub fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
@@ -41,7 +41,7 @@ where
     table.set(name, lua.create_function(function)?)
 }
 
-/// Returns the text of an error of mlua: what follows the first line is where in our own code it happened.
+/// Returns the first line of an mlua error. The rest is a traceback of internal code.
 pub(crate) fn message(error: &mlua::Error) -> String {
     let text = match error {
         mlua::Error::RuntimeError(text) | mlua::Error::MemoryError(text) => text.clone(),

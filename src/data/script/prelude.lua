@@ -1,13 +1,13 @@
--- Makes the sandbox that scripts run in. Called once with the functions that Rust provides; returns how to run a
--- script or a function, how to compile one, and what the debugger works with.
+-- Builds the script sandbox. Called once with the native functions. Returns the globals, the error handler, the functions
+-- that compile scripts and load libraries, and the internals that the debugger needs.
 --
--- Stock Lua 5.1 has no read-only tables. What scripts share is therefore reached through proxies: an empty table whose
--- metatable reads from the real one and refuses writes. Functions that go around metatables are wrapped.
+-- Stock Lua 5.1 has no read-only tables, so scripts access each shared table through a proxy: an empty table whose
+-- metatable reads from the real one and rejects writes. Functions that bypass metatables are wrapped.
 local native = ...
 
 local G = {}             -- the real globals of scripts
 local globals            -- their proxy, which scripts see
-local libraries_see      -- the same for libraries of functions, which see something else while they are loaded
+local libraries_see      -- the proxy for function libraries, which see restricted globals while loading
 local proxies = {}       -- proxy -> the table behind it
 local setmetatable, getmetatable, rawset, rawget, next, type = setmetatable, getmetatable, rawset, rawget, next, type
 local pcall, xpcall, error, setfenv, loadstring, tostring = pcall, xpcall, error, setfenv, loadstring, tostring
@@ -26,22 +26,22 @@ local function protect(target)
     return proxy
 end
 
--- ------------------------------------------------------------------------------------------- functions that differ
+-- ----------------------------------------------------------------------------------------------- wrapped built-ins
 
--- What a script gets of an error that it catches: those of native functions are tables, as all of Redis's.
+-- Converts a caught native error to a Redis-style error table.
 local function problem_of(problem)
     if type(problem) == "userdata" then return native.problem(problem) end
     return problem
 end
 
--- A script that was killed must not live on by catching the error.
+-- Rethrows if the script was killed, so that it cannot catch the error and continue.
 local function survive(ok, ...)
     if ok then return true, ... end
     if native.killed() then error((...), 0) end
     return false, problem_of((...))
 end
 
--- Those who catch an error by pcall get its text, as before Redis 7.
+-- pcall returns an error's message instead of its table, as before Redis 7.
 local function text_of(ok, ...)
     if ok then return true, ... end
     local problem = ...
@@ -73,15 +73,15 @@ function G.pairs(t)
     return next, t, nil
 end
 
--- The metatable of strings is one for all scripts: they see a locked one.
+-- All scripts share the string metatable, so they get a read-only substitute.
 local string_metatable
 function G.getmetatable(value)
     if type(value) == "string" then return string_metatable end
     return getmetatable(value)
 end
 
--- Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817). It makes
--- ints of both ends without a look, too: what it is given must be some already.
+-- Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817). It also
+-- casts both bounds to int unchecked, so they must already be in range.
 function G.unpack(t, i, j)
     if type(t) ~= "table" then error("bad argument #1 to 'unpack' (table expected, got " .. type(t) .. ")", 2) end
     local first, last = tonumber(i) or 1, tonumber(j) or #t
@@ -91,11 +91,11 @@ function G.unpack(t, i, j)
     end
     if j ~= nil then return unpack(t, i, j) end
     if i ~= nil then return unpack(t, i) end
-    return unpack(t) -- Every argument takes a place that a result could have.
+    return unpack(t) -- Each extra argument would use a stack slot that a result may need.
 end
 
--- What scripts compile sees what they see; and it is text, since bytecode can do anything. Lua 5.1's parser makes a string
--- of the chunk's name, to its first zero, and does not hold on to it (CVE-2025-49844): here it is the string that `name` is.
+-- Compiles source code in the sandbox. Bytecode is rejected because it can escape. Lua 5.1's parser interns the chunk name up to
+-- its first NUL without protecting it from the collector (CVE-2025-49844), so `name` is truncated to keep that string alive.
 local function compile(text, name)
     if byte(text, 1) == 27 then return nil, "bytecode can't be loaded" end
     local zero = find(name, "\0", 1, true)
@@ -140,8 +140,8 @@ function libraries.table.insert(t, ...) return insert(writable(t), ...) end
 function libraries.table.remove(t, ...) return remove(writable(t), ...) end
 function libraries.table.sort(t, ...) return sort(writable(t), ...) end
 
--- Lua 5.1 matches by recursion, a call for each repetition in the pattern, however many there are: they could take more
--- than the stack of the script.
+-- Lua 5.1's pattern matcher recurses once per quantifier without a depth limit, so a long pattern could overflow the
+-- script's stack.
 local SHALLOW_PATTERN, check_stack = 64, native.check_stack
 local function check_pattern(pattern)
     if type(pattern) ~= "string" or #pattern <= SHALLOW_PATTERN then return end
@@ -182,10 +182,10 @@ for _, name in next, {
 } do
     G[name] = _G[name]
 end
--- Whoever sees the environments of others still does not see ours, where bytecode can be loaded.
+-- getfenv and setfenv must not expose the prelude's environment, which can load bytecode.
 if native.deprecated then
     local ours = getfenv(1)
-    -- A function, or how many calls away one is of the function that asked.
+    -- Normalizes the first argument: a function, or a stack level relative to the caller.
     local function which(f)
         if type(f) == "function" then return f end
         return tonumber(f == nil and 1 or f) or error("bad argument #1 (number expected)", 3)
@@ -239,7 +239,7 @@ setmetatable(G, strict)
 globals = protect(G)
 rawset(G, "_G", globals)
 
--- What a library sees while it is loaded.
+-- The globals of a library while it is loading.
 local registrar = setmetatable({ register_function = native.register_function, log = libraries.redis.log }, strict)
 for name, value in next, native.values.redis do registrar[name] = value end
 registrar = protect(registrar)
@@ -251,7 +251,7 @@ proxies[libraries_see], proxies[locked] = G, {}
 
 -- ------------------------------------------------------------------------------------------------------------ running
 
--- Gives an error the position of the innermost function of a script.
+-- The error handler: adds the source and line of the innermost script function.
 local function located(problem)
     problem = problem_of(problem)
     if type(problem) ~= "table" then problem = { err = "ERR " .. tostring(problem) } end
@@ -267,7 +267,7 @@ local function load_library(f)
     return ok, problem
 end
 
--- What the debugger works with.
+-- The sandbox internals that the debugger needs.
 local tools = { libraries.redis, G, proxies, compile, problem_of }
 
 return {

@@ -16,8 +16,8 @@ type Variables<'a> = HashMap<Token<'a>, bool>;
 const KEY: &[u8] = b"\\key";
 const UNKNOWN: &[u8] = b"\\";
 
-/// Returns whether a script uses only its declared keys: each call names its command, and has `KEYS[..]`, or a variable that is
-/// never assigned anything else, wherever that takes a key.
+/// Returns whether a script uses only its declared keys: every call has a literal command name, and every key argument is
+/// `KEYS[..]` or a variable that is never assigned anything else.
 pub fn keeps_to_keys(body: &[u8]) -> bool {
     if body.len() > Threshold::JudgedScript.get() {
         return false;
@@ -143,7 +143,7 @@ fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
         match &tokens[at..] {
             [b"=", values @ ..] => {
                 let (names, are_plain) = targets(&tokens[..at]);
-                // A numeric loop starts at the value, and then leaves it.
+                // A numeric `for` variable has the assigned value only in the first iteration.
                 let mut values = (are_plain && !matches!(tokens[..at], [.., b"for", _])).then_some(values);
                 for name in names {
                     let rest = values.and_then(skip_key);
@@ -186,7 +186,7 @@ fn targets<'a>(tokens: &[Token<'a>]) -> (Vec<Token<'a>>, bool) {
     (names, are_plain)
 }
 
-/// Returns what follows, if the expression that comes next is `KEYS[..]` and no more.
+/// Returns the remaining tokens if the next expression is exactly `KEYS[..]`.
 fn skip_key<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
     let (_, rest) = enclosed(tokens.strip_prefix(&[&b"KEYS"[..]])?)?;
     ends_expression(rest).then_some(rest)
@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn locks_queues_and_rate_limits_keep_to_their_keys() {
+    fn common_scripts_use_only_declared_keys() {
         for script in [
             "return 1",
             "local call = redis.call call('incr', KEYS[1]) call('spublish', 'c', call('cluster', 'keyslot', ARGV[1]))",
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_use_another_key_in_any_branch_does_not() {
+    fn undeclared_keys_are_found_in_any_branch() {
         for script in [
             "redis.call('incr', KEYS[1]) if ARGV[1] then redis.call('incr', ARGV[1]) end",
             "redis.call('incr', 'total')",
@@ -338,7 +338,7 @@ mod tests {
             "local call = redis.call pcall(call, 'get', 'a')",
         ] {
             assert!(!keeps_to_keys(script.as_bytes()), "{script}");
-            // No text ends the node, wherever it breaks off.
+            // Truncated input must not panic.
             (0..script.len()).for_each(|end| _ = keeps_to_keys(&script.as_bytes()[..end]));
         }
     }

@@ -1,21 +1,21 @@
-//! `redis.register_function`: how a library registers its functions, and what each says of itself.
+//! `redis.register_function`, and the flags of scripts and functions.
 
 use super::native;
 use mlua::{Function, Lua, MultiValue, RegistryKey, Result as LuaResult, Table, Value};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// A function that was compiled, and is to be found again. One that is dropped is freed by and by.
+/// A compiled function in the Lua registry. Once dropped, it is freed by a later garbage collection.
 pub type Kept = Rc<RegistryKey>;
 
-/// What a script or function says of itself (`flags=` of the shebang line, `flags` of a function).
+/// The declared flags of a script (`flags=` in the shebang line) or function (`flags`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(pub u8);
 
 impl Flags {
     /// It writes nothing.
     pub const NO_WRITES: Flags = Flags(1);
-    /// It may run when memory is short.
+    /// It may run above `maxmemory`.
     pub const ALLOW_OOM: Flags = Flags(2);
     /// It may run on a replica that has lost its primary.
     pub const ALLOW_STALE: Flags = Flags(4);
@@ -23,7 +23,7 @@ impl Flags {
     pub const NO_CLUSTER: Flags = Flags(8);
     /// It may use keys of several slots.
     pub const ALLOW_CROSS_SLOT: Flags = Flags(16);
-    /// A script without a shebang line: it is judged command by command.
+    /// A script without a shebang line, whose commands are checked individually.
     pub const COMPATIBLE: Flags = Flags(32);
 
     /// All names, in the order in which Redis shows them.
@@ -40,7 +40,7 @@ impl Flags {
         self.0 & other.0 != 0
     }
 
-    /// The flag of this name.
+    /// Looks up a flag by name.
     pub fn named(name: &[u8]) -> Option<Flags> {
         Flags::NAMES.iter().find(|(known, _)| known.as_bytes() == name).map(|(_, flag)| *flag)
     }
@@ -53,13 +53,13 @@ pub struct Defined {
     pub name: Vec<u8>,
     /// The code.
     pub function: Kept,
-    /// What it says of itself.
+    /// Its declared flags.
     pub flags: Flags,
-    /// What it does, for people.
+    /// Its human-readable description.
     pub description: Option<Vec<u8>>,
 }
 
-/// The functions of the library that is being loaded; none: no library is.
+/// The functions registered by the library being loaded, or `None` outside a load.
 pub type Registering = Rc<RefCell<Option<Vec<Defined>>>>;
 
 pub(crate) const BAD_NAME: &str =
@@ -70,8 +70,8 @@ pub(crate) fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// Keeps a function for as long as somebody has what this returns. (A [`Function`] is a handle: of those there are only some
-/// thousand.)
+/// Stores a function in the registry until the result is dropped. A [`Function`] is an mlua handle, and only a few thousand of
+/// those can exist at a time.
 pub(crate) fn keep(lua: &Lua, function: &Function) -> mlua::Result<Kept> {
     lua.create_registry_value(function).map(Rc::new)
 }

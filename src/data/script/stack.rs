@@ -1,12 +1,11 @@
-//! Lua's own stack, for what every script pays for: KEYS and ARGV on their way in, the commands it calls, their replies,
-//! its value on the way out. mlua's values are handles that are registered and forgotten again: ten of them cost more
-//! than a short script.
+//! Direct access to the Lua stack for the hot paths: KEYS and ARGV, command arguments, replies and the script's result. mlua
+//! registers and releases a handle for each value, and ten of those cost more than a short script.
 //!
-//! Invariants: a [`Stack`] exists only within a protected call of Lua. What can't be done there (no memory, a damaged
-//! argument) leaves by Lua's `longjmp` to that call. So the frames between it and here own nothing that wants to be
-//! dropped while they use a stack: what they need lies in the [`Bridge`](super::bridge::Bridge).
+//! Invariants: a [`Stack`] exists only inside a protected Lua call. An error, such as a failed allocation or an invalid argument,
+//! returns to that call by `longjmp`. The frames in between must therefore own nothing with a destructor while they use a stack.
+//! They keep such data in the [`Bridge`](super::bridge::Bridge).
 
-#![allow(unsafe_code)] // Functions of C on a pointer that only Lua can know to be good; see the invariants.
+#![allow(unsafe_code)] // Calls the Lua C API on a raw state pointer; see the invariants.
 
 use super::bridge::Bridge;
 use mlua::ffi;
@@ -14,51 +13,50 @@ use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
 use std::ffi::c_int;
 use std::slice;
 
-/// The stack of the function of Lua that is running.
+/// The stack of the running Lua function.
 pub struct Stack(*mut ffi::lua_State);
 
-/// What a place holds.
+/// The type of the value at a stack index.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
-    /// Nothing.
+    /// Nil, or no value.
     Nil,
-    /// Truth.
+    /// A boolean.
     Boolean(bool),
-    /// Lua has one kind of numbers.
+    /// A number.
     Number(f64),
-    /// Bytes ([`Stack::bytes`]).
+    /// A string ([`Stack::bytes`]).
     Text,
     /// A table.
     Table,
-    /// What no reply can say.
+    /// A type with no RESP equivalent.
     Other,
 }
 
-/// A function that Rust gives to Lua: it takes the arguments from the stack and leaves one value there.
+/// A Lua function implemented in Rust. It reads its arguments from the stack, and pushes one result.
 pub type Native = fn(&Stack, &Bridge);
 
 impl Stack {
-    /// Runs `work` in protected mode. It finds `inputs` on the stack, from 1 on, and leaves the results.
+    /// Runs `work` in protected mode, with `inputs` on the stack from index 1. Returns the values that it leaves there.
     ///
     /// # Errors
-    /// With what was raised in it.
+    /// Any Lua error raised in `work`.
     pub fn protected<R: mlua::FromLuaMulti>(
         lua: &Lua,
         inputs: impl mlua::IntoLuaMulti,
         work: impl FnOnce(&Stack),
     ) -> Result<R> {
-        // SAFETY: `exec_raw` calls `work` in protected mode with a good state, and takes whatever it leaves.
+        // SAFETY: `exec_raw` calls `work` in protected mode with a valid state, and pops whatever it leaves.
         unsafe { lua.exec_raw(inputs, |state| work(&Stack(state))) }
     }
 
-    /// A function of Lua's that calls `N`. `bridge` must outlive the interpreter.
+    /// Creates a Lua function that calls `N`. `bridge` must outlive the interpreter.
     ///
     /// # Errors
     /// When there is not enough memory.
     pub fn native<N: IsNative>(lua: &Lua, bridge: *const Bridge) -> Result<Function> {
         Stack::protected(lua, (), |stack| {
-            // SAFETY: of the stack's places one is taken, of the twenty that are always free. `enter` finds what it
-            // expects there.
+            // SAFETY: this uses one of the 20 stack slots that Lua guarantees. The upvalue is the bridge, as `enter` expects.
             unsafe {
                 ffi::lua_pushlightuserdata(stack.0, bridge.cast_mut().cast());
                 ffi::lua_pushcclosure(stack.0, enter::<N>, 1);
@@ -66,103 +64,102 @@ impl Stack {
         })
     }
 
-    /// Makes sure of `places` more.
+    /// Reserves `places` more stack slots.
     pub fn need(&self, places: c_int) {
-        // SAFETY: the state is good; it raises an error if there are too many.
+        // SAFETY: the state is valid. Lua raises an error if the stack cannot grow.
         unsafe { ffi::luaL_checkstack(self.0, places, c"too deep".as_ptr()) }
     }
 
-    /// Returns how many values there are; the place of the last.
+    /// Returns the index of the top value, which is also the number of values.
     pub fn top(&self) -> c_int {
-        // SAFETY: the state is good.
+        // SAFETY: the state is valid.
         unsafe { ffi::lua_gettop(self.0) }
     }
 
-    /// Keeps the first `count` values.
+    /// Truncates the stack to `count` values.
     pub fn keep(&self, count: c_int) {
         debug_assert!((0..=self.top()).contains(&count));
-        // SAFETY: there are as many.
+        // SAFETY: the stack has at least `count` values.
         unsafe { ffi::lua_settop(self.0, count) }
     }
 
-    /// Pushes the value at `place` once more.
+    /// Pushes a copy of the value at `place`.
     pub fn copy(&self, place: c_int) {
-        // SAFETY: the state is good; those who call keep to places that hold something.
+        // SAFETY: the state is valid, and callers pass a valid index.
         unsafe { ffi::lua_pushvalue(self.0, place) }
     }
 
-    /// Pushes bytes.
+    /// Pushes a string.
     pub fn push(&self, bytes: &[u8]) {
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
-        // SAFETY: the bytes are there while they are copied; C gets a good address for none, too.
+        // SAFETY: `bytes` outlives the copy, and the pointer is valid even for an empty slice.
         unsafe { ffi::lua_pushlstring_(self.0, start, bytes.len()) }
     }
 
     /// Pushes a number.
     pub fn push_number(&self, number: f64) {
-        // SAFETY: the state is good.
+        // SAFETY: the state is valid.
         unsafe { ffi::lua_pushnumber(self.0, number) }
     }
 
-    /// Pushes truth.
+    /// Pushes a boolean.
     pub fn push_boolean(&self, value: bool) {
-        // SAFETY: the state is good.
+        // SAFETY: the state is valid.
         unsafe { ffi::lua_pushboolean(self.0, value.into()) }
     }
 
     /// Pushes nil.
     pub fn push_nil(&self) {
-        // SAFETY: the state is good.
+        // SAFETY: the state is valid.
         unsafe { ffi::lua_pushnil(self.0) }
     }
 
-    /// Pushes an empty table that is going to have about so many elements and fields.
+    /// Pushes an empty table, with capacity hints for its array and hash parts.
     pub fn push_table(&self, elements: usize, fields: usize) {
         const MOST: usize = 1 << 16;
-        // SAFETY: the state is good, and what is asked for fits an int.
+        // SAFETY: the state is valid, and both sizes fit in an int.
         unsafe { ffi::lua_createtable(self.0, elements.min(MOST) as c_int, fields.min(MOST) as c_int) }
     }
 
-    /// Takes a value and gives it to the table before it, as its element `index`.
+    /// Pops a value, and stores it as element `index` of the table below it.
     pub fn set_element(&self, index: usize) {
-        // SAFETY: those who call have pushed a table and a value.
+        // SAFETY: callers have pushed a table and a value.
         unsafe { ffi::lua_rawseti(self.0, -2, index as i64) }
     }
 
-    /// Takes a value and a key before it, neither nil, and gives them to the table at `place`, counted before they are
-    /// taken.
+    /// Pops a value and the key below it, neither nil, and stores them in the table at `place` (its index before popping).
     pub fn set(&self, place: c_int) {
-        // SAFETY: those who call have pushed a table, a key and a value.
+        // SAFETY: callers have pushed a table, a key and a value.
         unsafe { ffi::lua_rawset(self.0, place) }
     }
 
     /// Pushes the element `index` of the table at `place`.
     pub fn element(&self, place: c_int, index: usize) -> Kind {
         debug_assert_eq!(self.kind(place), Kind::Table);
-        // SAFETY: there is a table.
+        // SAFETY: `place` holds a table.
         unsafe { ffi::lua_rawgeti(self.0, place, index as i64) };
         self.kind(-1)
     }
 
-    /// Pushes a field of the table at `place`, which is counted from the first.
+    /// Pushes a field of the table at `place`, which must be an absolute index.
     pub fn field(&self, place: c_int, name: &str) -> Kind {
         debug_assert_eq!(self.kind(place), Kind::Table);
         self.push(name.as_bytes());
-        // SAFETY: there is a table, and a key that is taken.
+        // SAFETY: `place` holds a table, and the key to pop was just pushed.
         unsafe { ffi::lua_rawget(self.0, place) };
         self.kind(-1)
     }
 
-    /// Takes a key of the table at `place` (nil: before its first) and pushes the next with its value; false: there is none.
+    /// Pops a key (nil to start), and pushes the next key and value of the table at `place`. Returns false at the end.
     pub fn next(&self, place: c_int) -> bool {
         debug_assert_eq!(self.kind(place), Kind::Table);
-        // SAFETY: there is a table, and a key that came from it.
+        // SAFETY: `place` holds a table, and the top value is nil or one of its keys.
         unsafe { ffi::lua_next(self.0, place) != 0 }
     }
 
-    /// Returns what is at `place`.
+    /// Returns the type of the value at `place`.
     pub fn kind(&self, place: c_int) -> Kind {
-        // SAFETY: places with nothing have a type of their own; what is read is there by its type.
+        // SAFETY: an unused index has the type `LUA_TNONE`, and a value is read only after its type is checked.
         unsafe {
             match ffi::lua_type(self.0, place) {
                 ffi::LUA_TNIL | ffi::LUA_TNONE => Kind::Nil,
@@ -175,38 +172,38 @@ impl Stack {
         }
     }
 
-    /// The bytes of the text at `place`. They stay while it is on the stack; of what is no text there are none.
+    /// Returns the string at `place`, or an empty slice for other types. The slice is valid while the string is on the stack.
     pub fn bytes(&self, place: c_int) -> &[u8] {
         if self.kind(place) != Kind::Text {
             return &[];
         }
         let mut length = 0;
-        // SAFETY: a string tells its length and where its bytes are, which do not move; it allocates nothing.
+        // SAFETY: the value is a string, so Lua returns its pointer and length without allocating. Lua strings never move.
         unsafe { slice::from_raw_parts(ffi::lua_tolstring(self.0, place, &raw mut length).cast(), length) }
     }
 
-    /// Calls the function before the last `inputs` values with them, for one value; `handler`: the place of the
-    /// function that an error goes through. False: that was raised, and is the value.
+    /// Calls the function below the top `inputs` arguments, and leaves one result. `handler` is the index of the error handler.
+    /// Returns false if the call failed, in which case the result is the error.
     pub fn call(&self, inputs: c_int, handler: c_int) -> bool {
-        // SAFETY: those who call have pushed a function and as many values; the handler is a function.
+        // SAFETY: callers have pushed a function and `inputs` values, and `handler` is the index of a function.
         unsafe { ffi::lua_pcall(self.0, inputs, 1, handler) == ffi::LUA_OK }
     }
 
-    /// Raises the last value as an error.
+    /// Raises the top value as an error.
     pub fn raise(&self) -> ! {
-        // SAFETY: there is a value, and nobody between here and the protected call wants to drop anything.
+        // SAFETY: the stack is not empty, and no frame between here and the protected call has a pending destructor.
         unsafe { ffi::lua_error(self.0) }
     }
 }
 
-/// The way into the interpreter for each script: a protected call without mlua's handles.
+/// The entry point for running scripts: a protected call that avoids mlua's handles.
 pub struct Entrance {
     /// The interpreter's main thread, which lives as long as `_lua`.
     state: *mut ffi::lua_State,
     _lua: Lua,
-    /// [`do_work`], as a function of Lua.
+    /// [`do_work`], as a Lua function.
     worker: RegistryKey,
-    /// A table whose only element is what was raised last, and its place in the registry.
+    /// A one-element table that receives the last error, and its registry key.
     problems: (Table, RegistryKey),
 }
 
@@ -214,7 +211,7 @@ pub struct Entrance {
 type Work<'w> = &'w mut dyn FnMut(&Stack);
 
 impl Entrance {
-    /// Returns the entrance of an interpreter in which nothing runs.
+    /// Creates the entry point of an interpreter, which must be idle.
     ///
     /// # Errors
     /// When there is not enough memory.
@@ -222,7 +219,7 @@ impl Entrance {
         let mut state = std::ptr::null_mut();
         let worker: Function = Stack::protected(lua, (), |stack| {
             state = stack.0;
-            // SAFETY: of the stack's places one is taken, of the twenty that are always free.
+            // SAFETY: this uses one of the 20 stack slots that Lua guarantees.
             unsafe { ffi::lua_pushcclosure(stack.0, do_work, 0) }
         })?;
         let table = lua.create_sequence_from([false])?;
@@ -230,16 +227,16 @@ impl Entrance {
         Ok(Entrance { state, _lua: lua.clone(), worker: lua.create_registry_value(worker)?, problems })
     }
 
-    /// Runs `work` in protected mode, while nothing else runs in this interpreter. It finds `inputs` on the stack, from 1 on.
+    /// Runs `work` in protected mode, with `inputs` on the stack from index 1. The interpreter must be idle.
     ///
     /// # Errors
-    /// With what was raised in it.
+    /// Any Lua error raised in `work`.
     pub fn run(&self, inputs: [&RegistryKey; 3], mut work: Work<'_>) -> std::result::Result<(), Value> {
         let state = self.state;
         // SAFETY:
-        // - the state is good, and five of its places are taken, of the twenty that are always free;
-        // - nothing but the protected call takes memory, so nothing else can raise: the table has its element already;
-        // - `do_work` finds the address of `work` last, which outlives the call.
+        // - the state is valid, and this uses five of the 20 stack slots that Lua guarantees;
+        // - only the protected call allocates, so nothing else can raise an error (the table's element already exists);
+        // - the last argument of `do_work` is the address of `work`, which outlives the call.
         let has_ended = unsafe {
             let fetch = |key: &RegistryKey| ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, key.id().into());
             fetch(&self.worker);
@@ -258,15 +255,15 @@ impl Entrance {
             return Ok(());
         }
         let problem = self.problems.0.raw_get(1).unwrap_or_else(|error| Value::Error(error.into()));
-        // It may be large. If it can't be let go of, it goes with the next.
+        // Release the error, which may be large. If this fails, the next error replaces it.
         let _ = self.problems.0.raw_set(1, false);
         Err(problem)
     }
 }
 
-/// The function of C that [`Entrance::run`] calls.
+/// The C function that [`Entrance::run`] calls.
 unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: only `Entrance::run` has this function, and gives it the address of its work as the last value.
+    // SAFETY: only `Entrance::run` calls this function, and it passes the address of its `Work` as the last argument.
     unsafe {
         let work = &mut *ffi::lua_touserdata(state, -1).cast::<Work<'_>>();
         ffi::lua_pop(state, 1);
@@ -275,16 +272,16 @@ unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// A [`Native`] function as a type, so that a function of C can be made of it.
+/// A [`Native`] function as a type, so that a C function can be instantiated for it.
 pub trait IsNative {
     /// The function.
     const CALL: Native;
 }
 
-/// The function of C by which Lua calls `N`.
+/// The C function through which Lua calls `N`.
 unsafe extern "C-unwind" fn enter<N: IsNative>(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls functions of C in protected mode, with a good state; the first value that goes with this one is
-    // the bridge, by `Stack::native`, which outlives the interpreter.
+    // SAFETY: Lua calls C functions in protected mode with a valid state. `Stack::native` set the first upvalue to the bridge,
+    // which outlives the interpreter.
     let (stack, bridge) =
         unsafe { (Stack(state), &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Bridge>()) };
     (N::CALL)(&stack, bridge);

@@ -1,8 +1,8 @@
--- Redis's debugger of scripts: stops at lines, and does what its user says there. Loaded when a session first begins;
--- returns how to begin a session, and how to end it.
+-- The Redis Lua debugger: stops at lines and executes the client's commands. Loaded for the first session;
+-- returns the functions that begin and finish a session.
 --
--- `native.stop(lines)` sends lines to the user and returns the words of the next command; nothing if nobody is there
--- any more. The hook runs within the script, so it sees the script's variables.
+-- `native.stop(lines)` sends lines to the client and returns the arguments of its next command, or nil if it has
+-- disconnected. The hook runs within the script, so it sees the script's variables.
 local native, debug, tools = ...
 local redis, globals, proxies, compile, problem_of = unpack(tools)
 
@@ -13,13 +13,13 @@ local SOURCE, INSTRUCTIONS, LINES, BREAKPOINTS, DEPTH, ARGUMENTS = "@user_script
 
 local source, lines           -- the script's lines
 local limit                   -- milliseconds after which it is stopped
-local out                     -- what the user is to be told next
-local step, called            -- stop at the next line: as the user, or redis.breakpoint(), says
-local current, since          -- the line it is at; when it went on last
+local out                     -- pending output for the client
+local step, called            -- stop at the next line: requested by the client; by redis.breakpoint()
+local current, since          -- the current line; the time of the last resume
 local breakpoints, count
 local longest, hinted
-local events                  -- lines and counts since the session began
-local gone                    -- whether nobody is there any more
+local events                  -- line and count hook events in this session
+local gone                    -- whether the client has disconnected
 
 local function say(text) out[#out + 1] = text end
 
@@ -67,7 +67,7 @@ local function show(value, depth)
     return "{" .. concat(#list == #pairs_of and list or pairs_of, "; ") .. "}"
 end
 
--- What a command answered, as its reply is shown.
+-- Formats a command's reply.
 local function show_reply(value)
     local kind = type(value)
     if kind == "string" then return quote(value) end
@@ -182,7 +182,7 @@ local function text_of(problem)
     return tostring(type(problem) == "table" and problem.err or problem)
 end
 
--- In a coroutine of its own, so that it can be interrupted as the script can: within a hook there are no hooks.
+-- Runs `f` in its own coroutine so that it can be interrupted: hooks are disabled inside a hook.
 local function run(f, ...)
     local thread = create(f)
     sethook(thread, native.pause, "", INSTRUCTIONS)
@@ -207,7 +207,7 @@ local function set_longest(word)
     say(format("<value> replies are truncated at %d bytes.", longest))
 end
 
--- ("]]" occurs in it.)
+-- The text contains "]]", so it needs level 1 brackets.
 local HELP = [=[
 Each command may be said by its first letter.
 help                   this text
@@ -226,7 +226,7 @@ maxlen [BYTES]         cut what is shown after so many bytes; 0: never
 In a script, redis.debug(value, ...) shows values, and redis.breakpoint() stops at the next line.
 ]=]
 
--- Does what the user says; true: the script goes on.
+-- Executes a debugger command. Returns true if the script should resume.
 local function obey(words)
     local name = string.lower(words[1])
     local function is(long) return name == long or name == sub(long, 1, 1) end
@@ -264,7 +264,7 @@ local function obey(words)
     end
 end
 
--- Whether the user is there still, and has let the script go on.
+-- Executes commands until the client resumes the script (true) or disconnects (false).
 local function converse()
     while not gone do
         local told = out
@@ -280,7 +280,7 @@ local function converse()
 end
 
 local function hook(event)
-    -- Instructions are counted within hooks too, so that most counts come to an end there: lines are counted as well.
+    -- Instructions inside hooks count too, so most count events fall there and are lost. Count line events as well.
     events = events + 1
     local due = event == "count" or events % LINES == 0
     if due then native.pause() end
@@ -302,10 +302,10 @@ end
 
 -- ---------------------------------------------------------------------------------------------------------- sessions
 
--- While the user steps, what the script calls is shown, with what it is answered.
+-- Wraps `call` to show each command and its reply while stepping.
 local function shown(call)
     local function answered(ok, ...)
-        local problem = ... -- Or what was answered.
+        local problem = ... -- The reply, if `ok`.
         if ok then
             say_some("<reply> " .. show_reply(problem))
             if type(problem) == "table" and problem.err then say("<error> -" .. tostring(problem.err)) end
@@ -350,7 +350,7 @@ local function begin(text, milliseconds)
     sethook(hook, "l", INSTRUCTIONS)
 end
 
--- What the user was not told yet.
+-- Ends the session, and returns the unsent output.
 local function finish()
     sethook()
     for name, f in next, plain do redis[name] = f end

@@ -1,7 +1,7 @@
-//! Redis's debugger of scripts: the engine's part of a session. `debugger.lua` is what its user talks to.
+//! The engine's side of the Redis Lua debugger. `debugger.lua` implements the commands.
 //!
-//! A script that is debugged steps out of its coroutine at every stop ([`Step::Stop`]), with lines for its user, and
-//! is resumed with what the user says. It goes on by itself when nobody is there any more.
+//! At every stop, the script yields with output for the client ([`Step::Stop`]), and is resumed with the client's next command.
+//! If the client disconnects, the script continues without stopping.
 
 use crate::data::script::bridge::{self, Bridge, Resume, Suspend};
 use crate::data::script::engine::{Engine, Step};
@@ -9,13 +9,13 @@ use crate::data::script::native::failure;
 use mlua::{Function, Lua, Table};
 use std::rc::Rc;
 
-/// The debugger of an interpreter, once it was needed.
+/// An interpreter's debugger, loaded on first use.
 pub struct Debugger {
     begin: Function,
     finish: Function,
 }
 
-/// Lines for the user.
+/// Lines of debugger output.
 pub type Lines = Vec<Vec<u8>>;
 
 impl Debugger {
@@ -58,7 +58,7 @@ impl Debugger {
     }
 }
 
-/// An error, if the script is to end.
+/// Returns an error if the script has been killed.
 fn alive(bridge: &Bridge) -> mlua::Result<()> {
     if bridge.killed.get() { failure("Script killed by user with SCRIPT KILL...") } else { Ok(()) }
 }
@@ -68,7 +68,7 @@ fn lines_of(lines: &Table) -> mlua::Result<Lines> {
 }
 
 impl Engine {
-    /// The next script is debugged; its text is `text`. It is stopped when it has run for `limit_ms` without.
+    /// Starts a session for the next script, whose source is `text`. The debugger interrupts it after `limit_ms` without a stop.
     ///
     /// # Errors
     /// When there is not enough memory.
@@ -80,7 +80,7 @@ impl Engine {
         debugger.begin.call((self.lua.create_string(text)?, limit_ms))
     }
 
-    /// The script that was debugged is done: what its user was not told yet.
+    /// Ends the session, and returns the unsent output.
     pub fn end_debugging(&mut self) -> Lines {
         let lines = self.debugger.as_ref().and_then(|debugger| debugger.finish.call::<Table>(()).ok());
         if let Err(error) = self.watch() {
@@ -89,12 +89,12 @@ impl Engine {
         lines.and_then(|lines| lines_of(&lines).ok()).unwrap_or_else(|| vec![b"<endsession>".to_vec()])
     }
 
-    /// Returns what the user is to be told at a stop.
+    /// Takes the output of the current stop.
     pub fn lines(&mut self) -> Lines {
         self.bridge.lines.take()
     }
 
-    /// Goes on with what the user says; none: that was no command.
+    /// Resumes the script with a debugger command. `None` reports a protocol error.
     pub fn obey(&mut self, words: Option<Lines>, slice_ends: u64) -> Step {
         self.bridge.slice_ends.set(slice_ends);
         self.resume(Resume::Words(words))
@@ -110,7 +110,7 @@ mod tests {
         lines.iter().map(|line| String::from_utf8_lossy(line)).collect::<Vec<_>>().join("\n")
     }
 
-    /// Runs a script under the debugger; what its user reads, command by command, and how it ends.
+    /// Runs a script under the debugger. Returns the output at each stop, and the last step.
     fn session(script: &str, commands: &[&str]) -> (Vec<String>, Step) {
         let mut engine = Engine::new(|| 0, false).unwrap();
         engine.begin_debugging(script.as_bytes(), 5000).unwrap();
@@ -174,20 +174,20 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_does_not_stop_is_stopped_and_then_ended() {
+    fn endless_script_times_out_and_aborts_on_disconnect() {
         let mut engine = Engine::new(|| 0, false).unwrap();
         engine.begin_debugging(b"while true do end", 0).unwrap();
         assert!(matches!(engine::evaluate(&mut engine, "while true do end", &[], &[]), Step::Stop));
         assert!(matches!(engine.obey(Some(vec![b"c".to_vec()]), u64::MAX), Step::Stop));
         assert!(text(engine.lines()).starts_with("* Stopped at 1, stop reason = timeout reached, infinite loop?\n"));
-        // Nobody is there any more.
+        // The client disconnects.
         let step = engine.go_on(u64::MAX);
         let Step::Done(Outcome::Error { text, .. }) = step else { panic!("it goes on") };
         assert_eq!(text, b"ERR timeout during Lua debugging with client closing connection");
     }
 
     #[test]
-    fn a_script_goes_on_when_its_user_is_gone() {
+    fn script_continues_after_disconnect() {
         let mut engine = Engine::new(|| 0, false).unwrap();
         engine.begin_debugging(b"local x = 1\nreturn x", 5000).unwrap();
         let step = engine::evaluate(&mut engine, "local x = 1\nreturn x", &[], &[]);

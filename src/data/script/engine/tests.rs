@@ -1,4 +1,4 @@
-//! What scripts answer, where they may stop, and what they can't do.
+//! Tests of script results, yielding and sandbox restrictions.
 
 use super::super::native::SCRIPT_SOURCE;
 use super::*;
@@ -32,7 +32,7 @@ fn a_script_sees_keys_and_arguments_and_returns_a_value() {
 }
 
 #[test]
-fn a_script_steps_out_to_call_a_command_and_goes_on_with_the_reply() {
+fn call_yields_and_resumes_with_reply() {
     let mut engine = engine();
     let step = evaluate(&mut engine, "local r = redis.call('incrby', KEYS[1], 5) return r + 1", &[b"k"], &[]);
     assert!(matches!(step, Step::Call));
@@ -55,7 +55,7 @@ fn an_error_reply_ends_a_call_but_not_a_pcall() {
 }
 
 #[test]
-fn what_scripts_share_can_not_be_changed() {
+fn shared_tables_are_read_only() {
     for attempt in [
         "a = 10",
         "redis = 1",
@@ -79,14 +79,14 @@ fn what_scripts_share_can_not_be_changed() {
 }
 
 #[test]
-fn errors_tell_where_in_the_script_they_happened() {
+fn errors_include_source_position() {
     assert_eq!(answer("\nerror('no')"), "ERR user_script:2: no Some((\"@user_script\", 2))");
     assert_eq!(answer("error({err='My Err'})"), "My Err Some((\"@user_script\", 1))");
     assert!(answer("return {").contains("user_script:1: unexpected symbol"), "{}", answer("return {"));
 }
 
 #[test]
-fn a_script_that_runs_for_too_long_steps_out_and_can_be_killed() {
+fn long_script_yields_and_can_be_killed() {
     static TIME: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     let clock = || TIME.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64 + 1;
     let mut engine = Engine::new(clock, false).unwrap();
@@ -104,7 +104,7 @@ fn a_script_that_runs_for_too_long_steps_out_and_can_be_killed() {
 }
 
 #[test]
-fn a_script_that_takes_too_much_memory_fails_alone() {
+fn memory_exhaustion_fails_only_the_script() {
     let greedy = answer("local t = {} while true do t[#t+1] = string.rep('x', 1e7) .. #t end");
     assert!(greedy.contains("not enough memory"), "{greedy}");
     let deep = answer("local function f() return f() + 1 end return f()");
@@ -112,7 +112,7 @@ fn a_script_that_takes_too_much_memory_fails_alone() {
 }
 
 #[test]
-fn bits_are_those_of_luabitop() {
+fn bit_library_matches_luabitop() {
     assert_eq!(answer("return bit.tohex(65535, -4)"), "$4\r\nFFFF\r\n");
     assert_eq!(answer("return bit.tohex(2, -2147483648)"), "$8\r\n00000002\r\n");
     assert_eq!(
@@ -122,7 +122,7 @@ fn bits_are_those_of_luabitop() {
 }
 
 #[test]
-fn arrays_are_told_from_maps_by_their_keys() {
+fn keys_distinguish_arrays_from_maps() {
     let json = "return {cjson.encode({1, 'b', {3}}), cjson.encode({[1] = 5, a = 1.5}), #cjson.decode('[7, 8]')}";
     let replies = ["$11\r\n[1,\"b\",[3]]", "$15\r\n{\"1\":5,\"a\":1.5}", ":2"];
     assert_eq!(answer(json), format!("*3\r\n{}\r\n", replies.join("\r\n")));
@@ -143,7 +143,7 @@ fn unpack_counts_without_overflow() {
 }
 
 #[test]
-fn random_numbers_follow_from_the_seed_as_in_redis() {
+fn same_seed_gives_same_random_numbers() {
     assert_eq!(
         answer("math.randomseed(10) return tostring(math.random(100)) .. ' ' .. math.random(100)"),
         answer("math.randomseed(10) return tostring(math.random(100)) .. ' ' .. math.random(100)")

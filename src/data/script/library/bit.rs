@@ -1,9 +1,9 @@
-//! `bit`: operations on 32-bit integers, as those of LuaBitOp.
+//! `bit`: operations on 32-bit integers, compatible with LuaBitOp.
 
 use crate::data::script::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-/// The functions.
+/// Creates the table of `bit` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     fold(lua, &table, "tobit", |_, _| 0)?;
@@ -21,7 +21,7 @@ pub fn functions(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// A number as LuaBitOp takes it: rounded to the nearest integer, modulo 2^32.
+/// Converts an argument as LuaBitOp does: rounded to the nearest integer, modulo 2^32.
 fn bits(lua: &Lua, args: &MultiValue, place: usize, name: &str) -> std::result::Result<u32, String> {
     let value = args.get(place).cloned().unwrap_or(Value::Nil);
     match lua.coerce_number(value) {

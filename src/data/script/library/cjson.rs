@@ -1,5 +1,5 @@
-//! `cjson`: JSON, with the results and error texts of lua-cjson 2.1, which Redis has. (Strings are bytes, tables are
-//! arrays or objects by their keys, numbers have 14 digits; a library for Rust's values knows none of this.)
+//! `cjson`: JSON with the results and error messages of Redis's lua-cjson 2.1. A Rust JSON library would not match it: strings
+//! are bytes, a table's keys decide whether it is an array or an object, and numbers have 14 digits.
 
 use crate::base::limits;
 use crate::data::script::native;
@@ -11,13 +11,13 @@ use std::rc::Rc;
 /// The metatable field that makes a table encode as an array, even if it is empty.
 const ARRAY_MARK: &str = "__is_cjson_array";
 
-/// What scripts can adjust.
+/// The options that scripts can set.
 #[derive(Clone, Copy)]
 struct Options {
     encode_depth: usize,
     decode_depth: usize,
     precision: usize,
-    /// Arrays with gaps: whether they become objects, from how many gaps for each element, from what length.
+    /// For excessively sparse arrays: whether to encode them as objects, the length-to-elements ratio, and the safe length.
     sparse: (bool, f64, f64),
     invalid_numbers: bool,
     /// Whether decoded arrays get a metatable with [`ARRAY_MARK`].
@@ -37,7 +37,7 @@ impl Default for Options {
     }
 }
 
-/// The functions.
+/// Creates the table of `cjson` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     let options = Rc::new(Cell::new(Options::default()));
@@ -100,7 +100,7 @@ fn switch(
     })
 }
 
-/// The constants.
+/// Creates the table of `cjson` constants.
 pub fn values(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.set("null", Value::NULL)?;
@@ -109,7 +109,7 @@ pub fn values(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// A function that sets one of the options, if it has an argument, and tells it.
+/// Adds a function that sets an integer option, if it has an argument, and returns it.
 fn setting(
     lua: &Lua,
     table: &Table,
@@ -136,7 +136,7 @@ fn setting(
     })
 }
 
-/// The gaps of an array that are written, whatever a script says of those.
+/// The maximum number of holes in an encoded array, regardless of `encode_sparse_array`.
 const MOST_GAPS: f64 = 1e6;
 
 struct Encoder<'o> {
@@ -211,7 +211,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The length of the array that a table is; none: it is an object.
+    /// Returns the table's length as an array, or `None` if it is encoded as an object.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let (mut longest, mut count) = (0.0_f64, 0.0_f64);
         for pair in table.pairs::<Value, Value>() {
@@ -285,7 +285,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// The next byte that is not a space.
+    /// Skips whitespace, and returns the next byte without consuming it.
     fn peek(&mut self) -> Option<u8> {
         self.skip();
         self.text.get(self.at).copied()
@@ -453,7 +453,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Returns what is here is not what is expected.
+    /// Returns the error for an unexpected token.
     fn unexpected<T>(&mut self, expected: &str) -> Result<T> {
         let found = match self.peek() {
             Some(b'{') => "T_OBJ_BEGIN",

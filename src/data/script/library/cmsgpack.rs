@@ -1,12 +1,12 @@
-//! `cmsgpack`: MessagePack, with the results of lua-cmsgpack 0.4, which Redis has.
+//! `cmsgpack`: MessagePack, compatible with Redis's lua-cmsgpack 0.4.
 
 use crate::data::script::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-/// How deep tables may be nested; what is deeper is packed as nil.
+/// The maximum nesting depth. Deeper tables are packed as nil.
 const DEEPEST: usize = 16;
 
-/// The functions.
+/// Creates the table of `cmsgpack` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     native::add(lua, &table, "pack", |lua, args: MultiValue| {
@@ -37,7 +37,7 @@ pub fn functions(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// The constants.
+/// Creates the table of `cmsgpack` constants.
 pub fn values(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.set("_NAME", "cmsgpack")?;
@@ -128,7 +128,7 @@ fn pack_table(table: &Table, out: &mut Vec<u8>, depth: usize) -> Result<()> {
         }
         return Ok(());
     }
-    // Twice through, since only some thousand values can be held on to at a time.
+    // Iterate twice instead of collecting, because mlua can hold only a few thousand handles at a time.
     let count = table.pairs::<Value, Value>().count();
     pack_length(count, [0x80, 0xde, 0xdf], out);
     for pair in table.pairs::<Value, Value>() {
@@ -153,7 +153,7 @@ fn pack_length(length: usize, marks: [u8; 3], out: &mut Vec<u8>) {
     }
 }
 
-/// The length of the array that a table is: its keys are 1 to n. An empty one is an array.
+/// Returns the table's length if its keys are 1 to n. An empty table counts as an array.
 fn array_length(table: &Table) -> Result<Option<usize>> {
     let (mut longest, mut count) = (0.0_f64, 0_usize);
     for pair in table.pairs::<Value, Value>() {
@@ -167,8 +167,8 @@ fn array_length(table: &Table) -> Result<Option<usize>> {
     Ok((longest as usize == count).then_some(count))
 }
 
-/// Unpacks the values in the first argument. `window`: at most so many from this offset on. `tells`: the first result
-/// is the offset behind them, or -1 at the end.
+/// Unpacks the values in the first argument. `window` is the maximum count and the start offset. With `tells`, the first result
+/// is the next offset, or -1 at the end of the input.
 fn unpack(lua: &Lua, args: &MultiValue, window: Option<(f64, f64)>, tells: bool) -> Result<MultiValue> {
     let text = match args.front().map(|value| lua.coerce_string(value.clone())) {
         Some(Ok(Some(text))) => text.as_bytes().to_vec(),
@@ -229,7 +229,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
-        // Lua's own stack ends about here.
+        // Approximately Lua's own recursion limit.
         if depth > 200 {
             return native::failure("Bad data format in input.");
         }

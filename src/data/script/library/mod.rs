@@ -1,5 +1,4 @@
-//! The libraries that scripts find beside Lua's own: `cjson`, `cmsgpack`, `struct`, `bit`, with the results of those
-//! that come with Redis 7.0.
+//! The additional Lua libraries, compatible with those of Redis 7.0: `cjson`, `cmsgpack`, `struct` and `bit`.
 
 pub mod bit;
 pub mod cjson;
@@ -20,8 +19,8 @@ pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
     functions.set("struct", structs::functions(lua)?)
 }
 
-/// Returns what is encoded is no part of Lua's memory before it is done. A few tables that hold each other again and
-/// again can be more than any memory holds.
+/// Limits the size of an encoder's output, which does not count towards Lua's memory limit until it is complete. Tables that
+/// reference each other repeatedly can expand exponentially.
 fn check_output(out: &[u8]) -> Result<()> {
     if out.len() > limits::SCRIPT_OUTPUT { native::failure("not enough memory") } else { Ok(()) }
 }

@@ -1,15 +1,15 @@
-//! `struct`: values in and out of bytes by a format, as Roberto Ierusalimschy's library that comes with Redis.
+//! `struct`: packs and unpacks binary data, compatible with Roberto Ierusalimschy's library in Redis.
 //!
 //! Formats: `>` `<` `=` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
-//! floats, `s` a string that ends in a zero, `cn` n bytes (`c0`: as many as the number before says), spaces.
+//! floats, `s` a NUL-terminated string, `cn` n bytes (`c0`: the previous value is the length). Spaces are ignored.
 
 use crate::data::script::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-/// The largest integer of a format, and the largest alignment.
+/// The maximum integer size and alignment, in bytes.
 const LARGEST: usize = 32;
 
-/// The functions.
+/// Creates the table of `struct` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     native::add(lua, &table, "pack", pack)?;
@@ -30,7 +30,7 @@ enum Item {
     Double,
     /// Zero-terminated.
     Text,
-    /// So many bytes; 0: as many as the number before says, or as there are.
+    /// This many bytes. 0 packs the whole string, and unpacks as many bytes as the previous value specifies.
     Bytes(usize),
 }
 
@@ -125,7 +125,7 @@ impl<'f> Format<'f> {
         Ok(None)
     }
 
-    /// Bytes to leave out before `item` at `place`.
+    /// Returns the padding that aligns `item` at offset `place`.
     fn padding(&self, item: Item, place: usize) -> usize {
         let align = match item {
             Item::Pad | Item::Text | Item::Bytes(_) => return 0,
