@@ -1,4 +1,4 @@
-//! Whether a user may use a command with its arguments.
+//! Checks a command and its arguments against a user's ACL permissions.
 
 use super::selector::Selector;
 use super::user::User;
@@ -6,21 +6,21 @@ use crate::base::ids::DbContext;
 use crate::data::command::spec::{KeyUses, Spec, flag, keys};
 use crate::resp::Error;
 
-/// What no selector allows: of the several refusals the last in this order.
+/// The reason for a denial. If selectors deny a command for different reasons, the last in this order is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The database that this argument names, or for 0, one that the command uses implicitly.
     Database(usize),
     /// The command.
     Command,
-    /// The key that is this argument.
+    /// The key at this argument index.
     Key(usize),
-    /// The channel that is this argument.
+    /// The channel at this argument index.
     Channel(usize),
 }
 
 impl Denied {
-    /// Why a command that was queued can't be executed any more.
+    /// Returns the message for a queued command that is denied at EXEC.
     pub fn at_exec(self) -> &'static str {
         match self {
             Denied::Database(_) => "no permission to access the database",
@@ -30,7 +30,7 @@ impl Denied {
         }
     }
 
-    /// Why a script can't call a command.
+    /// Returns the message for a command that is denied in a script.
     pub fn in_script(self) -> &'static str {
         match self {
             Denied::Database(_) => "ACL failure in script: No permissions to access database",
@@ -42,7 +42,7 @@ impl Denied {
         }
     }
 
-    /// Returns what a client is told.
+    /// Returns the NOPERM error for the client.
     pub fn error(self, spec: &Spec) -> Error {
         match self {
             Denied::Database(_) => Error::new("NOPERM No permissions to access database"),
@@ -60,7 +60,7 @@ impl Denied {
 }
 
 impl User {
-    /// Returns whether it may use this command with these arguments: one selector must allow all of it.
+    /// Checks that a single selector allows the command and all its arguments.
     pub fn check(&self, spec: &Spec, args: &[&[u8]], db: DbContext) -> Result<(), Denied> {
         if self.is_unrestricted() {
             return Ok(());
@@ -76,7 +76,7 @@ impl User {
         Err(worst)
     }
 
-    /// Returns whether it may use this command, and may read every key beside.
+    /// Returns whether a single selector allows both this command and reading every key.
     fn reads_all_keys(&self, spec: &Spec, args: &[&[u8]], db: DbContext) -> bool {
         let mut found = None;
         self.is_unrestricted()
@@ -87,7 +87,7 @@ impl User {
 }
 
 impl Selector {
-    /// `found`: the command's keys, once they were needed.
+    /// Checks the command against this selector. `found` caches its key positions across selectors.
     fn check(&self, spec: &Spec, args: &[&[u8]], db: DbContext, found: &mut Option<KeyUses>) -> Result<(), Denied> {
         if let Some(position) = self.databases.violation(spec, args, db) {
             return Err(Denied::Database(position));
@@ -113,7 +113,7 @@ impl Selector {
     }
 }
 
-/// Returns which arguments are channels that a command uses, and whether they are patterns. Leaving one is always allowed.
+/// Returns the range of a command's channel arguments, and whether they are patterns. Unsubscribing is always allowed.
 fn channels_of(spec: &Spec, argc: usize) -> (std::ops::Range<usize>, bool) {
     match spec.full_name() {
         "publish" | "spublish" => (1..2.min(argc), false),
@@ -123,7 +123,7 @@ fn channels_of(spec: &Spec, argc: usize) -> (std::ops::Range<usize>, bool) {
     }
 }
 
-/// Returns what SORT's BY and GET are refused with: which keys they reach is not told by the arguments, so all must be allowed.
+/// Checks SORT's BY and GET options. Their keys are not known in advance, so they require read access to all keys.
 pub fn sort_refusal(user: &User, spec: &Spec, args: &[&[u8]], db: DbContext) -> Result<(), Error> {
     if !matches!(spec.full_name(), "sort" | "sort_ro") {
         return Ok(());

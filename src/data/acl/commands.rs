@@ -1,10 +1,10 @@
-//! The commands that a selector allows: one bit each, and the rules that would make the same bits again.
+//! Command permissions as a bitmap, and its conversion back to ACL rules.
 
 use crate::data::command::spec::{self, COUNT, Spec, acl, commands};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// One word more than the table needs at least one bit of: the last bit is that of commands to come.
+/// The length of the bitmap, with at least one spare bit. The last bit stands for commands added in the future.
 const WORDS: usize = COUNT / 64 + 1;
 const FUTURE: usize = WORDS * 64 - 1;
 
@@ -14,9 +14,9 @@ type Bits = [u64; WORDS];
 struct Category {
     bit: u32,
     name: &'static str,
-    /// Those that are in it.
+    /// The commands in the category.
     members: Bits,
-    /// Those that a rule about it changes: with a container, all of its subcommands.
+    /// The commands that a category rule affects: the members and all their subcommands.
     reached: Bits,
 }
 
@@ -46,18 +46,18 @@ fn with_subcommands(spec: &Spec, mut visit: impl FnMut(usize)) {
     spec.subcommands().iter().for_each(|sub| visit(sub.id()));
 }
 
-/// See the module's header.
+/// The set of commands that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commands {
     bits: Bits,
-    /// Whether nothing was taken away since all was given: then no bit needs to be looked at.
+    /// Whether nothing has been removed since `+@all`, so that checks can skip the bitmap.
     all: bool,
-    /// First arguments with which a command is allowed that otherwise is not, by the command's id.
+    /// The allowed first arguments of otherwise forbidden commands, by command ID.
     first_args: BTreeMap<usize, Vec<Box<[u8]>>>,
 }
 
 impl Commands {
-    /// None, or all with those to come.
+    /// Creates an empty set or, if `all` is true, the set of all present and future commands.
     pub fn new(all: bool) -> Commands {
         Commands { bits: [if all { u64::MAX } else { 0 }; WORDS], all, first_args: BTreeMap::new() }
     }
@@ -84,7 +84,7 @@ impl Commands {
         self.all &= allow;
     }
 
-    /// Allows or forbids the commands of a category, which is one bit.
+    /// Allows or forbids the commands of a category, given as a single flag bit.
     pub fn change_category(&mut self, category: u32, allow: bool) {
         for category in CATEGORIES.iter().filter(|known| known.bit == category) {
             for (word, reached) in self.bits.iter_mut().zip(category.reached) {
@@ -112,8 +112,8 @@ impl Commands {
         (Commands { first_args: BTreeMap::new(), ..*self }, rules)
     }
 
-    /// The rules that make these bits: `+@all` or `-@all`, the categories that come nearest, and single commands.
-    /// Source of the choice: Redis 7.0 `ACLDescribeSelectorCommandRules`.
+    /// Returns rules that reproduce this set: `+@all` or `-@all`, the best-fitting categories, then single commands. Source:
+    /// Redis 7.0 `ACLDescribeSelectorCommandRules`.
     pub fn describe(&self) -> Vec<u8> {
         let additive = !has(&self.bits, FUTURE);
         let mut made = Commands::new(!additive);
@@ -133,7 +133,7 @@ impl Commands {
         rules
     }
 
-    /// The categories that have more commands right than wrong, the best first.
+    /// Returns the categories whose rule would set more commands correctly than incorrectly, best first.
     fn best_categories(&self, additive: bool) -> Vec<&'static Category> {
         let (mut left, mut chosen) = (self.bits, Vec::new());
         let mut open: Vec<&'static Category> = CATEGORIES.iter().collect();

@@ -1,6 +1,6 @@
-//! ACL LOG: what was denied lately, alike denials as one entry.
+//! ACL LOG: recent denials, with similar ones grouped into one entry.
 //!
-//! Each core keeps its own log; whoever is asked merges them.
+//! Each core keeps its own log. The logs are merged when ACL LOG reads them.
 
 use crate::mesh::shared_stats::Sequence;
 use crate::resp::Reply;
@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 /// Denials further apart than this are two entries. Source: Redis 7.0 `ACL_LOG_GROUPING_MAX_TIME_DELTA`.
 const GROUPING_MS: u64 = 60_000;
 
-/// How many entries are looked at for one that is alike. Source: Redis 7.0 `addACLLogEntry`.
+/// The number of recent entries searched for a similar denial. Source: Redis 7.0 `addACLLogEntry`.
 const LOOKED_AT: usize = 10;
 
-/// The longest object, user name or client description that is kept whole.
+/// The length at which an object, user name or client description is truncated.
 const MAX_OBJECT: usize = 4096;
 
 /// What was denied.
@@ -32,10 +32,10 @@ pub enum Reason {
     Certificate,
 }
 
-/// Where.
+/// The context of a denied command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Context {
-    /// By itself.
+    /// Outside a transaction or script.
     TopLevel,
     /// In a transaction.
     Multi,
@@ -43,24 +43,24 @@ pub enum Context {
     Lua,
 }
 
-/// Denials that are alike.
+/// A group of similar denials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its node-wide number, assigned when it is recorded.
     pub id: u64,
     /// The Unix time in milliseconds of the first denial.
     pub created: u64,
-    /// How many.
+    /// The number of denials.
     pub count: u64,
     /// What was denied.
     pub reason: Reason,
-    /// Where.
+    /// The context of the command.
     pub context: Context,
     /// The command, key or channel.
     pub object: Vec<u8>,
-    /// To whom.
+    /// The user name.
     pub user: Box<[u8]>,
-    /// When the last time, Unix milliseconds.
+    /// The Unix time in milliseconds of the latest denial.
     pub at: u64,
     /// The line of the client, as CLIENT LIST shows it.
     pub client: String,
@@ -83,7 +83,7 @@ pub struct DenialLog {
 }
 
 impl DenialLog {
-    /// Adds a denial, and forgets the oldest entries beyond `limit`.
+    /// Records a denial, and drops the oldest entries beyond `limit`.
     pub fn record(&mut self, entry: Entry, limit: usize, ids: &Sequence) {
         self.add(Entry { id: u64::MAX, ..entry }, limit, |_| ids.take());
     }
@@ -114,7 +114,7 @@ impl DenialLog {
         self.newest_first.iter().cloned().collect()
     }
 
-    /// The logs of all cores as one.
+    /// Merges the logs of all cores.
     pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, limit: usize) -> DenialLog {
         let mut entries: Vec<Entry> = logs.into_iter().flat_map(|log| log.into_iter().rev()).collect();
         entries.sort_by_key(|entry| entry.at);

@@ -1,15 +1,15 @@
 //! ACL: who may use which commands on which keys and channels.
 //!
-//! [`Users`] is an immutable table: whoever changes a user makes a new one. The bus core does that and sends every data
-//! core an `Arc` of it; each connection there holds an `Arc` of its own [`User`], so that checking a command asks nobody.
+//! [`Users`] is an immutable table. On each change, the bus core builds a new one and sends every data core an `Arc` of it. Each
+//! connection holds an `Arc` of its own [`User`], so checking a command needs no synchronization.
 //!
 //! ```text
 //! Users -> User: on/off, passwords
 //!            -> Selector (the root): commands, key patterns, channel patterns, databases
-//!            -> Selector "(...)": the same again; a command needs one selector that allows all of it
+//!            -> Selector "(...)": the same fields; a single selector must allow the whole command
 //! ```
 //!
-//! Plain data and pure functions, owned by no thread. The facts, the texts and their order are those of Redis 7.0.15.
+//! Plain data and pure functions, usable on any thread. Behavior, messages and their order follow Redis 7.0.15.
 
 mod check;
 mod commands;

@@ -1,4 +1,4 @@
-//! A selector: commands, key patterns and channel patterns that go together.
+//! ACL selectors: parsing, matching and describing their rules.
 
 use super::commands::Commands;
 use super::databases::Databases;
@@ -8,22 +8,22 @@ use crate::data::command::spec::{self, access, acl};
 use crate::resp::inline::split_args;
 use indexmap::{IndexMap, IndexSet};
 
-/// Why a rule is refused.
+/// The reason that a rule is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
-    /// It is no rule.
+    /// A malformed rule.
     #[error("Syntax error")]
     Syntax,
-    /// It names a command or category that there is not.
+    /// An unknown command or category.
     #[error("Unknown command or category name in ACL")]
     UnknownCommand,
-    /// A key pattern though all keys are allowed.
+    /// A key pattern after `allkeys`.
     #[error(
         "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try \
          'resetkeys' to start with an empty list of patterns"
     )]
     KeysAfterAll,
-    /// A channel pattern though all channels are allowed.
+    /// A channel pattern after `allchannels`.
     #[error(
         "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. \
          Try 'resetchannels' to start with an empty list of channels"
@@ -32,31 +32,31 @@ pub enum RuleError {
     /// A negative or too large number in `db=`.
     #[error("The provided database ID is out of range")]
     DatabaseRange,
-    /// No policy.
+    /// An invalid `ack-policy=` value.
     #[error("The policy must be memory, disk, replicas:N, replicas-disk:N or default")]
     AckPolicy,
-    /// A password to remove that there is not.
+    /// The password to remove does not exist.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
-    /// No SHA-256 in hex.
+    /// A password hash that is not a SHA-256 in lowercase hex.
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
     BadHash,
     /// A second definition in one file.
     #[error("Duplicate user found. A user can only be defined once in config files")]
     Duplicate,
-    /// `+config|get|x`.
+    /// A first argument on a subcommand, such as `+config|get|x`.
     #[error("Allowing first-arg of a subcommand is not supported")]
     FirstArgOfSubcommand,
 }
 
-/// What may be done with keys that match a pattern.
+/// The permissions of a key pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct KeyPermissions {
     read: bool,
     write: bool,
 }
 
-/// See the module's header.
+/// A set of command, key, channel and database permissions that are checked together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     /// The commands.
@@ -66,12 +66,12 @@ pub struct Selector {
     all_channels: bool,
     keys: IndexMap<Box<[u8]>, KeyPermissions>,
     channels: IndexSet<Box<[u8]>>,
-    /// [`Commands::describe`], once the selector is finished.
+    /// The result of [`Commands::describe`], cached by `finish`.
     rules: Vec<u8>,
 }
 
 impl Selector {
-    /// One that allows nothing, but for all channels if `all_channels`.
+    /// Creates a selector with no permissions, except for all channels if `all_channels` is set.
     pub fn new(all_channels: bool) -> Selector {
         let (commands, rules) = (Commands::new(false), Vec::new());
         Selector {
@@ -85,7 +85,7 @@ impl Selector {
         }
     }
 
-    /// Returns what `(...)` says, `text` being what is between the parentheses.
+    /// Parses a selector. `text` excludes the parentheses.
     pub fn read(text: &[u8], all_channels: bool) -> Result<Selector, RuleError> {
         let mut selector = Selector::new(all_channels);
         for rule in split_args(text).ok_or(RuleError::Syntax)? {
@@ -94,7 +94,7 @@ impl Selector {
         Ok(selector)
     }
 
-    /// Changes it by one rule.
+    /// Applies one rule.
     pub fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"allkeys" | b"~*", _) => self.reset_keys(true),
@@ -214,7 +214,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Works out what is told of it; to be called when no more rules come.
+    /// Caches the description of the command rules. Call it after the last rule.
     pub fn finish(&mut self) {
         self.rules = self.commands.describe();
     }
@@ -229,22 +229,22 @@ impl Selector {
         self.all_channels
     }
 
-    /// Returns whether all keys are allowed for everything.
+    /// Returns whether all keys may be read and written.
     pub fn allows_all_keys(&self) -> bool {
         self.all_keys
     }
 
-    /// Returns whether this may be done with a key: [`access`] bits.
+    /// Returns whether these [`access`] flags are allowed on `key`.
     pub fn allows_key(&self, key: &[u8], access: u16) -> bool {
         self.all_keys || self.patterns_for(access).any(|pattern| glob::matches(pattern, key, Case::Sensitive))
     }
 
-    /// Returns whether every key there may be can be read.
+    /// Returns whether all keys may be read.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.patterns_for(access::ACCESS).any(|pattern| pattern == b"*")
     }
 
-    /// The patterns that allow this.
+    /// Returns the key patterns that allow `access`.
     fn patterns_for(&self, access: u16) -> impl Iterator<Item = &[u8]> {
         let reads = access & access::ACCESS != 0;
         let writes = access & (access::INSERT | access::DELETE | access::UPDATE) != 0;
@@ -252,7 +252,7 @@ impl Selector {
         fitting.map(|(pattern, _)| &**pattern)
     }
 
-    /// Returns whether a channel may be used; a pattern of channels only as it stands in a rule.
+    /// Returns whether a channel is allowed. A subscription pattern must match a rule literally.
     pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         let fits = |rule: &[u8]| match is_pattern {
             true => rule == channel,
@@ -305,7 +305,7 @@ impl Selector {
         }
     }
 
-    /// All of its rules, as a line in a file has them.
+    /// Returns all its rules, as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![self.key_rules()];
         parts.extend((!self.all_channels).then(|| b"resetchannels".to_vec()));
@@ -320,7 +320,7 @@ fn database_id(text: &[u8]) -> Result<usize, RuleError> {
     i32::try_from(id).and_then(usize::try_from).map_err(|_| RuleError::DatabaseRange)
 }
 
-/// Returns whether a name or pattern could not be told from two words in a file.
+/// Returns whether a name or pattern contains whitespace or NUL, which could split it in a file.
 pub(super) fn has_blanks(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0))
 }

@@ -1,4 +1,4 @@
-//! Rules, and what users may do by them.
+//! Tests of ACL rule parsing and permission checks.
 
 use super::*;
 use crate::base::ids::DbContext;
@@ -30,7 +30,7 @@ fn check(user: &User, command: &str) -> Result<(), Denied> {
 }
 
 #[test]
-fn a_user_is_told_as_it_can_be_set_again() {
+fn user_is_described_as_rules() {
     assert_eq!(line(&user("")), "user u off resetchannels -@all");
     assert_eq!(line(&user("on nopass ~* &* +@all")), "user u on nopass ~* &* +@all");
     assert_eq!(
@@ -54,7 +54,7 @@ fn the_default_user_may_do_everything() {
 }
 
 #[test]
-fn commands_are_told_by_categories_where_those_fit() {
+fn description_uses_matching_categories() {
     let rules = |rules: &str| String::from_utf8(user(rules).root().command_rules().to_vec()).expect("text");
     for (_, name) in acl::NAMES {
         assert_eq!(rules(&format!("+@all -@{name}")), format!("+@all -@{name}"));
@@ -69,7 +69,7 @@ fn commands_are_told_by_categories_where_those_fit() {
 }
 
 #[test]
-fn what_is_no_rule_is_refused_in_redis_words() {
+fn invalid_rules_get_redis_errors() {
     let modifier = |rule: &str, why: &str| format!("Error in ACL SETUSER modifier '{rule}': {why}");
     for (rule, why) in [
         // CVE-2024-31227, CVE-2024-51741.
@@ -101,7 +101,7 @@ fn what_is_no_rule_is_refused_in_redis_words() {
 }
 
 #[test]
-fn a_command_needs_one_selector_that_allows_all_of_it() {
+fn one_selector_must_allow_whole_command() {
     let user = user("+get ~a* (+set %W~b*) (+@pubsub &news*)");
     assert_eq!(check(&user, "GET a1"), Ok(()));
     assert_eq!(check(&user, "GET b1"), Err(Denied::Key(1)));
@@ -148,7 +148,7 @@ fn sort_needs_all_keys_for_patterns() {
 }
 
 #[test]
-fn a_file_of_users_is_read_whole_or_not_at_all() {
+fn acl_file_loads_atomically() {
     let before = Users::new(b"");
     let text = b"user alice on nopass ~* +@all\n\nuser bob off (+get ~a) (+set  ~b)\r\n";
     let users = before.read("f", text, false).unwrap();
@@ -169,7 +169,7 @@ fn a_file_of_users_is_read_whole_or_not_at_all() {
 }
 
 #[test]
-fn who_has_the_name_of_a_deleted_user_is_another_user() {
+fn recreated_user_has_new_identity() {
     let mut users = Users::new(b"");
     users.set(b"u", &[], false).unwrap();
     let first = users.get(b"u").unwrap().clone();
@@ -186,7 +186,7 @@ fn who_has_the_name_of_a_deleted_user_is_another_user() {
 }
 
 #[test]
-fn denials_that_are_alike_are_one_entry() {
+fn similar_denials_are_grouped() {
     let entry = |object: &str, at: u64| Entry {
         id: 0,
         created: at,
@@ -211,7 +211,7 @@ fn denials_that_are_alike_are_one_entry() {
     assert_eq!(told(&merged), [(b"c".to_vec(), 2, 100_050), (b"a".to_vec(), 1, 100_000)]);
 }
 
-/// Words that rules are made of, and some that only look like rules.
+/// Generates valid and malformed rules.
 fn rule() -> impl Strategy<Value = Vec<u8>> {
     let fixed = [
         "on",
@@ -270,7 +270,7 @@ fn rule() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn the_line_of_any_user_makes_the_same_user(rules in proptest::collection::vec(rule(), 0..24)) {
+    fn user_line_round_trips(rules in proptest::collection::vec(rule(), 0..24)) {
         let mut users = Users::new(b"");
         for rule in &rules {
             let _ = users.set(b"u", &[rule], false);
@@ -278,7 +278,7 @@ proptest! {
         let Some(user) = users.get(b"u") else { return Ok(()) };
         let line = user.line();
         if !line.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ') || line.contains(&b'"') || line.contains(&b'\'') {
-            return Ok(()); // Such a file can't be written by hand either.
+            return Ok(()); // Unquoted output cannot represent these bytes.
         }
         let again = Users::new(b"").read("f", &line, false);
         let again = again.map_err(TestCaseError::fail)?;
@@ -286,7 +286,7 @@ proptest! {
     }
 
     #[test]
-    fn no_rules_make_a_panic(rules in proptest::collection::vec(rule(), 0..24)) {
+    fn arbitrary_rules_do_not_panic(rules in proptest::collection::vec(rule(), 0..24)) {
         let words: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         let mut users = Users::new(b"");
         let _ = users.set(b"u", &words, true);
@@ -294,9 +294,9 @@ proptest! {
         let _ = users.define(&[(b"u".to_vec(), rules)], false);
     }
 
-    /// A user with one selector may do what the bits say, which single rules set one after the other.
+    /// Compares a user that has one selector with a model that applies each rule in turn.
     #[test]
-    fn commands_follow_the_last_rule_about_them(rules in proptest::collection::vec((any::<bool>(), 0..spec::COUNT), 0..40)) {
+    fn last_command_rule_wins(rules in proptest::collection::vec((any::<bool>(), 0..spec::COUNT), 0..40)) {
         let mut users = Users::new(b"");
         let mut model = vec![false; spec::COUNT];
         users.set(b"u", &[b"allkeys", b"allchannels"], false).unwrap();

@@ -6,27 +6,27 @@ use indexmap::IndexSet;
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock};
 
-/// The name of the user that every connection begins as, and that always exists.
+/// The name of the default user, which always exists and which new connections use.
 pub const DEFAULT: &[u8] = b"default";
 
-/// What the rule of a policy begins with. A rule is one word: `ack-policy=replicas:2`.
+/// The prefix of an acknowledgement policy rule. The rule is a single argument: `ack-policy=replicas:2`.
 const ACK_POLICY: &str = "ack-policy=";
 
-/// A SHA-256 in hex, as files and replies have it.
+/// A SHA-256 in hex, as in files and replies.
 type Hash = [u8; 64];
 
-/// See the module's header.
+/// An ACL user with its credentials and permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// Its name.
     pub name: Box<[u8]>,
-    /// Tells it from another user who had the same name before.
+    /// A unique number that distinguishes it from earlier users of the same name.
     pub born: u64,
-    /// What its writes wait for, if that is not the node's policy.
+    /// Overrides the node's acknowledgement policy for this user's writes.
     pub ack_policy: Option<AckPolicy>,
     enabled: bool,
     without_password: bool,
-    /// `sanitize-payload` or `skip-sanitize-payload`, if either was said.
+    /// `sanitize-payload` or `skip-sanitize-payload`, if either was given.
     sanitize: Option<bool>,
     passwords: IndexSet<Hash>,
     root: Selector,
@@ -35,7 +35,7 @@ pub struct User {
 }
 
 impl User {
-    /// One who may do nothing, but for all channels if `all_channels`.
+    /// Creates a disabled user with no permissions, except for all channels if `all_channels` is set.
     pub fn new(name: &[u8], born: u64, all_channels: bool) -> User {
         let mut user = User {
             name: name.into(),
@@ -53,7 +53,7 @@ impl User {
         user
     }
 
-    /// The user that every connection begins as, who may do everything.
+    /// Creates the default user, with all permissions.
     pub fn default_user(password: &[u8]) -> User {
         let mut user = User::new(DEFAULT, 0, true);
         for rule in [&b"+@all"[..], b"~*", b"&*", b"on"] {
@@ -65,21 +65,21 @@ impl User {
         user
     }
 
-    /// One who may do everything and is no user of the table: who executes scripts of those who may.
+    /// Returns an unrestricted user that is not in the user table. Scripts of unrestricted users run as this user.
     pub fn superuser() -> Arc<User> {
         static SUPERUSER: LazyLock<Arc<User>> =
             LazyLock::new(|| Arc::new(User { name: (*b"(superuser)").into(), ..User::default_user(b"") }));
         SUPERUSER.clone()
     }
 
-    /// `requirepass`: this password and no other; none if it is empty.
+    /// Replaces all passwords, as `requirepass` does. An empty password means `nopass`.
     pub fn set_only_password(&mut self, password: &[u8]) {
         self.passwords.clear();
         self.without_password = password.is_empty();
         self.passwords.extend((!password.is_empty()).then(|| hash(password)));
     }
 
-    /// Changes it by one rule. `all_channels`: what `acl-pubsub-default` says.
+    /// Applies one rule. `all_channels` reflects `acl-pubsub-default`.
     pub fn apply(&mut self, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
         match (rule.to_ascii_lowercase().as_slice(), rule) {
             (b"", _) => {}
@@ -106,12 +106,12 @@ impl User {
         Ok(())
     }
 
-    /// The same user without rights and passwords.
+    /// Returns this user without permissions or passwords.
     pub fn reset(&self, all_channels: bool) -> User {
         User { sanitize: Some(true), ..User::new(&self.name, self.born, all_channels) }
     }
 
-    /// Works out what is asked of it often; to be called when no more rules come.
+    /// Caches derived state. Call it after the last rule.
     pub fn finish(&mut self) {
         self.root.finish();
         self.others.iter_mut().for_each(Selector::finish);
@@ -133,13 +133,13 @@ impl User {
         self.passwords.shift_remove(&password).then_some(()).ok_or(RuleError::NoSuchPassword)
     }
 
-    /// Returns whether a connection may be this user with this password.
+    /// Returns whether `password` authenticates this user.
     pub fn accepts(&self, password: &[u8]) -> bool {
         if !self.enabled || self.without_password {
             return self.enabled;
         }
         let given = hash(password);
-        // In a time that does not tell where they differ.
+        // Compare each hash in constant time.
         let differs = |known: &Hash| known.iter().zip(given).fold(0, |sum, (a, b)| sum | (a ^ b)) != 0;
         self.passwords.iter().any(|known| !differs(known))
     }
@@ -150,32 +150,32 @@ impl User {
             && (self.without_password || !before.without_password && before.passwords.is_subset(&self.passwords))
     }
 
-    /// Returns whether a connection is this user without saying anything.
+    /// Returns whether the user is enabled and needs no password.
     pub fn is_open(&self) -> bool {
         self.enabled && self.without_password
     }
 
-    /// Returns whether any password will do, if it may be used at all.
+    /// Returns whether the user has `nopass`, even if it is disabled.
     pub fn is_without_password(&self) -> bool {
         self.without_password
     }
 
-    /// Returns whether a connection may become this user.
+    /// Returns whether the user is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Returns whether it may do everything, so that no command needs to be looked at.
+    /// Returns whether the user has all permissions, so that checks can be skipped.
     pub fn is_unrestricted(&self) -> bool {
         self.unrestricted
     }
 
-    /// The rules given without parentheses.
+    /// Returns the root selector, which holds the rules outside parentheses.
     pub fn root(&self) -> &Selector {
         &self.root
     }
 
-    /// The selectors that rules in parentheses made.
+    /// Returns the parenthesized selectors.
     pub fn others(&self) -> &[Selector] {
         &self.others
     }
@@ -190,7 +190,7 @@ impl User {
         self.passwords.iter().map(Hash::as_slice)
     }
 
-    /// Returns what is told of it beside selectors and passwords, in Redis's order.
+    /// Returns the user's flags, in Redis's order.
     pub fn flags(&self) -> impl Iterator<Item = String> {
         let flags = [
             (self.enabled, "on"),
@@ -226,7 +226,7 @@ impl User {
         before.selectors().any(|old| old.allows_all_channels() || !old.channels().all(kept))
     }
 
-    /// Returns whether it may listen to a channel, or a pattern of channels.
+    /// Returns whether the user may subscribe to a channel or pattern.
     pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
     }

@@ -1,4 +1,4 @@
-//! The table of users, which is made anew with every change, and the files it comes from.
+//! The user table, and loading it from redis.conf or an ACL file.
 
 use super::selector::{RuleError, has_blanks};
 use super::user::{DEFAULT, User};
@@ -6,7 +6,7 @@ use crate::base::shared_map::SharedMap;
 use crate::base::user_data;
 use std::sync::Arc;
 
-/// See the module's header.
+/// All ACL users, by name. Each change is made to a copy of the table.
 #[derive(Clone, Debug)]
 pub struct Users {
     by_name: SharedMap<Box<[u8]>, Arc<User>>,
@@ -14,7 +14,7 @@ pub struct Users {
 }
 
 impl Users {
-    /// The default user alone, who may do everything and has this password; an empty one is none.
+    /// Creates a table with only the unrestricted default user. An empty password means `nopass`.
     pub fn new(password: &[u8]) -> Users {
         let default = Arc::new(User::default_user(password));
         let mut by_name = SharedMap::default();
@@ -22,27 +22,27 @@ impl Users {
         Users { by_name, next_birth: 1 }
     }
 
-    /// The user of this name.
+    /// Looks up a user by name.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.by_name.get(name)
     }
 
-    /// The user that connections begin as.
+    /// Returns the default user.
     pub fn default_user(&self) -> &Arc<User> {
         self.get(DEFAULT).expect("no change takes the default user away")
     }
 
-    /// All of them, by name.
+    /// Returns all users, ordered by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<User>> {
         self.by_name.values()
     }
 
-    /// The user who `user` is now, if it still exists.
+    /// Returns the current version of `user`, unless it has been deleted.
     pub fn successor(&self, user: &User) -> Option<&Arc<User>> {
         self.get(&user.name).filter(|successor| successor.born == user.born)
     }
 
-    /// ACL SETUSER: makes or changes a user, or says what is wrong and changes nothing.
+    /// Creates or modifies a user (ACL SETUSER). Changes nothing on error.
     pub fn set(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), String> {
         let rules = merge_selectors(rules).map_err(|at| {
             let rule = String::from_utf8_lossy(rules[at]);
@@ -62,14 +62,14 @@ impl Users {
         Ok(())
     }
 
-    /// `requirepass` was set.
+    /// Applies `requirepass` to the default user.
     pub fn set_default_password(&mut self, password: &[u8]) {
         let mut user = User::clone(self.default_user());
         user.set_only_password(password);
         self.put(user);
     }
 
-    /// ACL DELUSER; whether there was such a user. The default user stays.
+    /// Deletes a user other than the default user (ACL DELUSER). Returns whether it did.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT && self.by_name.remove(name).is_some()
     }
@@ -80,14 +80,14 @@ impl Users {
         self.by_name.insert(user.name.clone(), Arc::new(user));
     }
 
-    /// The users that the lines of redis.conf define: a name and its rules, selectors merged.
+    /// Adds the users of redis.conf. Each line is a name and its rules, with selectors already merged.
     pub fn define(&mut self, lines: &[(Vec<u8>, Vec<Vec<u8>>)], all_channels: bool) -> Result<(), String> {
         for (name, rules) in lines {
             let told = String::from_utf8_lossy(name);
             if has_blanks(name) {
                 return Err("Spaces not allowed in ACL usernames".to_owned());
             }
-            // Only the default user is there already.
+            // Only the default user can already exist.
             let mut user = match self.get(name) {
                 Some(user) => user.reset(all_channels),
                 None => User::new(name, self.next_birth, all_channels),
@@ -110,8 +110,8 @@ impl Users {
         Ok(())
     }
 
-    /// The users that the text of an ACL file called `file` defines, in the place of these; or all that is wrong with
-    /// it. A user keeps its identity, and so its connections, unless it loses a credential.
+    /// Parses the ACL file named `file`, and returns the table that replaces this one, or all errors. A user keeps its identity,
+    /// and so its connections, unless it loses a credential.
     pub fn read(&self, file: &str, text: &[u8], all_channels: bool) -> Result<Users, String> {
         let mut users = Users { by_name: SharedMap::default(), next_birth: self.next_birth };
         let mut errors = String::new();
@@ -175,7 +175,7 @@ impl Users {
             let rule = rule.trim_ascii();
             match user.apply(rule, all_channels) {
                 Ok(()) => {}
-                // What is unknown holds no secret.
+                // This rule is safe to quote: it names a command, not a password.
                 Err(error @ RuleError::UnknownCommand) => {
                     let rule = String::from_utf8_lossy(rule);
                     errors.push_str(&format!("{place}: Error in applying operation '{rule}': {error}. "));
@@ -191,7 +191,7 @@ impl Users {
     }
 }
 
-/// Makes one rule of each selector that was split at its blanks; the place of a parenthesis that nothing closes.
+/// Rejoins each selector that was split at spaces into one rule. The error is the index of an unclosed selector.
 pub fn merge_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     let mut merged: Vec<Vec<u8>> = Vec::with_capacity(rules.len());
     let mut open: Option<(usize, Vec<u8>)> = None;
