@@ -1,24 +1,24 @@
-//! A look at a stream on its way to a file: whether its version is known, all of it came as it was written, and all keys can
-//! be held here, without making anything of what is in it.
+//! Validates an RDB stream while it is written to a file, without building its values: the version must be known, the checksum
+//! must match, and all key types must be supported.
 
 use super::Error;
 use super::read::{Item, Leniency, Reader};
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
-/// See the module's description.
+/// An incremental RDB validator.
 pub struct Check(Reader);
 
 impl Check {
-    /// Of a stream of which nothing has come yet.
+    /// Creates a validator for a new stream.
     pub fn new(leniency: Leniency) -> Check {
         Check(Reader::new(EncodingLimits::default(), KeyHasher::new(0), true).lenient(leniency).looking())
     }
 
-    /// Takes the next bytes.
+    /// Validates the next bytes.
     ///
     /// # Errors
-    /// When it could not be loaded, as soon as that is seen.
+    /// As soon as the stream is known to be unloadable.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.0.push(bytes);
         while let Some(item) = self.0.item()? {
@@ -29,10 +29,10 @@ impl Check {
         Ok(())
     }
 
-    /// That was all.
+    /// Ends the input.
     ///
     /// # Errors
-    /// When something is missing.
+    /// If the stream is truncated.
     pub fn finish(self) -> Result<(), Error> {
         if self.0.is_ended() { Ok(()) } else { Err(Error::Truncated) }
     }
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_whole_is_told_from_what_did_not() {
+    fn detects_invalid_streams() {
         let bytes = framed(|_| {});
         let damaged = [&bytes[..12], b"!", &bytes[13..]].concat();
         for piece in [1, 5, 9, 1000] {

@@ -56,7 +56,7 @@ pub(super) struct Batch<'a> {
     /// The encoded arguments after the key, and their number.
     arguments: Vec<u8>,
     count: usize,
-    /// Commands that have to follow.
+    /// The HPEXPIREAT commands that follow this batch.
     expiries: Vec<u8>,
 }
 
@@ -65,7 +65,7 @@ impl<'a> Batch<'a> {
         Batch { out, key, name: b"", arguments: Vec::new(), count: 0, expiries: Vec::new() }
     }
 
-    /// Returns about the length of the output after a flush.
+    /// Returns the approximate length of the output after a flush.
     pub(super) fn end(&self) -> usize {
         self.out.len() + self.arguments.len() + self.expiries.len()
     }

@@ -1,4 +1,4 @@
-//! One value alone: what DUMP answers, RESTORE takes and MIGRATE sends.
+//! The single-value payload of DUMP, RESTORE and MIGRATE.
 
 use super::checksum::checksum;
 use super::input::{Fault, Input};
@@ -14,7 +14,7 @@ use crate::data::types::value::{Object, Value};
 /// Bytes of the version and the checksum at the end.
 const FOOTER: usize = 10;
 
-/// A value, serialised alone.
+/// Serializes a value as a DUMP payload.
 pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
     let mut out = vec![write::kind_of(value, style)];
     write::value(&mut out, value, style);
@@ -32,7 +32,7 @@ pub fn depends_on_server(value: Value<'_>) -> bool {
     write::version_of(value, Style::default()) != Version::REDIS_7_0
 }
 
-/// Libraries of functions, as FUNCTION DUMP answers them.
+/// Serializes function libraries for FUNCTION DUMP.
 pub fn dump_libraries<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     sources.for_each(|source| write::function(&mut out, source, Style::default()));
@@ -42,7 +42,7 @@ pub fn dump_libraries<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
     out
 }
 
-/// The sources of an intact payload of libraries.
+/// Returns the library sources in a FUNCTION DUMP payload. The caller verifies the footer.
 pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     let mut input = Input::new(&payload[..payload.len().saturating_sub(FOOTER)]);
     let mut sources = Vec::new();
@@ -72,7 +72,7 @@ pub fn has_valid_checksum(payload: &[u8], trusted: bool) -> bool {
     trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2])
 }
 
-/// The value of an intact payload.
+/// Deserializes a DUMP payload. The caller verifies the footer.
 pub fn restore(payload: &[u8], encoding: EncodingConfig<'_>) -> Result<Object, Error> {
     const CORRUPT: Error = Error::Corrupt("Bad data format");
     let (&[byte, ref value @ ..], &[low, high, ..]) = payload.split_last_chunk::<FOOTER>().ok_or(CORRUPT)? else {

@@ -1,26 +1,26 @@
-//! Numbers and strings as Redis's serialised data has them, written.
+//! Encodes RDB lengths and strings.
 
 use lzf_rust::compress;
 
-/// Lengths: the upper two bits of the first byte tell which form it is. Source: Redis 7.0 `rdb.h`.
+/// Length encodings, selected by the top two bits of the first byte. Source: Redis 7.0 `rdb.h`.
 pub const BITS_6: u8 = 0;
 pub const BITS_14: u8 = 1;
 pub const BITS_32: u8 = 0x80;
 pub const BITS_64: u8 = 0x81;
-/// Not a length: one of the forms of a string below.
+/// Marks one of the string encodings below instead of a length.
 pub const ENCODED: u8 = 3;
 
-/// Forms of a string.
+/// String encodings.
 pub const INT_8: u8 = 0;
 pub const INT_16: u8 = 1;
 pub const INT_32: u8 = 2;
 pub const LZF: u8 = 3;
 
-/// Strings of at least this length are compressed if that saves this many bytes. Redis begins at 21; the library clears
-/// 256 KiB for each string, 35 us, which a store of short ones would be held up by for minutes.
+/// The minimum length for compression, which must also save `LEAST_SAVED` bytes. Redis starts at 21 bytes, but the LZF library
+/// clears 256 KiB per string (35 us), which would add minutes for a store of short strings.
 const SHORTEST_COMPRESSED: usize = 1024;
 const LEAST_SAVED: usize = 4;
-/// What compressing a text takes beside the text itself, as bytes that could be written meanwhile.
+/// The fixed cost of compressing a string, as the number of bytes that could be written in that time.
 const COMPRESSING: usize = 8 * 1024;
 /// The longest text that can be a 32-bit integer.
 const LONGEST_INT: usize = 11;
@@ -41,13 +41,13 @@ pub fn put_length(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Returns what writing texts of `bytes` in all takes, `longest` bytes the longest of them, as bytes written as they are. What
-/// compresses well takes its time, however little comes of it.
+/// Estimates the cost, in uncompressed bytes, of writing strings with a total length of `bytes` and a maximum of `longest`.
+/// Compression takes time even if its output is small.
 pub fn work_of(bytes: usize, longest: usize, compressed: bool) -> usize {
     if compressed && longest >= SHORTEST_COMPRESSED { bytes + COMPRESSING * bytes.div_ceil(longest) } else { bytes }
 }
 
-/// Writes a string: as an integer if it reads like one, compressed if that is wanted and saves something.
+/// Writes a string, as an integer if possible. With `compressed`, a long string is compressed if that saves space.
 pub fn put_string(out: &mut Vec<u8>, text: &[u8], compressed: bool) {
     if text.len() <= LONGEST_INT
         && let Some(value) = small_int(text)
@@ -61,7 +61,7 @@ pub fn put_string(out: &mut Vec<u8>, text: &[u8], compressed: bool) {
     out.extend_from_slice(text);
 }
 
-/// The integer of 32 bits that `text` is the only way to write.
+/// Parses `text` if it is a 32-bit integer in canonical form.
 fn small_int(text: &[u8]) -> Option<i32> {
     let value: i32 = std::str::from_utf8(text).ok()?.parse().ok()?;
     (itoa::Buffer::new().format(value).as_bytes() == text).then_some(value)
@@ -80,7 +80,7 @@ fn put_small_int(out: &mut Vec<u8>, value: i32) {
     }
 }
 
-/// Writes `text` compressed; false, and nothing is written: that would not save enough.
+/// Writes `text` compressed. Returns false and writes nothing if that would save too little.
 fn put_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
     let mut room = vec![0; text.len() - LEAST_SAVED];
     let Ok(length) = compress(text, &mut room) else { return false };
@@ -88,7 +88,7 @@ fn put_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
     true
 }
 
-/// Writes what was compressed already, of a text of `length` bytes.
+/// Writes LZF data whose uncompressed size is `length`.
 pub fn put_lzf(out: &mut Vec<u8>, compressed: &[u8], length: usize) {
     out.push(ENCODED << 6 | LZF);
     put_length(out, compressed.len() as u64);
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_compresses_well_takes_its_time_however_little_comes_of_it() {
+    fn compression_cost_ignores_output_size() {
         let text = [b'x'; 4096];
         let mut out = Vec::new();
         put_string(&mut out, &text, true);

@@ -1,9 +1,9 @@
-//! A large value as it was at one moment, written little by little while its key goes on changing.
+//! Serializes a point-in-time copy of a large value incrementally, while its key keeps changing.
 //!
-//! It is made by copying the value, which shares its pieces with the copy (`data/types/segments.rs`): that takes a count
-//! for each of the branches of a hash, set or sorted set; next to nothing for a list, stream or string. Whoever
-//! changes a piece that is still shared copies it first, a few hundred elements at most. A string has an `Undo` instead.
-//! Nothing of it is ever walked twice, and one step writes no more than its budget and one element.
+//! The copy shares its segments with the live value (`data/types/segments.rs`). Creating it increments one reference count per
+//! branch of a hash, set or sorted set, and is nearly free for a list, stream or string. A write to a shared segment first copies
+//! it, which is at most a few hundred elements. Strings use an `Undo` instead. The value is traversed only once, and a step
+//! exceeds its budget by at most one piece.
 
 use super::commands::{Batch, StreamCursor, command};
 use super::encode::{put_length, put_string, work_of};
@@ -22,15 +22,15 @@ use crate::data::types::zset::StoredElements;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-/// Returns the most bytes of a string in one command.
+/// Returns the maximum number of string bytes per command.
 fn string_chunk() -> usize {
     2 * Threshold::WrittenAtOnce.get()
 }
 
-/// See the module's header.
+/// A copy-on-write snapshot of a value, with the progress of its serialization.
 pub struct Frozen {
     content: Content,
-    /// How many pieces of it were written.
+    /// The number of pieces written, or of bytes for a string.
     written: usize,
     begun: bool,
 }
@@ -41,7 +41,7 @@ enum Content {
     Set(Box<Dict<()>>),
     Hash(Box<Dict<Bytes>>),
     Expiring(Box<Expiring>),
-    /// From the highest number to the lowest.
+    /// Written to an RDB in descending order of element index.
     Zset(StoredElements),
     Stream(Box<Stream>, Box<(StreamWriter, StreamCursor)>),
 }
@@ -83,7 +83,7 @@ impl Content {
 }
 
 impl Frozen {
-    /// A collection as it is now; none: it is so small that it can as well be written at once.
+    /// Freezes a collection. Returns `None` if it is small enough to write in one step.
     pub fn of(value: Value<'_>) -> Option<Frozen> {
         if value.heap_bytes() <= Threshold::WrittenAtOnce.get() {
             return None;
@@ -103,7 +103,7 @@ impl Frozen {
         Some(Frozen { content, written: 0, begun: false })
     }
 
-    /// The same of a long string, which is shared.
+    /// Freezes a long string by sharing it. Returns `None` if it is small enough to write in one step.
     pub fn of_string(bytes: &Arc<Vec<u8>>) -> Option<Frozen> {
         (bytes.capacity() > Threshold::WrittenAtOnce.get()).then(|| Frozen::of_edited(bytes, Undo::new(bytes)))
     }
@@ -129,8 +129,8 @@ impl Frozen {
         *bytes = string;
     }
 
-    /// Writes on, without the byte that tells the form, until that has taken `budget` (`work_of`) or all of it is
-    /// written. Returns what it took, and whether that was all.
+    /// Continues writing the value, without its type byte, until `budget` (see `work_of`) is spent or the value is complete.
+    /// Returns the work done and whether it is complete.
     pub fn write(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
         if !std::mem::replace(&mut self.begun, true) {
             self.begin(out, style);
@@ -176,10 +176,10 @@ impl Frozen {
         }
     }
 
-    /// Writes what comes before its pieces: how many there are.
+    /// Writes the header: the length or element count.
     fn begin(&self, out: &mut Vec<u8>, style: Style) {
         match &self.content {
-            // Compressing it can't be done in steps, so it is not compressed.
+            // Not compressed, because compression is not incremental.
             Content::String(_, undo) => put_length(out, undo.length() as u64),
             Content::List(list) => put_length(out, list.node_count() as u64),
             Content::Set(dict) => put_length(out, dict.len() as u64),
@@ -190,7 +190,7 @@ impl Frozen {
         }
     }
 
-    /// Writes a piece. Returns what its texts took, and whether there may be more pieces.
+    /// Writes one piece. Returns the cost of its strings, and whether more pieces may follow.
     fn piece(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
         let mut work = 0;
         let mut put = |out: &mut Vec<u8>, text: &[u8]| {
@@ -240,8 +240,8 @@ impl Frozen {
         (work, more)
     }
 
-    /// Frees at most about `budget` elements of what nobody shares; whether anything is left. To be done once it is
-    /// written, or wanted no more.
+    /// Frees up to about `budget` unshared elements, and returns whether any remain. Call it once the value is written or
+    /// abandoned.
     pub fn release(&mut self, budget: usize) -> bool {
         match &mut self.content {
             Content::String(bytes, _) => {

@@ -6,7 +6,7 @@ use super::shape::{self, Part};
 use super::{kind, opcode};
 use std::borrow::Cow;
 
-/// What a file says about a key besides its value.
+/// The expiry time and eviction metadata of a key.
 #[derive(Clone, Copy, Default)]
 pub struct Attributes {
     pub expiry: Option<u64>,

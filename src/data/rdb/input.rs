@@ -1,14 +1,14 @@
-//! Numbers and strings as Redis's serialised data has them, read from bytes of which the rest may still be to come.
+//! Decodes RDB numbers and strings from input that may be incomplete.
 
 use super::Error;
 use super::encode::{BITS_6, BITS_14, BITS_32, BITS_64, ENCODED, INT_8, INT_16, INT_32, LZF};
 use crate::data::types::listpack::Listpack;
 use std::borrow::Cow;
 
-/// A string longer than this is corrupt: Redis could not have held it. Source: the limit of `proto-max-bulk-len`, and what
-/// the offsets of the compression can reach.
+/// A longer string is corrupt, because Redis could not have stored it. Source: the limit of `proto-max-bulk-len`, and the range
+/// of LZF's offsets.
 const LONGEST: u64 = 1 << 32;
-/// Each compressed byte makes at most this many: a reference takes 3 bytes and makes up to 264.
+/// The maximum expansion ratio of LZF: a 3-byte back reference yields up to 264 bytes.
 const MOST_EXPANDED: u64 = 88;
 
 /// Validates a listpack.
@@ -16,12 +16,12 @@ pub(super) fn listpack(bytes: Vec<u8>) -> Result<Listpack, Error> {
     Listpack::from_bytes(bytes).ok_or(Error::Corrupt("Listpack integrity check failed."))
 }
 
-/// Why something could not be read.
+/// The reason that a read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It needs this many bytes, counted from the start of the input.
+    /// The input is incomplete. This many bytes are needed, counted from its start.
     Short(usize),
-    /// It is not what it should be.
+    /// The input is invalid.
     Bad(Error),
 }
 
@@ -31,7 +31,7 @@ impl From<Error> for Fault {
     }
 }
 
-/// Bytes with a position.
+/// A cursor over a byte slice.
 #[derive(Clone)]
 pub struct Input<'b> {
     bytes: &'b [u8],
@@ -39,17 +39,17 @@ pub struct Input<'b> {
 }
 
 impl<'b> Input<'b> {
-    /// From the start of `bytes`.
+    /// Creates a cursor at the start of `bytes`.
     pub fn new(bytes: &'b [u8]) -> Input<'b> {
         Input { bytes, at: 0 }
     }
 
-    /// Returns how far it has come.
+    /// Returns the number of bytes consumed.
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// Goes back to where it was.
+    /// Moves the cursor to `position`.
     pub fn rewind(&mut self, position: usize) {
         self.at = position;
     }
@@ -59,14 +59,14 @@ impl<'b> Input<'b> {
         self.at == self.bytes.len()
     }
 
-    /// Passes over at most `bytes`; returns how many there were.
+    /// Skips up to `bytes` bytes, and returns the number skipped.
     pub fn pass(&mut self, bytes: u64) -> u64 {
         let passed = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.bytes.len() - self.at);
         self.at += passed;
         passed as u64
     }
 
-    /// The next `length` bytes.
+    /// Reads `length` bytes.
     #[inline(always)]
     pub fn take(&mut self, length: usize) -> Result<&'b [u8], Fault> {
         let Some(end) = self.at.checked_add(length) else {
@@ -77,7 +77,7 @@ impl<'b> Input<'b> {
         Ok(taken)
     }
 
-    /// The next bytes, as many as `N`.
+    /// Reads `N` bytes.
     #[inline(always)]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Fault> {
         let mut array = [0; N];
@@ -85,13 +85,13 @@ impl<'b> Input<'b> {
         Ok(array)
     }
 
-    /// The next byte.
+    /// Reads one byte.
     #[inline(always)]
     pub fn byte(&mut self) -> Result<u8, Fault> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// A length.
+    /// Reads a length.
     #[inline(always)]
     pub fn length(&mut self) -> Result<u64, Fault> {
         match self.length_or_form()? {
@@ -100,7 +100,7 @@ impl<'b> Input<'b> {
         }
     }
 
-    /// A length, or the form of a string that is not plain bytes.
+    /// Reads a length (inner `Ok`) or a special string encoding (inner `Err`).
     #[inline(always)]
     fn length_or_form(&mut self) -> Result<Result<u64, u8>, Fault> {
         let first = self.byte()?;
@@ -115,7 +115,7 @@ impl<'b> Input<'b> {
         })
     }
 
-    /// A string.
+    /// Reads a string in any encoding.
     #[inline(always)]
     pub fn string(&mut self) -> Result<Cow<'b, [u8]>, Fault> {
         match self.length_or_form()? {
@@ -135,7 +135,7 @@ impl<'b> Input<'b> {
         Ok(itoa::Buffer::new().format(value).as_bytes().to_vec())
     }
 
-    /// Returns how many bytes of a string follow, in whichever form it is.
+    /// Reads a string's header, and returns the number of encoded bytes that follow.
     #[inline(always)]
     pub fn text_length(&mut self) -> Result<u64, Fault> {
         Ok(match self.length_or_form()? {
@@ -173,12 +173,12 @@ impl<'b> Input<'b> {
         &self.bytes[..self.at]
     }
 
-    /// A 64-bit float as it is in memory.
+    /// Reads a little-endian 64-bit float.
     pub fn float(&mut self) -> Result<f64, Fault> {
         Ok(f64::from_le_bytes(self.array()?))
     }
 
-    /// A float as text with its length before it, or one of the three that have no digits: the old form.
+    /// Reads a float in the legacy encoding: length-prefixed text, or a marker for NaN or an infinity.
     pub fn float_text(&mut self) -> Result<f64, Fault> {
         let length = match self.byte()? {
             255 => return Ok(f64::NEG_INFINITY),
@@ -191,7 +191,7 @@ impl<'b> Input<'b> {
     }
 }
 
-/// A string's length if it can be one.
+/// Validates a string length.
 #[inline(always)]
 fn checked(length: u64) -> Result<usize, Error> {
     if length > LONGEST { Err(Error::Corrupt("a string longer than can be")) } else { Ok(length as usize) }
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_come_back_from_each_of_their_forms() {
+    fn lengths_round_trip() {
         for length in [0, 63, 64, 16_383, 16_384, u64::from(u32::MAX), u64::from(u32::MAX) + 1, u64::MAX] {
             let mut bytes = Vec::new();
             put_length(&mut bytes, length);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_come_back_whether_numbers_or_compressed() {
+    fn strings_round_trip() {
         let long = "abc".repeat(1000);
         for text in ["", "0", "-1", "127", "-129", "32768", "-2147483648", "2147483648", "007", "+1", "-0", &long] {
             for compressed in [false, true] {
@@ -227,12 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_lies_takes_no_memory() {
-        // 2^40 bytes announced; then 2^31 out of 3 compressed ones.
+    fn bogus_length_does_not_allocate() {
+        // The first claims 2^40 bytes; the second claims that 3 compressed bytes expand to 2^31.
         assert!(matches!(Input::new(&[BITS_64, 0, 0, 1, 0, 0, 0, 0, 0]).string(), Err(Fault::Bad(_))));
         let bomb = [ENCODED << 6 | LZF, 3, BITS_32, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0];
         assert!(matches!(Input::new(&bomb).string(), Err(Fault::Bad(_))));
-        // What is announced within reason is waited for, not reserved.
+        // A plausible length waits for more input without allocating.
         assert_eq!(Input::new(&[BITS_32, 0x20, 0, 0, 0]).string(), Err(Fault::Short(5 + 0x2000_0000)));
     }
 

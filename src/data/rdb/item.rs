@@ -1,45 +1,45 @@
-//! What the parser of an RDB file yields, and what it tolerates.
+//! The output and options of the RDB parser.
 
 use super::value::Built;
 use crate::base::ids::Db;
 
-/// What a stream consists of.
+/// An item of an RDB stream.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
-    /// A field about the data as a whole.
+    /// The name and value of an auxiliary field.
     Aux(Vec<u8>, Vec<u8>),
-    /// The source of a library of functions.
+    /// The source code of a function library.
     Function(Vec<u8>),
     /// A key.
     Record(Record),
-    /// A key that was left out, and what it is.
+    /// A skipped key, with a description of its unsupported type.
     Skipped(Db, Vec<u8>, String),
-    /// All has been read, and the checksum fits.
+    /// The end of the stream. A reader returns it only after any checksum verification.
     End,
 }
 
-/// A key with all that belongs to it.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     /// The database it is in.
     pub db: Db,
     /// The key.
     pub key: Vec<u8>,
-    /// Its value. Empty collections are for the taker to skip, and to tell of.
+    /// Its value. The caller must skip and report empty collections.
     pub value: Built,
-    /// When it dies, in Unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     pub deadline: Option<u64>,
     /// Seconds since its last use.
     pub idle: Option<u64>,
-    /// How often it was used.
+    /// The LFU counter.
     pub frequency: Option<u8>,
 }
 
-/// How much is taken that would otherwise be an error.
+/// Options that accept otherwise rejected input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leniency {
-    /// Versions that are not known are tried (`rdb-version-check`).
+    /// Attempts to read unknown versions (`rdb-version-check`).
     pub any_version: bool,
-    /// Keys and records that can't be held here are left out (`rdb-skip-unsupported-keys`).
+    /// Skips unsupported keys and records (`rdb-skip-unsupported-keys`).
     pub skips: bool,
 }

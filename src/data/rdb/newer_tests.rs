@@ -1,4 +1,4 @@
-//! Snapshots and payloads that newer servers wrote, whole, cut, damaged and with lengths that lie.
+//! Tests with snapshots and payloads from newer servers: intact, truncated and corrupted.
 
 use super::frozen::Frozen;
 use super::read::{Item, Leniency, Reader};
@@ -21,7 +21,7 @@ const SAMPLES: [&[u8]; 6] = [
     include_bytes!("../../../tests/formats/valkey-9.1-to-older-types.rdb"),
 ];
 
-/// Returns what a reader makes of `bytes` that come in pieces of `piece`.
+/// Parses `bytes` in chunks of `piece` bytes.
 fn read(mut reader: Reader, bytes: &[u8], piece: usize) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
     for piece in bytes.chunks(piece) {
@@ -39,7 +39,7 @@ fn reader(skips: bool) -> Reader {
 }
 
 #[test]
-fn samples_are_read_and_looked_at_in_pieces_of_any_size() {
+fn samples_parse_with_any_chunk_size() {
     for sample in SAMPLES {
         let whole = read(reader(true), sample, sample.len()).unwrap();
         for piece in [1, 7, 1000] {
@@ -51,7 +51,7 @@ fn samples_are_read_and_looked_at_in_pieces_of_any_size() {
 }
 
 #[test]
-fn a_sample_that_is_cut_is_told_wherever_that_is() {
+fn truncated_samples_are_detected() {
     for sample in SAMPLES {
         for end in (0..sample.len()).step_by(149).chain(sample.len() - 9..sample.len()) {
             assert_eq!(read(reader(true), &sample[..end], 4096), Err(Error::Truncated), "{end}");
@@ -75,7 +75,7 @@ fn payloads_of_redis_8_and_valkey_9_are_restored() {
 }
 
 #[test]
-fn a_large_hash_with_deadlines_is_written_in_steps_as_at_once() {
+fn frozen_hash_with_ttls_matches_dump() {
     let limits = EncodingLimits::default();
     let encoding = EncodingConfig { limits: &limits, hasher: KeyHasher::new(1) };
     let mut hash = Hash::new();
@@ -97,7 +97,7 @@ fn a_large_hash_with_deadlines_is_written_in_steps_as_at_once() {
 }
 
 #[test]
-fn a_module_s_value_is_passed_over_whatever_is_in_it() {
+fn module_values_can_be_skipped() {
     let value = [&[kind::MODULE_2, 1, b'k', 0x81][..], &[0; 8], b"\x02\x05\x01\x07\x03abcd\x04abcdefgh\x05\x02hi\x00"];
     let file = [b"REDIS0012", &value.concat()[..], b"\x00\x01a\x01b\xff\0\0\0\0\0\0\0\0"].concat();
     let items = read(reader(true), &file, 3).unwrap();
@@ -108,7 +108,7 @@ fn a_module_s_value_is_passed_over_whatever_is_in_it() {
 
 proptest! {
     #[test]
-    fn a_damaged_sample_does_no_harm(
+    fn corrupt_samples_do_not_panic(
         which in 0..SAMPLES.len(), at in any::<prop::sample::Index>(), byte in any::<u8>(), piece in 1..5000_usize,
     ) {
         let mut bytes = SAMPLES[which].to_vec();

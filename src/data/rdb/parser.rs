@@ -33,7 +33,7 @@ pub(in crate::data) struct Parser {
     /// The slots of all import records so far.
     imports: Box<SlotSet>,
     db: Db,
-    /// What was said about the next key.
+    /// The attributes of the next key.
     deadline: Option<u64>,
     idle: Option<u64>,
     frequency: Option<u8>,
@@ -44,7 +44,7 @@ enum State {
     Header,
     Opcode,
     Value(Vec<u8>, Builder),
-    /// Something that nothing is made of, and the item that tells of it.
+    /// Skipping data, with the item to return afterwards.
     Passing(Passage, Option<Item>),
     Checksum,
     Ended,
@@ -137,7 +137,7 @@ impl Parser {
         })
     }
 
-    /// Reads one thing. When the input is too short for it, the position is where it is to be tried again.
+    /// Parses one opcode or value. If the input is incomplete, leaves its position where parsing must resume.
     pub fn step(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
         let start = input.position();
         let result = match &mut self.state {
@@ -231,7 +231,7 @@ impl Parser {
         Ok(Item::Aux(b"slot-imports".to_vec(), self.imports.to_string().into_bytes()))
     }
 
-    /// Returns what is to be done with a value in the form `kind`.
+    /// Returns the state that builds or skips a value of type `kind`.
     fn value(&mut self, kind: u8, key: Vec<u8>, input: &mut Input<'_>) -> Result<State, Fault> {
         let db = self.db;
         match (unsupported(kind, input)?, shape::of(kind)) {
@@ -245,7 +245,7 @@ impl Parser {
         }
     }
 
-    /// Passes over a record that has no place here, if that is allowed.
+    /// Skips an unsupported record if skipping is enabled, and otherwise returns `error`.
     fn pass_or(&mut self, error: Error, parts: &'static [Part]) -> Result<(), Error> {
         if !self.leniency.skips {
             return Err(error);
@@ -273,7 +273,7 @@ impl Parser {
     }
 }
 
-/// Returns what a value in the form `kind`, which is next, is called if it can't be held here.
+/// Describes the next value if its type `kind` is unsupported.
 fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
     let start = input.position();
     Ok(match kind {

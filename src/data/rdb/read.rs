@@ -1,7 +1,7 @@
-//! A reader of a file or stream that comes in pieces of any size.
+//! Reads an RDB file or stream in chunks of any size.
 //!
-//! [`push`](Reader::push) bytes, then take items with [`item`](Reader::item) until there are none. What is kept is
-//! the record under way: a collection grows element by element, and only a single string waits until it is whole.
+//! [`push`](Reader::push) bytes, then call [`item`](Reader::item) until it returns `None`. Only the current record is kept.
+//! Collections are built element by element, so only individual strings are buffered in full.
 
 use super::Error;
 use super::checksum::Checksum;
@@ -13,16 +13,16 @@ use crate::base::ids::Db;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
-/// Read bytes that are kept in the buffer before the others are moved down.
+/// The number of consumed bytes above which the buffer is compacted.
 const KEPT: usize = 64 * 1024;
 
-/// See the module's description.
+/// An RDB parser with an input buffer and checksum verification.
 pub struct Reader {
     parser: Parser,
     buffer: Vec<u8>,
     /// How much of the buffer was read.
     read: usize,
-    /// How long the buffer must be before trying again makes sense.
+    /// The buffer length needed for parsing to continue.
     wanted: usize,
     checksum: Checksum,
     check: bool,
@@ -30,8 +30,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// A reader. Collections are given the encodings that `limits` say, and `hasher`; `check` tells whether the checksum
-    /// matters (`rdbchecksum`).
+    /// Creates a reader that builds collections with `limits` and `hasher`. `check` enables checksum verification
+    /// (`rdbchecksum`).
     pub fn new(limits: EncodingLimits, hasher: KeyHasher, check: bool) -> Reader {
         Reader {
             parser: Parser::new(limits, hasher),
@@ -44,19 +44,19 @@ impl Reader {
         }
     }
 
-    /// The same, which takes what `leniency` says.
+    /// Sets the tolerance for unknown versions and unsupported keys.
     pub fn lenient(mut self, leniency: Leniency) -> Reader {
         self.parser = self.parser.lenient(leniency);
         self
     }
 
-    /// The same, which makes no values: it only looks whether all could be read.
+    /// Makes the reader validate the stream without building values.
     pub fn looking(mut self) -> Reader {
         self.parser = self.parser.looking();
         self
     }
 
-    /// Takes the next bytes.
+    /// Appends input.
     pub fn push(&mut self, bytes: &[u8]) {
         if self.read == self.buffer.len() || self.read > KEPT {
             self.buffer.drain(..self.read);
@@ -66,7 +66,7 @@ impl Reader {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Takes the next bytes, without a copy if all before them were read.
+    /// Appends input, without copying it if the buffer is fully consumed.
     pub fn push_owned(&mut self, bytes: Vec<u8>) {
         if self.read < self.buffer.len() {
             return self.push(&bytes);
@@ -93,7 +93,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The next item; none: more bytes are needed. After an error or the end there is nothing more to ask for.
+    /// Returns the next item, or `None` if more input is needed. Do not call it after an error or the end.
     pub fn item(&mut self) -> Result<Option<Item>, Error> {
         loop {
             if self.buffer.len() < self.wanted || self.is_ended() {
@@ -134,7 +134,7 @@ impl Reader {
         self.parser.is_ended()
     }
 
-    /// Returns what came after the end.
+    /// Returns the bytes after the end of the stream.
     pub fn rest(&self) -> &[u8] {
         &self.buffer[self.read..]
     }

@@ -8,22 +8,22 @@ use crate::base::ids::Db;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
-/// See the module's header.
+/// An incremental converter from RDB to commands.
 pub struct Rewriter {
     reader: Reader,
     db: Option<Db>,
 }
 
 impl Rewriter {
-    /// A rewriter that has got nothing yet.
+    /// Creates a rewriter for a new stream.
     pub fn new(hasher: KeyHasher) -> Rewriter {
         Rewriter { reader: Reader::new(EncodingLimits::default(), hasher, false), db: None }
     }
 
-    /// Takes the next bytes of the snapshot, and adds the commands that they make to `out`.
+    /// Parses the next bytes of the snapshot, and appends the resulting commands to `out`.
     ///
     /// # Errors
-    /// When they are not of a snapshot.
+    /// If the input is not valid RDB.
     pub fn push(&mut self, bytes: Vec<u8>, out: &mut Vec<u8>) -> Result<(), Error> {
         self.reader.push_owned(bytes);
         while let Some(item) = self.reader.item()? {
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn every_value_becomes_the_commands_that_make_it() {
+    fn values_are_rewritten_as_commands() {
         let (limits, hasher) = (EncodingLimits::default(), KeyHasher::new(1));
         let encoding = EncodingConfig { limits: &limits, hasher };
         let (mut set, mut hash) = (Set::new(), Hash::new());

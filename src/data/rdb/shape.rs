@@ -1,6 +1,6 @@
-//! What the bytes of each type consist of, so that a value can be passed over without making anything of it.
+//! The layout of each RDB type, for skipping a value without building it.
 //!
-//! A [`Passage`] keeps no bytes: it goes on where the input ended, even within a string.
+//! A [`Passage`] buffers nothing. It resumes where the input ended, even inside a string.
 
 use super::input::{Fault, Input};
 use super::{Error, kind};
@@ -8,44 +8,44 @@ use super::{Error, kind};
 /// A part of a value.
 #[derive(Clone, Copy, Debug)]
 pub enum Part {
-    /// So many lengths, or numbers that are written like them.
+    /// This many length-encoded numbers.
     Lengths(u8),
-    /// A string in any of its forms.
+    /// A string in any encoding.
     Text,
-    /// So many bytes.
+    /// This many raw bytes.
     Bytes(u8),
-    /// A number as text with its length before it.
+    /// A float as length-prefixed text.
     Float,
-    /// A length, and so many times these parts.
+    /// A count, then that many repetitions of these parts.
     Each(&'static [Part]),
-    /// What a module wrote: parts with a mark before each, up to the mark 0.
+    /// Module data: tagged values, terminated by tag 0.
     Marked,
-    /// An array: how many elements, perhaps where the next is inserted, then each with its index.
+    /// An array: the element count, an optional insert position, then each element with its index.
     Array,
-    /// An element of an array: a mark, then a text or a number.
+    /// An array element: a tag, then a string or a number.
     Element,
 }
 
 use Part::{Array, Bytes, Each, Element, Float, Lengths, Marked, Text};
 
-/// An id of a stream as it is in memory, and a time.
+/// A raw stream ID, and a timestamp.
 const ID: Part = Bytes(16);
 const TIME: Part = Bytes(8);
 
 /// The nodes of a stream.
 const NODES: Part = Each(&[Text, Text]);
-/// What a group has given out: id, time, how often.
+/// A group's pending entries: ID, delivery time and delivery count.
 const GIVEN: Part = Each(&[ID, TIME, Lengths(1)]);
-/// Consumers with the time they were seen, since Redis 7.2 also when they got something, and what they have.
+/// Consumers: name, seen time, active time (since Redis 7.2) and pending IDs.
 const CONSUMERS: Part = Each(&[Text, TIME, Each(&[ID])]);
 const CONSUMERS_3: Part = Each(&[Text, TIME, TIME, Each(&[ID])]);
 const GROUPS_3: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3]);
-/// Since Redis 8.8 also what was given back.
+/// Redis 8.8 adds the entries released by XNACK.
 const GROUPS_5: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3, Each(&[ID])]);
-/// What producers sent last, by which a stream of Redis 8.6 knows entries that come again.
+/// The recent idempotent IDs of each producer, which Redis 8.6 uses to detect duplicates.
 const PRODUCERS: Part = Each(&[Text, Each(&[Text, Lengths(2)])]);
 
-/// Returns what the value of a key in the form `kind` consists of; none: that is not known.
+/// Returns the layout of type `kind`, if it is known.
 #[inline]
 pub fn of(kind: u8) -> Option<&'static [Part]> {
     Some(match kind {
@@ -57,7 +57,7 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
         kind::ZSET => &[Each(&[Text, Float])],
         kind::ZSET_2 => &[Each(&[Text, Bytes(8)])],
         kind::QUICKLIST_2 => &[Each(&[Lengths(1), Text])],
-        // A deadline before each field, 0 for none, and the first of all in front.
+        // An expiry time, or 0, precedes each field. The final formats also start with the earliest expiry time.
         kind::HASH_EXPIRING_EARLY => &[Each(&[Lengths(1), Text, Text])],
         kind::HASH_LISTPACK_EXPIRING_EARLY => &[Text],
         kind::HASH_EXPIRING => &[TIME, Each(&[Lengths(1), Text, Text])],
@@ -74,28 +74,28 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
     })
 }
 
-/// Parts under way.
+/// A sequence of parts that is being skipped.
 struct Row {
     parts: &'static [Part],
     next: usize,
-    /// How often they are still to come, with this time.
+    /// The remaining repetitions, including the current one.
     left: u64,
 }
 
-/// A value that is being passed over.
+/// The progress of skipping a value.
 pub struct Passage {
     rows: Vec<Row>,
-    /// Bytes to pass over before the next part.
+    /// The bytes to skip before the next part.
     bytes: u64,
 }
 
 impl Passage {
-    /// Over these parts.
+    /// Starts skipping a value with this layout.
     pub fn over(parts: &'static [Part]) -> Passage {
         Passage { rows: vec![Row { parts, next: 0, left: 1 }], bytes: 0 }
     }
 
-    /// Passes on. When the input is too short, what was passed stays passed.
+    /// Continues skipping. Progress is kept if the input is incomplete.
     pub fn read(&mut self, input: &mut Input<'_>) -> Result<(), Fault> {
         loop {
             self.bytes -= input.pass(self.bytes);
@@ -127,7 +127,7 @@ impl Passage {
             Lengths(count) => (0..count).try_for_each(|_| input.length().map(drop))?,
             Text => self.bytes = input.text_length()?,
             Bytes(count) => self.bytes = count.into(),
-            // From 253 on it is one of the three that have no digits.
+            // 253 to 255 denote NaN and the infinities, and no text follows.
             Float => self.bytes = Some(input.byte()?).filter(|length| *length < 253).unwrap_or(0).into(),
             Each(parts) => {
                 let left = input.length()?;
@@ -156,7 +156,7 @@ impl Passage {
                     5 => &[Text, Marked],
                     _ => return Err(Error::Corrupt("a module's value with an unknown mark").into()),
                 };
-                // In the place of this one, which was the last of its row: else each would be kept until the end.
+                // Replace the finished row, so that the stack does not grow with each tag.
                 self.rows.pop_if(|row| row.next == row.parts.len() && row.left == 1);
                 self.rows.push(Row { parts, next: 0, left: 1 });
             }

@@ -1,4 +1,4 @@
-//! Streams, written and read: the nodes, what is told of the stream, then its groups with what they have given out.
+//! The RDB encoding of streams: nodes, metadata, then consumer groups with their pending entries.
 
 mod idempotency;
 pub mod supplement;
@@ -12,10 +12,10 @@ use crate::data::types::stream::{Consumer, ConsumerNumber, Group, Id, Node, Pend
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// How a group says that it does not know what it has read.
+/// The encoding (-1) of an unknown `entries-read` counter or active time.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Pending entries that make a piece.
+/// The number of pending entries written per step.
 const PIECE: usize = 256;
 
 /// Returns whether a stream is written in Redis 8.6's format, with its producers, instead of Redis 7.0's.
@@ -30,11 +30,11 @@ pub fn put_stream(out: &mut Vec<u8>, stream: &Stream, compressed: bool, for_valk
     while writer.piece(out, stream, for_valkey, &mut put) {}
 }
 
-/// How far a stream is written.
+/// An incremental stream serializer.
 #[derive(Default)]
 pub struct StreamWriter(Stage);
 
-/// What was written last; each name is that of a group.
+/// The last item written. The first name in a variant is the group's.
 #[derive(Default)]
 enum Stage {
     #[default]
@@ -44,12 +44,12 @@ enum Stage {
     Pending(Vec<u8>, Option<Id>),
     Consumer(Vec<u8>, Option<Vec<u8>>),
     Claim(Vec<u8>, Vec<u8>, Option<Id>),
-    /// With the name of a producer.
+    /// Holds a producer's name instead.
     Producer(Option<Vec<u8>>),
 }
 
 impl StreamWriter {
-    /// Writes the next piece of `stream`, strings by `put`; false: there was none. It is the same stream each time.
+    /// Writes the next piece of `stream`, using `put` for strings. Returns false when done. Each call must pass the same stream.
     pub fn piece(
         &mut self,
         out: &mut Vec<u8>,
@@ -131,7 +131,7 @@ impl StreamWriter {
     }
 }
 
-/// Writes what is told of the stream as a whole.
+/// Writes the stream's metadata.
 fn put_facts(out: &mut Vec<u8>, stream: &Stream) {
     put_length(out, stream.len());
     for id in [stream.last_id, stream.first_id(), stream.max_deleted_id] {
@@ -141,7 +141,7 @@ fn put_facts(out: &mut Vec<u8>, stream: &Stream) {
     put_length(out, stream.groups.len() as u64);
 }
 
-/// Some of what the group has given out, behind `last`; the last of them.
+/// Writes a batch of the group's pending entries after `last`. Returns the last ID written.
 fn put_pending(out: &mut Vec<u8>, group: &Group, last: Option<Id>) -> Option<Id> {
     let mut reached = None;
     for (id, pending) in group.pending().range(behind(last)).take(PIECE) {
@@ -153,7 +153,7 @@ fn put_pending(out: &mut Vec<u8>, group: &Group, last: Option<Id>) -> Option<Id>
     reached
 }
 
-/// The same of what a consumer has.
+/// Writes a batch of a consumer's pending IDs after `last`. Returns the last ID written.
 fn put_claims(out: &mut Vec<u8>, claims: &BTreeSet<Id>, last: Option<Id>) -> Option<Id> {
     let mut reached = None;
     for id in claims.range(behind(last)).take(PIECE) {
@@ -181,7 +181,7 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
     put_length(out, id.seq);
 }
 
-/// A stream under way.
+/// A partly read stream.
 pub struct Builder {
     kind: u8,
     state: State,
@@ -189,11 +189,11 @@ pub struct Builder {
     stream: Stream,
     /// The group that is being read.
     group: Option<(Vec<u8>, Group)>,
-    /// What it has given out, to nobody yet.
+    /// The group's pending entries that have not been assigned to a consumer yet.
     unclaimed: BTreeMap<Id, (u64, u64)>,
 }
 
-/// What comes next, and how many of it.
+/// The next section to read, with the remaining counts.
 enum State {
     Start,
     Nodes(u64),
@@ -212,7 +212,7 @@ enum State {
         consumer: ConsumerNumber,
         left: u64,
     },
-    /// What consumers have given back (XNACK).
+    /// Pending entries released by XNACK.
     Released {
         groups: u64,
         left: u64,
@@ -221,7 +221,7 @@ enum State {
 }
 
 impl Builder {
-    /// For a stream in the form `kind`.
+    /// Creates a builder for RDB type `kind`.
     pub fn new(kind: u8) -> Builder {
         Builder {
             kind,
@@ -233,7 +233,7 @@ impl Builder {
         }
     }
 
-    /// Reads the next part; the stream, if that was the last.
+    /// Reads the next part. Returns the stream after the last one.
     pub fn part(&mut self, input: &mut Input<'_>) -> Result<Option<Stream>, Fault> {
         self.state = match self.state {
             State::Start => State::Nodes(input.length()?),
@@ -293,7 +293,7 @@ impl Builder {
         Ok(None)
     }
 
-    /// Gives a pending entry to its consumer, or to nobody.
+    /// Assigns a pending entry to its consumer, or leaves it without an owner.
     fn give(&mut self, id: Id, consumer: Option<ConsumerNumber>) -> Result<(), Fault> {
         let Some((delivered, count)) = self.unclaimed.remove(&id) else {
             let taken = self.group.as_ref().is_some_and(|(_, group)| group.pending().contains_key(&id));
@@ -311,12 +311,12 @@ impl Builder {
         Ok(())
     }
 
-    /// Returns what is told of the stream as a whole.
+    /// Reads the stream's metadata, and returns the next state.
     fn facts(&mut self, input: &mut Input<'_>) -> Result<State, Fault> {
         let (length, last_id) = (input.length()?, id(input)?);
         let (mut max_deleted_id, mut entries_added) = (Id::ZERO, length);
         if self.kind != kind::STREAM {
-            // The first id follows from the nodes.
+            // The first ID is derived from the nodes instead.
             id(input)?;
             (max_deleted_id, entries_added) = (id(input)?, input.length()?);
         }

@@ -1,4 +1,4 @@
-//! What is written comes back, in pieces of any size; and what is not RDB does no harm.
+//! Tests of RDB round trips in chunks of any size, and of invalid input.
 
 use super::checksum::checksum;
 use super::encode::{put_length, put_string};
@@ -20,12 +20,12 @@ use crate::slot::owner::OwnerMap;
 use proptest::prelude::*;
 use std::sync::LazyLock;
 
-/// A whole stream around `body`.
+/// Wraps `body` in an RDB header and trailer.
 pub fn framed(body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     framed_as(0, body)
 }
 
-/// The same of this version.
+/// Like `framed`, with this RDB version.
 fn framed_as(version: u16, body: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     write::header(&mut out, version);
@@ -42,7 +42,7 @@ fn encoding() -> EncodingConfig<'static> {
     EncodingConfig { limits: &LIMITS, hasher: KeyHasher::new(1) }
 }
 
-/// Returns what a reader makes of `bytes` that come in pieces of `piece`.
+/// Parses `bytes` in chunks of `piece` bytes.
 fn read(bytes: &[u8], piece: usize) -> (Vec<Item>, Option<Error>) {
     let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(1), true);
     let mut items = Vec::new();
@@ -76,7 +76,7 @@ fn sample(usage: Usage) -> Vec<u8> {
 }
 
 #[test]
-fn a_stream_comes_back_in_pieces_of_any_size() {
+fn round_trips_with_any_chunk_size() {
     let bytes = sample(Usage::Idle);
     let (items, error) = read(&bytes, bytes.len());
     assert_eq!((error, items.len()), (None, 6));
@@ -94,7 +94,7 @@ fn a_stream_comes_back_in_pieces_of_any_size() {
 }
 
 #[test]
-fn what_is_wrong_is_told() {
+fn invalid_input_is_reported() {
     let mut bytes = sample(Usage::Frequency);
     let end = bytes.len() - 1;
     bytes[end] ^= 1;
@@ -158,8 +158,8 @@ fn keys_are_loaded_into_the_stores_of_the_cores_that_own_them() {
 }
 
 #[test]
-fn a_dump_of_redis_is_read_and_ours_is_the_same() {
-    // What `redis-cli dump` of Redis 7.0.15 says.
+fn dump_payloads_match_redis() {
+    // The output of `redis-cli dump` with Redis 7.0.15.
     for (value, payload) in [
         (&b"hello"[..], &b"\x00\x05hello\n\x00cr\xdfve4 \n"[..]),
         (b"12345", b"\x00\xc190\n\x00\x9d\x94\xea'\x93\xfc\x08\xb9"),
@@ -204,7 +204,7 @@ fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// Returns what is restored of a payload that is `kind` and `body`.
+/// Restores a payload with this type and body.
 fn restore(kind: u8, body: impl FnOnce(&mut Vec<u8>)) -> Result<Object, Error> {
     let mut payload = vec![kind];
     body(&mut payload);
@@ -213,7 +213,7 @@ fn restore(kind: u8, body: impl FnOnce(&mut Vec<u8>)) -> Result<Object, Error> {
 }
 
 #[test]
-fn forms_of_before_redis_7_become_those_of_today() {
+fn legacy_encodings_are_converted() {
     let elements: [&[u8]; 4] = [b"a", b"1", b"b", b"2"];
     let packed = |kind, bytes: &[u8]| restore(kind, |out| put_string(out, bytes, false));
     let counted = |kind, count: u64| {
@@ -250,7 +250,7 @@ fn forms_of_before_redis_7_become_those_of_today() {
 }
 
 #[test]
-fn collections_with_an_element_twice_or_none_are_refused() {
+fn duplicate_elements_and_empty_collections_are_rejected() {
     let twice = |kind, body: &[u8]| restore(kind, |out| out.extend(body));
     for (kind, body) in [
         (kind::SET, &b"\x02\x01a\x01a"[..]),
@@ -265,7 +265,7 @@ fn collections_with_an_element_twice_or_none_are_refused() {
         assert!(twice(kind, body).is_err(), "{kind} {body:?}");
     }
     assert!(matches!(twice(kind::MODULE_2, &[0x81, 0, 0, 0, 0, 0, 0, 0, 0]), Err(Error::Module(_))));
-    // A file may have empty ones: they are skipped, not refused.
+    // In a file, empty collections are skipped instead of rejected.
     let empty = framed(|out| out.extend([kind::LIST, 1, b'k', 0]));
     let (items, error) = read(&empty, 3);
     assert_eq!((items.len(), error), (3, None));
@@ -274,7 +274,7 @@ fn collections_with_an_element_twice_or_none_are_refused() {
 
 proptest! {
     #[test]
-    fn collections_come_back_in_the_form_they_had(
+    fn round_trip_preserves_encodings(
         elements in prop::collection::vec(prop_oneof!["[0-9]{1,4}", ".{0,12}", "[ab]{0,90}"], 1..300),
         compressed in any::<bool>(), for_valkey in any::<bool>(), piece in 1..3000_usize,
     ) {
@@ -301,7 +301,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_the_same_however_they_are_cut(
+    fn chunking_does_not_affect_parsing(
         start in any::<bool>(), bytes in prop::collection::vec(any::<u8>(), 0..300), piece in 1..20_usize,
     ) {
         let mut stream = if start { b"REDIS0010".to_vec() } else { Vec::new() };
@@ -310,7 +310,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_stream_does_no_harm(at in any::<prop::sample::Index>(), bit in 0..8_u8, piece in 1..500_usize) {
+    fn corrupt_stream_does_not_panic(at in any::<prop::sample::Index>(), bit in 0..8_u8, piece in 1..500_usize) {
         let mut bytes = sample(Usage::Idle);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;

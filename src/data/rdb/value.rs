@@ -1,8 +1,8 @@
-//! Values, read: one element after the other, so that a value whose bytes come in pieces is never read twice.
+//! Decodes values element by element, so that input that arrives in chunks is not parsed twice.
 //!
-//! Forms are either *packed*, one string that holds all elements as they are in memory, or *counted*: how many elements
-//! there are, and then each of them. Packed forms of before Redis 7 are turned into those of today. Everything is
-//! checked to the last bit, whatever `sanitize-dump-payload` says: it costs little beside reading it at all.
+//! An encoding is either *packed* (one string with the in-memory representation) or *counted* (a count, then each element).
+//! Packed encodings from before Redis 7 are converted to current ones. Everything is fully validated regardless of
+//! `sanitize-dump-payload`, because that adds little to the cost of reading.
 
 use super::input::{Fault, Input, listpack};
 use super::template::Templates;
@@ -18,22 +18,22 @@ use crate::data::types::set::Set;
 use crate::data::types::value::Object;
 use crate::data::types::zset::Zset;
 
-/// A value under way.
+/// A partly read value.
 pub struct Builder {
     kind: u8,
-    /// Elements to come; none: it is not known yet.
+    /// The number of remaining elements, once the count has been read.
     left: Option<u64>,
-    /// What the deadlines of fields count from.
+    /// The base of the fields' relative expiry times.
     start: u64,
-    /// What there is of it.
+    /// The value so far.
     object: Object,
-    /// The same, of a stream.
+    /// Used instead of `object` for a stream.
     stream: Option<Box<stream::Builder>>,
-    /// The same, of a compact hash.
+    /// Used instead of `object` for a compact hash.
     compact: Option<template::Builder>,
 }
 
-/// What a value turned out to be.
+/// The result of decoding a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Built {
     /// A value.
@@ -45,7 +45,7 @@ pub enum Built {
 const EMPTY: Result<Built, Error> = Ok(Built::Empty);
 
 impl Builder {
-    /// For a value in the form `kind`.
+    /// Creates a builder for RDB type `kind`.
     pub fn new(kind: u8) -> Result<Builder, Error> {
         let is_compact = matches!(
             kind,
@@ -77,7 +77,7 @@ impl Builder {
         Ok(Builder { kind, left: None, start: 0, object, stream, compact: is_compact.then(template::Builder::default) })
     }
 
-    /// Reads on. When the input is too short, what was read of it stays read, and the rest is wanted again.
+    /// Continues reading. If the input is incomplete, keeps the finished parts and rewinds to the start of the unfinished one.
     pub(super) fn read(
         &mut self,
         input: &mut Input<'_>,
@@ -97,7 +97,7 @@ impl Builder {
         }
     }
 
-    /// Reads the next part of the value, as small as can be; the value, if that was the last.
+    /// Reads the smallest possible next part. Returns the value after the last one.
     fn part(
         &mut self,
         input: &mut Input<'_>,
@@ -118,7 +118,7 @@ impl Builder {
         match self.left {
             None => {
                 if self.kind == kind::HASH_EXPIRING {
-                    // 0 would be the deadline of a field without one.
+                    // Relative expiry times start at 1, because 0 means no TTL.
                     self.start = u64::from_le_bytes(input.array()?).saturating_sub(1);
                 }
                 self.left = Some(input.length()?);
@@ -143,7 +143,7 @@ impl Builder {
         }
     }
 
-    /// An element of a counted form.
+    /// Reads one element of a counted encoding.
     fn element(&mut self, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<(), Fault> {
         match &mut self.object {
             Object::List(list) if self.kind == kind::LIST => {
@@ -165,7 +165,7 @@ impl Builder {
                     kind::HASH => hash.set(&input.string()?, &input.string()?, encoding),
                     kind::VALKEY_HASH_2 => {
                         let (field, value) = (input.string()?, input.string()?);
-                        // -1 is for none.
+                        // A field without a TTL has -1.
                         let deadline = u64::try_from(i64::from_le_bytes(input.array()?)).ok();
                         set_until(hash, &field, &value, deadline, encoding)
                     }
@@ -184,13 +184,13 @@ impl Builder {
         Ok(())
     }
 
-    /// A form that is one string.
+    /// Reads a value that is encoded as one string.
     fn whole(&self, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<Built, Fault> {
         if let kind::MODULE | kind::MODULE_2 = self.kind {
             return Err(Error::Module(module_name(input.length()?)).into());
         }
         if self.kind == kind::HASH_LISTPACK_EXPIRING {
-            // The earliest deadline, which is in there, too.
+            // Skip the earliest expiry time, which the listpack also contains.
             input.array::<8>()?;
         }
         let bytes = input.string()?;
@@ -215,7 +215,7 @@ fn limits(encoding: EncodingConfig<'_>) -> Limits {
     Limits { fill: encoding.limits.list_size, large: LARGE, depth: encoding.limits.list_compress_depth }
 }
 
-/// A node of a list.
+/// Reads a quicklist node.
 fn node(list: &mut List, kind: u8, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<(), Fault> {
     const CORRUPT: Error = Error::Corrupt("Quicklist integrity check failed.");
     let container = if kind == kind::QUICKLIST_2 { input.length()? } else { kind::PACKED_NODE };
@@ -232,7 +232,7 @@ fn node(list: &mut List, kind: u8, input: &mut Input<'_>, encoding: EncodingConf
     Ok(())
 }
 
-/// The entries of a ziplist; `problem`: what to say of one that is damaged.
+/// Returns the entries of a ziplist. `problem` is the error message if it is corrupt.
 fn entries<'z>(bytes: &'z [u8], problem: &'static str) -> Result<Vec<Entry<'z>>, Error> {
     ziplist::entries(bytes).ok_or(Error::Corrupt(problem))
 }
@@ -258,7 +258,7 @@ fn set_of_intset(bytes: Vec<u8>, encoding: EncodingConfig<'_>) -> Result<Built, 
     Ok(Built::Value(Object::Set(set)))
 }
 
-/// The small set of Redis 7.2: there is no such form here.
+/// Converts a listpack set of Redis 7.2, an encoding that coreslot does not use.
 fn set_of_listpack(listpack: &Listpack, encoding: EncodingConfig<'_>) -> Result<Built, Error> {
     let mut set = Set::new();
     if !listpack.iter().all(|member| set.insert_entry(member, encoding)) {
@@ -287,17 +287,17 @@ fn hash_of_ziplist(bytes: &[u8], encoding: EncodingConfig<'_>) -> Result<Built, 
     hash_of_listpack(listpack, encoding)
 }
 
-/// Gives a field a value, and a deadline if it has one; false: it was there.
+/// Sets a field with an optional expiry time. Returns whether the field is new.
 fn set_until(hash: &mut Hash, field: &[u8], value: &[u8], deadline: Option<u64>, encoding: EncodingConfig<'_>) -> bool {
     let is_new = hash.set(field, value, encoding);
     if let Some(deadline) = deadline {
-        // A deadline is a number of 63 bits wherever it is kept.
+        // Expiry times are limited to 63 bits everywhere.
         hash.set_deadline(field, deadline.min(i64::MAX as u64), encoding.hasher);
     }
     is_new
 }
 
-/// Field, value, deadline; 0 is for none.
+/// Builds a hash from triples of field, value and expiry time (0 for none).
 fn hash_of_triples(listpack: &Listpack, encoding: EncodingConfig<'_>) -> Result<Built, Error> {
     const CORRUPT: Error = Error::Corrupt("Hash listpack integrity check failed.");
     let (mut hash, mut entries) = (Hash::new(), listpack.iter());

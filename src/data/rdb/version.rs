@@ -1,6 +1,6 @@
-//! Versions of the format: Redis's count on from 1, Valkey's own begin at 80.
+//! RDB versions. Redis's start at 1, and Valkey's own at 80.
 //!
-//! Numbers of types and records from 22 on mean different things to the two.
+//! Type numbers and opcodes from 22 up can have different meanings in Redis and Valkey.
 
 use super::Error;
 
@@ -18,19 +18,19 @@ const NEWEST: [u16; 2] = [15, 80];
 impl Version {
     /// Redis 7.0's.
     pub const REDIS_7_0: Version = Version(10);
-    /// Redis 7.4's, the first with deadlines of fields.
+    /// Redis 7.4's, the first with field TTLs.
     pub const REDIS_7_4: Version = Version(12);
     /// Redis 8.6's, the first with idempotent IDs in streams.
     pub const REDIS_8_6: Version = Version(13);
     /// Valkey 9.0's, its own first one with field TTLs.
     pub const VALKEY_9_0: Version = Version(VALKEY);
 
-    /// Returns whether Valkey made it after it had parted from Redis.
+    /// Returns whether this version is specific to Valkey.
     pub fn is_valkey(self) -> bool {
         self.0 >= VALKEY
     }
 
-    /// Returns whether all that such a file can hold is known.
+    /// Returns whether this version is supported.
     pub fn is_known(self) -> bool {
         self.0 > 0 && self.0 <= NEWEST[usize::from(self.is_valkey())]
     }
@@ -43,7 +43,7 @@ impl Version {
     /// Reads a header.
     ///
     /// # Errors
-    /// When it is none, or one of a version that is not known; `any` takes those, too.
+    /// If the header is invalid, or if its version is unknown and `any` is false.
     pub(super) fn of_header(header: &[u8], any: bool) -> Result<Version, Error> {
         let (digits, valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => (digits, false),
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_redis_and_valkey_are_told_apart() {
+    fn parses_redis_and_valkey_headers() {
         for (header, strict, relaxed) in [
             (&b"REDIS0001"[..], Some(1), Some(1)),
             (b"REDIS0014", Some(14), Some(14)),

@@ -1,4 +1,4 @@
-//! Values, records and the frame around them, written as Redis 7.0 writes them.
+//! Writes RDB values, records and file framing, by default in the format of Redis 7.0.
 
 use super::encode::{put_length, put_lzf, put_string, work_of};
 use super::stream::{has_producers, put_stream, supplement};
@@ -12,81 +12,81 @@ use crate::data::types::set::Set;
 use crate::data::types::value::Value;
 use crate::data::types::zset::Zset;
 
-/// Bytes, about, of the texts that a list or stream is written as.
+/// The approximate size in bytes of a list or stream node.
 const NODE: usize = 8 * 1024;
 
-/// How to write.
+/// Serialization options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Style {
     /// Long strings are compressed (`rdbcompression`).
     pub compressed: bool,
-    /// What is told about the use of keys.
+    /// The eviction metadata to write.
     pub usage: Usage,
     /// Hashes with field TTLs and streams with idempotent IDs are written so that Valkey can read them.
     pub for_valkey: bool,
 }
 
 impl Style {
-    /// Returns what the settings say.
+    /// Returns the options that `settings` select.
     pub fn of(settings: &Settings) -> Style {
         let for_valkey = Version(settings.rdb_version).is_valkey();
         Style { compressed: settings.rdb_compression, usage: Usage::None, for_valkey }
     }
 }
 
-/// What is told about the use of keys, for eviction after loading; follows `maxmemory-policy`.
+/// The eviction metadata saved with each key. It depends on `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Usage {
     /// Nothing.
     #[default]
     None,
-    /// For how long they were not used.
+    /// The LRU idle time.
     Idle,
-    /// How often they are used.
+    /// The LFU counter.
     Frequency,
 }
 
-/// A key with all that belongs to it.
+/// A key with its value and metadata.
 pub struct Record<'r> {
     /// The key.
     pub key: &'r [u8],
     /// Its value.
     pub value: Value<'r>,
-    /// When it dies, in Unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     pub deadline: Option<u64>,
-    /// Seconds since its last use, written if the style says so.
+    /// Seconds since its last use. Written only with `Usage::Idle`.
     pub idle: u64,
-    /// How often it is used, written if the style says so.
+    /// The LFU counter. Written only with `Usage::Frequency`.
     pub frequency: u8,
 }
 
-/// Writes the beginning of a file or stream for this version; 0: for the first one that can hold the data.
+/// Writes the header for `version`. 0 selects Redis 7.0's version.
 pub fn header(out: &mut Vec<u8>, version: u16) {
     let version = if version == 0 { Version::REDIS_7_0 } else { Version(version) };
     let text = if version.is_valkey() { format!("VALKEY{:03}", version.0) } else { format!("REDIS{:04}", version.0) };
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Writes a field about the data as a whole. Whoever does not know a field skips it.
+/// Writes an auxiliary field. Readers skip fields that they do not know.
 pub fn aux(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.push(opcode::AUX);
     put_string(out, name.as_bytes(), true);
     put_string(out, value, true);
 }
 
-/// Writes a library of functions: its source.
+/// Writes the source code of a function library.
 pub fn function(out: &mut Vec<u8>, source: &[u8], style: Style) {
     out.push(opcode::FUNCTION2);
     put_string(out, source, style.compressed);
 }
 
-/// Says which database the records that follow are in.
+/// Selects the database of the following records.
 pub fn select(out: &mut Vec<u8>, db: Db) {
     out.push(opcode::SELECT_DB);
     put_length(out, db.0.into());
 }
 
-/// Says how many keys the database will have, and how many of them with deadlines: a hint.
+/// Writes a sizing hint: the numbers of keys and of keys with a TTL in the database.
 pub fn resize(out: &mut Vec<u8>, keys: usize, volatile: usize) {
     out.push(opcode::RESIZE_DB);
     put_length(out, keys as u64);
@@ -99,7 +99,7 @@ pub fn record(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
     value(out, record.value, style);
 }
 
-/// Returns what writing a value takes, as bytes written as they are.
+/// Estimates the cost of writing a value, in uncompressed bytes.
 pub fn work_of_value(value: Value<'_>, compressed: bool) -> usize {
     let (bytes, longest) = match value {
         Value::Bytes(bytes) => (bytes.len(), bytes.len()),
@@ -108,7 +108,7 @@ pub fn work_of_value(value: Value<'_>, compressed: bool) -> usize {
     work_of(bytes, longest, compressed)
 }
 
-/// Writes a key up to its value.
+/// Writes the part of a record that precedes its value.
 pub fn record_head(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
     if let Value::Stream(stream) = record.value {
         supplement::put(out, stream, style.for_valkey);
@@ -129,12 +129,12 @@ pub fn record_head(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
     put_string(out, record.key, style.compressed);
 }
 
-/// Writes the end; the checksum of all bytes so far, this one included, is to follow, little-endian.
+/// Writes the EOF opcode. The caller must append the little-endian checksum of all bytes, including this one.
 pub fn end(out: &mut Vec<u8>) {
     out.push(opcode::END);
 }
 
-/// A whole file without anything, its checksum left out.
+/// Returns an empty RDB file with a zero checksum.
 pub fn nothing() -> Vec<u8> {
     let mut bytes = Vec::new();
     header(&mut bytes, 0);
@@ -143,7 +143,7 @@ pub fn nothing() -> Vec<u8> {
     bytes
 }
 
-/// The byte that tells in which form a value is written.
+/// Returns the RDB type byte of a value.
 pub(super) fn kind_of(value: Value<'_>, style: Style) -> u8 {
     match value {
         Value::Bytes(_) => kind::STRING,
@@ -178,7 +178,7 @@ pub(super) fn version_of(value: Value<'_>, style: Style) -> Version {
     }
 }
 
-/// Writes a value without the byte that tells its form.
+/// Writes a value without its type byte.
 pub(super) fn value(out: &mut Vec<u8>, value: Value<'_>, style: Style) {
     let compressed = style.compressed;
     match value {
@@ -217,7 +217,7 @@ fn put_hash(out: &mut Vec<u8>, hash: &Hash, style: Style) {
     }
 }
 
-/// Writes what comes before the fields of a hash that has deadlines.
+/// Writes the header of a hash with field TTLs.
 pub(super) fn put_fields_start(out: &mut Vec<u8>, hash: &Expiring, style: Style) {
     if !style.for_valkey {
         out.extend(hash.earliest().to_le_bytes());
@@ -225,7 +225,7 @@ pub(super) fn put_fields_start(out: &mut Vec<u8>, hash: &Expiring, style: Style)
     put_length(out, hash.plain().len() as u64);
 }
 
-/// Writes a field of it, the texts by `put`.
+/// Writes one field of a hash with field TTLs, using `put` for strings.
 pub(super) fn put_field(
     out: &mut Vec<u8>,
     hash: &Expiring,
@@ -235,7 +235,7 @@ pub(super) fn put_field(
 ) {
     let deadline = hash.deadline(field);
     if !style.for_valkey {
-        // From the earliest one on, and 0 is for none.
+        // The offset from the earliest expiry time, plus one. 0 means no TTL.
         put_length(out, deadline.map_or(0, |deadline| deadline - hash.earliest() + 1));
     }
     put(out, field);
@@ -250,18 +250,18 @@ fn put_list(out: &mut Vec<u8>, list: &List, compressed: bool) {
     list.nodes().for_each(|node| put_node(out, node, &mut |out, text| put_string(out, text, compressed)));
 }
 
-/// Writes a node of a list, its bytes by `put`.
+/// Writes a list node, using `put` for strings.
 pub(super) fn put_node(out: &mut Vec<u8>, node: NodeRef<'_>, put: &mut impl FnMut(&mut Vec<u8>, &[u8])) {
     put_length(out, if let NodeRef::Plain(_) = node { kind::PLAIN_NODE } else { kind::PACKED_NODE });
     match node {
         NodeRef::Plain(bytes) => put(out, bytes),
         NodeRef::Packed(pack) => put(out, pack.as_bytes()),
-        // As it is, whether or not the rest is to be compressed: so does Redis.
+        // As in Redis, the node stays compressed regardless of `rdbcompression`.
         NodeRef::Compressed(pack) => put_lzf(out, pack.as_bytes(), pack.size()),
     }
 }
 
-/// A large one goes from the highest score to the lowest, as Redis writes it: that is how it is read fastest.
+/// Writes a sorted set. As in Redis, a large one is written in descending score order, which loads fastest.
 fn put_zset(out: &mut Vec<u8>, zset: &Zset, compressed: bool) {
     if let Some(listpack) = zset.listpack() {
         return put_string(out, listpack.as_bytes(), compressed);

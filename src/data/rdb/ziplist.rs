@@ -1,8 +1,8 @@
-//! The ziplist: what small collections were before Redis 7. Only read; nothing here writes one.
+//! Reads ziplists, the encoding of small collections before Redis 7. They are never written.
 //!
 //! ```text
-//! bytes in all: u32 | offset of the last entry: u32 | entries: u16, 65535 = not known | entry ... | 0xFF
-//! entry: length of the entry before, 1 byte or 0xFE and 4 | encoding | value
+//! total bytes: u32 | offset of the last entry: u32 | entries: u16, 65535 = unknown | entry ... | 0xFF
+//! entry: length of the previous entry (1 byte, or 0xFE and 4 bytes) | encoding | value
 //!
 //! 00llllll           string up to 63 bytes        11000000 i16    11010000 i32    11100000 i64
 //! 01llllll x         up to 16383, big-endian      11110000 i24    11111110 i8
@@ -15,7 +15,7 @@ const HEADER: usize = 10;
 const END: u8 = 0xFF;
 const COUNT_UNKNOWN: usize = 65_535;
 
-/// Its entries, if `bytes` are a ziplist to the last bit.
+/// Fully validates a ziplist, and returns its entries.
 pub fn entries(bytes: &[u8]) -> Option<Vec<Entry<'_>>> {
     let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let (told_bytes, told_last) = (word(0)?, word(4)?);
@@ -36,7 +36,7 @@ pub fn entries(bytes: &[u8]) -> Option<Vec<Entry<'_>>> {
     is_whole.then_some(entries)
 }
 
-/// The entry at the start of `bytes`, and its length, if the one before it is told to be `before` long.
+/// Returns the entry at the start of `bytes` and its size. Its previous-entry length must equal `before`.
 fn entry(bytes: &[u8], before: usize) -> Option<(Entry<'_>, usize)> {
     let (told, head) = match *bytes.first()? {
         0xfe => (u32::from_le_bytes(*bytes.get(1..)?.first_chunk()?) as usize, 5),
@@ -56,7 +56,7 @@ fn entry(bytes: &[u8], before: usize) -> Option<(Entry<'_>, usize)> {
     Some((value, head + 1 + length))
 }
 
-/// The string of `length` bytes behind `skip` others; and how long both are together.
+/// Returns the string of `length` bytes at offset `skip`, and its end offset.
 fn string(bytes: &[u8], skip: usize, length: usize) -> Option<(Entry<'_>, usize)> {
     let end = skip.checked_add(length)?;
     Some((Entry::Bytes(bytes.get(skip..end)?), end))
@@ -131,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_one_has_no_entries() {
+    fn empty_ziplist_has_no_entries() {
         assert_eq!(texts(b"\x0b\0\0\0\x0a\0\0\0\0\0\xff"), Some(Vec::new()));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_do_no_harm(body in prop::collection::vec(any::<u8>(), 0..60), count in 0..10_u8) {
+        fn arbitrary_bytes_do_not_panic(body in prop::collection::vec(any::<u8>(), 0..60), count in 0..10_u8) {
             let length = body.len() as u8 + 11;
             let bytes = [&[length, 0, 0, 0, 10, 0, 0, 0, count, 0][..], &body, &[END]].concat();
             entries(&bytes);

@@ -1,4 +1,4 @@
-//! The zipmap: what small hashes were before Redis 2.6. Only read; nothing here writes one.
+//! Reads zipmaps, the encoding of small hashes before Redis 2.6. They are never written.
 //!
 //! ```text
 //! pairs: u8, 254 = not known | pair ... | 0xFF
@@ -11,7 +11,7 @@ const LONG: u8 = 0xFE;
 /// A field and its value.
 pub type Pair<'z> = (&'z [u8], &'z [u8]);
 
-/// Its fields and values, if `bytes` are a zipmap to the last bit; an empty one is damaged, as Redis has it.
+/// Fully validates a zipmap, and returns its fields and values. As in Redis, an empty one is invalid.
 pub fn pairs(bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     let (&count, mut rest) = bytes.split_first()?;
     let mut pairs = Vec::new();
@@ -27,7 +27,7 @@ pub fn pairs(bytes: &[u8]) -> Option<Vec<Pair<'_>>> {
     (!pairs.is_empty() && (count == LONG || usize::from(count) == pairs.len())).then_some(pairs)
 }
 
-/// A length, and what follows it.
+/// Reads a length, and returns it with the remaining bytes.
 fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match bytes {
         [LONG, rest @ ..] => {
@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_do_no_harm(mut bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_do_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             bytes.push(END);
             pairs(&bytes);
         }
