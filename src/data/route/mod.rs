@@ -1,10 +1,10 @@
-//! Where a command is executed: here, on another core, on several, or nowhere.
+//! Routes a command: to this core, to another core, to several cores, or to a redirect or error.
 //!
-//! Decides from snapshots alone, so no decision ever waits. One byte a slot answers the common question;
-//! everything else is worked out only when that byte says so.
+//! Routing reads only immutable snapshots, so it never waits. A table with one byte per slot handles the common case, and marks
+//! the slots that need the slow path.
 //!
-//! On an open slot (one that is on its way to another node, or from one) it depends on the keys themselves: that is
-//! decided where they are, right before the command is executed ([`SlotService`]).
+//! For an open (migrating or importing) slot, the outcome depends on which keys exist. The core that holds them checks that
+//! immediately before executing the command ([`SlotService`]).
 
 use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;
@@ -21,7 +21,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The mark of a slot this node does not simply serve.
+/// Marks a slot that this node does not serve unconditionally.
 const ELSEWHERE: u8 = u8::MAX;
 
 /// What to do with a command.
@@ -31,35 +31,35 @@ pub enum Route {
     Local(SlotService),
     /// Send it to this core.
     Hop(CoreId),
-    /// Execute it here on stores borrowed from these cores, ascending.
+    /// Execute it here after locking the shards of these cores, which are in ascending order.
     MultiCore(Vec<CoreId>),
-    /// Refuse it.
+    /// Reject it with this error or redirect.
     Rejected(Error),
 }
 
 /// How this node serves a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SlotService {
-    /// Whatever the command.
+    /// Unconditionally.
     #[default]
     Full,
-    /// If all keys are here: those that are not are on another node already.
+    /// Only if all keys exist here, because missing keys may already have migrated.
     Migrating {
         /// See [`SlotAccess::transport`].
         transport: Transport,
     },
-    /// If there is one key, or all are here: others may still be on another node.
+    /// Only if the command has one key or all its keys exist here, because missing keys may still be on the source node.
     Importing,
 }
 
-/// What of a command and its client matters on slots that this node does not simply serve.
+/// The properties of a command and its client that matter for slots that are not served unconditionally.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotAccess {
-    /// It writes.
+    /// The command writes.
     pub write: bool,
-    /// The client said READONLY: it reads on replicas, too.
+    /// The client sent READONLY, so it may read from replicas.
     pub readonly: bool,
-    /// The client said ASKING right before it, or the command implies that.
+    /// The command follows ASKING, or implies it.
     pub asking: bool,
     /// Its keys are shard channels.
     pub channels: bool,
@@ -67,11 +67,11 @@ pub struct SlotAccess {
     pub migrates: bool,
     /// Selects the address in a redirect.
     pub transport: Transport,
-    /// The client said NO-TOUCH: this is no use of the keys.
+    /// CLIENT NO-TOUCH is on, so the command does not update the LRU or LFU state of keys.
     pub no_touch: bool,
 }
 
-/// For each slot, where its commands go.
+/// The routing table, indexed by slot.
 pub struct Routes {
     /// The serving core, or [`ELSEWHERE`].
     serving: Box<[u8; SLOTS]>,
@@ -83,7 +83,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Routes of a node whose data cores own these slots.
+    /// Builds the routing table. `owners` maps slots to data cores.
     pub fn new(settings: &Settings, topology: &Topology, owners: OwnerMap) -> Routes {
         let mut routes = Routes {
             serving: Box::new([ELSEWHERE; SLOTS]),
@@ -97,14 +97,14 @@ impl Routes {
         routes
     }
 
-    /// Works everything out again from new snapshots.
+    /// Rebuilds the table from new snapshots.
     pub fn refresh(&mut self, settings: &Settings, topology: &Topology) {
         self.hidden.take();
         self.cluster = settings.cluster_enabled;
         self.reads_when_down = settings.cluster_allow_reads_when_down;
         self.channels_when_down = settings.cluster_allow_pubsubshard_when_down;
         let (serves_all, is_up, me) = (!self.cluster, topology.cluster_ok(), topology.me);
-        // Without a branch, many slots are done at once: a reshard comes here several times for each.
+        // Branch-free so that it vectorizes: resharding runs this several times for each slot.
         for ((serving, node), core) in self.serving.iter_mut().zip(topology.owners.iter()).zip(self.owners.all()) {
             *serving = if serves_all | (*node == me) & is_up { core.0 } else { ELSEWHERE };
         }
@@ -113,7 +113,7 @@ impl Routes {
         }
     }
 
-    /// Goes by other owners from now on.
+    /// Replaces the mapping of slots to cores.
     pub fn set_owners(&mut self, owners: OwnerMap) {
         for (slot, serving) in Slot::all().zip(self.serving.iter_mut()) {
             *serving = if *serving == ELSEWHERE { ELSEWHERE } else { owners.of(slot).0 };
@@ -131,20 +131,20 @@ impl Routes {
         &self.owners
     }
 
-    /// The core that serves `slot`, whatever the command; none if the node does not serve it, or not wholly.
+    /// Returns the core that serves `slot`, or `None` if the node does not serve it unconditionally.
     #[inline]
     pub fn core(&self, slot: Slot) -> Option<CoreId> {
         let core = self.serving[slot.index()];
         (core != ELSEWHERE).then_some(CoreId(core))
     }
 
-    /// Brings nearer what [`Routes::core`] will look at.
+    /// Prefetches the entry that [`Routes::core`] reads.
     #[inline]
     pub fn prefetch(&self, slot: Slot) {
         prefetch(&self.serving[slot.index()]);
     }
 
-    /// Decides about a keyed command.
+    /// Routes a keyed command.
     #[inline]
     pub fn route(
         &self,
@@ -169,7 +169,7 @@ impl Routes {
         }
     }
 
-    /// Decides about a command with any number of keys.
+    /// Routes a command with any number of keys.
     fn route_keys(
         &self,
         spec: &Spec,
@@ -209,8 +209,7 @@ impl Routes {
         slots.map(|slot| self.owners.of(slot)).collect()
     }
 
-    /// Returns whether a cluster node may execute this command, as far as can be told without its keys: they lie in one slot,
-    /// and that is served here.
+    /// Checks that the command's keys are in one slot that this cluster node serves. Does not look up the keys.
     pub fn check(
         &self,
         spec: &Spec,
@@ -225,7 +224,8 @@ impl Routes {
         self.one_slot(&keys, slot_access, topology)
     }
 
-    /// Returns how `keys` are served, if they lie in one slot. In Redis's order: a first key that nobody serves comes first.
+    /// Returns how `keys` are served, if they are in one slot. As in Redis, an unassigned first slot is reported before
+    /// CROSSSLOT.
     pub fn one_slot(&self, keys: &[&[u8]], slot_access: SlotAccess, topology: &Topology) -> Result<SlotService, Error> {
         let Some((first, rest)) = keys.split_first().filter(|_| self.cluster) else { return Ok(SlotService::Full) };
         let slot = Slot::of_key(first);
@@ -289,13 +289,12 @@ impl Routes {
         }
     }
 
-    /// Returns whether who waits for keys of `slot` may go on waiting. Source: Redis 7.0
-    /// `clusterRedirectBlockedClientIfNeeded`.
+    /// Checks that a client blocked on keys of `slot` may stay blocked. Source: Redis 7.0 `clusterRedirectBlockedClientIfNeeded`.
     pub fn may_wait(&self, slot: Slot, slot_access: SlotAccess, topology: &Topology) -> Result<(), Error> {
         if self.cluster && !topology.cluster_ok() {
             return Err(Error::ClusterDown);
         }
-        // Also on a slot that comes: its keys may come, too.
+        // Stay blocked on an importing slot, because the keys may yet arrive.
         self.service(slot, SlotAccess { asking: true, ..slot_access }, topology).map(drop)
     }
 

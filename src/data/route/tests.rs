@@ -1,4 +1,4 @@
-//! Redis's rules for slots that are another node's, open, or served while the cluster is down.
+//! Tests of Redis's routing rules for slots of other nodes, open slots, and a cluster that is down.
 
 use super::*;
 use crate::contract::topology::{DownReason, NO_NODE, NodeFlags, NodeId, NodeView};
@@ -40,7 +40,7 @@ fn node(letter: u8, port: u16) -> NodeView {
     }
 }
 
-/// This node has slots 0 to 9, of which 1 leaves; another has 10 to 19, of which 11 comes here.
+/// This node owns slots 0 to 9 and is migrating slot 1. Another owns 10 to 19, of which this node is importing slot 11.
 fn topology() -> Topology {
     let mut owners = Box::new([NO_NODE; SLOTS]);
     owners[..10].fill(0);
@@ -73,7 +73,7 @@ fn served(
 }
 
 #[test]
-fn a_slot_is_served_by_its_owner_and_asked_of_no_other() {
+fn only_the_owner_serves_a_slot() {
     let topology = topology();
     let of = |number, slot_access| served(&settings(), &topology, number, slot_access);
     assert_eq!(of(0, WRITE), Ok(SlotService::Full));
@@ -82,7 +82,7 @@ fn a_slot_is_served_by_its_owner_and_asked_of_no_other() {
 }
 
 #[test]
-fn a_client_is_redirected_to_a_port_like_the_one_it_came_by() {
+fn redirect_matches_client_transport() {
     let mut topology = topology();
     topology.nodes[1].plain_endpoint = Some("h:102".into());
     let of = |number, slot_access| served(&settings(), &topology, number, slot_access);
@@ -106,7 +106,7 @@ fn an_open_slot_depends_on_the_keys() {
 }
 
 #[test]
-fn a_replica_serves_reads_of_those_who_want_them() {
+fn replica_serves_readonly_clients() {
     let mut topology = topology();
     topology.nodes[0].replicaof = 1;
     topology.owners[..10].fill(NO_NODE);
@@ -138,7 +138,7 @@ fn a_cluster_that_is_down_serves_what_the_settings_allow() {
 }
 
 #[test]
-fn an_unserved_first_key_comes_before_keys_of_several_slots() {
+fn unassigned_slot_precedes_crossslot() {
     let topology = topology();
     let routes = Routes::new(&settings(), &topology, OwnerMap::even(1));
     let refused = |keys: &[&[u8]]| routes.one_slot(keys, READ, &topology).unwrap_err().to_string();
