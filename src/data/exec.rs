@@ -1,4 +1,4 @@
-//! What a keyed command may touch while it runs on the core that owns its slot.
+//! The execution context of a keyed command on the core that owns its slot.
 
 use super::key::{Key, KeyHasher};
 use super::rewritten::Rewritten;
@@ -14,31 +14,31 @@ use crate::slot::Slot;
 use bumpalo::Bump;
 use std::sync::Arc;
 
-/// A keyed command's code: `args[0]` is the name. Either it has written exactly one reply, or it
-/// returns an error and the caller takes back what it wrote.
+/// The handler of a keyed command; `args[0]` is the name. It writes exactly one reply, or returns an error, in which case the
+/// caller discards its output.
 pub type Handler = fn(&mut Exec<'_>, &[&[u8]]) -> Result<(), Error>;
 
-/// The surroundings of one command's execution. Lives for one command.
+/// The context of one command's execution.
 pub struct Exec<'t> {
-    /// The stores this command can reach: that of its own core, and those lent to it.
+    /// The stores that this command can access: its own core's, and those of the shards that it has locked.
     pub stores: &'t mut Stores,
     /// The selected database.
     pub db: Db,
-    /// The time of this turn: Unix time in milliseconds. Does not move within a command.
+    /// The Unix time of this event loop turn, in milliseconds. Constant during a command.
     pub now: u64,
-    /// Where the reply goes.
+    /// The reply writer.
     pub reply: Reply<'t>,
     /// The node's settings, as of this turn.
     pub settings: &'t Settings,
-    /// The process's key hash.
+    /// The process-wide key hasher.
     pub hasher: KeyHasher,
-    /// What the command changed, for those who must know: replication, watchers, subscribers.
+    /// The command's effects, for replication, WATCH and keyspace notifications.
     pub effects: &'t mut Effects,
     /// Memory that lives until the end of the turn.
     pub scratch: &'t Bump,
-    /// Whether the command may leave its client waiting ([`block`](Exec::block)): not inside MULTI or a script.
+    /// Whether the command may [`block`](Exec::block) its client. False inside MULTI or a script.
     pub may_block: bool,
-    /// The key whose readiness made a waiting command run again; none: it runs for the first time.
+    /// The ready key for which a blocked command is being retried. `None` on the first run.
     pub woken: Option<&'t [u8]>,
     /// The command's first key if routing has hashed it already.
     pub routed: Option<&'t Key<'t>>,
@@ -48,7 +48,7 @@ pub struct Exec<'t> {
 }
 
 impl<'t> Exec<'t> {
-    /// `bytes` as a key; free of cost for the key the command was routed by.
+    /// Returns `bytes` as a key. Reuses the slot and hash of the key that the command was routed by.
     #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         let key = match self.routed {
@@ -95,28 +95,28 @@ impl<'t> Exec<'t> {
         time <= self.now && !self.settings.server.import_mode
     }
 
-    /// Returns the bytes to which this command can grow a string.
+    /// Returns the maximum length to which this command can grow a string.
     pub fn max_string_len(&self) -> u64 {
         let least = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };
         self.settings.proto_max_bulk_len.max(least)
     }
 
-    /// Returns whether a cluster forbids this command to name another database.
+    /// Returns whether cluster mode restricts this command to one database.
     pub fn is_kept_to_one_database(&self) -> bool {
         self.settings.has_one_database_for_cluster() && !self.is_applying()
     }
 
-    /// Returns what decides on the form of a collection.
+    /// Returns the configuration that selects the encoding of a collection.
     pub fn encoding(&self) -> EncodingConfig<'t> {
         EncodingConfig { limits: &self.settings.encodings, hasher: self.hasher }
     }
 
-    /// Says that the command changed `count` things (Redis's `server.dirty`): more than none makes it replicate.
+    /// Records `count` changes (Redis's `server.dirty`). A command with any change is replicated.
     pub fn changed(&mut self, count: u64) {
         self.effects.changed += count;
     }
 
-    /// Says what happened to a key, for keyspace notifications.
+    /// Queues a keyspace notification, if its class is enabled.
     pub fn notify(&mut self, class: Class, event: &'static str, key: &Key<'_>) {
         if self.settings.notify.contains(class) {
             self.effects.events.push(Event::new(event, self.db, key.bytes.into()));
@@ -182,29 +182,29 @@ impl<'t> Exec<'t> {
         }
     }
 
-    /// Says that a command which waits for `key` may find something there now. To be called when a list, sorted set or
-    /// stream at `key` gets elements. (That a value comes into being, or a stream goes, the store notes by itself.)
+    /// Marks `key` as ready for blocked commands. Call it after adding elements to a list, sorted set or stream. The store itself
+    /// signals the creation of a key and the deletion of a stream.
     pub fn signal_ready(&mut self, key: &Key<'_>) {
         let db = self.db;
         self.store(key.slot).mark_ready(db, key);
     }
 
-    /// Returns whether a command that waits for several keys is to look at `key` this time: it is run again for one key, and
-    /// what it would find at others is not its turn's, nor any error there.
+    /// Returns whether a blocking command should examine `key`. A retry examines only the key that woke it, so that it neither
+    /// takes elements of other keys out of turn nor reports their errors.
     pub fn looks_at(&self, key: &[u8]) -> bool {
         self.woken.is_none_or(|woken| woken == key)
     }
 
-    /// Leaves the client waiting: the same command runs again when one of its keys is ready, with `woken` set; when
-    /// time is up the client gets `block.timeout_reply`. The handler returns without having written a reply. Only if
-    /// `may_block`. A command that was run again goes on waiting by calling this again; its first deadline holds.
+    /// Blocks the client. Requires `may_block`, and the handler must not write a reply. The command is retried, with `woken` set,
+    /// when one of its keys is ready; on timeout the client gets `block.timeout_reply`. A retry stays blocked by calling this
+    /// again, and keeps its original timeout.
     pub fn block(&mut self, block: Block) {
         debug_assert!(self.may_block);
         self.effects.block = Some(block);
     }
 
-    /// Replicates `commands` in place of the command as it was sent: by effect, where sending it
-    /// again would not do the same (relative expiry, random choice, floats).
+    /// Adds `command` to the commands that are replicated instead of the original. Use it where a replay would be
+    /// nondeterministic: relative expiry times, random choices, floats.
     pub fn replicate_as(&mut self, command: &[&[u8]]) {
         if !self.effects.logged {
             return;
@@ -216,34 +216,35 @@ impl<'t> Exec<'t> {
 /// What one command changed.
 #[derive(Default)]
 pub struct Effects {
-    /// Whether anybody wants to know what to replicate.
+    /// Whether the command's writes are logged for replicas or the AOF.
     pub logged: bool,
-    /// How many things changed; 0 means that the command only read.
+    /// The number of changes; 0 if the command only read.
     pub changed: u64,
     /// Keyspace events, in order.
     pub events: Vec<Event>,
-    /// The command waits, and has written no reply.
+    /// Set if the command has blocked instead of replying.
     pub block: Option<Block>,
-    /// A long string of whose reply only the head is written. Only of a command that may block: nobody reads its reply here.
+    /// The body of a long string reply, of which only the header was written. Used only if the command may block, because its
+    /// reply is then not parsed locally.
     pub attachment: Option<Arc<Vec<u8>>>,
-    /// An argument of the command that a store may keep as it is.
+    /// An argument that a store may keep without copying it.
     pub long_argument: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead; empty means the command as it was sent.
     pub rewritten: Rewritten,
 }
 
-/// How a command waits.
+/// The parameters of a blocked command.
 #[derive(Default)]
 pub struct Block {
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
-    /// Unix time in milliseconds when it has waited long enough; none: never.
+    /// The Unix time in milliseconds at which it times out, if any.
     pub deadline: Option<u64>,
-    /// What its client gets then.
+    /// The reply on timeout.
     pub timeout_reply: TimeoutReply,
-    /// What is to run again, if not the command as it was sent (XREAD's `$` means an entry of now).
+    /// The arguments for a retry, if they differ from the original: XREAD resolves `$` when it blocks.
     pub again: Option<Vec<Box<[u8]>>>,
-    /// Whether it is to run again also when a key is gone (XREADGROUP fails then).
+    /// Whether deleting a key also triggers a retry, which XREADGROUP needs in order to fail.
     pub on_deletion: bool,
     /// Unix time in milliseconds at which to run again even if no key has changed: CLAIM waits for pending entries to become
     /// idle. `u64::MAX` while there is no such entry.
@@ -252,7 +253,7 @@ pub struct Block {
     pub cohort: Option<Box<[u8]>>,
 }
 
-/// What a client gets that waited in vain.
+/// The reply to a blocking command that times out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TimeoutReply {
     /// A null array (`*-1` in RESP2).
@@ -263,14 +264,14 @@ pub enum TimeoutReply {
 }
 
 impl Block {
-    /// Waiting for `keys`.
+    /// Creates a request to block on `keys`.
     pub fn on(keys: &[&[u8]], deadline: Option<u64>, timeout_reply: TimeoutReply) -> Block {
         Block { keys: keys.iter().map(|key| Box::from(*key)).collect(), deadline, timeout_reply, ..Block::default() }
     }
 }
 
 impl TimeoutReply {
-    /// Writes it.
+    /// Writes the reply.
     pub fn write(self, reply: &mut Reply<'_>) {
         match self {
             TimeoutReply::NullArray => reply.null_array(),

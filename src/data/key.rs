@@ -1,10 +1,10 @@
-//! A key on its way to a table: its bytes, its slot and its table hash, computed once per command.
+//! A key with its slot and table hash, which are computed once per command.
 
 use crate::slot::Slot;
 use foldhash::fast::FixedState;
 use std::hash::{BuildHasher, Hasher};
 
-/// The seeded hash of this process; every core has the same, so a hash can travel with a hop.
+/// The process-wide key hasher. All cores use the same seed, so a hash stays valid across a hop.
 #[derive(Clone, Copy)]
 pub struct KeyHasher(u64);
 
@@ -21,14 +21,15 @@ impl KeyHasher {
         hasher.finish()
     }
 
-    /// `bytes` as a key. Inline: a key that is returned through memory is read again before it has left the store buffer.
+    /// Computes the slot and hash of `bytes`. Inlined, because a key returned through memory would be reloaded while still in the
+    /// CPU's store buffer.
     #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         Key { bytes, slot: Slot::of_key(bytes), hash: self.hash(bytes) }
     }
 }
 
-/// A key with what is needed to find it.
+/// A key with its precomputed slot and hash.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     /// The key itself.

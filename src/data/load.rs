@@ -27,26 +27,26 @@ pub use splitter::Splitter;
 /// How many empty or unsupported keys are logged by name.
 const KEYS_LOGGED: u64 = 10;
 
-/// What the stores are to be like.
+/// The parameters of a load.
 #[derive(Clone)]
 pub struct Plan {
-    /// How many data cores there are.
+    /// The number of data cores.
     pub cores: usize,
-    /// Which of them owns which slot.
+    /// The core that owns each slot.
     pub owners: OwnerMap,
-    /// The process's key hash.
+    /// The process-wide key hasher.
     pub hasher: KeyHasher,
-    /// What the stores' random choices follow from.
+    /// The seed of the stores' random number generators.
     pub seed: u64,
     /// Unix time in milliseconds.
     pub now: u64,
-    /// Keys past their deadline are loaded as well: a replica's, because its primary tells when they are gone.
+    /// Whether to load expired keys. A replica does, because it waits for its primary to delete them.
     pub keep_expired: bool,
-    /// A key that comes again replaces the one before it, instead of being an error.
+    /// Whether a duplicate key replaces the earlier one instead of being an error.
     pub replace: bool,
 }
 
-/// Returns what the settings say about snapshots of other versions.
+/// Returns the configured tolerance for unknown RDB versions and unsupported keys.
 pub fn leniency(settings: &Settings) -> Leniency {
     Leniency { any_version: settings.rdb_any_version, skips: settings.rdb_skip_unsupported_keys }
 }
@@ -55,41 +55,41 @@ fn parser(plan: &Plan, settings: &Settings) -> Parser {
     Parser::new(settings.encodings, plan.hasher).lenient(leniency(settings))
 }
 
-/// What was loaded.
+/// The result of a load.
 #[derive(Default)]
 pub struct Loaded {
     /// The stores, by core.
     pub stores: Vec<Store>,
-    /// The sources of the libraries of functions.
+    /// The source code of the function libraries.
     pub functions: Vec<Vec<u8>>,
-    /// What was told about the data as a whole.
+    /// The snapshot's metadata.
     pub facts: Facts,
-    /// How many keys it is.
+    /// The number of keys loaded.
     pub keys: u64,
-    /// Keys left out because they were past their deadline, with their databases.
+    /// The expired keys that were skipped, with their databases.
     pub expired: Vec<(Db, Vec<u8>)>,
-    /// Keys left out because they had no elements.
+    /// The number of empty collections that were skipped.
     pub empty: u64,
-    /// Keys left out because there is nothing like them here.
+    /// The number of keys of unsupported types that were skipped.
     pub skipped: u64,
 }
 
-/// What the fields about the data as a whole tell.
+/// Snapshot metadata, from the auxiliary fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
     /// The version of the server that wrote it.
     pub version: Option<String>,
     /// When it was written, Unix time in seconds.
     pub made: Option<u64>,
-    /// The id of the replication stream it belongs to.
+    /// The replication ID.
     pub replication_id: Option<String>,
-    /// How far that stream had come.
+    /// The replication offset.
     pub replication_offset: Option<i64>,
-    /// The database the stream was in; -1: none yet.
+    /// The database selected in the replication stream, or -1 for none.
     pub replication_db: Option<i64>,
-    /// Slots that were on their way to the server that wrote it, as ranges: what it has of them is not all.
+    /// The slot ranges that the server was importing. Their data is incomplete.
     pub imports: Option<String>,
-    /// Whether a replica wrote it that was missing writes of its primary.
+    /// Whether it was written by a replica that had missed writes from its primary.
     pub diverged: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The data plane: what a data core does with its clients and its slots.
+//! The data plane: client handling, command execution and storage on a data core.
 
 pub mod acl;
 pub mod command;

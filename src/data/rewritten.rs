@@ -1,18 +1,18 @@
-//! The commands that a command replicates in its own place. They lie in one piece of memory, which the next ones use again.
+//! The commands that are replicated instead of the original command.
 //!
 //! Part of a data core's [`Effects`](crate::data::exec::Effects): a handler fills it, and the write log empties it.
 
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// Bytes, arguments and commands for which there stays room.
+/// The largest capacity, in bytes or arguments, that is kept for reuse.
 const KEPT: usize = 1024;
 
-/// See the module's description.
+/// A list of commands in one reusable buffer.
 #[derive(Default)]
 pub struct Rewritten {
     bytes: Vec<u8>,
-    /// Where each argument lies in `bytes`.
+    /// Each argument's range in `bytes`.
     args: Vec<Range<usize>>,
     /// Each command's part of `args`.
     commands: Vec<Range<usize>>,
@@ -24,7 +24,7 @@ impl Rewritten {
         self.commands.len()
     }
 
-    /// Returns whether there is none.
+    /// Returns whether there are no commands.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
@@ -46,7 +46,7 @@ impl Rewritten {
         self.commands.iter().map(read)
     }
 
-    /// Forgets all commands.
+    /// Removes all commands.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.args.clear();

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use std::sync::{Arc, PoisonError, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Channels are spread over so many tables, shard channels over as many more, and the last table has the patterns.
+/// The number of tables for channels. Shard channels have the same number, and one final table holds the patterns.
 const TABLES: usize = 128;
 const PATTERNS: usize = 2 * TABLES;
 
@@ -22,12 +22,12 @@ const _: () = assert!(MAX_CORES <= u128::BITS as usize);
 
 type Table = HashMap<Arc<[u8]>, SmallVec<[(CoreId, u32); 2]>>;
 
-/// Who gets a message.
+/// The receivers of a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receivers {
     /// How many subscriptions match.
     pub count: u64,
-    /// One bit for each core that has any.
+    /// A bitmap of the cores with a matching subscription.
     pub cores: u128,
 }
 
@@ -40,7 +40,7 @@ pub fn cores_in(mut bits: u128) -> impl Iterator<Item = CoreId> {
     })
 }
 
-/// See the module's header.
+/// The node-wide directory of subscription counts, by channel or pattern and by core.
 #[derive(Clone)]
 pub struct Subscribers {
     tables: Arc<[RwLock<Table>]>,
@@ -98,7 +98,7 @@ impl Subscribers {
         }
     }
 
-    /// Returns who gets a message on `channel`.
+    /// Returns the receivers of a message on `channel`.
     pub fn of(&self, channel: &[u8], sharded: bool) -> Receivers {
         let mut receivers = Receivers::default();
         let mut add = |(core, count): &(CoreId, u32)| {

@@ -1,18 +1,18 @@
-//! A command that waits for a key: all that it takes to run it again, wherever that is.
+//! The state needed to retry a blocked command on any core.
 
 use crate::base::ids::DbContext;
 use crate::base::ids::{ClientRef, CoreId, Db};
 use crate::resp::Proto;
 use crate::slot::Slot;
 
-/// Which waiting command it is.
+/// Identifies a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WaiterId {
-    /// The core that has the client.
+    /// The core that owns the connection.
     pub home: CoreId,
     /// The client.
     pub client: ClientRef,
-    /// The place of the reply in the client's order.
+    /// The sequence number of the reply on that connection.
     pub number: u32,
 }
 
@@ -27,20 +27,20 @@ pub struct Grant {
     pub db: DbContext,
 }
 
-/// A command that waits.
+/// A blocked command.
 #[derive(Clone)]
 pub struct Waiter {
-    /// Which one.
+    /// Its ID.
     pub id: WaiterId,
-    /// Its place in the queues of its keys: later commands of the node have higher ones.
+    /// Orders it in the wait queues of its keys. Later commands have higher values, node-wide.
     pub place: u64,
     /// Dense id of the command.
     pub command: u16,
     /// The client's database.
     pub db: Db,
-    /// How to write the reply.
+    /// The protocol version of the reply.
     pub proto: Proto,
-    /// The command, as it is to run again.
+    /// The arguments for a retry.
     pub args: Vec<Box<[u8]>>,
     /// The keys it waits for.
     pub keys: Vec<Box<[u8]>>,
@@ -48,13 +48,13 @@ pub struct Waiter {
     pub slots: Vec<Slot>,
     /// The cores whose stores it needs, ascending.
     pub cores: Vec<CoreId>,
-    /// Whether it is run again also when a key is no longer there.
+    /// Whether deleting a key also triggers a retry.
     pub on_deletion: bool,
     /// Whether the passing of time can unblock it: see [`Block::retry_at`](crate::data::exec::Block::retry_at).
     pub is_timed: bool,
     /// See [`Block::cohort`](crate::data::exec::Block::cohort).
     pub cohort: Option<Box<[u8]>>,
-    /// Who was allowed to run it.
+    /// The ACL check that it passed.
     pub grant: Grant,
 }
 

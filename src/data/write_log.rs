@@ -1,28 +1,28 @@
-//! The write log of a core: what its commands changed, for replicas and the append-only log.
+//! A data core's write log: the changes made by its commands, for replicas and the AOF.
 //!
-//! Owned by the data core. Costs one look at [`Log::is_on`] while nobody wants it. A command that had several effects, and
-//! a transaction, are one unit between MULTI and EXEC, as in Redis. A batch is numbered when it is begun, so that a
-//! store which is lent can say what must come before whatever its borrower writes ([`Log::reached`]).
+//! While disabled, it costs one check of [`Log::is_on`]. As in Redis, a transaction or a command with several effects is one
+//! unit, wrapped in MULTI and EXEC. A batch's number is known before it is sent, so a core that locks this shard can order its
+//! own writes after that batch ([`Log::reached`]).
 
 use crate::base::ids::{CoreId, Db};
 use crate::contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, Share, extend_parts};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
-/// The most memory that an empty batch starts with, for its commands and for its parts.
+/// The maximum bytes preallocated for a new batch's commands, and likewise for its parts.
 const RESERVED_BYTES: usize = 256 * 1024;
 
-/// A message that a transaction or script publishes: it leaves with what the same one has logged.
+/// A message published by a transaction or script. It is held until that unit has been logged.
 pub struct Publication {
     /// The channel.
     pub channel: Arc<[u8]>,
     /// The message.
     pub message: Arc<[u8]>,
-    /// SPUBLISH.
+    /// Whether it was sent by SPUBLISH.
     pub sharded: bool,
 }
 
-/// Commands that are to be executed as one.
+/// Commands that must be applied atomically.
 #[derive(Default)]
 pub struct Unit {
     pub(crate) text: Text,
@@ -57,13 +57,13 @@ impl Text {
     }
 }
 
-/// Commands that are not sent yet, and the unit that is being written.
+/// A core's unsent commands, and its open unit.
 pub struct Log {
     pub(crate) core: CoreId,
     pub(crate) on: bool,
-    /// Whether the node copies another.
+    /// Whether the node is a replica.
     pub(crate) of_replica: bool,
-    /// Who is to have what is logged now.
+    /// The destinations of the commands being logged.
     pub(crate) audience: Audience,
     pub(crate) text: Text,
     pub(crate) after: Vec<LogMark>,
@@ -73,22 +73,22 @@ pub struct Log {
     pub(crate) unit: Option<Unit>,
     /// Messages of complete units.
     pub(crate) messages: Vec<Publication>,
-    /// Of each core, the last batch whose changes replies of this core may show.
+    /// For each core, the last batch whose changes may be visible in this core's replies.
     seen: Vec<u64>,
-    /// The stamp of what the core does now.
+    /// The latest mesh stamp that this core has reached.
     now: u64,
-    /// The place of the command that is being executed, if it has brought one along.
+    /// The current command's position in the node-wide order, if it was assigned one.
     given: Option<Place>,
-    /// No later command has a place before this one.
+    /// The lower bound on the positions of later commands.
     last: Place,
-    /// The last place that is named in `text`.
+    /// The last position recorded in `text`.
     named: Option<Place>,
     /// The capacity with which `text` started.
     reserved: usize,
 }
 
 impl Log {
-    /// The log of core `core` among so many, which nobody wants yet.
+    /// Creates a disabled log for `core`, on a node with `cores` data cores.
     pub fn new(core: CoreId, cores: usize) -> Log {
         Log {
             core,
@@ -120,24 +120,24 @@ impl Log {
         messages.push(publication);
     }
 
-    /// Returns whether anybody wants it.
+    /// Returns whether logging is enabled.
     #[inline(always)]
     pub fn is_on(&self) -> bool {
         self.on
     }
 
-    /// Sets whether anybody wants it from now on.
+    /// Enables or disables logging.
     pub fn set_on(&mut self, on: bool) {
         self.on = on;
     }
 
-    /// Sets whether the node copies another from now on. What was logged before must have been taken.
+    /// Sets whether the node is a replica. Any pending batch must be taken before the role changes.
     pub fn set_of_replica(&mut self, of_replica: bool) {
         debug_assert!(of_replica == self.of_replica || self.is_empty());
         self.of_replica = of_replica;
     }
 
-    /// Sets who is to have what is logged from now on.
+    /// Sets the destinations of subsequent commands.
     pub fn set_audience(&mut self, audience: Audience) {
         self.audience = audience;
     }
@@ -156,18 +156,18 @@ impl Log {
         }
     }
 
-    /// Notes that the core has come to this stamp.
+    /// Advances the core's mesh stamp to at least `stamp`.
     pub fn pass(&mut self, stamp: u64) {
         self.now = self.now.max(stamp);
     }
 
-    /// Sets the place of what is logged from now on; none: behind all that the core has passed.
+    /// Sets the node-wide position of subsequent commands. `None` orders them after every stamp that the core has reached.
     #[inline]
     pub fn set_place(&mut self, place: Option<Place>) {
         self.given = place;
     }
 
-    /// Says where in the node's order the next part belongs. One that is too late for its round comes behind the last.
+    /// Records the next part's position in the node-wide order. A part that is too late for its round follows the latest round.
     #[inline]
     fn name_place(&mut self) {
         if self.seen.len() == 1 {
@@ -186,7 +186,7 @@ impl Log {
         self.text.parts.push(LogPart::Begin(share, stamp));
     }
 
-    /// Logs that no more comes of a share; also if nobody wants the log any more, for the merge waits for it.
+    /// Logs the end of a share, even if logging has since been disabled, because the sequencer waits for it.
     pub fn end_share(&mut self, share: Share) {
         self.text.parts.push(LogPart::End(share));
     }
@@ -203,7 +203,7 @@ impl Log {
         self.unit = Some(unit);
     }
 
-    /// The unit that was being written, to be gone on with later.
+    /// Detaches and returns the open unit, so that it can be resumed later.
     pub fn suspend(&mut self) -> Unit {
         self.unit.take().unwrap_or_default()
     }
@@ -213,14 +213,14 @@ impl Log {
         self.unit.is_some()
     }
 
-    /// The unit that is being written, if one is, is complete.
+    /// Completes the open unit, if any.
     pub fn end_unit(&mut self) {
         if let Some(unit) = self.unit.take() {
             self.end(unit);
         }
     }
 
-    /// A unit is complete.
+    /// Appends a complete unit, wrapped in MULTI and EXEC if it has several commands.
     pub fn end(&mut self, mut unit: Unit) {
         self.messages.append(&mut unit.messages);
         if !self.on || unit.commands == 0 {
@@ -242,18 +242,18 @@ impl Log {
         }
     }
 
-    /// The place in the log behind all that was logged so far.
+    /// Returns a mark that covers everything logged so far.
     pub fn mark(&self) -> LogMark {
         let number = if self.on { self.sent + u64::from(!self.is_empty()) } else { 0 };
         LogMark { core: self.core, number }
     }
 
-    /// Returns how far the log is, for a store that leaves.
+    /// Returns the current end of the log, which accompanies a store that is handed to another core.
     pub fn reached(&self) -> LogEnd {
         LogEnd { mark: self.mark(), stamp: self.last.stamp }
     }
 
-    /// Puts what is logged from now on behind what another core's log has reached.
+    /// Orders subsequent commands after `end` in another core's log.
     pub fn follow(&mut self, end: LogEnd) {
         self.last = self.last.max(Place::behind(end.stamp));
         if self.on && end.mark.number > 0 {
@@ -261,13 +261,13 @@ impl Log {
         }
     }
 
-    /// Returns, of each core, the last batch whose changes replies of this core may show.
+    /// Returns, for each core, the last batch whose changes may be visible in this core's replies.
     pub fn seen(&self) -> &[u64] {
         &self.seen
     }
 
-    /// Takes over what another core has [`seen`](Log::seen). The next batch comes behind what is new of it, so that replies
-    /// which wait for the one wait for the other.
+    /// Merges the batches that another core has [`seen`](Log::seen). The next batch depends on the new ones, so replies that wait
+    /// for it also wait for them.
     pub fn learn(&mut self, seen: &[u64]) {
         for (core, (known, number)) in self.seen.iter_mut().zip(seen).enumerate() {
             if self.on && *number > *known {
@@ -277,12 +277,12 @@ impl Log {
         }
     }
 
-    /// An order that nobody has been told yet is worth a batch too: whoever follows this core follows it.
+    /// Returns whether there is nothing to send. Dependencies alone need a batch, so that ordering stays transitive.
     pub(crate) fn is_empty(&self) -> bool {
         self.text.parts.is_empty() && self.after.is_empty()
     }
 
-    /// The batch of this turn, if there is one, made now.
+    /// Takes this turn's batch, if any. `made_ns` is the current monotonic time.
     pub fn take(&mut self, made_ns: u64) -> Option<Box<LogBatch>> {
         if self.is_empty() {
             return None;
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_of_several_commands_is_wrapped_and_of_one_is_not() {
+    fn only_multi_command_units_are_wrapped() {
         let mut log = Log::new(CoreId(0), 1);
         log.set_on(true);
         log.command(Db(0), &[b"A"]);
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_for_the_disk_alone_is_a_part_of_its_own() {
+    fn aof_only_commands_get_a_separate_part() {
         let mut log = Log::new(CoreId(0), 1);
         log.set_on(true);
         for (audience, name) in [(Audience::All, b"A"), (Audience::Disk, b"B"), (Audience::All, b"C")] {
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_behind_what_is_being_logged() {
+    fn mark_covers_the_pending_batch() {
         let mut log = Log::new(CoreId(3), 4);
         log.set_on(true);
         assert_eq!(log.mark().number, 0);
