@@ -1,8 +1,8 @@
-//! Short byte strings, as keys, members and names mostly are: compared without a call of `memcmp`, lowered without the heap.
+//! Fast paths for short byte strings such as keys and names: comparison without `memcmp`, and lowercasing without allocation.
 
 use smallvec::SmallVec;
 
-/// Returns whether two byte strings are equal. Looks at their ends first, where the keys of one table mostly differ.
+/// Returns whether two byte strings are equal. Compares the last bytes first, because similar keys usually differ there.
 #[inline(always)]
 pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
     if one.len() != other.len() {
@@ -23,7 +23,7 @@ fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
     one.last_chunk::<N>() == other.last_chunk::<N>() && one.first_chunk::<N>() == other.first_chunk::<N>()
 }
 
-/// Returns a name or an option in lower case. Only a long one takes memory.
+/// Converts a name or option to lowercase. Allocates only for long input.
 #[inline]
 pub fn to_lower(word: &[u8]) -> SmallVec<[u8; 64]> {
     let mut lower = SmallVec::from_slice(word);
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_found_at_every_place_of_every_length() {
+    fn detects_difference_at_every_position() {
         for length in 0..70 {
             let text = vec![b'x'; length];
             assert!(are_equal(&text, &text.clone()) && !are_equal(&text, &vec![b'x'; length + 1]));

@@ -1,10 +1,10 @@
-//! The checksum of Redis's serialised data: CRC-64 with the polynomial of Jones.
+//! The checksum of Redis's serialized data: CRC-64 with the Jones polynomial.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
 const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9;
 
-/// The checksum of bytes that come in pieces.
+/// An incrementally computed checksum.
 #[derive(Clone)]
 pub struct Checksum(Box<Digest>);
 
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_the_one_redis_computes() {
+    fn matches_redis_crc64() {
         // Source: the test in Redis's `crc64.c`.
         assert_eq!(checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         let mut pieces = Checksum::default();

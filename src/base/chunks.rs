@@ -1,14 +1,14 @@
-//! A vector in chunks: growing adds one and moves nothing, whatever the size, and leaves no more than a chunk unused.
+//! A vector stored in fixed-size chunks. Growing it never moves a full chunk, and at most one chunk has unused capacity.
 
 use super::heap::Relocator;
 
-/// Elements of a chunk.
+/// Elements per chunk.
 pub const CHUNK: usize = 1024;
 
-/// See the module's description.
+/// A vector that grows one chunk at a time.
 #[derive(Clone, Debug)]
 pub struct Chunks<T> {
-    /// None is empty, and all but the last are full.
+    /// No chunk is empty, and all but the last are full.
     chunks: Vec<Vec<T>>,
 }
 
@@ -19,7 +19,7 @@ impl<T> Default for Chunks<T> {
 }
 
 impl<T> Chunks<T> {
-    /// An empty one, without memory.
+    /// Creates an empty vector without allocating.
     pub const fn new() -> Chunks<T> {
         Chunks { chunks: Vec::new() }
     }
@@ -29,7 +29,7 @@ impl<T> Chunks<T> {
         self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len())
     }
 
-    /// Returns whether there are none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
@@ -45,7 +45,7 @@ impl<T> Chunks<T> {
         match self.chunks.last_mut().filter(|last| last.len() < CHUNK) {
             Some(last) => last.push(element),
             None => {
-                // The first grows by itself: a store of a few things is to be small.
+                // The first chunk grows on demand, so that a nearly empty store stays small.
                 let mut chunk = Vec::with_capacity(if self.chunks.is_empty() { 0 } else { CHUNK });
                 chunk.push(element);
                 self.chunks.push(chunk);
@@ -53,7 +53,7 @@ impl<T> Chunks<T> {
         }
     }
 
-    /// Takes the last element away.
+    /// Removes and returns the last element.
     pub fn pop(&mut self) -> Option<T> {
         let last = self.chunks.last_mut()?;
         let element = last.pop();
@@ -63,12 +63,12 @@ impl<T> Chunks<T> {
         element
     }
 
-    /// Takes the last chunk away; false: there is none.
+    /// Drops the last chunk. Returns false if there is none.
     pub fn pop_chunk(&mut self) -> bool {
         self.chunks.pop().is_some()
     }
 
-    /// Takes the element at `index` away; the last one takes its place.
+    /// Removes the element at `index` and moves the last element into its position.
     pub fn swap_remove(&mut self, index: usize) -> Option<T> {
         let last = self.pop()?;
         if index == self.len() { Some(last) } else { Some(std::mem::replace(&mut self[index], last)) }
@@ -82,7 +82,7 @@ impl<T> Chunks<T> {
         }
     }
 
-    /// Bytes of the chunks.
+    /// Returns the allocated size in bytes.
     pub fn bytes(&self) -> usize {
         let Some(last) = self.chunks.last() else { return 0 };
         let places = (self.chunks.len() - 1) * CHUNK + last.capacity();
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_vector_that_leaves_no_more_than_a_chunk_unused() {
+    fn matches_vec_with_bounded_overhead() {
         let (mut chunks, mut model) = (Chunks::new(), Vec::new());
         for number in 0..3 * CHUNK + 5 {
             chunks.push(number);

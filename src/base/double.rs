@@ -2,24 +2,24 @@
 
 use std::io::Write;
 
-/// Significant digits Redis writes: enough that every double is read back as it was.
+/// Significant digits that Redis prints, enough for every double to round-trip.
 const DIGITS: i32 = 17;
 /// The longest text: `-1.2345678901234567e-308`.
 const LONGEST: usize = 24;
-/// Below this the digits of an integer are those that `%.17g` writes.
+/// Below this value, `%.17g` prints an integer without an exponent.
 const LARGEST_INTEGER: f64 = 1e17;
 
-/// Where a number is written, so that none needs an allocation.
+/// A buffer for formatting a number without allocating.
 #[derive(Default)]
 pub struct Buffer([u8; LONGEST]);
 
 impl Buffer {
-    /// An empty one.
+    /// Creates an empty buffer.
     pub fn new() -> Buffer {
         Buffer::default()
     }
 
-    /// `value` as `%.17g` writes it; the infinities are `inf` and `-inf`.
+    /// Formats `value` like `%.17g`. Infinities become `inf` and `-inf`.
     pub fn format(&mut self, value: f64) -> &[u8] {
         if value.is_infinite() {
             return if value > 0.0 { b"inf" } else { b"-inf" };
@@ -41,7 +41,7 @@ impl Buffer {
         &self.0[..text.len()]
     }
 
-    /// A number with a fraction, or one that is very large.
+    /// Formats a fractional or very large number.
     fn format_general(&mut self, value: f64) -> &[u8] {
         // `d.dddddddddddddddde-xxx`: the digits and the exponent, correctly rounded.
         let mut text = [0; LONGEST + 8];
@@ -78,7 +78,7 @@ impl Writer<'_> {
         self.length += text.len();
     }
 
-    /// `digits`, with the point behind the first, times ten to the power of `exponent`; in the form `%g` chooses.
+    /// Writes `d.ddd * 10^exponent` for the given `digits`, in the notation that `%g` would choose.
     fn decimal(&mut self, digits: &[u8], exponent: i32) {
         match exponent {
             -4..0 => {
@@ -111,14 +111,14 @@ impl Writer<'_> {
     }
 }
 
-/// `text` as a number, under Redis's conditions: all of it, no space before it, neither NaN nor out of range.
+/// Parses a double as Redis does. Rejects leading whitespace, trailing bytes, NaN and out-of-range values.
 pub fn parse(text: &[u8]) -> Option<f64> {
     let (value, in_range) = parse_any(text)?;
     in_range.then_some(value)
 }
 
-/// The same as bare `strtod` reads it, for the ends of ranges: spaces may come before it, nothing at all is 0, what is
-/// too large is infinite and what is too small 0.
+/// Parses a range bound like plain `strtod`: leading whitespace is allowed, an empty string is 0, overflow yields infinity and
+/// underflow yields 0.
 pub fn parse_loosely(text: &[u8]) -> Option<f64> {
     // C's strings end at the first zero byte.
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
@@ -129,7 +129,7 @@ pub fn parse_loosely(text: &[u8]) -> Option<f64> {
     }
 }
 
-/// A number, and whether it is within the range of doubles.
+/// Parses a number. Also returns whether it is within the range of a double.
 fn parse_any(text: &[u8]) -> Option<(f64, bool)> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -141,7 +141,7 @@ fn parse_any(text: &[u8]) -> Option<(f64, bool)> {
     }
     let (value, is_zero) = match unsigned {
         [b'0', b'x' | b'X', digits @ ..] => parse_hexadecimal(digits)?,
-        // What Rust reads beyond C's decimals are names, which begin with a letter, and a second sign.
+        // Rust's parser would also accept a name such as `nan`, or a second sign. Checking the first byte excludes both.
         [b'0'..=b'9' | b'.', ..] => {
             let value = std::str::from_utf8(unsigned).ok()?.parse().ok()?;
             let mantissa = unsigned.split(|byte| matches!(byte, b'e' | b'E')).next().unwrap_or_default();
@@ -152,7 +152,7 @@ fn parse_any(text: &[u8]) -> Option<(f64, bool)> {
     Some((signed(value), value.is_finite() && (value != 0.0 || is_zero)))
 }
 
-/// A hexadecimal number without its sign and `0x`, and whether it was written as zero.
+/// Parses a hexadecimal number after its sign and `0x`. Also returns whether all its digits are zero.
 fn parse_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
     let marker = text.iter().position(|byte| matches!(byte, b'p' | b'P'));
     let power: i64 = match marker {
@@ -170,7 +170,7 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
         }
     };
     let mantissa = &text[..marker.unwrap_or(text.len())];
-    // The first 60 bits, with all below them folded into the last: rounding needs no more.
+    // Keep the leading 60 or more bits and fold the rest into a sticky bit, which is enough for rounding.
     let (mut bits, mut exponent, mut digits, mut behind_point) = (0u64, power, 0, false);
     for byte in mantissa {
         let digit = match byte {
@@ -195,7 +195,7 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
     Some((scale(bits as f64, exponent), bits == 0))
 }
 
-/// `value * 2^exponent`, in steps that are within the range themselves.
+/// Computes `value * 2^exponent` in steps, so that no factor overflows or underflows.
 fn scale(mut value: f64, exponent: i64) -> f64 {
     let mut left = exponent.clamp(-2200, 2200) as i32;
     while left != 0 {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_strtod_reads_whole_is_a_number() {
+    fn parses_strtod_syntax() {
         for (text, value) in [
             ("1", 1.0),
             ("+1", 1.0),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_wholly_a_number_in_range_is_none() {
+    fn rejects_malformed_and_out_of_range_input() {
         for text in
             ["", " 1", "1 ", "nan", "-nan", "1e", "e1", ".", "1e400", "1e-400", "0x", "0x.", "0x1p", "++1", "1\0", "+"]
         {
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_ranges_are_read_loosely() {
+    fn range_bounds_parse_loosely() {
         assert_eq!(parse_loosely(b""), Some(0.0));
         assert_eq!(parse_loosely(b" \t5"), Some(5.0));
         assert_eq!(parse_loosely(b"5\0x"), Some(5.0));
@@ -289,14 +289,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_is_read_back_as_it_was(bits: u64) {
+        fn formatting_round_trips(bits: u64) {
             let value = f64::from_bits(bits);
             prop_assume!(!value.is_nan());
             prop_assert_eq!(parse(text(value).as_bytes()), Some(value));
         }
 
         #[test]
-        fn no_text_makes_it_panic(text: Vec<u8>) {
+        fn parsing_never_panics(text: Vec<u8>) {
             parse(&text);
             parse_loosely(&text);
         }

@@ -1,11 +1,11 @@
-//! The process's environment, apart from where the kernel laid it.
+//! Relocation of the process environment.
 #![allow(unsafe_code)] // Setting a variable.
 
-/// Gives all variables new places on the heap: the kernel's, behind the arguments, can be written over then. To be
-/// called before there are threads.
+/// Copies all environment variables to the heap, so that their original memory after `argv` can be overwritten. Call this before
+/// starting threads.
 pub fn move_to_heap() {
     for (name, value) in std::env::vars_os() {
-        // SAFETY: no other thread is there yet, so that nobody reads the environment meanwhile.
+        // SAFETY: no other thread exists yet, so nothing reads the environment concurrently.
         unsafe { std::env::set_var(name, value) };
     }
 }

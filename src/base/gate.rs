@@ -11,9 +11,9 @@ pub struct Pass(Arc<()>);
 /// A gate with waiters of type `W`.
 pub struct Gate<W> {
     current: Pass,
-    /// The previous generation, and those who wait for it.
+    /// The previous generation and its waiters.
     draining: Option<(Pass, Vec<W>)>,
-    /// Those who arrived meanwhile.
+    /// Waiters that arrived while the previous generation was draining.
     waiting: Vec<W>,
 }
 

@@ -1,28 +1,27 @@
-//! Glob patterns, as KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET read them. Pure functions.
+//! Glob matching for KEYS, SCAN MATCH, PSUBSCRIBE and CONFIG GET. Pure functions.
 //!
-//! `*` any bytes, `?` one byte, `[abc]`, `[a-z]`, `[^a]` one byte of a class, `\` takes the next byte
-//! as it is. Facts that surprise are Redis's own: a class that is never closed ends with the pattern,
-//! and class ranges compare bytes as signed.
+//! `*` matches any bytes, `?` matches one byte, and `[abc]`, `[a-z]` and `[^a]` match one byte of a class. `\` escapes the next
+//! byte. Two quirks come from Redis: an unclosed class extends to the end of the pattern, and ranges compare bytes as signed.
 
 use crate::base::limits;
 
 /// Whether letters match regardless of their (ASCII) case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
-    /// `a` is not `A`: keys, channels.
+    /// Used for keys and channels.
     Sensitive,
-    /// `a` is `A`: names of directives and commands.
+    /// Used for directive and command names.
     Insensitive,
 }
 
 /// Returns whether `pattern` matches all of `text`.
 ///
-/// Only the last `*` is ever tried again, since an earlier one could not do better; so the cost is at
-/// most the product of the two lengths, for hostile patterns too. As in Redis, a text that needs more than
-/// [`MAX_STARS`](limits::MAX_STARS) of them does not match.
+/// Backtracks only to the most recent `*`, since retrying an earlier one cannot help. The cost is therefore at most the product
+/// of the two lengths, even for hostile patterns. As in Redis, matching fails after more than [`MAX_STARS`](limits::MAX_STARS)
+/// stars.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let (mut pattern, mut text) = (pattern, text);
-    // Where to go on when a byte does not match: behind the last `*`, which then swallows one byte more.
+    // The backtracking point: after a mismatch, the last `*` consumes one more byte and matching resumes after it.
     let mut retry: Option<(&[u8], &[u8])> = None;
     let mut stars = 0;
     loop {
@@ -59,7 +58,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// The rest of `pattern` if its first element, not a `*`, matches `byte`.
+/// Matches `byte` against the first element of `pattern`, which must not be `*`. Returns the rest of the pattern on success.
 fn step(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
     match pattern {
         [b'?', rest @ ..] => Some(rest),
@@ -72,7 +71,7 @@ fn step(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
     }
 }
 
-/// Returns whether `byte` is in the class that starts behind its `[`, and the pattern behind the class.
+/// Returns whether `byte` is in the class, and the rest of the pattern. `class` starts after the `[`.
 fn in_class(class: &[u8], byte: u8, case: Case) -> (bool, &[u8]) {
     let (negated, mut class) = match class {
         [b'^', rest @ ..] => (true, rest),
@@ -149,12 +148,12 @@ mod tests {
     }
 
     #[test]
-    fn a_backslash_takes_the_next_byte_as_it_is_and_itself_at_the_end() {
+    fn backslash_escapes_unless_trailing() {
         assert!(keys("a\\*", "a*") && !keys("a\\*", "ab") && keys("a\\", "a\\") && keys("\\?\\[", "?["));
     }
 
     #[test]
-    fn case_counts_only_where_asked() {
+    fn case_sensitivity_is_selectable() {
         assert!(matches(b"MAX*[A-C]", b"maxmemory-b", Case::Insensitive));
         assert!(!matches(b"MAX*", b"maxmemory", Case::Sensitive));
     }

@@ -44,8 +44,8 @@ pub const fn touched(size: usize) -> usize {
     if size > 1 << 20 { size } else { rounded(size) }
 }
 
-/// The bytes that the allocator takes for `size`, 0 for none: multiples of 16 up to 128, above four sizes for each power
-/// of two (jemalloc's manual, "Size classes").
+/// Rounds `size` up to its jemalloc size class: 8, multiples of 16 up to 128, then four classes per power of two (jemalloc's
+/// manual, "Size classes"). Zero stays zero.
 pub const fn rounded(size: usize) -> usize {
     match size {
         0 => 0,

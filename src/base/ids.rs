@@ -1,4 +1,4 @@
-//! Identities that cross module borders, each its own type so that they cannot be mixed up.
+//! Identifiers shared between modules. Each has its own type, so that they cannot be confused.
 
 use std::fmt::{Display, Formatter};
 
@@ -13,9 +13,9 @@ impl CoreId {
     }
 }
 
-/// A client connection's id, as CLIENT ID tells it: unique for the life of the process, across cores.
+/// A connection's ID, as reported by CLIENT ID. It is unique across cores for the life of the process.
 ///
-/// The low [`CORE_BITS`](ClientId::CORE_BITS) bits name the core that has served it first.
+/// The low [`CORE_BITS`](ClientId::CORE_BITS) bits identify the core that first served the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
@@ -29,29 +29,29 @@ impl ClientId {
     }
 }
 
-/// A client's place in its core's table; the driver's socket slot has the same number.
+/// An index into a core's client table. The driver's socket slot has the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientSlot(pub u32);
 
-/// A client's place in its core's table, with a generation that tells it from earlier users of the place.
+/// A client table index, with a generation that distinguishes the client from earlier occupants of the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientRef {
-    /// The place.
+    /// The index in the client table.
     pub index: ClientSlot,
-    /// Lives of this place so far.
+    /// Incremented each time the slot is reused.
     pub generation: u32,
 }
 
-/// A question from one thread to others, numbered by the thread that asks; the answer carries the same id.
+/// Identifies a request between threads. The sender assigns it, and the response carries the same ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
 impl QueryId {
-    /// The id of questions that get no answer. Others are numbered from 1.
+    /// The ID of requests that expect no response. Other IDs start at 1.
     pub const UNANSWERED: QueryId = QueryId(0);
 }
 
-/// A borrow of other cores' stores, numbered by the core that borrows. One that begins anew gets another number.
+/// Identifies a request to lock other cores' shards. The requesting core assigns it, and a restarted request gets a new ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BorrowId(pub u64);
 
@@ -60,12 +60,12 @@ pub struct BorrowId(pub u64);
 pub struct Db(pub u32);
 
 impl Db {
-    /// Returns the databases of a node that has `count`.
+    /// Iterates over the first `count` databases.
     pub fn all(count: usize) -> impl Iterator<Item = Db> + Clone {
         (0..count as u32).map(Db)
     }
 
-    /// Returns the database that a client names, if it is one of the first `count`.
+    /// Validates a client-supplied database number against the database `count`.
     pub fn named(number: i64, count: usize) -> Option<Db> {
         let number = u32::try_from(number).ok()?;
         ((number as usize) < count).then_some(Db(number))
@@ -76,7 +76,7 @@ impl Db {
         Db(self.0 + 1)
     }
 
-    /// Returns the database after this one, of `count` that are taken in turns.
+    /// Returns the next of `count` databases in round-robin order.
     pub fn next_in_turn(self, count: usize) -> Db {
         let next = self.next();
         if next.index() < count { next } else { Db(0) }

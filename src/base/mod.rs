@@ -1,4 +1,4 @@
-//! Names and numbers everything else is built on. Imports nothing of ours; owned by no thread.
+//! Basic types, limits and utilities. They depend on no other module of the crate and are not tied to a thread.
 
 pub mod bytes;
 pub mod certificate;

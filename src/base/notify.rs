@@ -54,7 +54,7 @@ impl Class {
     /// The events that depend on what a key held before a write.
     pub const REPLACEMENT: Class = Class(Self::NEW.0 | Self::OVERWRITTEN.0 | Self::TYPE_CHANGED.0);
 
-    /// Returns whether any of `other`'s kinds is among these.
+    /// Returns whether the two sets have any class in common.
     pub fn contains(self, other: Class) -> bool {
         self.0 & other.0 != 0
     }

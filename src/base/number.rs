@@ -4,8 +4,8 @@ pub mod long_double;
 
 pub use long_double::LongDouble;
 
-/// `text` as an integer: only the form Redis itself writes, so no `+`, no leading zero, no `-0`, no space.
-/// A text that passes is also how the integer is written.
+/// Parses an integer in Redis's canonical form: no `+`, leading zeros, `-0` or whitespace. Formatting the result reproduces
+/// `text`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     const LONGEST: usize = 19; // digits of i64::MAX; any 19 digits fit in a u64
     let (negative, digits) = match text {
@@ -31,8 +31,8 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// `text` as a number of bytes, with a unit if it has one: `100`, `10b`, `64k`, `64kb`, `1g` ... As Redis, units of two
-/// letters are powers of 1024, `k`, `m` and `g` alone of 1000.
+/// Parses a byte count with an optional unit, such as `100`, `10b`, `64k` or `64kb`. As in Redis, `kb`, `mb` and `gb` are powers
+/// of 1024, and `k`, `m` and `g` are powers of 1000.
 pub fn parse_bytes(text: &[u8]) -> Option<u64> {
     let end = text.iter().position(|byte| !byte.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(end);
@@ -55,7 +55,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_borders_of_64_bits_are_integers_and_one_beyond_is_not() {
+    fn accepts_exactly_the_i64_range() {
         assert_eq!(parse_i64(b"9223372036854775807"), Some(i64::MAX));
         assert_eq!(parse_i64(b"-9223372036854775808"), Some(i64::MIN));
         assert_eq!(parse_i64(b"9223372036854775808"), None);
@@ -74,12 +74,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_integer_is_read_as_it_is_written(value: i64) {
+        fn integers_round_trip(value: i64) {
             prop_assert_eq!(parse_i64(value.to_string().as_bytes()), Some(value));
         }
 
         #[test]
-        fn what_is_read_is_written_the_same(text in "[-+0-9 ]{0,21}") {
+        fn accepted_text_round_trips(text in "[-+0-9 ]{0,21}") {
             if let Some(value) = parse_i64(text.as_bytes()) {
                 prop_assert_eq!(value.to_string(), text);
             }

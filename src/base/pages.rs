@@ -1,7 +1,6 @@
-//! A large piece of address space that costs memory only where it was written.
+//! A large virtual memory reservation in which only written pages use physical memory.
 //!
-//! It reads as zeroes at first, and again where [`Pages::release`] has given memory back. Under miri,
-//! which has no lazily filled mappings, it is a small vector.
+//! Memory reads as zeroes initially and after [`Pages::release`]. Miri has no demand paging, so it uses a small vector instead.
 #![allow(unsafe_code)] // For system calls, and MADV_DONTNEED, which memmap2 can't offer as safe for mappings in general.
 
 use std::io;
@@ -43,15 +42,15 @@ pub fn address_space_is_limited() -> bool {
 pub struct Pages(#[cfg(not(miri))] memmap2::MmapMut, #[cfg(miri)] Vec<u8>);
 
 impl Pages {
-    /// Reserves `most` bytes, or if the system refuses the largest half, quarter ... that is at least `least`.
+    /// Reserves `most` bytes. On failure, retries with half the size as long as that is at least `least`.
     #[cfg(not(miri))]
     pub fn reserve(most: usize, least: usize) -> io::Result<Pages> {
         let mut length = most;
         loop {
             match memmap2::MmapOptions::new().len(length).no_reserve_swap().map_anon() {
                 Ok(map) => {
-                    // No huge pages: random access to 10 million keys was no faster with them, but the first write to
-                    // each stalls, for 0.2 ms and in a virtual machine for 5. Only a hint, so failing is harmless.
+                    // Huge pages did not speed up random access to 10 million keys, and the first write to each stalls for 0.2 ms
+                    // (5 ms in a VM). This is only a hint, so failure is harmless.
                     let _ = map.advise(memmap2::Advice::NoHugePage);
                     return Ok(Pages(map));
                 }
@@ -61,7 +60,7 @@ impl Pages {
         }
     }
 
-    /// Reserves what is enough for a test.
+    /// Allocates enough memory for a test.
     #[cfg(miri)]
     pub fn reserve(most: usize, _least: usize) -> io::Result<Pages> {
         Ok(Pages(vec![0; most.min(1 << 20)]))
@@ -81,8 +80,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Has the system provide the memory behind `range`, as far as that lies inside: one call costs less than a fault for each
-    /// page. Only a hint.
+    /// Prefaults the part of `range` inside the mapping: one system call is cheaper than a fault per page. This is only a hint.
     #[cfg_attr(miri, allow(unused_variables))]
     pub fn populate(&mut self, range: Range<usize>) {
         #[cfg(not(miri))]
@@ -112,7 +110,7 @@ impl Pages {
         let dropped =
             unsafe { self.0.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, range.start, range.len()) };
         if dropped.is_err() {
-            // A kernel that can't (locked memory): keep what is promised, that it reads as zeroes.
+            // The kernel refused, for example because the memory is locked. The range must still read as zeroes.
             self.0[range].fill(0);
         }
     }

@@ -1,10 +1,10 @@
-//! Bytes on their way to a socket, which a store may have at the same time.
+//! Reference-counted output buffers, which can share their bytes with a store.
 
 use super::limits;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-/// A part of some bytes that stay where they are for as long as this lives.
+/// A slice of a shared buffer. Its address is stable for the lifetime of the parcel.
 #[derive(Clone, Debug, Default)]
 pub struct Parcel {
     bytes: Arc<Vec<u8>>,
@@ -12,7 +12,7 @@ pub struct Parcel {
 }
 
 impl Parcel {
-    /// Takes off the first bytes, `most` at most.
+    /// Splits off up to `most` bytes from the front.
     pub fn take_front(&mut self, most: usize) -> Parcel {
         let end = self.range.start + most.min(self.range.len());
         Parcel { bytes: self.bytes.clone(), range: std::mem::replace(&mut self.range.start, end)..end }
@@ -39,7 +39,7 @@ impl Deref for Parcel {
     }
 }
 
-/// Returns `bytes` with each of `strings` at its place in them. Strings that are not worth a send of their own are copied.
+/// Inserts each of `strings` into `bytes` at its offset. Strings too short to justify a separate send are copied.
 pub fn interleave(bytes: &[u8], strings: impl Iterator<Item = (usize, Parcel)>) -> Vec<Parcel> {
     let (mut parts, mut gathered, mut start) = (Vec::new(), Vec::new(), 0);
     for (place, string) in strings {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_strings_join_the_bytes_around_them_and_long_ones_stay_where_they_are() {
+    fn interleave_copies_only_short_strings() {
         let long = Parcel::from(vec![b'-'; limits::SENT_ALONE_FROM]);
         let strings = [(1, b"12".to_vec().into()), (2, long.clone()), (2, b"3".to_vec().into())];
         let parts = interleave(b"abc", strings.into_iter());

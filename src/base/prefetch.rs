@@ -1,15 +1,15 @@
-//! A hint to the processor that a place in memory will be read soon.
+//! CPU prefetch hints.
 //!
-//! Changes nothing but the caches, so it may be called with anything at any time.
-#![allow(unsafe_code)] // The one instruction has no safe form.
+//! A prefetch affects only the caches, so it is safe for any address at any time.
+#![allow(unsafe_code)] // The prefetch instruction has no safe wrapper.
 
-/// Brings the first `lines` cache lines of `bytes` nearer, or all if they are fewer.
+/// Prefetches up to `lines` cache lines from the start of `bytes`.
 #[inline(always)]
 pub fn prefetch_lines(bytes: &[u8], lines: usize) {
     bytes.iter().step_by(64).take(lines).for_each(prefetch);
 }
 
-/// Brings the cache line in which `place` starts nearer; does nothing on processors without such a hint.
+/// Prefetches the first cache line of `place`. Does nothing on unsupported architectures.
 #[inline(always)]
 pub fn prefetch<T: ?Sized>(place: &T) {
     let address: *const u8 = std::ptr::from_ref(place).cast();

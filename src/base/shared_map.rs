@@ -5,7 +5,7 @@ use crate::base::heap::{Defrag, Relocator};
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
 
-/// See the module's description.
+/// An ordered map with O(1) copy-on-write clones.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SharedMap<K, V>(SharedVec<(K, V)>);
 
@@ -21,7 +21,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         self.0.len()
     }
 
-    /// Returns whether there are none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

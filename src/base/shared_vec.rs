@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 const FANOUT: usize = if cfg!(test) { 4 } else { 32 };
 
-/// See the module's description.
+/// A sequence with O(1) copy-on-write clones.
 #[derive(Clone, Debug)]
 pub struct SharedVec<T> {
     len: usize,
@@ -71,7 +71,7 @@ impl<T> SharedVec<T> {
         self.len
     }
 
-    /// Returns whether there are none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

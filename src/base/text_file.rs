@@ -80,7 +80,7 @@ fn config_line_end(text: &[u8]) -> Option<usize> {
 
 fn reject_utf16(text: &[u8]) -> Result<()> {
     let marked = text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff");
-    // Without its mark, every other byte of Latin letters is zero.
+    // Detect UTF-16 without a byte-order mark: in Latin text, every other byte is zero.
     let zeros = |start: usize| text.len() > 3 && text.iter().take(64).skip(start).step_by(2).all(|byte| *byte == 0);
     if marked || zeros(0) || zeros(1) {
         return Err(Error::new(ErrorKind::InvalidData, "The file is in UTF-16: save it as UTF-8"));
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_passed_over_and_another_encoding_named() {
+    fn strips_bom_and_rejects_utf16() {
         assert_eq!(decode(b"\xef\xbb\xbfport 1\n".to_vec()).unwrap(), b"port 1\n");
         assert_eq!(decode(b"port 1\n".to_vec()).unwrap(), b"port 1\n");
         assert_eq!(decode(Vec::new()).unwrap(), b"");

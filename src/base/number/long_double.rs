@@ -1,8 +1,7 @@
 //! The 80-bit `long double` of x86, which Redis computes INCRBYFLOAT and HINCRBYFLOAT in.
 //!
-//! Rust has no such type, so it is worked out in integers: reading, adding and writing are exact and then
-//! rounded once, to nearest, ties to even, as the processor and glibc do. So every digit is the one Redis
-//! would give. Differences that are left: none known.
+//! Rust has no such type, so it is emulated with integers. Parsing, addition and formatting compute the exact result and round
+//! once, to nearest with ties to even, like the FPU and glibc. There are no known differences from Redis's output.
 
 use num_bigint::BigUint;
 use std::cmp::Ordering;
@@ -13,9 +12,9 @@ const PRECISION: u64 = 64;
 const LOWEST: i64 = -16445;
 /// The highest exponent of a full mantissa.
 const HIGHEST: i64 = 16384 - PRECISION as i64;
-/// Redis reads at most this many bytes of a float, and one less. Source: `MAX_LONG_DOUBLE_CHARS`.
+/// Redis rejects a float of this many bytes or more. Source: `MAX_LONG_DOUBLE_CHARS`.
 const LONGEST: usize = 5 * 1024;
-/// Digits after the point that Redis writes at most.
+/// Maximum number of decimal places that Redis prints.
 const DECIMALS: u32 = 17;
 
 /// A long double that is not a NaN.
@@ -23,14 +22,14 @@ const DECIMALS: u32 = 17;
 pub enum LongDouble {
     /// Infinity, which Redis reads (`inf`) but never stores.
     Infinite {
-        /// Below zero.
+        /// The sign bit.
         negative: bool,
     },
     /// `mantissa * 2^exponent`; the top bit of the mantissa is set unless the value is denormal or zero.
     Finite {
-        /// Below zero, or minus zero.
+        /// The sign bit, which is also set for negative zero.
         negative: bool,
-        /// The bits.
+        /// The significand, including its integer bit.
         mantissa: u64,
         /// The power of two.
         exponent: i64,
@@ -43,13 +42,12 @@ impl LongDouble {
     /// Zero, the value of an absent key.
     pub const ZERO: LongDouble = Finite { negative: false, mantissa: 0, exponent: LOWEST };
 
-    /// The least that is finite.
+    /// The most negative finite value.
     pub const LEAST: LongDouble = Finite { negative: true, mantissa: u64::MAX, exponent: HIGHEST };
-    /// The greatest that is finite.
+    /// The largest finite value.
     pub const GREATEST: LongDouble = Finite { negative: false, mantissa: u64::MAX, exponent: HIGHEST };
 
-    /// Reads what `strtold` reads, under Redis's conditions: all of `text`, no space before it, neither NaN
-    /// nor beyond the range; `None` otherwise.
+    /// Parses `strtold` syntax. Like Redis, rejects leading whitespace, trailing bytes, NaN and out-of-range values.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= LONGEST {
             return None;
@@ -69,13 +67,13 @@ impl LongDouble {
         matches!(value, Finite { .. }).then_some(value)
     }
 
-    /// The sum, or `None` when there is no finite one.
+    /// Returns the sum, or `None` if it is not finite.
     pub fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
         let (Finite { exponent: one, .. }, Finite { exponent: two, .. }) = (self, other) else { return None };
         let (high, low) = if one >= two { (self, other) } else { (other, self) };
         let base = one.max(two) - PRECISION as i64 + 2;
-        // Two bits are left for the carry and the sign; the others below the mantissa are more than the three
-        // that rounding needs, so what of the lower value falls off the end may be told by its last bit alone.
+        // Two bits are reserved for the carry and the sign. That leaves more than the three guard bits that rounding needs, so
+        // the bits shifted out of the smaller operand can be folded into a sticky bit.
         let sum = high.fixed_point(base) + low.fixed_point(base);
         let negative = sum < 0;
         let sum = round(negative, sum.unsigned_abs(), base, false);
@@ -90,7 +88,7 @@ impl LongDouble {
         }
     }
 
-    /// Returns which of two values is greater. Both zeros are equal.
+    /// Compares two values. Positive and negative zero are equal.
     pub fn compare(self, other: LongDouble) -> Ordering {
         // A mantissa's top bit is set unless the exponent is the lowest, so the exponents decide first.
         let size = |value: LongDouble| match value {
@@ -105,7 +103,7 @@ impl LongDouble {
         }
     }
 
-    /// The value in units of `2^base`, with everything below the last bit folded into it.
+    /// Returns the value in units of `2^base`. Discarded bits are folded into the lowest (sticky) bit.
     fn fixed_point(self, base: i64) -> i128 {
         let Finite { negative, mantissa, exponent } = self else { return 0 };
         let value = match exponent - base {
@@ -119,7 +117,7 @@ impl LongDouble {
         if negative { -value } else { value }
     }
 
-    /// Writes the value as `%.17Lf` would, without the zeros at the end: how Redis shows and stores it.
+    /// Formats the value as Redis returns and stores it: `%.17Lf` without trailing zeros.
     pub fn write(self) -> Vec<u8> {
         let (negative, mut text) = match self {
             Infinite { negative } => (negative, b"inf".to_vec()),
@@ -152,7 +150,7 @@ fn write_fixed(mantissa: u64, shift: u64) -> Vec<u8> {
     text.trim_end_matches('0').trim_end_matches('.').as_bytes().to_vec()
 }
 
-/// `value * 2^exponent`, and a little more if `inexact`, rounded to a long double.
+/// Rounds `value * 2^exponent` to a long double. `inexact` means that nonzero bits below `value` were discarded.
 fn round(negative: bool, value: u128, exponent: i64, inexact: bool) -> LongDouble {
     let bits = i64::from(u128::BITS - value.leading_zeros());
     if bits == 0 {
@@ -195,7 +193,7 @@ fn round_ratio(negative: bool, numerator: BigUint, denominator: BigUint, exponen
     round(negative, quotient.try_into().unwrap_or(u128::MAX), exponent - shift, inexact)
 }
 
-/// A decimal number without its sign. `None` for one that is not a number or vanishes.
+/// Parses an unsigned decimal number. Returns `None` if it is malformed or underflows to zero.
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, point, exponent) = split(text, u8::is_ascii_digit, b'e')?;
     let ten_power = exponent.saturating_sub(point);
@@ -206,7 +204,7 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     if let Some(value) = round_short_decimal(negative, &digits, ten_power) {
         return Some(value);
     }
-    // Far outside of the range the power of ten need not be computed: 10^4932 is the last that fits.
+    // Skip computing the power of ten for values far out of range. The largest that fits is 10^4932.
     match magnitude {
         ..-5000 => return None,
         5000.. => return Some(Infinite { negative }),
@@ -221,7 +219,7 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     nonzero(value)
 }
 
-/// `digits * 10^ten_power` for a number as people write them: of few enough digits to need no big integers.
+/// Fast path for `digits * 10^ten_power`. Returns `None` if the number needs big integers.
 fn round_short_decimal(negative: bool, digits: &[u8], ten_power: i64) -> Option<LongDouble> {
     const MOST_DIGITS: usize = 19; // fit in 64 bits
     const FURTHEST: u32 = 18; // 10^18 is below 2^60, so a quotient has 4 bits more than are kept
@@ -239,7 +237,7 @@ fn round_short_decimal(negative: bool, digits: &[u8], ten_power: i64) -> Option<
     Some(round(negative, numerator / power, -i64::from(shift), numerator % power != 0))
 }
 
-/// A hexadecimal number without its sign and `0x`. `None` for one that is not a number or vanishes.
+/// Parses a hexadecimal number after its sign and `0x`. Returns `None` if it is malformed or underflows to zero.
 fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     let (digits, point, exponent) = split(text, u8::is_ascii_hexdigit, b'p')?;
     if digits.is_empty() {
@@ -250,13 +248,13 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     nonzero(round_ratio(negative, number, BigUint::from(1u32), two_power))
 }
 
-/// Refuses what is zero only after rounding, as Redis does.
+/// Rejects a value that underflowed to zero, as Redis does.
 fn nonzero(value: LongDouble) -> Option<LongDouble> {
     (!matches!(value, Finite { mantissa: 0, .. })).then_some(value)
 }
 
-/// Splits `digits[.digits][marker[sign]digits]` into all its digits without leading zeros, how many of them
-/// were behind the point, and the exponent. `None` when the text is not of this form.
+/// Parses `digits[.digits][marker[sign]digits]`. Returns the digits without leading zeros, the number of fractional digits and
+/// the exponent, or `None` if the text is malformed.
 fn split(text: &[u8], is_digit: fn(&u8) -> bool, marker: u8) -> Option<(Vec<u8>, i64, i64)> {
     let digits_at = |from: usize| text[from..].iter().take_while(|byte| is_digit(byte)).count();
     let whole = digits_at(0);
@@ -278,7 +276,7 @@ fn split(text: &[u8], is_digit: fn(&u8) -> bool, marker: u8) -> Option<(Vec<u8>,
     Some((digits.copied().collect(), fraction as i64, exponent))
 }
 
-/// `[sign]digits`, held within bounds far outside of the range.
+/// Parses `[sign]digits`, saturating far outside the valid exponent range.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     const FAR: i64 = 1_000_000_000;
     let (negative, digits) = match text {
@@ -310,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn the_short_way_and_the_long_way_agree() {
+    fn fast_and_slow_paths_agree() {
         for (digits, ten_power) in [("1", -18), ("9999999999999999999", -18), ("123456789", 18), ("3", -17), ("7", 0)] {
             let padded = format!("{digits}{}", "0".repeat(20));
             let short = round_short_decimal(true, digits.as_bytes(), ten_power);
@@ -322,7 +320,7 @@ mod tests {
 
     /// Rows of value, increment, reply, recorded from redis-server 7.0.15 on x86-64.
     #[test]
-    fn sums_are_those_of_redis() {
+    fn sums_match_redis() {
         for row in include_str!("long_double.tsv").lines() {
             let row = row.replace("\\x00", "\0");
             let [value, increment, expected] = row.split('\t').collect::<Vec<_>>()[..] else { panic!("{row}") };
@@ -350,7 +348,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_can_be_read(mantissa in 1u64 << 63.., exponent in -100..HIGHEST, negative: bool) {
+        fn formatting_round_trips(mantissa in 1u64 << 63.., exponent in -100..HIGHEST, negative: bool) {
             let value = Finite { negative, mantissa, exponent };
             let written = value.write();
             let read = LongDouble::parse(&written).expect("a number");
@@ -363,7 +361,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_number_or_none(text: Vec<u8>) {
+        fn parsing_never_panics(text: Vec<u8>) {
             LongDouble::parse(&text);
         }
     }
