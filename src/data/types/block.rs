@@ -1,26 +1,25 @@
-//! A block: bytes in one piece of memory with a little room to spare, in a pointer and a length. What listpacks and intsets
-//! are kept in. How many of its bytes are in use they tell themselves; a vector would keep that a second time, for each of
-//! millions of small collections.
+//! The backing buffer of listpacks and intsets. It stores only a pointer and a capacity, because their headers already record the
+//! used length. A `Vec` would duplicate that length for each of millions of small collections.
 
 use crate::base::heap::{Defrag, Relocator, rounded};
 use std::ops::{Deref, DerefMut};
 
-/// See the module's description. The default has no memory.
+/// A byte buffer whose owner tracks the used length. The default value does not allocate.
 #[derive(Clone, Default)]
 pub struct Block(Box<[u8]>);
 
 impl Block {
-    /// A block with room for `size` bytes, and for what the allocator gives beyond.
+    /// Allocates `size` bytes, rounded up to the allocator's size class.
     pub fn with_room(size: usize) -> Block {
         Block(vec![0; rounded(size)].into_boxed_slice())
     }
 
-    /// Exactly these bytes.
+    /// Wraps `bytes`, with no spare capacity.
     pub fn of(bytes: Vec<u8>) -> Block {
         Block(bytes.into_boxed_slice())
     }
 
-    /// Puts `added` bytes, to be written, in place of the `removed` ones at `at`, of those that are in use.
+    /// Replaces `removed` bytes at `at` with a gap of `added` bytes for the caller to fill. `in_use` is the current used length.
     #[inline]
     pub fn splice(&mut self, in_use: usize, at: usize, removed: usize, added: usize) {
         let new = in_use - removed + added;
@@ -33,14 +32,14 @@ impl Block {
         }
     }
 
-    /// Gives it room for `size` bytes, which are no fewer than those in use.
+    /// Resizes the block to hold `size` bytes, which must be at least the used length.
     pub fn set_room(&mut self, size: usize) {
         if rounded(size) != self.0.len() {
             self.resize(rounded(size));
         }
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         rounded(self.0.len())
     }
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_move_apart_and_together_and_room_follows() {
+    fn splice_moves_bytes_and_resizes() {
         let mut block = Block::of(b"abcdef".to_vec());
         block.splice(6, 2, 1, 3);
         block[2..5].copy_from_slice(b"123");

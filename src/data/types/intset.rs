@@ -1,19 +1,19 @@
-//! The intset: integers in ascending order in one piece of memory, in Redis's own format.
+//! The intset: a sorted array of integers in a single allocation, in Redis's format.
 //!
 //! ```text
-//! bytes an integer (2, 4 or 8): u32 | integers: u32 | integer ...     all little-endian
+//! width in bytes (2, 4 or 8): u32 | count: u32 | integer ...     all little-endian
 //! ```
 //!
-//! All have the size the largest one ever put in needs; it never shrinks, as in Redis.
+//! All integers have the width of the widest one ever inserted. As in Redis, the width never shrinks.
 
 use super::block::Block;
 use crate::base::heap::{Defrag, Relocator};
 
 const HEADER: usize = 8;
-/// One without integers.
+/// The encoding of an empty intset.
 const EMPTY: [u8; HEADER] = [2, 0, 0, 0, 0, 0, 0, 0];
 
-/// See the module's description. A new one has no memory until something is put in.
+/// A sorted array of distinct integers. It does not allocate until the first insertion.
 #[derive(Clone, Default)]
 pub struct Intset {
     bytes: Block,
@@ -32,12 +32,12 @@ impl PartialEq for Intset {
 }
 
 impl Intset {
-    /// An empty one.
+    /// Creates an empty intset.
     pub fn new() -> Intset {
         Intset::default()
     }
 
-    /// Takes bytes that came from elsewhere, if they are an intset that is not empty and in order.
+    /// Validates untrusted bytes as a non-empty, strictly ascending intset.
     pub fn from_bytes(bytes: Vec<u8>) -> Option<Intset> {
         let word = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize);
         let (width, count) = (word(0)?, word(4)?);
@@ -53,7 +53,7 @@ impl Intset {
         if self.bytes.is_empty() { &EMPTY } else { &self.bytes[..self.offset(self.len())] }
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
@@ -65,7 +65,7 @@ impl Intset {
             .map_or(0, |count| u32::from_le_bytes([count[0], count[1], count[2], count[3]]) as usize)
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -85,7 +85,7 @@ impl Intset {
         self.search(value).is_ok()
     }
 
-    /// Puts `value` in; false: it was in already.
+    /// Inserts `value`. Returns false if it was already present.
     pub fn insert(&mut self, value: i64) -> bool {
         if width_of(value) > self.width() {
             self.widen(width_of(value));
@@ -102,7 +102,7 @@ impl Intset {
         true
     }
 
-    /// Takes `value` out; false: it was not in.
+    /// Removes `value`. Returns whether it was present.
     pub fn remove(&mut self, value: i64) -> bool {
         let Ok(index) = self.search(value) else { return false };
         let (count, width) = (self.len(), self.width());
@@ -126,10 +126,10 @@ impl Intset {
         i64::from_le_bytes(bytes) >> (64 - 8 * width)
     }
 
-    /// Returns where `value` is, or would be.
+    /// Returns the index of `value`, or its insertion point as the error.
     fn search(&self, value: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
-        // Often integers come in ascending order.
+        // Fast path: integers are often inserted in ascending order.
         if high > 0 && self.at(high - 1) < value {
             return Err(high);
         }
@@ -153,7 +153,7 @@ impl Intset {
         self.bytes[4..HEADER].copy_from_slice(&(count as u32).to_le_bytes());
     }
 
-    /// Gives all its integers more bytes, and makes room for one more.
+    /// Re-encodes all integers at `width`, and reserves space for one more.
     fn widen(&mut self, width: usize) {
         let mut wide = Intset { bytes: Block::with_room(HEADER + (self.len() + 1) * width) };
         wide.bytes[0] = width as u8;
@@ -163,7 +163,7 @@ impl Intset {
     }
 }
 
-/// Bytes an integer needs.
+/// Returns the width in bytes that `value` needs.
 fn width_of(value: i64) -> usize {
     if i16::try_from(value).is_ok() {
         2
@@ -187,7 +187,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn the_bytes_are_those_redis_writes() {
+    fn encoding_matches_redis() {
         let mut set = Intset::new();
         [5, -1, 300].into_iter().for_each(|value| assert!(set.insert(value)));
         assert_eq!(set.as_bytes(), b"\x02\0\0\0\x03\0\0\0\xff\xff\x05\0\x2c\x01");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_intset_is_refused() {
+    fn invalid_intset_is_rejected() {
         for bytes in [
             &b""[..],
             b"\x02\0\0\0\0\0\0",
@@ -213,7 +213,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_an_ordered_set(steps in proptest::collection::vec((any::<bool>(), prop_oneof![
+        fn matches_btree_set(steps in proptest::collection::vec((any::<bool>(), prop_oneof![
             -20i64..20, any::<i16>().prop_map(i64::from), any::<i32>().prop_map(i64::from), any::<i64>()
         ]), 0..200)) {
             let (mut set, mut model) = (Intset::new(), BTreeSet::new());

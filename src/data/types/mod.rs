@@ -1,10 +1,9 @@
-//! The collections: what lists, hashes, sets, sorted sets and streams are made of. Pure data structures; they know no
-//! store, no command and no clock.
+//! The data structures for lists, hashes, sets, sorted sets and streams. They do not depend on stores, commands or clocks.
 //!
-//! Each has a compact form while it is small and one for any size, as Redis's directives say, and tells
-//! - `heap_bytes()`, O(1): what it has on the heap;
-//! - `release(budget)`: frees at most about `budget` elements and says whether any are left, so that deleting a large
-//!   collection never holds a turn.
+//! Each has a compact encoding for small sizes and a general one, selected by Redis's directives. Each provides:
+//! - `heap_bytes()`: returns the heap usage in O(1);
+//! - `release(budget)`: frees up to about `budget` elements and returns whether any remain, so that deleting a large
+//!   collection never stalls the event loop.
 
 mod block;
 pub mod dict;
@@ -22,11 +21,11 @@ pub mod zset;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
-/// What decides on the form of a collection that is written.
+/// The settings that determine a collection's encoding on a write.
 #[derive(Clone, Copy)]
 pub struct EncodingConfig<'s> {
-    /// Up to which size collections keep their compact forms.
+    /// The size limits of the compact encodings.
     pub limits: &'s EncodingLimits,
-    /// What dicts keep their keys by.
+    /// The hasher for dict keys.
     pub hasher: KeyHasher,
 }

@@ -1,32 +1,33 @@
-//! A vector in segments, for collections of any size: it never moves more than a few kilobytes when it grows, and a copy
-//! of it costs one count for each branch of many segments.
+//! A segmented vector for collections of any size. Growing it moves at most a few kilobytes, and cloning it increments one
+//! reference count per branch of segments.
 //!
 //! ```text
 //! few   [segment segment ...]                                   at most `BRANCH`
 //! many  [branch branch ...]    branch: [segment segment ...]    all but the last have `BRANCH`
 //! ```
 //!
-//! A copy shares all branches and segments; whichever of the two changes first copies the list of the branch and the segment
-//! that it changes. That is how a snapshot has a large collection as it was, while the collection goes on changing.
-//! Invariants: all segments but the only one have `SEGMENT` places, and places behind the last element hold `T::default()`.
+//! Clones share all branches and segments. A write copies only the affected branch's list and segment, so a snapshot can keep a
+//! point-in-time view of a large collection. Invariants: if there are several segments, each has capacity `SEGMENT`; unused
+//! positions hold `T::default()`.
 
 use crate::base::heap::{Defrag, Relocator, rounded_arc};
 use std::sync::Arc;
 
-/// Segments of a branch: as many counts are touched when one that is shared changes.
+/// Segments per branch. Modifying a shared branch updates this many reference counts.
 const BRANCH: usize = 64;
 /// Bytes of a branch's reference counts.
 const COUNTS: usize = 2 * size_of::<usize>();
 
-/// See the module's description. A segment has `SEGMENT` elements: few where copying one takes long, since a write may
-/// have to copy three segments. One less than a power of two leaves room for the reference counts in the allocator's size class.
+/// A copy-on-write vector with `SEGMENT` elements per segment. Keep `SEGMENT` small if elements are expensive to clone, since a
+/// write may copy three segments. One less than a power of two leaves room for the reference counts in the allocator's size
+/// class.
 #[derive(Clone, Debug)]
 pub struct Segments<T, const SEGMENT: usize = 127> {
     segments: List<T>,
     len: usize,
 }
 
-/// Most collections have one segment, and need no list of them; few need more than a branch.
+/// The segment directory. Most collections have a single segment, and few need more than one branch.
 #[derive(Clone, Debug)]
 enum List<T> {
     One(Arc<[T]>),
@@ -92,7 +93,7 @@ impl<T> List<T> {
         self.simplify();
     }
 
-    /// Takes the last segment away, or the last branch, if others share it.
+    /// Drops the last branch or segment if a clone shares it. Returns whether it did.
     fn pop_shared(&mut self) -> bool {
         if let List::Many(branches) = self
             && branches.last().is_some_and(|last| Arc::strong_count(last) > 1)
@@ -109,7 +110,7 @@ impl<T> List<T> {
         shared
     }
 
-    /// Gives it the form for fewer segments, when it has come to that.
+    /// Switches to a smaller representation if possible.
     fn simplify(&mut self) {
         match self {
             List::Many(branches) if branches.len() == 1 => {
@@ -135,7 +136,7 @@ impl<T> List<T> {
     }
 }
 
-/// Takes the last away, and gives back what the list does not need.
+/// Drops the last element and releases excess capacity.
 fn pop_from<T>(list: &mut Vec<T>) {
     list.pop();
     if list.capacity() > 4 * list.len() + 8 {
@@ -156,7 +157,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         self.len
     }
 
-    /// Bytes it has on the heap, without those of its elements.
+    /// Returns the heap usage in bytes, excluding allocations that the elements own.
     pub fn heap_bytes(&self) -> usize {
         match &self.segments {
             List::One(only) => rounded_arc(only.len() * size_of::<T>()),
@@ -178,7 +179,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         self[last] = element;
     }
 
-    /// Takes the last element away.
+    /// Removes and returns the last element.
     pub fn pop(&mut self) -> Option<T> {
         let last = self.len.checked_sub(1)?;
         let element = std::mem::take(&mut self[last]);
@@ -191,13 +192,13 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         Some(element)
     }
 
-    /// Takes the element at `index` away; the last one takes its place.
+    /// Removes the element at `index` and moves the last element into its position.
     pub fn swap_remove(&mut self, index: usize) -> Option<T> {
         let last = self.pop()?;
         if index == self.len { Some(last) } else { Some(std::mem::replace(&mut self[index], last)) }
     }
 
-    /// Takes the last segment away if others share it: then that frees nothing that is to be accounted for.
+    /// Drops the last branch or segment if a clone shares it, which frees no elements. Returns whether it did.
     pub fn pop_shared(&mut self) -> bool {
         let shared = self.segments.pop_shared();
         if shared {
@@ -226,7 +227,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     }
 }
 
-/// A segment of `count` places that begins with `elements`.
+/// Creates a segment of capacity `count` from `elements`, padded with defaults.
 fn places<T: Default>(count: usize, mut elements: impl Iterator<Item = T>) -> Arc<[T]> {
     (0..count).map(|_| elements.next().unwrap_or_default()).collect()
 }
@@ -276,7 +277,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn it_is_a_vector() {
+    fn behaves_like_vec() {
         let mut segments: Segments<_> = Segments::default();
         for number in 0..20_000 {
             segments.push(number);
@@ -295,10 +296,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_copy_stays_what_it_was(
+        fn clone_is_unaffected_by_writes(
             before in 0..1200_u32, changes in prop::collection::vec((0..3_u8, 0..1200_usize), 1..50)
         ) {
-            // Few elements a segment: a branch is 256 of them.
+            // Use small segments, so that a branch holds only 256 elements.
             let mut segments: Segments<_, 4> = Segments::default();
             (0..before).for_each(|number| segments.push(number));
             let copy = segments.clone();

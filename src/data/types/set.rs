@@ -8,7 +8,7 @@ use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
 use crate::base::random::Random;
 
-/// Members an intset has at most, whatever the settings say. Source: Redis 7.0 `setTypeAdd`.
+/// Hard limit on the members of an intset, regardless of configuration. Source: Redis 7.0 `setTypeAdd`.
 const LARGEST_INTSET: usize = 1 << 30;
 
 /// A set.
@@ -32,7 +32,7 @@ impl Set {
         Set::Intset(Intset::new())
     }
 
-    /// Makes it a dict if it has more members than the limits allow; for one that came from elsewhere.
+    /// Converts an intset to a dict if it exceeds the limits, for example after loading.
     pub fn fit(&mut self, encoding: EncodingConfig<'_>) {
         if let Set::Intset(intset) = self
             && intset.len() > encoding.limits.set_intset_entries.min(LARGEST_INTSET)
@@ -49,7 +49,7 @@ impl Set {
         }
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -63,7 +63,7 @@ impl Set {
         }
     }
 
-    /// Returns whether a member of another set is in it.
+    /// Like `contains`, for a member read from another set.
     #[inline]
     pub fn has(&self, member: Entry<'_>) -> bool {
         match (self, member) {
@@ -72,7 +72,7 @@ impl Set {
         }
     }
 
-    /// Puts `member` in; false: it was in already.
+    /// Inserts `member`. Returns false if it was already present.
     pub fn insert(&mut self, member: &[u8], encoding: EncodingConfig<'_>) -> bool {
         if let Set::Intset(intset) = self {
             let Some(value) = parse_i64(member) else {
@@ -89,12 +89,12 @@ impl Set {
         }
     }
 
-    /// Puts a member of another set in; false: it was in already.
+    /// Like `insert`, for a member read from another set.
     pub fn insert_entry(&mut self, member: Entry<'_>, encoding: EncodingConfig<'_>) -> bool {
         self.insert(member.text(&mut itoa::Buffer::new()), encoding)
     }
 
-    /// Takes `member` out; false: it was not in.
+    /// Removes `member`. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Set::Intset(intset) => parse_i64(member).is_some_and(|value| intset.remove(value)),
@@ -112,7 +112,7 @@ impl Set {
         integers.chain(dict.into_iter().flat_map(|dict| dict.iter().map(|(member, ())| Entry::Bytes(member))))
     }
 
-    /// A member, each with the same probability.
+    /// Returns a uniformly random member.
     pub fn random(&self, random: &mut Random) -> Option<Entry<'_>> {
         match self {
             Set::Intset(intset) => intset.get(random.index(intset.len())).map(Entry::Int),
@@ -120,7 +120,7 @@ impl Set {
         }
     }
 
-    /// Visits some members from `cursor` on; returns where to go on, 0: nowhere. See [`Dict::scan`].
+    /// Visits a batch of members at `cursor`. Returns the next cursor, or 0 at the end. See [`Dict::scan`].
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(&[u8])) -> u64 {
         match self {
             Set::Intset(intset) => {
@@ -131,7 +131,7 @@ impl Set {
         }
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
             Set::Intset(intset) => intset.heap_bytes(),
@@ -139,7 +139,7 @@ impl Set {
         }
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self {
             Set::Intset(_) => "intset",
@@ -147,7 +147,7 @@ impl Set {
         }
     }
 
-    /// Frees at most about `budget` elements; whether any are left.
+    /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         match self {
             Set::Intset(_) => false,
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_or_one_integer_more_makes_it_a_dict_for_good() {
+    fn string_or_excess_member_converts_to_dict_permanently() {
         let mut set = Set::new();
         (0..5).for_each(|number| assert!(set.insert(number.to_string().as_bytes(), encoding())));
         assert!(!set.insert(b"3", encoding()));
@@ -206,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(steps in proptest::collection::vec((any::<bool>(), "[0-9]{1,2}|[0-9a]{0,2}"), 0..60)) {
+        fn matches_hash_set(steps in proptest::collection::vec((any::<bool>(), "[0-9]{1,2}|[0-9a]{0,2}"), 0..60)) {
             let (mut set, mut model) = (Set::new(), HashSet::new());
             for (insert, member) in steps {
                 if insert {

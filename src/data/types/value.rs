@@ -1,10 +1,10 @@
-//! Values: to read, wherever they are, and those outside of cells as what is handed over.
+//! Borrowed and owned forms of a key's value.
 
 use crate::base::heap::shared_bytes;
 use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
 use std::sync::Arc;
 
-/// A key's value, to read.
+/// A read-only view of a key's value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value<'s> {
     /// A string's bytes, short or long.
@@ -21,7 +21,7 @@ pub enum Value<'s> {
     Stream(&'s Stream),
 }
 
-/// A value that is no short string, on its way in or out.
+/// An owned collection or long string, as passed into or out of a store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     /// A long string.
@@ -39,7 +39,8 @@ pub enum Object {
 }
 
 impl Value<'_> {
-    /// The word OBJECT ENCODING answers with, if it is a collection; for strings that is more to know.
+    /// Returns the name that OBJECT ENCODING reports for a collection. Strings yield `raw`; their actual encoding needs more
+    /// context.
     pub fn encoding(self) -> &'static str {
         match self {
             Value::Bytes(_) => "raw",
@@ -51,7 +52,7 @@ impl Value<'_> {
         }
     }
 
-    /// Bytes it has on the heap, if it is a collection. O(1).
+    /// Returns a collection's heap usage in bytes, or 0 for a string. O(1).
     pub fn heap_bytes(self) -> usize {
         match self {
             Value::Bytes(_) => 0,
@@ -82,7 +83,7 @@ impl Object {
         }
     }
 
-    /// The value, to read.
+    /// Returns a read-only view.
     pub fn value(&self) -> Value<'_> {
         match self {
             Object::String(bytes) => Value::Bytes(bytes),
@@ -94,7 +95,7 @@ impl Object {
         }
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
             Object::String(bytes) => shared_bytes(bytes),
@@ -122,7 +123,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word TYPE answers with.
+    /// Returns the name that TYPE reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",

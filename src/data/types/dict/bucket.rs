@@ -1,11 +1,11 @@
-//! A bucket: some eight items in one piece of memory. Their heads lie side by side, so that a search reads the first cache
-//! line and the item that it finds.
+//! A dict bucket: about eight items in one allocation. The item headers ("heads") are contiguous, so a lookup reads only the
+//! first cache line and the matching item.
 //!
 //! ```text
-//! bucket  head head head | zeroes, if there is room | body body body          the first item's body is the last
+//! bucket  head head head | zeroed free space | body body body          bodies are in reverse order
 //! head    mark: u8 | key length: u8 | value length: u8, if it varies
-//! mark    a tag of 1 to 127 out of the key's hash; the highest bit: it is a large item
-//! body    key | value          in the place of a large item's key its number: u32
+//! mark    a tag of 1 to 127 from the key's hash; the top bit is set for a large item
+//! body    key | value          a large item stores its index (u32) instead of the key
 //! ```
 
 use super::Value;
@@ -15,25 +15,25 @@ use std::marker::PhantomData;
 use std::ops::Range;
 use wide::u8x16;
 
-/// The longest key or value that lies in its bucket. Moving some of these is still quick.
+/// Maximum length of a key or value stored inline. A few items of this size are still cheap to move.
 pub const LONGEST: usize = 250;
 const LARGE: u8 = 0x80;
-/// Cache lines of a bucket that is fetched as a whole.
+/// A bucket of up to this many cache lines is prefetched whole.
 const FEW_LINES: usize = 3;
 
-/// See the module's description.
+/// The items of one hash bucket, packed into a single allocation.
 pub struct Bucket<V>(Box<[u8]>, PhantomData<V>);
 
-/// What is at one place.
+/// An item in a bucket.
 #[derive(Clone, Copy)]
 pub enum Item<'b> {
     /// Key and value.
     Small(&'b [u8], &'b [u8]),
-    /// The large item with this number.
+    /// The index of a large item, which is stored outside the bucket.
     Large(u32),
 }
 
-/// Where an item lies in its bucket. Valid until that changes.
+/// The position of an item. Valid until its bucket is modified.
 #[derive(Clone)]
 pub struct Place {
     head: usize,
@@ -42,7 +42,7 @@ pub struct Place {
     body: Range<usize>,
 }
 
-/// The part of a hash that tells the items of a bucket apart: not the bits that the bucket is chosen by.
+/// Hash bits that distinguish items within a bucket. They do not overlap the bits that select the bucket.
 #[derive(Clone, Copy)]
 pub struct Tag(u8);
 
@@ -67,12 +67,12 @@ impl<V> Clone for Bucket<V> {
 }
 
 impl<V: Value> Bucket<V> {
-    /// Bytes of a head.
+    /// Size of a header in bytes.
     const HEAD: usize = if V::SIZE.is_some() { 2 } else { 3 };
-    /// Where marks can be in the first 32 bytes, as bits.
+    /// Bit mask of the offsets in the first 32 bytes that can hold a mark.
     const MARKS: u32 = if V::SIZE.is_some() { 0x5555_5555 } else { 0x4924_9249 };
 
-    /// Returns a bucket of these items of others.
+    /// Builds a bucket by copying items from other buckets.
     pub fn of<'b>(items: impl Iterator<Item = (&'b Self, Place)> + Clone) -> Self
     where
         V: 'b,
@@ -90,7 +90,7 @@ impl<V: Value> Bucket<V> {
         Bucket(bytes.into_boxed_slice(), PhantomData)
     }
 
-    /// Returns the places of its items, in the order in which they came.
+    /// Iterates over the item positions in insertion order.
     #[inline(always)]
     pub fn places(&self) -> impl Iterator<Item = Place> + Clone {
         let (mut head, mut rest) = (0, &self.0[..]);
@@ -105,14 +105,14 @@ impl<V: Value> Bucket<V> {
         })
     }
 
-    /// Returns the places of the items that have this tag.
+    /// Iterates over the positions of the items with this tag.
     #[inline(always)]
     pub fn candidates(&self, tag: Tag) -> impl Iterator<Item = Place> {
         self.places().filter(move |place| place.mark & !LARGE == tag.0)
     }
 
-    /// Returns whether an item may have this tag, by one look at the first bytes: a walk over the heads ends where no processor
-    /// can foresee it.
+    /// Returns whether an item may have this tag. A SIMD check of the first 32 bytes avoids the unpredictable exit branch of a
+    /// loop over the headers.
     #[inline(always)]
     pub fn may_have(&self, tag: Tag) -> bool {
         let Some(([low, high], _)) = self.0.first_chunk::<32>().map(|first| first.as_chunks()) else { return true };
@@ -135,12 +135,12 @@ impl<V: Value> Bucket<V> {
         }
     }
 
-    /// Returns a small item's value, to change it.
+    /// Returns a mutable reference to a small item's value.
     pub fn value_mut(&mut self, place: &Place) -> &mut [u8] {
         &mut self.0[place.body.start + usize::from(place.key_len)..place.body.end]
     }
 
-    /// Gives the large item at `place` another number.
+    /// Updates the index of the large item at `place`.
     pub fn renumber(&mut self, place: &Place, number: u32) {
         self.0[place.body.start..][..4].copy_from_slice(&number.to_le_bytes());
     }
@@ -150,12 +150,12 @@ impl<V: Value> Bucket<V> {
         self.add(tag.0, key, value.len()).copy_from_slice(value);
     }
 
-    /// Adds a large one.
+    /// Adds a reference to a large item.
     pub fn push_large(&mut self, tag: Tag, number: u32) {
         self.add(tag.0 | LARGE, &number.to_le_bytes(), V::SIZE.unwrap_or(0));
     }
 
-    /// Takes an item away.
+    /// Removes an item.
     pub fn remove(&mut self, place: &Place) {
         let gap = self.gap();
         let wider = gap.start - Self::HEAD..gap.end + place.body.len();
@@ -168,13 +168,13 @@ impl<V: Value> Bucket<V> {
         }
     }
 
-    /// Brings its heads nearer, and its bodies if they are short.
+    /// Prefetches the headers, or the whole bucket if it is small.
     #[inline]
     pub fn prefetch_heads(&self) {
         prefetch_lines(&self.0, if self.0.len() <= FEW_LINES * 64 { FEW_LINES } else { 1 });
     }
 
-    /// Brings nearer the body of the first item with this tag, when the heads are near.
+    /// Prefetches the body of the first item with this tag. The headers should already be cached.
     #[inline]
     pub fn prefetch_body(&self, tag: Tag) {
         if self.0.len() > FEW_LINES * 64
@@ -186,12 +186,12 @@ impl<V: Value> Bucket<V> {
         }
     }
 
-    /// Bytes it takes besides its place in the directory.
+    /// Returns the allocated size, excluding the bucket's directory entry.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// Adds a head and a key. Returns where the value goes.
+    /// Adds a header and a key. Returns the space for the value.
     fn add(&mut self, mark: u8, key: &[u8], value_len: usize) -> &mut [u8] {
         let (mut gap, size) = (self.gap(), Self::HEAD + key.len() + value_len);
         if gap.len() < size {
@@ -203,12 +203,12 @@ impl<V: Value> Bucket<V> {
         value_room
     }
 
-    /// Returns where the zeroes between heads and bodies are.
+    /// Returns the free range between the headers and the bodies.
     fn gap(&self) -> Range<usize> {
         self.places().last().map_or(0..self.0.len(), |last| last.head + Self::HEAD..last.body.start)
     }
 
-    /// Gives it `size` bytes in all, by another `gap`. Returns that.
+    /// Reallocates to `size` bytes by growing or shrinking `gap`. Returns the new gap.
     fn resize(&mut self, gap: Range<usize>, size: usize) -> Range<usize> {
         let (heads, bodies) = (&self.0[..gap.start], &self.0[gap.end..]);
         let gap = heads.len()..size - bodies.len();

@@ -1,16 +1,16 @@
-//! A large item of a dict: shared by the copies of the dict, freed in pieces if it is huge.
+//! Large dict items. Clones of a dict share them, and huge ones are freed incrementally.
 
 use crate::base::heap::{Defrag, Relocator, rounded_arc};
 use crate::base::limits;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// See the module's description.
+/// A reference-counted item that is stored outside its bucket.
 #[derive(Clone)]
 pub enum Large {
-    /// One piece of memory.
+    /// A single allocation, freed in one step.
     Whole(Arc<[u8]>),
-    /// Memory that can be given back little by little.
+    /// A buffer that can be freed incrementally.
     Huge(Arc<Vec<u8>>),
 }
 
@@ -47,7 +47,7 @@ impl Large {
         }
     }
 
-    /// Returns what is left when a piece was freed; none: it can be dropped.
+    /// Frees one piece and returns the remainder. Returns `None` once the item has been dropped.
     pub fn shrunk(self) -> Option<Large> {
         let Large::Huge(mut bytes) = self else { return None };
         let left = Arc::get_mut(&mut bytes)?;

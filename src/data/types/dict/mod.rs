@@ -1,19 +1,19 @@
-//! The dict: byte strings by byte strings, for collections of any size.
+//! The dict: a hash table with byte string keys, for collections of any size.
 //!
-//! Linear hashing: a growing dict splits one bucket an insertion, a shrinking one joins two a removal, so no operation
-//! moves more than a few items, whatever the size. Items lie packed in their buckets: most take a few bytes more than
-//! their key and value, and looking one up reads a few cache lines.
+//! It uses linear hashing. An insertion splits at most one bucket and a removal merges at most two, so no operation moves more
+//! than a few items. Items are packed into their buckets: most have a few bytes of overhead, and a lookup reads a few cache
+//! lines.
 //!
 //! ```text
 //! n buckets: item of hash h is in bucket h mod 2^(L+1) if there is one, else in h mod 2^L        2^L <= n < 2^(L+1)
 //! bucket  see `bucket`
-//! large   hash: u64 | key length: u32 | key | value       each a piece of its own, if key or value are long
+//! large   hash: u64 | key length: u32 | key | value       allocated separately if the key or value is long
 //! ```
 //!
-//! A copy shares what it is made of with the original until one of them changes it (`segments`).
+//! Clones are copy-on-write (see `segments`).
 //!
-//! [`scan`](Dict::scan) walks over the hashes themselves in the order of their reversed bits: there each bucket is one
-//! interval, however many buckets there are, so that an item present during a whole scan is visited exactly once.
+//! [`scan`](Dict::scan) traverses the hash space in bit-reversed order. In that order each bucket is one interval, regardless of
+//! the bucket count, so an item that is present throughout a scan is visited exactly once.
 
 mod bucket;
 mod large;
@@ -28,36 +28,36 @@ use bucket::{Bucket, Item, LONGEST, Place, Tag};
 use large::Large;
 use smallvec::SmallVec;
 
-/// Items a bucket has on average before the next one is split.
+/// Average items per bucket above which a bucket is split.
 const LOAD: usize = 8;
-/// Buckets of a segment: copying one takes 0.2 ms, with items of 100 bytes.
+/// Buckets per segment. Copying a segment of 100-byte items takes 0.2 ms.
 const SEGMENT: usize = 32;
-/// Items a bucket has on average before two are joined.
+/// Average items per bucket below which two buckets are merged.
 const LEAST_LOAD: usize = 3;
-/// Bits of a hash that a cursor tells: it stays under 2^53, because some clients keep cursors in floating point.
+/// Hash bits in a cursor. Cursors stay below 2^53, because some clients store them as doubles.
 const CURSOR_BITS: u32 = 48;
-/// Places of a bucket that a random choice is made among; more items than this are very rare.
+/// Positions per bucket that random sampling draws from. Buckets with more items are very rare.
 const CHOICES: usize = 4 * LOAD;
-/// Bytes of a large item before its key.
+/// Size of a large item's header in bytes.
 const LARGE_HEAD: usize = 12;
 
-/// What a dict maps its keys to: `()` or [`Bytes`].
+/// The value type of a dict, such as `()` or [`Bytes`].
 pub trait Value {
-    /// A value, as it is put in and read.
+    /// The type that callers insert and read.
     type Of<'v>: Raw;
-    /// How many bytes each value has, if all have as many.
+    /// The size of a value in bytes, if it is fixed.
     const SIZE: Option<usize>;
 
-    /// The value of `bytes`.
+    /// Decodes a value.
     fn read(bytes: &[u8]) -> Self::Of<'_>;
 }
 
-/// What has bytes to be kept.
+/// A value that can be stored as bytes.
 pub trait Raw: Copy {
-    /// Holds them.
+    /// The encoded form.
     type Bytes: AsRef<[u8]>;
 
-    /// The bytes of a value.
+    /// Encodes the value.
     fn raw(self) -> Self::Bytes;
 }
 
@@ -98,32 +98,32 @@ impl<'v> Raw for &'v [u8] {
     }
 }
 
-/// See the module's description.
+/// A copy-on-write hash table that resizes one bucket at a time.
 #[derive(Clone)]
 pub struct Dict<V> {
     hasher: KeyHasher,
     buckets: Segments<Bucket<V>, SEGMENT>,
-    /// Most have none.
+    /// Items stored outside their buckets. Most dicts have none.
     large: Option<Box<Segments<Large>>>,
     len: usize,
     /// Bytes of the buckets and large items.
     bytes: usize,
 }
 
-/// Where an item is.
+/// The location of an item.
 struct Found {
     bucket: usize,
     place: Place,
 }
 
-/// The way to a key's item, in steps of which each fetches what the next one reads.
+/// A staged prefetch of a key's item. Each step prefetches the memory that the next one reads.
 pub struct Probe<'d, V> {
     bucket: &'d Bucket<V>,
     tag: Tag,
 }
 
 impl<V: Value> Probe<'_, V> {
-    /// Takes the second step, or with `is_last` the third.
+    /// Prefetches the bucket's headers, or the item's body if `is_last` is set.
     #[inline]
     pub fn step(&self, is_last: bool) {
         if is_last { self.bucket.prefetch_body(self.tag) } else { self.bucket.prefetch_heads() }
@@ -131,7 +131,7 @@ impl<V: Value> Probe<'_, V> {
 }
 
 impl<V: Value> Dict<V> {
-    /// An empty one, without memory of its own.
+    /// Creates an empty dict without allocating.
     pub fn new(hasher: KeyHasher) -> Self {
         Dict { hasher, buckets: Segments::default(), large: None, len: 0, bytes: 0 }
     }
@@ -141,12 +141,12 @@ impl<V: Value> Dict<V> {
         self.len
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         let large = self.large.as_ref().map_or(0, |large| size_of::<Segments<Large>>() + large.heap_bytes());
         self.bytes + self.buckets.heap_bytes() + large
@@ -158,7 +158,7 @@ impl<V: Value> Dict<V> {
         self.find(key, self.hasher.hash(key)).map(|(_, value)| V::read(value))
     }
 
-    /// Takes the first step to the item of `key`.
+    /// Starts a staged prefetch of `key`.
     #[inline]
     pub fn probe(&self, key: &[u8]) -> Option<Probe<'_, V>> {
         let hash = self.hasher.hash(key);
@@ -167,15 +167,15 @@ impl<V: Value> Dict<V> {
         Some(Probe { bucket, tag: Tag::of(hash) })
     }
 
-    /// Returns whether there is a `key`.
+    /// Returns whether `key` exists.
     #[inline]
     pub fn contains(&self, key: &[u8]) -> bool {
         let hash = self.hasher.hash(key);
-        // Many keys that are asked for are absent, as in SINTER.
+        // Optimized for misses, which are common in commands such as SINTER.
         self.len > 0 && self.buckets[self.bucket_of(hash)].may_have(Tag::of(hash)) && self.find(key, hash).is_some()
     }
 
-    /// Gives `key` a value; false: it had one, which is replaced.
+    /// Inserts or replaces the value of `key`. Returns true if the key is new.
     pub fn insert(&mut self, key: &[u8], value: V::Of<'_>) -> bool {
         let (hash, raw) = (self.hasher.hash(key), value.raw());
         let found = self.find(key, hash).map(|(found, old)| (found, old.len()));
@@ -197,7 +197,7 @@ impl<V: Value> Dict<V> {
         is_new
     }
 
-    /// Takes `key` out; false: there is none.
+    /// Removes `key`. Returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some((found, _)) = self.find(key, self.hasher.hash(key)) else { return false };
         self.take_out(&found);
@@ -207,7 +207,7 @@ impl<V: Value> Dict<V> {
         true
     }
 
-    /// An item, each with the same probability.
+    /// Returns a uniformly random item.
     pub fn random(&self, random: &mut Random) -> Option<(&[u8], V::Of<'_>)> {
         if self.len == 0 {
             return None;
@@ -225,8 +225,8 @@ impl<V: Value> Dict<V> {
         }
     }
 
-    /// Visits the items of the bucket that `cursor` has come to; returns where to go on, 0: nowhere. From 0 on to 0,
-    /// every item that is there all the time is visited, whatever is put in and taken out in between.
+    /// Visits the bucket at `cursor`. Returns the next cursor, or 0 at the end. A full scan starts at 0 and visits every item
+    /// that is present throughout, regardless of insertions and removals between calls.
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(&[u8], V::Of<'_>)) -> u64 {
         let count = self.buckets.len();
         if count == 0 {
@@ -238,7 +238,7 @@ impl<V: Value> Dict<V> {
         let bits = count.ilog2() + u32::from(bucket >= level || bucket + level < count);
         let start = place_in_order(bucket as u64);
         for (key, value) in self.items(&self.buckets[bucket]) {
-            // The cursor is within the bucket if this one was joined from two since.
+            // The cursor points inside the bucket if a merge has happened since the previous call.
             if cursor == start || place_in_order(self.hasher.hash(key)) >= cursor {
                 visit(key, value);
             }
@@ -251,23 +251,23 @@ impl<V: Value> Dict<V> {
         self.buckets.iter().flat_map(|bucket| self.items(bucket))
     }
 
-    /// Returns how many pieces it has, some eight items each.
+    /// Returns the number of buckets, each of which has about eight items.
     pub fn pieces(&self) -> usize {
         self.buckets.len()
     }
 
-    /// The items of one of them.
+    /// Iterates over the items of bucket `number`.
     pub fn piece(&self, number: usize) -> impl Iterator<Item = (&[u8], V::Of<'_>)> {
         self.items(&self.buckets[number])
     }
 
-    /// Frees about `budget` items; whether any are left. Nothing else can be done with it after the first call.
+    /// Frees about `budget` items. Returns whether any remain. Afterwards, only `release` may be called.
     pub fn release(&mut self, budget: usize) -> bool {
         let mut freed = 0;
         while freed < budget {
             let large = self.large.get_or_insert_default();
             if large.pop_shared() || self.buckets.pop_shared() {
-                // What a snapshot has, too, it frees, and the account of its bytes ends here.
+                // The snapshot that shares this segment will free it, so stop accounting for item bytes.
                 self.bytes = 0;
                 freed += LOAD;
             } else if let Some(item) = large.pop() {
@@ -332,7 +332,7 @@ impl<V: Value> Dict<V> {
         None
     }
 
-    /// Changes one bucket and keeps the account of its bytes.
+    /// Modifies a bucket and updates the byte count.
     fn change(&mut self, bucket: usize, change: impl FnOnce(&mut Bucket<V>)) {
         let bucket = &mut self.buckets[bucket];
         self.bytes -= bucket.bytes();
@@ -340,7 +340,7 @@ impl<V: Value> Dict<V> {
         self.bytes += bucket.bytes();
     }
 
-    /// Adds an item whose key there is not yet.
+    /// Adds an item. The key must not exist.
     fn put_in(&mut self, key: &[u8], hash: u64, value: &[u8]) {
         if self.buckets.len() == 0 {
             self.buckets.push(Bucket::default());
@@ -370,7 +370,7 @@ impl<V: Value> Dict<V> {
         large.into_iter().for_each(|number| self.take_out_large(number));
     }
 
-    /// Frees a large item that no bucket names any more. The last one takes its number.
+    /// Frees a large item that is no longer referenced. The last large item moves to its index.
     fn take_out_large(&mut self, number: u32) {
         let Some(large) = &mut self.large else { return };
         self.bytes -= large.swap_remove(number as usize).map_or(0, |item| item.heap_bytes());
@@ -383,7 +383,7 @@ impl<V: Value> Dict<V> {
         }
     }
 
-    /// Adds a bucket, which takes its items from the one that had them so far.
+    /// Adds a bucket by splitting the next one in linear hashing order.
     fn split(&mut self) {
         let new = self.buckets.len();
         let old = new - (1 << new.ilog2());
@@ -401,7 +401,7 @@ impl<V: Value> Dict<V> {
         }
     }
 
-    /// Takes the last bucket away; the one it was split from takes its items.
+    /// Merges the last bucket into the one it was split from.
     fn join(&mut self) {
         let last = self.buckets.len() - 1;
         let Some(gone) = self.buckets.pop() else { return };
@@ -431,12 +431,12 @@ where
     }
 }
 
-/// Returns where a hash comes in the order of scans. Its own inverse, but for the bits that a cursor does not tell.
+/// Maps a hash to its position in scan order. The function is its own inverse on the low `CURSOR_BITS` bits.
 fn place_in_order(hash: u64) -> u64 {
     hash.reverse_bits() >> (u64::BITS - CURSOR_BITS)
 }
 
-/// Returns whether an item lies in its bucket.
+/// Returns whether an item is stored inline in its bucket.
 fn is_small(key: &[u8], value: &[u8]) -> bool {
     key.len() <= LONGEST && value.len() <= LONGEST
 }

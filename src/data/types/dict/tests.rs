@@ -1,4 +1,4 @@
-//! Tests of the dict: against a map, through growth and shrinking, its randomness and its memory.
+//! Dict tests: comparison with a reference map, resizing, random sampling and memory usage.
 
 use super::*;
 use crate::data::types::hash::expiring::Moment;
@@ -14,7 +14,7 @@ fn name(number: usize) -> Vec<u8> {
 }
 
 #[test]
-fn whoever_stays_is_visited_exactly_once_while_others_come_and_go() {
+fn scan_visits_stable_keys_once_during_resize() {
     for (start, step) in [(1000, 40), (1000, 0), (50, 7), (20_000, 100)] {
         for grow in [true, false] {
             let mut dict = empty::<()>();
@@ -46,7 +46,7 @@ fn whoever_stays_is_visited_exactly_once_while_others_come_and_go() {
 }
 
 #[test]
-fn any_number_is_a_harmless_cursor() {
+fn scan_accepts_any_cursor() {
     let mut dict = empty::<()>();
     assert_eq!(dict.scan(5, |_, ()| unreachable!()), 0);
     for size in 0..200 {
@@ -63,7 +63,7 @@ fn any_number_is_a_harmless_cursor() {
 }
 
 #[test]
-fn a_random_item_is_any_item_with_about_the_same_probability() {
+fn sampling_is_uniform() {
     for size in [5, 100] {
         let mut dict = empty::<()>();
         (0..size).for_each(|number| _ = dict.insert(&name(number), ()));
@@ -89,7 +89,7 @@ fn small_items_take_little_more_than_their_bytes() {
 }
 
 #[test]
-fn what_is_released_is_gone_step_by_step() {
+fn release_is_incremental() {
     let mut dict = empty::<Bytes>();
     for number in 0..3000 {
         let value = vec![1; if number % 3 == 0 { 1000 } else { 10 }];
@@ -119,7 +119,7 @@ fn key(number: u16) -> Vec<u8> {
     key
 }
 
-/// Bytes of all buckets and large items, counted.
+/// Recomputes the total size of the buckets and large items.
 fn counted<V: Value>(dict: &Dict<V>) -> usize {
     dict.buckets.iter().map(Bucket::bytes).sum::<usize>()
         + dict.large.iter().flat_map(|large| large.iter()).map(|item| item.heap_bytes()).sum::<usize>()
@@ -127,7 +127,7 @@ fn counted<V: Value>(dict: &Dict<V>) -> usize {
 
 proptest! {
     #[test]
-    fn it_is_a_map(steps in proptest::collection::vec(prop_oneof![
+    fn matches_hash_map(steps in proptest::collection::vec(prop_oneof![
         5 => (0..400u16, prop_oneof![0usize..20, 240usize..260]).prop_map(|(key, len)| Step::Insert(key, len)),
         3 => (0..400u16).prop_map(Step::Remove),
     ], 0..1500)) {

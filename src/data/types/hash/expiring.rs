@@ -1,8 +1,7 @@
-//! Hashes of which some fields have deadlines: a plain hash, and the deadlines beside it.
+//! Hashes with field TTLs.
 //!
-//! A field past its deadline stays until `expire_some` comes to it. Whoever reads for a client asks
-//! for a time ([`Hash::at`](super::Hash::at)) and does not see it. A hash without deadlines is a plain one again, so it pays
-//! nothing.
+//! An expired field remains until `expire_some` removes it. Client reads use [`Hash::at`](super::Hash::at), which hides such
+//! fields. A hash reverts to the plain form when its last TTL is removed, so hashes without TTLs have no overhead.
 
 use super::{Hash, Pair};
 use crate::base::heap::{Defrag, Relocator};
@@ -10,7 +9,7 @@ use crate::data::key::KeyHasher;
 use crate::data::types::dict::{Dict, Raw, Value};
 use crate::data::types::listpack::Entry;
 
-/// A point in time as the value of a dict: Unix milliseconds.
+/// A dict value that holds a Unix time in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment;
 
@@ -31,41 +30,41 @@ impl Raw for u64 {
     }
 }
 
-/// See the module's description.
+/// A plain hash with a separate dict of field expiry times.
 #[derive(Clone, Debug)]
 pub struct Expiring {
-    /// All fields, as they would be without deadlines.
+    /// All fields, including expired ones.
     pub(super) plain: Hash,
     deadlines: Dict<Moment>,
-    /// No field has an earlier deadline.
+    /// A lower bound on the expiry times.
     earliest: u64,
-    /// How far the search for what is past its deadline has come, and the earliest that it has left.
+    /// The cursor of the expiry scan. `left` is the earliest expiry time among the fields that this pass has kept.
     cursor: u64,
     left: u64,
 }
 
 impl Expiring {
-    /// Of a hash that has no deadlines yet.
+    /// Wraps a hash that has no TTLs yet.
     pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
         Expiring { plain, deadlines: Dict::new(hasher), earliest: u64::MAX, cursor: 0, left: u64::MAX }
     }
 
-    /// The fields and values without their deadlines.
+    /// Returns the underlying hash, including expired fields.
     pub fn plain(&self) -> &Hash {
         &self.plain
     }
 
-    /// A time that no field dies before.
+    /// Returns a lower bound on the expiry times.
     pub fn earliest(&self) -> u64 {
         self.earliest
     }
 
-    /// Returns when `field` dies, if it does.
+    /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
         self.deadlines.get(field)
     }
 
-    /// The same of a field that was read from the hash.
+    /// Like `deadline`, for a field that was read from the hash.
     pub fn deadline_of(&self, field: Entry<'_>) -> Option<u64> {
         self.deadline(field.text(&mut itoa::Buffer::new()))
     }
@@ -75,23 +74,22 @@ impl Expiring {
         (self.earliest, self.left) = (self.earliest.min(deadline), self.left.min(deadline));
     }
 
-    /// Takes the deadline of `field` away; false: it had none.
+    /// Removes the TTL of `field`. Returns false if it had none.
     pub(super) fn clear_deadline(&mut self, field: &[u8]) -> bool {
         self.deadlines.remove(field)
     }
 
-    /// Returns whether no field has a deadline any more.
+    /// Returns whether no field has a TTL.
     pub(super) fn is_plain(&self) -> bool {
         self.deadlines.is_empty()
     }
 
-    /// Fields and values that are not past their deadline.
+    /// Iterates over the unexpired fields and their values.
     pub(super) fn living(&self, now: u64) -> impl Iterator<Item = Pair<'_>> {
         self.plain.iter().filter(move |(field, _)| self.deadline_of(*field).is_none_or(|deadline| deadline > now))
     }
 
-    /// Takes out fields past their deadline, of about `budget` that are looked at; returns their names, and how many it
-    /// looked at.
+    /// Examines about `budget` fields and removes the expired ones. Returns their names and the number examined.
     pub(super) fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let (mut dead, mut seen): (Vec<Box<[u8]>>, usize) = (Vec::new(), 0);
         while seen < budget && self.earliest <= now {
@@ -118,12 +116,12 @@ impl Expiring {
         (dead, seen)
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
         size_of::<Expiring>() + self.plain.heap_bytes() + self.deadlines.heap_bytes()
     }
 
-    /// Frees at most about `budget` elements; whether any are left.
+    /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         self.deadlines.release(budget) || self.plain.release(budget)
     }

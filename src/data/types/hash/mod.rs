@@ -1,5 +1,5 @@
-//! The hash: a listpack of fields and values while it is small, then a dict; and beside that the deadlines of its fields, if
-//! there are any. Small hashes with the same fields share these ([`record`]).
+//! The hash type: a listpack of fields and values while small, then a dict. Field TTLs are stored separately. Small hashes with
+//! identical fields share the field names ([`record`]).
 
 pub mod expiring;
 pub mod record;
@@ -18,26 +18,26 @@ use std::borrow::Cow;
 /// A hash.
 #[derive(Clone, Debug)]
 pub enum Hash {
-    /// Field, value, field, value ... in the order they came.
+    /// Alternating fields and values, in insertion order.
     Listpack(Listpack),
-    /// Anything else, behind one pointer: millions of small hashes are to take two words each.
+    /// Any other representation. It is boxed so that each of millions of small hashes takes only two machine words.
     Large(Box<Large>),
 }
 
-/// See [`Hash::Large`].
+/// The representations boxed in [`Hash::Large`].
 #[derive(Clone, Debug)]
 pub enum Large {
     /// Any number of fields.
     Dict(Dict<Bytes>),
-    /// Any number of fields, some with deadlines.
+    /// Any number of fields, some with TTLs.
     Expiring(Box<Expiring>),
-    /// The values of a listpack, whose fields are shared.
+    /// A listpack of values, with shared field names.
     Record(Record),
 }
 
 const _: () = assert!(size_of::<Large>() == size_of::<Dict<Bytes>>());
 
-/// What a hash consists of.
+/// A borrowed view of a hash's representation.
 pub enum Form<'h> {
     /// See [`Hash::Listpack`].
     Listpack(&'h Listpack),
@@ -49,7 +49,7 @@ pub enum Form<'h> {
     Record(&'h Record),
 }
 
-/// The same, to change.
+/// The mutable counterpart of `Form`.
 enum FormMut<'h> {
     Listpack(&'h mut Listpack),
     Dict(&'h mut Dict<Bytes>),
@@ -72,7 +72,7 @@ impl Hash {
         Hash::Listpack(Listpack::new())
     }
 
-    /// Returns what it consists of.
+    /// Returns the current representation.
     #[inline]
     pub fn form(&self) -> Form<'_> {
         match self {
@@ -97,7 +97,7 @@ impl Hash {
         }
     }
 
-    /// Takes a listpack that came from elsewhere, if it is a hash: not empty, pairs, no field twice.
+    /// Validates an untrusted listpack as a hash. It must be non-empty and consist of pairs with unique fields.
     pub fn from_listpack(listpack: Listpack) -> Option<Hash> {
         let length = listpack.len();
         if length == 0 || length % 2 == 1 {
@@ -119,12 +119,12 @@ impl Hash {
         }
     }
 
-    /// Returns whether its encoding is a listpack without deadlines.
+    /// Returns whether it is listpack-encoded and has no TTLs.
     pub fn is_small(&self) -> bool {
         matches!(self.form(), Form::Listpack(_) | Form::Record(_))
     }
 
-    /// Makes it a dict if it has or will have more than the limits allow; for one that came from elsewhere.
+    /// Converts a loaded hash to a dict if it exceeds the listpack limits.
     pub fn fit(&mut self, encoding: EncodingConfig<'_>) {
         if let FormMut::Expiring(expiring) = self.form_mut() {
             return expiring.plain.fit(encoding);
@@ -137,24 +137,24 @@ impl Hash {
         }
     }
 
-    /// The hash as it is at a time: without fields past their deadline.
+    /// Returns a view that hides the fields that have expired by `now`.
     #[inline]
     pub fn at(&self, now: u64) -> HashAt<'_> {
         HashAt { hash: self, now, expiring: self.expiring().filter(|expiring| expiring.earliest() <= now) }
     }
 
-    /// The deadlines of its fields, if any has one.
+    /// Returns the expiry state, if any field has a TTL.
     #[inline]
     pub fn expiring(&self) -> Option<&Expiring> {
         if let Form::Expiring(expiring) = self.form() { Some(expiring) } else { None }
     }
 
-    /// Returns when `field` dies, if it does.
+    /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
         self.expiring()?.deadline(field)
     }
 
-    /// Gives `field`, which is there, a deadline.
+    /// Sets the expiry time of `field`, which must exist.
     pub fn set_deadline(&mut self, field: &[u8], deadline: u64, hasher: KeyHasher) {
         if self.expiring().is_none() {
             self.unshare();
@@ -166,7 +166,7 @@ impl Hash {
         }
     }
 
-    /// Takes the deadline of `field` away; false: it had none.
+    /// Removes the TTL of `field`. Returns false if it had none.
     pub fn clear_deadline(&mut self, field: &[u8]) -> bool {
         let FormMut::Expiring(expiring) = self.form_mut() else { return false };
         let had = expiring.clear_deadline(field);
@@ -174,21 +174,20 @@ impl Hash {
         had
     }
 
-    /// Returns whether a field may be past its deadline.
+    /// Returns whether any field may have expired.
     #[inline]
     pub fn has_dead(&self, now: u64) -> bool {
         self.at(now).expiring.is_some()
     }
 
-    /// Takes `field` out if it is past its deadline; whether it was.
+    /// Removes `field` if it has expired. Returns whether it was removed.
     #[inline]
     pub fn drop_dead(&mut self, field: &[u8], now: u64) -> bool {
         let Some(expiring) = self.at(now).expiring else { return false };
         expiring.deadline(field).is_some_and(|deadline| deadline <= now) && self.remove(field)
     }
 
-    /// Takes out fields past their deadline, of about `budget` that are looked at; returns their names, and how many it
-    /// looked at.
+    /// Examines about `budget` fields and removes the expired ones. Returns their names and the number examined.
     pub fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let FormMut::Expiring(expiring) = self.form_mut() else { return (Vec::new(), 0) };
         let dead = expiring.expire_some(now, budget);
@@ -196,7 +195,7 @@ impl Hash {
         dead
     }
 
-    /// Makes it a plain hash if no field has a deadline any more.
+    /// Reverts to a plain hash if no TTLs remain.
     fn simplify(&mut self) {
         if let FormMut::Expiring(expiring) = self.form_mut()
             && expiring.is_plain()
@@ -205,7 +204,7 @@ impl Hash {
         }
     }
 
-    /// The hash without its deadlines.
+    /// Returns the underlying hash without TTLs.
     fn plain(&self) -> &Hash {
         self.expiring().map_or(self, Expiring::plain)
     }
@@ -220,7 +219,7 @@ impl Hash {
         }
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         match self.form() {
             Form::Listpack(listpack) => listpack.is_empty(),
@@ -253,7 +252,7 @@ impl Hash {
         }
     }
 
-    /// The same, and `field` keeps its deadline.
+    /// Like `set`, but keeps the field's TTL.
     pub fn set_keeping(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
         match self.form_mut() {
             FormMut::Expiring(expiring) => expiring.plain.set(field, value, encoding),
@@ -261,7 +260,7 @@ impl Hash {
         }
     }
 
-    /// Gives `field` a value, and takes its deadline away; false: it had a value, which is replaced.
+    /// Sets `field` and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
         let is_short = field.len().max(value.len()) <= encoding.limits.hash_value;
         if let Hash::Listpack(listpack) = self
@@ -298,7 +297,7 @@ impl Hash {
         }
     }
 
-    /// Takes `field` out; false: there is none.
+    /// Removes `field`. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.form_mut() {
             FormMut::Record(record) if record.get(field).is_none() => false,
@@ -338,7 +337,7 @@ impl Hash {
         small.chain(large.map(|(field, value)| (Entry::Bytes(field), Entry::Bytes(value))))
     }
 
-    /// A field, each with the same probability, and its value.
+    /// Returns a uniformly random field and its value.
     pub fn random(&self, random: &mut Random) -> Option<Pair<'_>> {
         match self.form() {
             Form::Listpack(listpack) => {
@@ -354,7 +353,7 @@ impl Hash {
         }
     }
 
-    /// Visits some fields and their values from `cursor` on; returns where to go on, 0: nowhere. See [`Dict::scan`].
+    /// Visits a batch of fields and values at `cursor`. Returns the next cursor, or 0 at the end. See [`Dict::scan`].
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         match self.form() {
             Form::Listpack(_) | Form::Record(_) => {
@@ -368,7 +367,7 @@ impl Hash {
         }
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self.form() {
             Form::Listpack(listpack) => listpack.heap_bytes(),
@@ -378,7 +377,7 @@ impl Hash {
         }
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self.form() {
             Form::Listpack(_) | Form::Record(_) => "listpack",
@@ -388,7 +387,7 @@ impl Hash {
         }
     }
 
-    /// Frees at most about `budget` elements; whether any are left.
+    /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         match self.form_mut() {
             FormMut::Listpack(_) | FormMut::Record(_) => false,
@@ -397,7 +396,7 @@ impl Hash {
         }
     }
 
-    /// Makes a record a listpack again.
+    /// Converts a record back to a listpack.
     fn unshare(&mut self) {
         if let Form::Record(record) = self.form() {
             *self = Hash::Listpack(record.to_listpack());
@@ -424,12 +423,12 @@ impl PartialEq for Hash {
     }
 }
 
-/// A hash as it is at a time.
+/// A view of a hash that hides expired fields.
 #[derive(Clone, Copy)]
 pub struct HashAt<'h> {
     hash: &'h Hash,
     now: u64,
-    /// Only if some field may be past its deadline.
+    /// Set only if some field may have expired.
     expiring: Option<&'h Expiring>,
 }
 
@@ -439,7 +438,7 @@ impl<'h> HashAt<'h> {
         self.expiring.map_or_else(|| self.hash.len(), |expiring| expiring.living(self.now).count())
     }
 
-    /// Returns whether there is none.
+    /// Returns whether there are no unexpired fields.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
@@ -450,12 +449,12 @@ impl<'h> HashAt<'h> {
         if self.hides(field) { None } else { self.hash.get(field) }
     }
 
-    /// Returns whether there is `field`.
+    /// Returns whether `field` exists and has not expired.
     pub fn contains(self, field: &[u8]) -> bool {
         !self.hides(field) && self.hash.contains(field)
     }
 
-    /// Returns whether `field` is past its deadline.
+    /// Returns whether `field` has expired.
     #[inline]
     pub fn hides(self, field: &[u8]) -> bool {
         let deadline = self.expiring.and_then(|expiring| expiring.deadline(field));
@@ -468,7 +467,7 @@ impl<'h> HashAt<'h> {
         pairs.filter(move |(field, _)| self.expiring.is_none() || !self.hides(field.text(&mut itoa::Buffer::new())))
     }
 
-    /// The same if some field is hidden, for those who need all others at once; else none.
+    /// Collects the unexpired fields and values. Returns `None` if no field can have expired.
     pub fn living(self) -> Option<Vec<Pair<'h>>> {
         self.expiring.map(|expiring| expiring.living(self.now).collect())
     }
@@ -512,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_value_or_one_field_more_makes_it_a_dict_for_good() {
+    fn exceeding_limits_converts_to_dict_permanently() {
         let mut hash = Hash::new();
         for field in ["1", "2", "3", "4", "5"] {
             assert!(hash.set(field.as_bytes(), b"0123456789", encoding()));
@@ -529,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listpack_from_elsewhere_is_judged() {
+    fn loaded_listpack_is_validated() {
         let of = |texts: &[&str]| {
             let mut listpack = Listpack::new();
             texts.iter().for_each(|text| listpack.push_back(text.as_bytes()));
@@ -546,7 +545,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_map(steps in proptest::collection::vec((0..12u8, proptest::option::of("[0-9a]{0,12}")), 0..60)) {
+        fn matches_hash_map(steps in proptest::collection::vec((0..12u8, proptest::option::of("[0-9a]{0,12}")), 0..60)) {
             let (mut hash, mut model) = (Hash::new(), HashMap::new());
             for (field, value) in steps {
                 let field = field.to_string().into_bytes();

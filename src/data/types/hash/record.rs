@@ -1,7 +1,7 @@
-//! Records: small hashes that share their fields with others, as the objects of an application do, and keep only their values.
+//! Records: small hashes that share their field names and store only values. Application objects often have identical fields.
 //!
-//! A hash becomes one when it is put into a store that has lately seen the same fields in the same order. It is a listpack again
-//! when it gains or loses a field. Clients can't tell the two apart, but by the memory that they take.
+//! A hash becomes a record when it is inserted into a store that has recently seen the same fields in the same order. It reverts
+//! to a listpack when a field is added or removed. The only difference visible to clients is memory usage.
 
 use super::{Hash, Large, Pair};
 use crate::base::hash::HashMap;
@@ -12,36 +12,36 @@ use crate::data::types::dict::{Bytes, Dict};
 use crate::data::types::listpack::{Entry, Listpack, Place};
 use std::sync::Arc;
 
-/// Fields from which sharing them is worth a pointer more on the way to a value.
+/// Minimum number of fields for which sharing is worth the extra indirection.
 const FEWEST_FIELDS: usize = 16;
-/// Bytes that the fields of a schema have: more than a record takes for itself, and few enough to index them in one turn.
+/// Allowed total size of a schema's field names: above a record's own overhead, and small enough to index in one turn.
 const FIELD_BYTES: std::ops::RangeInclusive<usize> = 2 * size_of::<Large>()..=16 * 1024;
-/// How many hashes must have come with the same fields: one that is renamed or copied comes twice.
+/// Occurrences of a field list needed to create a schema. A renamed or copied hash alone accounts for two.
 const SIGHTINGS: u32 = 4;
-/// Lists of fields whose sightings are counted at a time.
+/// Maximum number of candidate field lists counted at a time.
 const CANDIDATES: usize = 1024;
 
-/// See the module's description.
+/// A hash stored as a shared schema and a listpack of values.
 #[derive(Clone, Debug)]
 pub struct Record {
     schema: Arc<Schema>,
     values: Listpack,
 }
 
-/// The fields of records.
+/// The field names that records share.
 #[derive(Debug)]
 struct Schema {
     fields: Listpack,
-    /// The index of each, as a `u16`.
+    /// Maps each field to its index, as a `u16`.
     indexes: Dict<Bytes>,
 }
 
-/// The schemas that a store has made, within [`limits::SCHEMA_BYTES`].
+/// A store's schemas, limited to [`limits::SCHEMA_BYTES`].
 #[derive(Default)]
 pub struct Schemas {
-    /// By the hash of their fields.
+    /// Keyed by the hash of the field list.
     all: HashMap<u64, Arc<Schema>>,
-    /// How often fields without a schema have come, by their hash.
+    /// Occurrence counts of field lists that have no schema yet, keyed by hash.
     candidates: HashMap<u64, u32>,
     bytes: usize,
 }
@@ -52,7 +52,7 @@ impl Record {
         &self.schema.fields
     }
 
-    /// Returns their values.
+    /// Returns the values, in field order.
     pub fn values(&self) -> &Listpack {
         &self.values
     }
@@ -68,7 +68,7 @@ impl Record {
         Some((fields.get(fields.seek(index)?), self.values.get(self.values.seek(index)?)))
     }
 
-    /// Gives `field` another value. Returns false if it has no such field, or no room.
+    /// Replaces the value of `field`. Returns false if the field is missing or the listpack would grow too large.
     pub fn replace(&mut self, field: &[u8], value: &[u8]) -> bool {
         let has_room = self.values.may_add(self.fields().as_bytes().len() + value.len());
         self.find(field).filter(|_| has_room).map(|place| self.values.replace(place, value)).is_some()
@@ -100,7 +100,7 @@ impl Schema {
 }
 
 impl Schemas {
-    /// Makes a record of `hash` if its fields are common.
+    /// Converts `hash` to a record if its field list is common.
     pub fn share(&mut self, hash: &mut Hash, hasher: KeyHasher) {
         if let Hash::Listpack(pairs) = hash
             && pairs.len() >= 2 * FEWEST_FIELDS
@@ -110,13 +110,13 @@ impl Schemas {
         }
     }
 
-    /// Frees those that no record has any more.
+    /// Frees the schemas that no record uses.
     pub fn free_unused(&mut self) {
         let unused = self.all.extract_if(|_, schema| Arc::strong_count(schema) == 1);
         self.bytes -= unused.map(|(_, schema)| schema.heap_bytes()).sum::<usize>();
     }
 
-    /// Returns how many bytes they take.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes
     }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn only_many_fields_that_come_often_are_shared_and_only_while_a_record_has_them() {
+    fn common_schemas_are_shared_until_unused() {
         let (mut schemas, hash) = (Schemas::default(), make_hash(0, 100));
         assert!(!is_record(&share_often(&mut schemas, &make_hash(0, FEWEST_FIELDS - 1), 10)));
         assert!(!is_record(&share_often(&mut schemas, &hash, SIGHTINGS - 1)));
@@ -217,7 +217,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_does_all_as_its_listpack(
+        fn record_matches_listpack(
             steps in proptest::collection::vec((0..21_usize, 0..12_u8, "[0-9]{1,20}|[a-z]{0,66}"), 0..12),
         ) {
             let (mut plain, encoding) = (make_hash(0, 20), encoding());

@@ -1,4 +1,4 @@
-//! Registers of six bits, one after the other from the lowest bit of each byte on.
+//! The dense encoding: packed 6-bit registers, least significant bit first.
 
 use super::REGISTERS;
 
@@ -14,7 +14,7 @@ pub fn get(registers: &[u8], index: usize) -> u8 {
     (pair(registers, byte) >> bit & MASK) as u8
 }
 
-/// Makes a register at least `value`; whether it changed.
+/// Raises a register to at least `value`. Returns whether it changed.
 pub fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     if get(registers, index) >= value {
         return false;
@@ -29,7 +29,7 @@ pub fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     true
 }
 
-/// Two bytes; the one behind the last is zero.
+/// Reads two bytes. A byte past the end reads as zero.
 fn pair(registers: &[u8], byte: usize) -> u16 {
     u16::from_le_bytes([registers[byte], registers.get(byte + 1).copied().unwrap_or(0)])
 }

@@ -1,13 +1,13 @@
-//! The HyperLogLog: about how many different elements were added, in 12 KiB at most. Redis's own representation, byte
-//! for byte, since clients can GET and SET it and it is dumped as it is.
+//! HyperLogLog: estimates the number of distinct elements in at most 12 KiB. The format is byte-for-byte Redis's, because clients
+//! can GET and SET it and it is serialized unchanged.
 //!
 //! ```text
 //! "HYLL" | encoding: 0 dense, 1 sparse | 3 zeroes | cached count: u64, top bit set = not valid | registers
 //! ```
 //!
-//! An element's hash chooses one of 16384 registers, which keeps the longest run of zeroes seen in the rest of a hash.
-//! Dense registers have 6 bits each ([`dense`]); sparse ones are runs ([`sparse`]). Bytes may come from anywhere: what is
-//! read is checked, and what is wrong is [`Corrupt`].
+//! An element's hash selects one of 16384 registers, which records the longest run of zeroes seen in the remaining hash bits.
+//! Registers take 6 bits each ([`dense`]) or are run-length encoded ([`sparse`]). The bytes are untrusted: they are validated
+//! when read, and invalid data yields [`Corrupt`].
 
 pub mod dense;
 pub mod sparse;
@@ -29,20 +29,20 @@ const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const DENSE_SIZE: usize = HEADER + dense::SIZE;
 
-/// The registers are not what their encoding says.
+/// The register data is invalid for its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// How registers are kept.
+/// The register encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// Six bits each.
     Dense,
-    /// Runs.
+    /// Run-length encoded.
     Sparse,
 }
 
-/// Returns whether `bytes` look like a HyperLogLog, and of which encoding. Sparse registers may be corrupt nevertheless.
+/// Validates the header and returns the encoding. Sparse registers may still be corrupt.
 pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
     if bytes.len() < HEADER || !bytes.starts_with(MAGIC) {
         return None;
@@ -54,25 +54,25 @@ pub fn encoding(bytes: &[u8]) -> Option<Encoding> {
     }
 }
 
-/// One that has seen nothing.
+/// Creates an empty HyperLogLog.
 pub fn new() -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &[SPARSE, 0, 0, 0], &[0; 8]].concat();
     bytes.extend(sparse::EMPTY);
     bytes
 }
 
-/// The cached count of `bytes`, which look like a HyperLogLog; `None`: it is to be computed.
+/// Returns the cached cardinality, or `None` if it is stale. `bytes` must have a valid header.
 pub fn cached_count(bytes: &[u8]) -> Option<u64> {
     let cached = u64::from_le_bytes(bytes[CACHE].try_into().ok()?);
     (cached >> 63 == 0).then_some(cached)
 }
 
-/// Remembers a count.
+/// Caches the cardinality.
 pub fn set_cached_count(bytes: &mut [u8], count: u64) {
     bytes[CACHE].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Says that the cached count does not hold any more.
+/// Invalidates the cached cardinality.
 pub fn forget_cached_count(bytes: &mut [u8]) {
     bytes[CACHE.end - 1] |= 0x80;
 }
@@ -82,25 +82,25 @@ pub fn registers(bytes: &[u8]) -> &[u8] {
     &bytes[HEADER..]
 }
 
-/// Adds an element to a dense one, where it is; whether it changed.
+/// Adds an element to a dense HyperLogLog in place. Returns whether a register changed.
 pub fn add_dense(bytes: &mut [u8], element: &[u8]) -> bool {
     let (index, run) = place(element);
     dense::raise(&mut bytes[HEADER..], index, run)
 }
 
-/// Returns whether an element would leave a dense one as it is.
+/// Returns whether adding `element` would leave a dense HyperLogLog unchanged.
 pub fn is_in_dense(bytes: &[u8], element: &[u8]) -> bool {
     let (index, run) = place(element);
     dense::get(&bytes[HEADER..], index) >= run
 }
 
-/// Adds an element; whether it changed. A sparse one becomes dense when it grows beyond `sparse_max` bytes.
+/// Adds an element and returns whether a register changed. Converts to dense if the size would exceed `sparse_max` bytes.
 pub fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
     let (index, run) = place(element);
     raise(bytes, index, run, sparse_max)
 }
 
-/// Makes a register at least `run`; whether it changed.
+/// Raises a register to at least `run`. Returns whether it changed.
 pub fn raise(bytes: &mut Vec<u8>, index: usize, run: u8, sparse_max: usize) -> Result<bool, Corrupt> {
     if bytes[4] == DENSE {
         return Ok(dense::raise(&mut bytes[HEADER..], index, run));
@@ -120,7 +120,7 @@ pub fn raise(bytes: &mut Vec<u8>, index: usize, run: u8, sparse_max: usize) -> R
     Ok(true)
 }
 
-/// Makes a sparse one dense. The cached count stays.
+/// Converts to the dense encoding, keeping the cached cardinality.
 pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
         return Ok(());
@@ -140,14 +140,14 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     Ok(())
 }
 
-/// Raises `most` to the registers of `bytes`, which look like a HyperLogLog.
+/// Merges `bytes` into `most` by taking the maximum of each register. `bytes` must have a valid header.
 pub fn merge_into(most: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
         let registers = registers(bytes);
         most.iter_mut().enumerate().for_each(|(index, most)| *most = (*most).max(dense::get(registers, index)));
         return Ok(());
     }
-    // All is checked before anything is changed.
+    // Validate all runs before modifying anything.
     sparse::runs(registers(bytes)).try_for_each(|run| run.map(drop))?;
     let mut index = 0;
     for run in sparse::runs(registers(bytes)).flatten() {
@@ -157,7 +157,7 @@ pub fn merge_into(most: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrup
     Ok(())
 }
 
-/// About how many different elements were added to `bytes`, which look like a HyperLogLog.
+/// Estimates the cardinality. `bytes` must have a valid header.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0; 64];
     if bytes[4] == DENSE {
@@ -171,23 +171,23 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     Ok(estimate(&histogram))
 }
 
-/// The same for registers of a byte each.
+/// Estimates the cardinality from unpacked, one-byte registers.
 pub fn count_registers(registers: &[u8; REGISTERS]) -> u64 {
     let mut histogram = [0; 64];
     registers.iter().for_each(|register| histogram[usize::from(register & 63)] += 1);
     estimate(&histogram)
 }
 
-/// The register of an element, and the run of zeroes it brings there, the one that ends it included.
+/// Returns an element's register index, and the length of its run of zeroes plus one.
 fn place(element: &[u8]) -> (usize, u8) {
     const SEED: u64 = 0xadc8_3b19;
     let hash = murmur64a(element, SEED);
-    // A bit that is always set ends the longest run.
+    // A sentinel bit bounds the run length.
     let rest = hash >> INDEX_BITS | 1 << RUN_BITS;
     (hash as usize & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)
 }
 
-/// MurmurHash2, its 64-bit variant A: a hash that all who share the representation must share.
+/// MurmurHash2, 64-bit variant A. Every implementation of this format must use the same hash.
 fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
@@ -208,7 +208,7 @@ fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     hash ^ hash >> R
 }
 
-/// The count by how many registers have each value. Source: Otmar Ertl, "New cardinality estimation algorithms for
+/// Estimates the cardinality from a histogram of register values. Source: Otmar Ertl, "New cardinality estimation algorithms for
 /// HyperLogLog sketches", arXiv:1702.01284.
 fn estimate(histogram: &[u32; 64]) -> u64 {
     /// 0.5 / ln 2.

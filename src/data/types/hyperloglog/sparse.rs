@@ -1,9 +1,9 @@
-//! Registers as runs of equal ones.
+//! The sparse encoding: run-length encoded registers.
 //!
 //! ```text
 //! 00llllll           up to 64 registers of 0
 //! 01llllll llllllll  up to 16384 registers of 0
-//! 1vvvvvll           up to 4 registers of 1 to 32        lengths and values are written less one
+//! 1vvvvvll           up to 4 registers of 1 to 32        lengths and values are stored minus one
 //! ```
 
 use super::{Corrupt, REGISTERS};
@@ -14,22 +14,22 @@ pub const EMPTY: [u8; 2] = [0x7F, 0xFF];
 const LONGEST_SHORT: usize = 64;
 const LONGEST_VALUES: usize = 4;
 const LARGEST: u8 = 32;
-/// Runs in which equal neighbours are looked for after a change. Source: Redis 7.0 `hllSparseSet`.
+/// Number of runs checked for merging after an update. Source: Redis 7.0 `hllSparseSet`.
 const TIDIED: usize = 5;
 
-/// Registers of one value.
+/// Consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// What they are.
+    /// The value of each register.
     pub value: u8,
-    /// How many.
+    /// The number of registers.
     pub length: usize,
-    /// Bytes it is written in.
+    /// The encoded size in bytes.
     pub size: usize,
 }
 
 impl Run {
-    /// The run `bytes` begin with.
+    /// Decodes the run at the start of `bytes`.
     fn read(bytes: &[u8]) -> Result<Run, Corrupt> {
         let first = bytes[0];
         let length = usize::from(first & 0x3F);
@@ -43,13 +43,13 @@ impl Run {
         }
     }
 
-    /// Returns whether it is written as one of several registers that are not 0.
+    /// Returns whether the registers are nonzero.
     fn has_values(&self) -> bool {
         self.value > 0
     }
 }
 
-/// The runs, which are all registers together, or else something [`Corrupt`].
+/// Iterates over the runs. Yields [`Corrupt`] unless they cover all registers exactly.
 pub fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     let (mut rest, mut covered, mut failed) = (bytes, 0, false);
     std::iter::from_fn(move || {
@@ -69,7 +69,7 @@ pub fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     })
 }
 
-/// Writes registers of 0.
+/// Encodes a run of zero registers.
 fn write_zeroes(out: &mut Vec<u8>, length: usize) {
     match length {
         0 => {}
@@ -85,23 +85,23 @@ fn write_values(out: &mut Vec<u8>, value: u8, length: usize) {
     }
 }
 
-/// What became of registers one of which was to be raised.
+/// The result of raising a register.
 pub enum Raised {
-    /// It was as high already.
+    /// The register was already at least that high.
     Same,
-    /// They are this now.
+    /// The updated register data.
     Registers(Vec<u8>),
-    /// They cannot be written here.
+    /// The update requires the dense encoding.
     TooLarge,
 }
 
-/// Makes a register at least `value`. More than `limit` bytes are too many to grow to, even if they would shrink again
-/// by joining neighbours: so does Redis decide.
+/// Raises a register to at least `value`. As in Redis, growth beyond `limit` bytes is rejected even if merging adjacent runs
+/// would shrink the result again.
 pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Raised, Corrupt> {
     if value > LARGEST {
         return Ok(Raised::TooLarge);
     }
-    // The run that has the register, and the one before it.
+    // Find the run that contains the register, and its predecessor.
     let (mut at, mut first, mut before) = (0, 0, None);
     let run = loop {
         if at >= bytes.len() {
@@ -117,7 +117,7 @@ pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Rais
         return Ok(Raised::Same);
     }
 
-    // It is split around the register.
+    // Split the run around the register.
     let mut out = Vec::with_capacity(bytes.len() + 4);
     out.extend(&bytes[..at]);
     let (left, right) = (index - first, first + run.length - 1 - index);
@@ -138,7 +138,7 @@ pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Rais
     Ok(Raised::Registers(out))
 }
 
-/// Joins equal neighbours in the runs from `at` on.
+/// Merges adjacent runs of equal value, starting at `at`.
 fn tidy(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..TIDIED {
         let Some(Ok(run)) = bytes.get(at..).filter(|rest| !rest.is_empty()).map(Run::read) else { return };

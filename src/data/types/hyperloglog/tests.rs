@@ -1,4 +1,4 @@
-//! What it promises, by examples and against a model.
+//! Unit tests, and property tests against a reference model.
 
 use super::*;
 use proptest::prelude::*;
@@ -10,20 +10,20 @@ fn sparse_of(registers: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn an_empty_one_is_what_redis_writes() {
+fn empty_encoding_matches_redis() {
     assert_eq!(new(), b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\xff");
     assert_eq!((encoding(&new()), count(&new()), cached_count(&new())), (Some(Encoding::Sparse), Ok(0), Some(0)));
 }
 
 #[test]
-fn what_does_not_look_like_one_is_none() {
+fn invalid_header_is_rejected() {
     for bytes in [&b""[..], b"HYLL", b"HYLX\x01\0\0\0\0\0\0\0\0\0\0\0", b"HYLL\x02\0\0\0\0\0\0\0\0\0\0\0\x7f\xff"] {
         assert_eq!(encoding(bytes), None);
     }
     assert_eq!(encoding(b"HYLL\0\0\0\0\0\0\0\0\0\0\0\0\x7f\xff"), None); // dense, but short
 }
 
-/// CVE-2025-32023 and its like: runs that cover more, or less, than there is; a run that is cut off.
+/// Covers CVE-2025-32023 and similar input: runs that span too many or too few registers, and a truncated run.
 #[test]
 fn corrupt_runs_are_an_error_and_touch_nothing() {
     let overlong = [0x7F, 0xFF].repeat(140_000);
@@ -41,7 +41,7 @@ fn corrupt_runs_are_an_error_and_touch_nothing() {
 }
 
 #[test]
-fn counts_are_near_the_truth_and_the_same_in_both_encodings() {
+fn estimates_are_accurate_in_both_encodings() {
     let (mut one, mut wide) = (new(), new());
     make_dense(&mut wide).unwrap();
     let mut next = 1;
@@ -60,7 +60,7 @@ fn counts_are_near_the_truth_and_the_same_in_both_encodings() {
 
 proptest! {
     #[test]
-    fn sparse_registers_are_what_dense_ones_are(
+    fn sparse_matches_dense(
         raised in prop::collection::vec((0..300usize, 1..34u8), 0..200),
         far in prop::collection::vec((0..REGISTERS, 1..20u8), 0..50),
     ) {
@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(registers: Vec<u8>, element: Vec<u8>) {
+    fn arbitrary_input_never_panics(registers: Vec<u8>, element: Vec<u8>) {
         let bytes = sparse_of(&registers);
         let _ = count(&bytes);
         let _ = merge_into(&mut [0; REGISTERS], &bytes);

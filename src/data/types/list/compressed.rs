@@ -1,12 +1,12 @@
-//! A listpack that is kept compressed (LZF, as in a snapshot), because it is far from the ends of its list.
+//! Compression of a list's interior nodes. It uses LZF, as snapshots do.
 
 use super::super::listpack::Listpack;
 use crate::base::heap::{Defrag, Relocator};
 
-/// Shorter ones are left as they are: compressing takes 35 us and more whatever the length.
+/// Minimum size to compress. Compression takes at least 35 us regardless of length.
 const SHORTEST: usize = 1024;
 
-/// See the module's description.
+/// An LZF-compressed listpack.
 #[derive(Debug)]
 pub struct Compressed {
     bytes: Box<[u8]>,
@@ -14,7 +14,7 @@ pub struct Compressed {
 }
 
 impl Compressed {
-    /// The listpack, compressed; none: that would save less than an eighth.
+    /// Compresses `pack`. Returns `None` if it is too short or would shrink by less than an eighth.
     pub fn of(pack: &Listpack) -> Option<Compressed> {
         let bytes = pack.as_bytes();
         if bytes.len() < SHORTEST {
@@ -25,13 +25,13 @@ impl Compressed {
         Some(Compressed { bytes: room[..length].into(), size: bytes.len() as u32 })
     }
 
-    /// The listpack.
+    /// Decompresses the listpack.
     pub fn unpack(&self) -> Listpack {
         let bytes = lzf_rust::decompress_into_vec(&self.bytes, self.size());
         bytes.ok().and_then(Listpack::from_bytes).expect("it was compressed here")
     }
 
-    /// Bytes of the listpack.
+    /// Returns the uncompressed size in bytes.
     pub fn size(&self) -> usize {
         self.size as usize
     }

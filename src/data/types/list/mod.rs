@@ -1,16 +1,16 @@
-//! The list: a listpack while that is large enough, then a double-ended queue of *nodes*, most of them listpacks.
+//! The list type: a single listpack while small, then a deque of *nodes*, most of which are listpacks.
 //!
 //! ```text
 //! One:   listpack
 //! Many:  [ 128 elements | 97 elements | one large element | 128 elements ... ]
 //! ```
 //!
-//! Both are what Redis 7.0 calls a quicklist. `list-max-listpack-size` bounds a node, so that no operation at the ends
-//! moves more than that many bytes; the number of elements of each node is kept beside it, so that an index is found
-//! without touching the nodes before it. With `list-compress-depth`, listpacks that far from the ends are compressed. So
-//! elements are shown to closures, not lent: those of a compressed node are there only meanwhile.
+//! Redis 7.0 calls both forms a quicklist. `list-max-listpack-size` limits the node size, and thus the bytes that a push or pop
+//! moves. Element counts are stored outside the listpacks, so indexing does not read the listpacks that it skips. Nodes deeper
+//! than `list-compress-depth` are compressed. They are decompressed only temporarily, so elements are passed to closures instead
+//! of being returned by reference.
 //!
-//! To read: `node`, `nodes`, `quicklist`, then here what both forms have in common.
+//! Suggested reading order: `node`, `nodes`, `quicklist`, then this file, which wraps both forms.
 
 mod compressed;
 mod node;
@@ -36,18 +36,18 @@ pub enum End {
     Tail,
 }
 
-/// What a node may hold.
+/// Size and compression settings for nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// `list-max-listpack-size`: elements, or below zero a size class.
+    /// `list-max-listpack-size`: an element count, or a size class if negative.
     pub fill: i32,
-    /// The shortest element that gets a node of its own, not a listpack.
+    /// Minimum size of an element that is stored in its own plain node.
     pub large: usize,
-    /// `list-compress-depth`: how many nodes at each end are not compressed; 0: none is.
+    /// `list-compress-depth`: the number of uncompressed nodes at each end. Zero disables compression.
     pub depth: usize,
 }
 
-/// The shortest element that is not kept in a listpack, unless DEBUG says otherwise.
+/// Default minimum size of an element that is stored in a plain node. DEBUG can override it.
 pub const LARGE: usize = 1 << 20;
 
 /// A list.
@@ -60,11 +60,11 @@ pub enum List {
 }
 
 impl Limits {
-    /// Bytes by size class, from -1 on. Source: Redis 7.0 `optimization_level`.
+    /// Byte limits of the size classes -1 to -5. Source: Redis 7.0 `optimization_level`.
     const SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
-    /// Bytes of a node that is bounded by its elements. Source: Redis 7.0 `SIZE_SAFETY_LIMIT`.
+    /// Byte limit of a node when `fill` is an element count. Source: Redis 7.0 `SIZE_SAFETY_LIMIT`.
     const SAFE: usize = 8192;
-    /// What an element takes beside its text, about. Source: Redis 7.0 `SIZE_ESTIMATE_OVERHEAD`.
+    /// Estimated overhead per element in bytes. Source: Redis 7.0 `SIZE_ESTIMATE_OVERHEAD`.
     const OVERHEAD: usize = 8;
 
     fn is_large(&self, length: usize) -> bool {
@@ -79,8 +79,8 @@ impl Limits {
         }
     }
 
-    /// Returns whether a listpack of `bytes` and `count` elements takes another of `length`. An empty one takes any that is
-    /// not large.
+    /// Returns whether an element of `length` bytes fits in a listpack of size `bytes` with `count` elements. An empty listpack
+    /// accepts any element that is not large.
     fn takes(&self, bytes: usize, count: usize, length: usize) -> bool {
         !self.is_large(length) && (count == 0 || self.allow(bytes + length + Self::OVERHEAD, count + 1))
     }
@@ -107,12 +107,12 @@ impl List {
         }
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Adds an element at that end.
+    /// Adds an element at `end`.
     pub fn push(&mut self, end: End, text: &[u8], limits: &Limits) {
         match self {
             List::One(pack) if limits.takes(pack.as_bytes().len(), pack.len(), text.len()) => match end {
@@ -123,7 +123,7 @@ impl List {
         }
     }
 
-    /// Takes the element at that end out, after `read` has seen it.
+    /// Passes the element at `end` to `read`, then removes it.
     pub fn pop<R>(&mut self, end: End, read: impl FnOnce(Entry<'_>) -> R) -> Option<R> {
         match self {
             List::One(pack) => {
@@ -142,7 +142,7 @@ impl List {
         }
     }
 
-    /// Shows `read` the element with this index; -1 is the last one.
+    /// Passes the element at `index` to `read`. Negative indexes count from the tail.
     pub fn get<R>(&self, index: i64, read: impl FnOnce(Entry<'_>) -> R) -> Option<R> {
         let index = self.position(index)?;
         match self {
@@ -154,7 +154,7 @@ impl List {
         }
     }
 
-    /// Makes the element with this index be `text`; false: there is none.
+    /// Replaces the element at `index`. Returns false if the index is out of range.
     pub fn set(&mut self, index: i64, text: &[u8], limits: &Limits) -> bool {
         let Some(index) = self.position(index) else { return false };
         self.as_quicklist(|list| {
@@ -165,7 +165,7 @@ impl List {
         true
     }
 
-    /// Puts `text` before the element with index `index`, or behind the last if there is none.
+    /// Inserts `text` before `index`, or appends it if `index` is past the end.
     pub fn insert(&mut self, index: usize, text: &[u8], limits: &Limits) {
         self.as_quicklist(|list| match list.locate(index) {
             Some((at, inside)) => list.insert(at, inside, text, limits),
@@ -173,7 +173,7 @@ impl List {
         });
     }
 
-    /// Deletes `count` elements from index `start` on, or as many as there are. What takes long to free is returned.
+    /// Deletes up to `count` elements starting at `start`. Returns the nodes that were removed whole, for lazy freeing.
     pub fn delete(&mut self, start: usize, count: usize) -> List {
         let count = count.min(self.len().saturating_sub(start));
         let mut dead = Quicklist::default();
@@ -185,12 +185,12 @@ impl List {
         List::Many(Box::new(dead))
     }
 
-    /// Deletes at most `limit` elements that are `text`, from that end on; returns how many.
+    /// Deletes up to `limit` elements equal to `text`, starting at `from`. Returns the number deleted.
     pub fn delete_equal(&mut self, from: End, text: &[u8], limit: usize) -> usize {
         self.as_quicklist(|list| list.delete_equal(from, text, limit))
     }
 
-    /// Shows `visit` the elements from that end on, without the first `skip`, until it breaks.
+    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
     pub fn each_until(&self, from: End, skip: usize, mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>) {
         match self {
             List::One(pack) => _ = NodeRef::Packed(pack).each(from, skip, &mut visit),
@@ -198,7 +198,7 @@ impl List {
         }
     }
 
-    /// Shows `visit` the elements of this range, which is counted from that end on.
+    /// Calls `visit` on each element in `range`, whose indexes start at the `from` end.
     pub fn each(&self, from: End, range: Range<usize>, mut visit: impl FnMut(Entry<'_>)) {
         let mut left = range.len();
         if left > 0 {
@@ -210,7 +210,7 @@ impl List {
         }
     }
 
-    /// The index of the first element that is `text`.
+    /// Returns the index of the first element equal to `text`.
     pub fn find(&self, text: &[u8]) -> Option<usize> {
         let (mut index, mut found) = (0, None);
         self.each_until(End::Head, 0, |element| {
@@ -224,19 +224,19 @@ impl List {
         found
     }
 
-    /// The texts of the elements of this range, which is counted from that end on.
+    /// Copies the elements in `range`, whose indexes start at the `from` end.
     pub fn texts(&self, from: End, range: Range<usize>) -> Vec<Vec<u8>> {
         let mut texts = Vec::with_capacity(range.len());
         self.each(from, range, |element| texts.push(element.to_vec()));
         texts
     }
 
-    /// The texts of all elements.
+    /// Copies all elements.
     pub fn to_vec(&self) -> Vec<Vec<u8>> {
         self.texts(End::Head, 0..self.len())
     }
 
-    /// Its nodes, as they are dumped.
+    /// Iterates over the nodes, for serialization.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
         let (one, many) = match self {
             List::One(pack) => (Some(NodeRef::Packed(pack)), None),
@@ -245,7 +245,7 @@ impl List {
         one.into_iter().chain(many.into_iter().flatten().map(Node::view))
     }
 
-    /// The node with this number.
+    /// Returns the node at index `number`.
     pub fn node(&self, number: usize) -> Option<NodeRef<'_>> {
         match self {
             List::One(pack) => (number == 0).then_some(NodeRef::Packed(pack)),
@@ -261,19 +261,19 @@ impl List {
         }
     }
 
-    /// Adds the elements of a listpack that was dumped at the end.
+    /// Appends a deserialized listpack as a node.
     pub fn push_packed(&mut self, pack: Listpack, limits: &Limits) {
         if let Some(node) = Node::packed(pack) {
             self.as_quicklist(|list| list.put_at(End::Tail, node, limits));
         }
     }
 
-    /// Adds a large element that was dumped at the end.
+    /// Appends a deserialized large element as a plain node.
     pub fn push_plain(&mut self, bytes: Vec<u8>, limits: &Limits) {
         self.as_quicklist(|list| list.put_at(End::Tail, Node::Plain(Arc::new(bytes)), limits));
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         match self {
             List::One(pack) => pack.heap_bytes(),
@@ -281,12 +281,12 @@ impl List {
         }
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         "quicklist"
     }
 
-    /// Frees at most about `budget` elements; whether any are left.
+    /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         match self {
             List::One(_) => false,
@@ -294,14 +294,14 @@ impl List {
         }
     }
 
-    /// An index from the head.
+    /// Resolves a possibly negative index to an offset from the head.
     fn position(&self, index: i64) -> Option<usize> {
         let length = self.len() as i64;
         let index = if index < 0 { index + length } else { index };
         usize::try_from(index).ok().filter(|index| *index < length as usize)
     }
 
-    /// Changes it in the form with nodes; leaves it in the form that it needs then.
+    /// Applies `change` to the quicklist form, then converts back to a single listpack if possible.
     fn as_quicklist<R>(&mut self, change: impl FnOnce(&mut Quicklist) -> R) -> R {
         let mut list = match std::mem::take(self) {
             List::One(pack) => Box::new(Node::packed(pack).map_or_else(Quicklist::default, Quicklist::new)),

@@ -1,5 +1,4 @@
-//! A node of a list: many elements in a listpack, which may be compressed, or one that is too large for that. A copy of a
-//! node shares them until one of the two changes.
+//! List nodes. Clones are copy-on-write.
 
 use super::super::listpack::{Entry, Listpack};
 use super::compressed::Compressed;
@@ -8,19 +7,19 @@ use crate::base::heap::{Defrag, Relocator, rounded, rounded_arc, shared_bytes};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// See the module's description.
+/// A listpack of elements, possibly compressed, or a single element that is too large for a listpack.
 #[derive(Clone, Debug)]
 pub enum Node {
     /// Elements in a listpack, which is not empty.
     Packed {
-        /// How many they are: to be known without touching the listpack.
+        /// The element count, cached to avoid reading the listpack.
         count: u32,
         /// The elements.
         pack: Arc<Listpack>,
     },
-    /// The same, to be unpacked before it is changed.
+    /// A compressed listpack. It must be decompressed before it is modified.
     Compressed {
-        /// How many they are.
+        /// The element count.
         count: u32,
         /// The elements.
         pack: Arc<Compressed>,
@@ -29,7 +28,7 @@ pub enum Node {
     Plain(Arc<Vec<u8>>),
 }
 
-/// A node, to read.
+/// A read-only view of a node.
 #[derive(Clone, Copy)]
 pub enum NodeRef<'l> {
     /// Elements in a listpack.
@@ -51,13 +50,13 @@ impl Node {
         Node::Packed { count: 1, pack: Arc::new(pack) }
     }
 
-    /// A node of these elements; none: there are none.
+    /// Wraps a listpack. Returns `None` if it is empty.
     pub fn packed(pack: Listpack) -> Option<Node> {
         let count = pack.len() as u32;
         (count > 0).then(|| Node::Packed { count, pack: Arc::new(pack) })
     }
 
-    /// The node, to read.
+    /// Returns a read-only view.
     pub fn view(&self) -> NodeRef<'_> {
         match self {
             Node::Packed { pack, .. } => NodeRef::Packed(pack),
@@ -74,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Node::Packed { pack, .. } => pack.heap_bytes(),
@@ -92,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Undoes that; whether it was compressed.
+    /// Decompresses the node. Returns whether it was compressed.
     pub fn unpack(&mut self) -> bool {
         let Node::Compressed { count, pack } = self else { return false };
         *self = Node::Packed { count: *count, pack: Arc::new(pack.unpack()) };
@@ -104,7 +103,7 @@ impl Node {
         !matches!(self, Node::Plain(_)) && limits.takes(self.view().size(), self.count(), length)
     }
 
-    /// Returns whether the limits allow the elements of `other` behind its own.
+    /// Returns whether the limits allow appending all elements of `other`.
     pub fn takes_all_of(&self, other: &Node, limits: &Limits) -> bool {
         let plain = [self, other].iter().any(|node| matches!(node, Node::Plain(_)));
         !plain && limits.allow(self.view().size() + other.view().size(), self.count() + other.count())
@@ -120,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Puts `text`, which it [takes](Node::takes), before the element with index `at`, or behind the last.
+    /// Inserts `text` at index `at`, which may equal the count. The element must [fit](Node::takes).
     pub fn insert(&mut self, at: usize, text: &[u8]) {
         let Node::Packed { count, pack } = self else { return };
         let pack = Arc::make_mut(pack);
@@ -136,7 +135,7 @@ impl Node {
         *count += 1;
     }
 
-    /// Makes the element with index `at` be `text`; false: that would be against the limits.
+    /// Replaces the element at index `at`. Returns false if that would exceed the limits.
     pub fn replace(&mut self, at: usize, text: &[u8], limits: &Limits) -> bool {
         let Node::Packed { count, pack } = self else { return false };
         let Some(place) = pack.seek(at as i64) else { return false };
@@ -148,7 +147,7 @@ impl Node {
         true
     }
 
-    /// Deletes `number` elements from index `at` on; not all of them.
+    /// Deletes `number` elements starting at `at`. At least one element must remain.
     pub fn delete(&mut self, at: usize, number: usize) {
         if let Node::Packed { count, pack } = self {
             Arc::make_mut(pack).delete_range(at as i64, number);
@@ -156,8 +155,8 @@ impl Node {
         }
     }
 
-    /// Deletes at most `limit` elements that are `text`, which it [has](Node::has), from that end on; returns how many.
-    /// The node may be empty then.
+    /// Deletes up to `limit` elements equal to `text`, starting at `from`. Returns the number deleted. The node must
+    /// [contain](Node::has) `text`, and may be left empty.
     pub fn delete_equal(&mut self, from: End, text: &[u8], limit: usize) -> usize {
         let mut deleted = 0;
         let Node::Packed { count, pack } = self else {
@@ -192,7 +191,7 @@ impl Node {
         deleted
     }
 
-    /// Takes the elements from index `at` on, neither all nor none of them, into a node of their own.
+    /// Moves the elements from index `at` onward into a new node. Both parts must be non-empty.
     pub fn split_off(&mut self, at: usize) -> Option<Node> {
         let Node::Packed { count, pack } = self else { return None };
         let mut tail = Listpack::new();
@@ -208,7 +207,7 @@ impl Node {
         Some(Node::Packed { count: moved, pack: Arc::new(tail) })
     }
 
-    /// Adds the elements of `other`, which it [takes](Node::takes_all_of), behind its own.
+    /// Appends the elements of `other`, which must [fit](Node::takes_all_of).
     pub fn append(&mut self, mut other: Node) {
         other.unpack();
         if let (Node::Packed { count, pack }, Node::Packed { count: more, pack: other }) = (self, other) {
@@ -219,7 +218,7 @@ impl Node {
 }
 
 impl NodeRef<'_> {
-    /// Its bytes: those of the listpack, or of the element.
+    /// Returns the uncompressed size of the listpack or element in bytes.
     pub fn size(self) -> usize {
         match self {
             NodeRef::Packed(pack) => pack.as_bytes().len(),
@@ -228,7 +227,7 @@ impl NodeRef<'_> {
         }
     }
 
-    /// Shows `read` the element with this index.
+    /// Passes the element at index `at` to `read`.
     pub fn get<R>(self, at: usize, read: impl FnOnce(Entry<'_>) -> R) -> Option<R> {
         match self {
             NodeRef::Packed(pack) => pack.seek(at as i64).map(|place| read(pack.get(place))),
@@ -237,7 +236,7 @@ impl NodeRef<'_> {
         }
     }
 
-    /// Shows `visit` its elements from that end on, without the first `skip`, until it breaks.
+    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
     pub fn each(self, from: End, skip: usize, visit: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>) -> ControlFlow<()> {
         match self {
             NodeRef::Packed(pack) if from == End::Head => pack.iter().skip(skip).try_for_each(visit),

@@ -1,22 +1,21 @@
 //! The nodes of a list, in order.
 //!
-//! A few are in a slice, which takes no more memory than they do. Many are in a persistent vector: a copy of the list, as a
-//! snapshot makes one, costs the same whatever their number, and who changes the list then copies the few places on the way
-//! to the node that changes.
+//! Short lists use a boxed slice, which has no overhead. Long lists use a persistent vector: cloning it for a snapshot is O(1),
+//! and a later write copies only the path to the modified node.
 
 use super::node::Node;
 use crate::base::shared_vec::SharedVec;
 use std::ops::Range;
 
-/// The most nodes that are in a slice: what copying them costs is no matter beside what is in them.
+/// Maximum number of nodes in a slice. Cloning this many is cheap relative to their contents.
 const FEW: usize = if cfg!(test) { 6 } else { 32 };
 
-/// See the module's description.
+/// A sequence of nodes that is cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Nodes {
     /// At most [`FEW`].
     Few(Box<[Node]>),
-    /// Any number above a half of that.
+    /// More than `FEW / 2`.
     Many(Box<SharedVec<Node>>),
 }
 
@@ -27,7 +26,7 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// Returns how many there are.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         match self {
             Nodes::Few(nodes) => nodes.len(),
@@ -35,7 +34,7 @@ impl Nodes {
         }
     }
 
-    /// Returns whether there are none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -48,7 +47,7 @@ impl Nodes {
         }
     }
 
-    /// The same, to be changed.
+    /// Returns a mutable reference to the node at `at`.
     pub fn get_mut(&mut self, at: usize) -> Option<&mut Node> {
         match self {
             Nodes::Few(nodes) => nodes.get_mut(at),
@@ -56,12 +55,12 @@ impl Nodes {
         }
     }
 
-    /// All of them.
+    /// Iterates over all nodes.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Node> {
         self.range(0..self.len())
     }
 
-    /// Those from `range.start` to `range.end`, which there are.
+    /// Iterates over the nodes in `range`, which must be in bounds.
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &Node> {
         let (few, many) = match self {
             Nodes::Few(nodes) => (&nodes[range], None),
@@ -70,7 +69,7 @@ impl Nodes {
         few.iter().chain(many.into_iter().flatten())
     }
 
-    /// Puts a node before the one at `at`, or behind the last.
+    /// Inserts a node at index `at`, which may equal the length.
     pub fn insert(&mut self, at: usize, node: Node) {
         if let Nodes::Few(nodes) = self
             && nodes.len() == FEW
@@ -86,7 +85,7 @@ impl Nodes {
         }
     }
 
-    /// Takes the node at `at` out; there is one.
+    /// Removes the node at `at`, which must exist.
     pub fn remove(&mut self, at: usize) -> Node {
         let node = match self {
             Nodes::Few(few) => change(few, |nodes| nodes.remove(at)),
@@ -96,7 +95,7 @@ impl Nodes {
         node
     }
 
-    /// Takes the last node out.
+    /// Removes the last node.
     pub fn pop(&mut self) -> Option<Node> {
         match self {
             Nodes::Few(few) => change(few, Vec::pop),
@@ -104,7 +103,7 @@ impl Nodes {
         }
     }
 
-    /// Takes the only node out, if there is no other.
+    /// Removes and returns the node if there is exactly one.
     pub fn pop_only(&mut self) -> Option<Node> {
         if self.len() == 1 { self.pop() } else { None }
     }
@@ -118,7 +117,7 @@ impl Nodes {
         self.settle();
     }
 
-    /// Takes out all but those that `stays` is true of.
+    /// Keeps only the nodes for which `stays` returns true.
     pub fn retain(&mut self, mut stays: impl FnMut(&Node) -> bool) {
         match self {
             Nodes::Few(few) => change(few, |nodes| nodes.retain(stays)),
@@ -136,7 +135,7 @@ impl Nodes {
     }
 }
 
-/// Changes a slice's length.
+/// Edits a boxed slice as a `Vec`, so that its length can change.
 fn change<R>(few: &mut Box<[Node]>, change: impl FnOnce(&mut Vec<Node>) -> R) -> R {
     let mut nodes = std::mem::take(few).into_vec();
     let result = change(&mut nodes);

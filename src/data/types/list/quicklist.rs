@@ -3,8 +3,8 @@
 //! Invariants: no node is empty; `len` and `content` are the sums over all nodes; the first and the last node are not
 //! compressed.
 //!
-//! With `list-compress-depth`, a node is compressed when others push it deeper than that, or when it comes into being
-//! there. A compressed one that is changed is compressed again, unless it has come to an end by then.
+//! A node is compressed when it is created or pushed deeper than `list-compress-depth`. A compressed node is recompressed after a
+//! modification, unless it has become the head or tail.
 
 use super::node::Node;
 use super::nodes::Nodes;
@@ -13,14 +13,14 @@ use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::Entry;
 use std::ops::ControlFlow;
 
-/// See the module's description.
+/// A sequence of nodes with a cached element count and size.
 #[derive(Clone, Debug, Default)]
 pub struct Quicklist {
-    /// In order.
+    /// The nodes, from head to tail.
     pub nodes: Nodes,
     /// How many elements there are.
     pub len: usize,
-    /// Bytes the nodes have on the heap.
+    /// Heap usage of the nodes in bytes.
     content: usize,
 }
 
@@ -32,12 +32,12 @@ impl Quicklist {
         list
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.nodes.len() * size_of::<Node>() + self.content
     }
 
-    /// Returns which node has the element with index `index`, and its index there.
+    /// Maps a list index to a node index and an offset within that node.
     pub fn locate(&self, index: usize) -> Option<(usize, usize)> {
         if index >= self.len {
             return None;
@@ -63,7 +63,7 @@ impl Quicklist {
         None
     }
 
-    /// Shows `visit` the elements from that end on, without the first `skip`, until it breaks.
+    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
     pub fn each(&self, from: End, skip: usize, mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>) {
         let first = match from {
             End::Head => Some(skip),
@@ -72,14 +72,14 @@ impl Quicklist {
         let Some((at, inside)) = first.and_then(|first| self.locate(first)) else { return };
         let mut skip = if from == End::Head { inside } else { self.nodes[at].count() - 1 - inside };
         let mut show = |node: &Node| node.view().each(from, std::mem::take(&mut skip), &mut visit);
-        // It either has seen all or enough.
+        // An early break needs no handling.
         _ = match from {
             End::Head => self.nodes.range(at..self.nodes.len()).try_for_each(&mut show),
             End::Tail => self.nodes.range(0..at + 1).rev().try_for_each(&mut show),
         };
     }
 
-    /// Adds an element at that end.
+    /// Adds an element at `end`.
     pub fn push(&mut self, end: End, text: &[u8], limits: &Limits) {
         let at = if end == End::Head { 0 } else { self.nodes.len().saturating_sub(1) };
         match self.nodes.get(at).filter(|node| node.takes(text.len(), limits)).map(Node::count) {
@@ -88,7 +88,7 @@ impl Quicklist {
         }
     }
 
-    /// Adds a node at that end.
+    /// Adds a node at `end`.
     pub fn put_at(&mut self, end: End, node: Node, limits: &Limits) {
         let last = self.nodes.len();
         let (at, deeper) = match end {
@@ -99,7 +99,7 @@ impl Quicklist {
         self.compress(deeper, limits);
     }
 
-    /// Takes the element at that end out, after `read` has seen it.
+    /// Passes the element at `end` to `read`, then removes it.
     pub fn pop<R>(&mut self, end: End, read: impl FnOnce(Entry<'_>) -> R) -> Option<R> {
         let at = if end == End::Head { 0 } else { self.nodes.len().checked_sub(1)? };
         let node = self.nodes.get(at)?;
@@ -115,7 +115,7 @@ impl Quicklist {
         Some(result)
     }
 
-    /// Puts `text` before the element `inside` of node `at`, or behind its last.
+    /// Inserts `text` at offset `inside` of node `at`. The offset may equal the node's count.
     pub fn insert(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
         let count = self.nodes[at].count();
         let takes = |node: Option<&Node>| node.is_some_and(|node| node.takes(text.len(), limits));
@@ -131,7 +131,7 @@ impl Quicklist {
         self.settle(at, limits);
     }
 
-    /// The same, in a node of its own.
+    /// Inserts `text` as a new node, splitting node `at` if necessary.
     fn insert_node(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
         let is_within = 0 < inside && inside < self.nodes[at].count();
         let tail = if is_within { self.change(at, |node| node.split_off(inside)) } else { None };
@@ -143,7 +143,7 @@ impl Quicklist {
         self.merge_around(at, limits);
     }
 
-    /// Makes the element `inside` of node `at` be `text`.
+    /// Replaces the element at offset `inside` of node `at`.
     pub fn set(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
         if self.change(at, |node| node.replace(inside, text, limits)) {
             return;
@@ -157,7 +157,7 @@ impl Quicklist {
         self.insert(at, inside, text, limits);
     }
 
-    /// Deletes `count` elements from index `start` on; there are that many. Whole nodes are handed to `dead`.
+    /// Deletes `count` elements starting at `start`, which must all exist. Nodes that are removed whole are passed to `dead`.
     pub fn delete(&mut self, start: usize, mut count: usize, dead: &mut impl FnMut(Node)) {
         let Some((mut at, mut inside)) = self.locate(start) else { return };
         if inside > 0 {
@@ -182,7 +182,7 @@ impl Quicklist {
         self.unpack_ends();
     }
 
-    /// Deletes at most `limit` elements that are `text`, from that end on; returns how many.
+    /// Deletes up to `limit` elements equal to `text`, starting at `from`. Returns the number deleted.
     pub fn delete_equal(&mut self, from: End, text: &[u8], limit: usize) -> usize {
         let (mut deleted, mut has_empty, nodes) = (0, false, self.nodes.len());
         for step in 0..nodes {
@@ -201,7 +201,7 @@ impl Quicklist {
         deleted
     }
 
-    /// Takes the nodes out that have no elements, in one pass: each by itself would cost as much as a thousand that stay.
+    /// Removes all empty nodes in one pass. Removing one individually would cost as much as retaining a thousand.
     fn drop_empty(&mut self) {
         let content = &mut self.content;
         self.nodes.retain(|node| {
@@ -212,13 +212,13 @@ impl Quicklist {
         self.unpack_ends();
     }
 
-    /// Frees nodes, about `budget` elements of them; whether any are left.
+    /// Frees whole nodes totalling about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         let mut freed = 0;
         while freed < budget
             && let Some(node) = self.nodes.pop()
         {
-            // A node costs something whatever is in it.
+            // Freeing a node has a minimum cost, however few elements it has.
             freed += node.count().max(8);
             self.len -= node.count();
             self.content -= node.heap_bytes();
@@ -239,7 +239,7 @@ impl Quicklist {
         self.content -= node.heap_bytes();
     }
 
-    /// Changes a node, if there is one at `at`. A compressed one is unpacked meanwhile.
+    /// Modifies node `at` if it exists, decompressing it temporarily if necessary.
     fn change<R: Default>(&mut self, at: usize, change: impl FnOnce(&mut Node) -> R) -> R {
         self.update(at, |node| {
             let was_compressed = node.unpack();
@@ -251,7 +251,7 @@ impl Quicklist {
         })
     }
 
-    /// Changes a node, if there is one at `at`, and keeps count.
+    /// Modifies node `at` if it exists, and updates `len` and `content`.
     fn update<R: Default>(&mut self, at: usize, update: impl FnOnce(&mut Node) -> R) -> R {
         let Some(node) = self.nodes.get_mut(at) else { return R::default() };
         self.len -= node.count();
@@ -262,7 +262,7 @@ impl Quicklist {
         result
     }
 
-    /// Compresses node `at` if it is deeper than the limits say.
+    /// Compresses node `at` if it is beyond the compression depth.
     fn compress(&mut self, at: usize, limits: &Limits) {
         let inside = limits.depth..self.nodes.len().saturating_sub(limits.depth);
         if limits.depth > 0 && inside.contains(&at) && matches!(self.nodes[at], Node::Packed { .. }) {
@@ -270,7 +270,7 @@ impl Quicklist {
         }
     }
 
-    /// Compresses what an insertion about node `at` has made or has pushed deep enough.
+    /// Compresses the nodes that an insertion near node `at` created or pushed beyond the compression depth.
     fn settle(&mut self, at: usize, limits: &Limits) {
         if limits.depth > 0 {
             let last = self.nodes.len().saturating_sub(1);
@@ -288,7 +288,7 @@ impl Quicklist {
         }
     }
 
-    /// Joins node `at` with those beside it, where the limits allow.
+    /// Merges node `at` with its neighbours if the limits allow.
     fn merge_around(&mut self, at: usize, limits: &Limits) {
         self.merge(at, limits);
         if at > 0 {

@@ -1,4 +1,4 @@
-//! Lists against a plain deque of strings: whatever is done to both, they hold the same.
+//! List tests, with a `VecDeque` of strings as the reference model.
 
 use super::*;
 use proptest::prelude::*;
@@ -35,7 +35,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Elements to begin with, and their ends: mostly none, or so many that a vector of their nodes is a tree.
+/// Generates the initial pushes: usually none, sometimes enough to make the node vector a tree.
 fn beginning() -> impl Strategy<Value = Vec<(bool, Vec<u8>)>> {
     prop_oneof![9 => Just(Vec::new()), 1 => prop::collection::vec((any::<bool>(), text()), 200..500)]
 }
@@ -48,7 +48,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 300 }, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_list_is_a_deque_of_strings(first in beginning(), steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
+    fn matches_vec_deque(first in beginning(), steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
         let limits = Limits { fill, large, depth };
         let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
         for (head, text) in first {
@@ -120,7 +120,7 @@ proptest! {
 }
 
 #[test]
-fn a_long_queue_of_large_jobs_loses_only_those_that_are_deleted() {
+fn delete_equal_keeps_other_nodes() {
     let limits = Limits { fill: -2, large: LARGE, depth: 0 };
     let mut jobs: Vec<Vec<u8>> = (0..300).map(|number| format!("{number:9000}").into_bytes()).collect();
     let mut list = List::default();
@@ -132,7 +132,7 @@ fn a_long_queue_of_large_jobs_loses_only_those_that_are_deleted() {
 }
 
 #[test]
-fn a_list_comes_back_from_its_nodes() {
+fn nodes_round_trip() {
     let limits = Limits { fill: 3, large: 900, depth: 1 };
     let mut list = List::default();
     for number in 0..20 {
@@ -183,7 +183,7 @@ fn nodes_deeper_than_the_limit_are_compressed() {
     let compressed = |list: &List| list.nodes().filter(|node| matches!(node, NodeRef::Compressed(_))).count();
     assert_eq!((compressed(&plain), compressed(&list)), (0, plain.node_count() - 4));
     assert!(list == plain && list.heap_bytes() < plain.heap_bytes() / 2);
-    // An end never is.
+    // The head node is never compressed.
     while list.pop(End::Head, |_| ()).is_some() {
         let first = list.node(0).is_none_or(|node| !matches!(node, NodeRef::Compressed(_)));
         assert!(first);

@@ -1,8 +1,8 @@
-//! The bytes of one entry of a listpack: how it is written, and how long it is. The format is in the header of the parent module.
+//! Encoding and sizing of listpack entries. The parent module documents the format.
 
 use crate::base::number::parse_i64;
 
-/// By an entry's first byte, its size with the length behind it; 0 where more bytes tell that.
+/// Entry size including the back length, indexed by the first byte. Zero if the size depends on further bytes.
 const SIZES: [u8; 256] = {
     let (mut sizes, mut first) = ([0; 256], 0);
     while first < sizes.len() {
@@ -14,16 +14,16 @@ const SIZES: [u8; 256] = {
     sizes
 };
 
-/// An entry as it is to be written.
+/// An encoded entry, ready to be written.
 pub struct Encoded<'t> {
-    /// Its first bytes, the first one lowest.
+    /// The header bytes, in little-endian order.
     head: u128,
     head_len: usize,
     body: &'t [u8],
 }
 
 impl<'t> Encoded<'t> {
-    /// Returns the entry for a text.
+    /// Encodes a string, as an integer if possible.
     #[inline]
     pub fn text(text: &'t [u8]) -> Encoded<'t> {
         if let Some(value) = parse_i64(text) {
@@ -37,7 +37,7 @@ impl<'t> Encoded<'t> {
         Encoded { head, head_len, body: text }
     }
 
-    /// Returns the entry for an integer.
+    /// Encodes an integer.
     #[inline]
     pub fn int(value: i64) -> Encoded<'t> {
         let bits = u128::from(value as u64);
@@ -52,19 +52,19 @@ impl<'t> Encoded<'t> {
         Encoded { head, head_len, body: &[] }
     }
 
-    /// Returns how many bytes it takes, with its length behind it.
+    /// Returns the size in bytes, including the back length.
     #[inline]
     pub fn size(&self) -> usize {
         let length = self.head_len + self.body.len();
         length + back_length_len(length)
     }
 
-    /// Fills `out`, which has its size.
+    /// Writes the entry to `out`, which must have exactly its size.
     #[inline]
     pub fn write(&self, out: &mut [u8]) {
         let (head, out) = out.split_at_mut(self.head_len);
         let (body, back) = out.split_at_mut(self.body.len());
-        // Most parts are one byte or none, which is not worth a call of memcpy.
+        // Most parts have at most one byte, so avoid calling `memcpy`.
         match head {
             [only] => *only = self.head as u8,
             _ => head.copy_from_slice(&self.head.to_le_bytes()[..self.head_len]),
@@ -79,7 +79,7 @@ impl<'t> Encoded<'t> {
     }
 }
 
-/// Returns the size of the valid entry that `bytes` start with, the length behind it included.
+/// Returns the size of the valid entry at the start of `bytes`, including the back length.
 #[inline(always)]
 pub fn entry_size(bytes: &[u8]) -> usize {
     match SIZES[usize::from(bytes[0])] {
@@ -91,7 +91,7 @@ pub fn entry_size(bytes: &[u8]) -> usize {
     }
 }
 
-/// Length of the valid entry that `bytes` start with, without the length behind it.
+/// Returns the length of the valid entry at the start of `bytes`, excluding the back length.
 #[inline]
 pub const fn entry_length(bytes: &[u8]) -> usize {
     match bytes[0] {
@@ -107,7 +107,7 @@ pub const fn entry_length(bytes: &[u8]) -> usize {
     }
 }
 
-/// The same for bytes that may be anything.
+/// Like `entry_length`, for untrusted bytes.
 pub fn checked_length(bytes: &[u8]) -> Option<usize> {
     let needed = match bytes.first()? {
         0xE0..0xF0 => 2,
@@ -118,7 +118,7 @@ pub fn checked_length(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= needed).then(|| entry_length(bytes)).filter(|&length| length < bytes.len())
 }
 
-/// An entry's length as it is written behind it, the most significant part first.
+/// Encodes the back length that follows an entry, most significant bits first.
 pub fn back_length(length: usize) -> ([u8; 5], usize) {
     let size = back_length_len(length);
     let mut bytes = [0; 5];
@@ -129,7 +129,7 @@ pub fn back_length(length: usize) -> ([u8; 5], usize) {
     (bytes, size)
 }
 
-/// Returns how many bytes that takes. The borders are Redis's, one less than they could be.
+/// Returns the size of an encoded back length. The thresholds match Redis's, which are one lower than necessary.
 #[inline]
 pub const fn back_length_len(length: usize) -> usize {
     match length {

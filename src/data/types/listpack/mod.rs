@@ -1,9 +1,9 @@
-//! The listpack: short strings and integers one after the other in one piece of memory, in Redis 7.0's own format, so
-//! that it is dumped and loaded as it is.
+//! The listpack: a sequence of short strings and integers in a single allocation. It uses Redis 7.0's format, so it is saved and
+//! loaded without conversion.
 //!
 //! ```text
-//! bytes in all: u32 | entries: u16, 65535 = not known | entry ... | 0xFF
-//! entry: encoding, value | length of those, 7 bits a byte, to be read backwards
+//! total bytes: u32 | entry count: u16, 65535 = unknown | entry ... | 0xFF
+//! entry: encoding, value | back length: the size of both, 7 bits per byte, read backwards
 //!
 //! 0xxxxxxx               integer 0..=127          11110000 u32      string up to 4 GiB
 //! 10llllll               string up to 63 bytes    11110001 i16      11110010 i24
@@ -11,8 +11,8 @@
 //! 1110llll llllllll      string up to 4095 bytes  11111111          the end
 //! ```
 //!
-//! What reads like an integer is one: it takes less room and is written back as the same text. Invariant: the bytes are
-//! valid, whoever made them; [`from_bytes`](Listpack::from_bytes) checks all of it. All integers are little-endian.
+//! A string in canonical integer form is stored as an integer, which is smaller and yields the same text. Invariant: the bytes
+//! are always valid; [`from_bytes`](Listpack::from_bytes) fully validates external input. All integers are little-endian.
 
 mod encoding;
 
@@ -26,38 +26,38 @@ use encoding::{
 
 const HEADER: usize = 6;
 const END: u8 = 0xFF;
-/// One without entries.
+/// The encoding of an empty listpack.
 const EMPTY: [u8; HEADER + 1] = [HEADER as u8 + 1, 0, 0, 0, 0, 0, END];
 const COUNT_UNKNOWN: u16 = u16::MAX;
 /// The largest a listpack is allowed to grow. Source: Redis 7.0 `LISTPACK_MAX_SAFETY_SIZE`.
 const LARGEST: usize = 1 << 30;
 
-/// See the module's description. A new one has no memory until something is put in.
+/// A packed sequence of strings and integers. It does not allocate until the first insertion.
 #[derive(Clone, Default)]
 pub struct Listpack {
     bytes: Block,
 }
 
-/// Where an entry is. Valid until the next change of its listpack.
+/// The byte offset of an entry. Valid until the listpack is modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place(usize);
 
 /// An entry's value.
 #[derive(Clone, Copy, Debug)]
 pub enum Entry<'l> {
-    /// A string that reads like an integer.
+    /// A string stored as an integer.
     Int(i64),
     /// Any string.
     Bytes(&'l [u8]),
 }
 
-/// An entry as it lies there.
+/// An entry with its physical layout.
 pub struct RawEntry<'l> {
     /// Its value.
     pub value: Entry<'l>,
-    /// Its bytes.
+    /// Its byte range in the listpack.
     pub entry: std::ops::Range<usize>,
-    /// How many of them, at the end, are their length.
+    /// The size of the back length at the end of that range.
     pub back: usize,
 }
 
@@ -96,7 +96,7 @@ impl<'l> Entry<'l> {
         self.text(&mut itoa::Buffer::new()).to_vec()
     }
 
-    /// Bytes of the value's text.
+    /// Returns the length of the value as text.
     pub fn text_len(self) -> usize {
         self.text(&mut itoa::Buffer::new()).len()
     }
@@ -121,12 +121,12 @@ impl std::fmt::Debug for Listpack {
 }
 
 impl Listpack {
-    /// An empty one.
+    /// Creates an empty listpack.
     pub fn new() -> Listpack {
         Listpack::default()
     }
 
-    /// Takes bytes that came from elsewhere, if they are a listpack to the last bit.
+    /// Fully validates untrusted bytes as a listpack.
     pub fn from_bytes(bytes: Vec<u8>) -> Option<Listpack> {
         let end = bytes.len().checked_sub(1).filter(|&end| end >= HEADER && bytes[end] == END)?;
         let told = u32::from_le_bytes(bytes[..4].try_into().ok()?);
@@ -159,17 +159,17 @@ impl Listpack {
         if self.bytes.is_empty() { &EMPTY } else { &self.bytes[..self.end() + 1] }
     }
 
-    /// Returns its memory, spare room included, without reading any of it.
+    /// Returns the whole buffer, including spare capacity, without reading it.
     pub fn room(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
 
-    /// Gives it room for `bytes` in all, or for as few more as it has.
+    /// Sets the capacity to `bytes`, or to the current size if that is larger.
     pub fn set_room(&mut self, bytes: usize) {
         if !self.bytes.is_empty() {
             self.bytes.set_room(bytes.max(self.end() + 1));
@@ -185,12 +185,12 @@ impl Listpack {
         }
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.end() == HEADER
     }
 
-    /// Returns whether `bytes` more can be put in without its growing beyond all bounds.
+    /// Returns whether adding `bytes` keeps it within the maximum size.
     pub fn may_add(&self, bytes: usize) -> bool {
         self.end() + 1 + bytes <= LARGEST
     }
@@ -210,35 +210,34 @@ impl Listpack {
         self.splice(HEADER, 0, &Encoded::text(text), 1);
     }
 
-    /// Puts `text` before the entry at `place`; returns where it is.
+    /// Inserts `text` before the entry at `place`. Returns the new entry's position.
     pub fn insert_before(&mut self, place: Place, text: &[u8]) -> Place {
         self.splice(place.0, 0, &Encoded::text(text), 1);
         place
     }
 
-    /// Puts `text` behind the entry at `place`; returns where it is.
+    /// Inserts `text` after the entry at `place`. Returns the new entry's position.
     pub fn insert_after(&mut self, place: Place, text: &[u8]) -> Place {
         let after = self.after(place.0);
         self.insert_before(Place(after), text)
     }
 
-    /// Makes the entry at `place` be `text`. It stays at its place.
+    /// Replaces the entry at `place` with `text`. `place` remains valid.
     pub fn replace(&mut self, place: Place, text: &[u8]) {
         self.splice(place.0, self.after(place.0) - place.0, &Encoded::text(text), 0);
     }
 
-    /// Makes the entry at `place` be the text of `value`. It stays at its place.
+    /// Replaces the entry at `place` with an integer. `place` remains valid.
     pub fn replace_int(&mut self, place: Place, value: i64) {
         self.splice(place.0, self.after(place.0) - place.0, &Encoded::int(value), 0);
     }
 
-    /// Deletes the entry at `place`; returns where the next one is then.
+    /// Deletes the entry at `place`. Returns the new position of the next entry.
     pub fn delete(&mut self, place: Place) -> Option<Place> {
         self.delete_at(place, 1)
     }
 
-    /// Deletes the entry at `place` and those behind it, `count` together or as many as there are; returns where the
-    /// next one is then.
+    /// Deletes up to `count` entries starting at `place`. Returns the new position of the next entry.
     pub fn delete_at(&mut self, place: Place, count: usize) -> Option<Place> {
         let (mut at, mut deleted) = (place.0, 0);
         while deleted < count && at < self.end() {
@@ -249,7 +248,7 @@ impl Listpack {
         self.existing(place.0)
     }
 
-    /// Deletes `count` entries from `index` on, or as many as there are; negative indexes count from the end.
+    /// Deletes up to `count` entries starting at `index`. Negative indexes count from the end.
     pub fn delete_range(&mut self, index: i64, count: usize) {
         if let Some(place) = self.seek(index) {
             self.delete_at(place, count);
@@ -262,30 +261,30 @@ impl Listpack {
         self.make_room(self.end(), 0, entries.len(), other.len() as isize).copy_from_slice(entries);
     }
 
-    /// Returns where the first entry is.
+    /// Returns the position of the first entry.
     #[inline]
     pub fn first(&self) -> Option<Place> {
         self.existing(HEADER)
     }
 
-    /// Returns where the last entry is.
+    /// Returns the position of the last entry.
     pub fn last(&self) -> Option<Place> {
         self.prev(Place(self.end()))
     }
 
-    /// Returns where the entry behind `place` is.
+    /// Returns the position of the entry after `place`.
     #[inline]
     pub fn next(&self, place: Place) -> Option<Place> {
         self.existing(self.after(place.0))
     }
 
-    /// Returns where the entry before `place` is.
+    /// Returns the position of the entry before `place`.
     #[inline]
     pub fn prev(&self, place: Place) -> Option<Place> {
         (place.0 > HEADER).then(|| Place(self.before(place.0)))
     }
 
-    /// Returns where the entry with this index is; -1 is the last one.
+    /// Returns the position of the entry at `index`. Negative indexes count from the end.
     pub fn seek(&self, index: i64) -> Option<Place> {
         let length = self.len() as i64;
         let index = if index < 0 { index + length } else { index };
@@ -309,7 +308,7 @@ impl Listpack {
         self.decode(place.0).0
     }
 
-    /// Looks for `text` from `place` on; passes `skip` entries after each it looks at.
+    /// Searches for `text` starting at `place`, skipping `skip` entries after each comparison.
     #[inline]
     pub fn find(&self, place: Place, text: &[u8], skip: usize) -> Option<Place> {
         let (entries, number) = (&self.as_bytes()[..self.end()], parse_i64(text));
@@ -335,12 +334,12 @@ impl Listpack {
         None
     }
 
-    /// Its entries in order; from the end too.
+    /// Returns a double-ended iterator over the entries.
     pub fn iter(&self) -> Iter<'_> {
         Iter { listpack: self, front: HEADER, back: self.end() }
     }
 
-    /// Its entries as they lie there.
+    /// Iterates over the entries with their physical layout.
     pub fn raw_entries(&self) -> impl Iterator<Item = RawEntry<'_>> {
         let mut at = HEADER;
         std::iter::from_fn(move || {
@@ -354,12 +353,12 @@ impl Listpack {
         })
     }
 
-    /// Returns a listpack of every other entry, from number `first` on.
+    /// Returns a listpack of every other entry, starting at index `first`.
     pub fn every_other(&self, first: usize) -> Listpack {
         Listpack::of_encoded(self.encoded().skip(first).step_by(2))
     }
 
-    /// Returns a listpack of its entries and those of `other` in turn.
+    /// Returns a listpack that alternates the entries of `self` and `other`.
     pub fn interleave(&self, other: &Listpack) -> Listpack {
         Listpack::of_encoded(self.encoded().zip(other.encoded()).flat_map(<[_; 2]>::from))
     }
@@ -386,7 +385,7 @@ impl Listpack {
         self.bytes.get(4..6).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
     }
 
-    /// Returns where the last byte is.
+    /// Returns the offset of the terminator.
     #[inline]
     fn end(&self) -> usize {
         self.bytes.first_chunk().map_or(HEADER, |told| u32::from_le_bytes(*told) as usize - 1)
@@ -414,7 +413,7 @@ impl Listpack {
         }
     }
 
-    /// Returns an entry, and its length without that behind it.
+    /// Decodes an entry. Also returns its length, excluding the back length.
     #[inline(always)]
     fn decode(&self, at: usize) -> (Entry<'_>, usize) {
         match self.bytes[at] {
@@ -427,7 +426,7 @@ impl Listpack {
         }
     }
 
-    /// Does the same for encodings of more than one byte.
+    /// The slow path of `decode`, for multi-byte encodings.
     fn decode_longer(&self, at: usize) -> (Entry<'_>, usize) {
         let bytes = &self.bytes[at..];
         let (first, length) = (bytes[0], entry_length(bytes));
@@ -443,12 +442,13 @@ impl Listpack {
         (entry, length)
     }
 
-    /// Puts `added` in place of the `removed` bytes at `at`, which makes `count` entries more.
+    /// Replaces `removed` bytes at `at` with `added`, and adjusts the entry count by `count`.
     fn splice(&mut self, at: usize, removed: usize, added: &Encoded<'_>, count: isize) {
         added.write(self.make_room(at, removed, added.size(), count));
     }
 
-    /// Returns `size` bytes in place of the `removed` ones at `at`, and corrects the header: the one place where bytes move.
+    /// Replaces `removed` bytes at `at` with a gap of `size` bytes, updates the header and returns the gap. All edits go through
+    /// here.
     #[inline(always)]
     fn make_room(&mut self, at: usize, removed: usize, size: usize, count: isize) -> &mut [u8] {
         let old = self.end() + 1;

@@ -1,4 +1,4 @@
-//! Tests of the listpack: against a list of texts, against bytes Redis wrote, and against bytes nobody wrote.
+//! Listpack tests: comparison with a reference model and with Redis's output, and malformed input.
 
 use super::*;
 use proptest::prelude::*;
@@ -14,8 +14,8 @@ fn texts(listpack: &Listpack) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_bytes_are_those_redis_writes() {
-    // What DUMP of a hash `a 1 bb -5 c 5000` holds in Redis 7.0.15, without RDB's wrapping.
+fn encoding_matches_redis() {
+    // The DUMP payload of the hash `a 1 bb -5 c 5000` in Redis 7.0.15, without the RDB framing.
     let bytes = of(&[b"a", b"1", b"bb", b"-5", b"c", b"5000"]).as_bytes().to_vec();
     assert_eq!(bytes, b"\x1a\0\0\0\x06\0\x81a\x02\x01\x01\x82bb\x03\xdf\xfb\x02\x81c\x02\xf1\x88\x13\x03\xff");
 }
@@ -46,8 +46,8 @@ fn each_integer_takes_the_smallest_encoding_that_holds_it() {
 }
 
 #[test]
-fn strings_of_all_lengths_come_back() {
-    // Around the borders of the encodings and of the length behind an entry.
+fn strings_round_trip() {
+    // Boundary cases of the string encodings and the back length.
     for length in [0, 1, 63, 64, 125, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_145, 2_097_146, 2_097_147] {
         let text = vec![b'x'; length];
         let listpack = of(&[b"before", &text, b"after"]);
@@ -58,7 +58,7 @@ fn strings_of_all_lengths_come_back() {
 }
 
 #[test]
-fn more_entries_than_the_header_can_tell_are_counted() {
+fn len_survives_header_count_overflow() {
     let mut listpack = Listpack::new();
     (0..65_536).for_each(|_| listpack.push_back(b"1"));
     assert_eq!(listpack.len(), 65_536);
@@ -68,7 +68,7 @@ fn more_entries_than_the_header_can_tell_are_counted() {
 }
 
 #[test]
-fn finding_passes_what_it_is_told_to_skip() {
+fn find_skips_entries() {
     let listpack = of(&[b"a", b"v", b"v", b"a", b"10", b"v"]);
     let first = listpack.first().unwrap();
     let index = |text: &[u8], skip| {
@@ -140,7 +140,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn it_is_a_list_of_texts(steps in proptest::collection::vec(step(), 0..60)) {
+    fn matches_vec(steps in proptest::collection::vec(step(), 0..60)) {
         let (mut listpack, mut model) = (Listpack::new(), Vec::<Vec<u8>>::new());
         for step in steps {
             let index = |number: usize| number % model.len().max(1);
@@ -215,7 +215,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read(body in proptest::collection::vec(any::<u8>(), 0..40)) {
+    fn arbitrary_input_is_rejected_or_readable(body in proptest::collection::vec(any::<u8>(), 0..40)) {
         let mut bytes = ((body.len() + 7) as u32).to_le_bytes().to_vec();
         bytes.extend([0xFF, 0xFF]);
         bytes.extend(body);

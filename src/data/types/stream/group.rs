@@ -1,22 +1,22 @@
-//! Consumer groups: who has been given what, and has not said that it is done.
+//! Consumer groups and their pending entries lists (PELs).
 
 use super::Id;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// An entry that a consumer was given.
+/// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// The consumer that has it.
+    /// The consumer that owns it.
     pub consumer: ConsumerNumber,
-    /// When it was given last, Unix ms.
+    /// The last delivery time, in Unix ms.
     pub delivered: u64,
-    /// How often.
+    /// The delivery count.
     pub count: u64,
 }
 
 impl Pending {
-    /// Returns the count behind this one. The highest, which XNACK FATAL sets, stays.
+    /// Increments a delivery count. It saturates at the maximum, which XNACK FATAL sets.
     pub fn once_more(count: u64) -> u64 {
         count.saturating_add(1).min(i64::MAX as u64)
     }
@@ -31,18 +31,18 @@ pub struct ConsumerNumber(pub u32);
 pub struct Consumer {
     /// Its name.
     pub name: Vec<u8>,
-    /// When it last asked for something, Unix ms.
+    /// The time of its last attempted interaction, in Unix ms.
     pub seen: u64,
     /// When it last received a new or claimed pending entry, Unix ms.
     pub active: Option<u64>,
-    /// The entries it has.
+    /// The IDs of its pending entries.
     pub pending: BTreeSet<Id>,
 }
 
 /// A group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// The last entry it gave to anybody.
+    /// The last delivered ID.
     pub last_id: Id,
     /// How many entries of the stream's history it has read, if that is known.
     pub entries_read: Option<u64>,
@@ -54,17 +54,17 @@ pub struct Group {
     next: u32,
 }
 
-/// Bytes of an entry in the two lists of pending ones, about.
+/// Approximate bytes per pending entry, in the group's and the consumer's PEL combined.
 const PENDING_BYTES: usize = 120;
-/// Bytes of an entry in the index by delivery time, about.
+/// Approximate bytes per entry in the delivery time index.
 const INDEX_BYTES: usize = 40;
 /// Bytes of a consumer without its name.
 const CONSUMER_BYTES: usize = 256;
-/// Bytes of the first nodes of the maps of a group with consumers.
+/// Bytes of the maps' root nodes, counted once the group has consumers.
 const MAP_BYTES: usize = 1400;
 
 impl Group {
-    /// A group that has given nothing to anybody.
+    /// Creates a group with no consumers or pending entries.
     pub fn new(last_id: Id, entries_read: Option<u64>) -> Group {
         Group {
             last_id,
@@ -77,7 +77,7 @@ impl Group {
         }
     }
 
-    /// Bytes it has on the heap, about.
+    /// Returns the approximate heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         let entry = PENDING_BYTES + if self.by_delivery.is_some() { INDEX_BYTES } else { 0 };
         let maps = if self.consumers.is_empty() { 0 } else { MAP_BYTES };
@@ -95,12 +95,12 @@ impl Group {
         self.by_delivery.get_or_insert_with(build).iter().copied()
     }
 
-    /// The consumers by name, in its order.
+    /// Iterates over the consumers in name order.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &Consumer> {
         self.by_name.values().map(|number| &self.consumers[number])
     }
 
-    /// The consumer behind the one with this name, or the first.
+    /// Returns the consumer after `name`, or the first one for `None`.
     pub fn consumer_after(&self, name: Option<&[u8]>) -> Option<&Consumer> {
         let after = name.map_or(Bound::Unbounded, Bound::Excluded);
         let mut next = self.by_name.range::<[u8], _>((after, Bound::Unbounded));
@@ -112,12 +112,12 @@ impl Group {
         self.by_name.get(name).copied()
     }
 
-    /// A consumer that is there.
+    /// Returns a consumer, which must exist.
     pub fn consumer(&self, number: ConsumerNumber) -> &Consumer {
         &self.consumers[&number]
     }
 
-    /// The consumer with this name, made if there is none; whether it was, too. It was seen `now`.
+    /// Finds or creates a consumer, and sets its seen time to `now`. Also returns whether it was created.
     pub fn consumer_named(&mut self, name: &[u8], now: u64) -> (ConsumerNumber, bool) {
         if let Some(number) = self.find(name) {
             if let Some(consumer) = self.consumers.get_mut(&number) {
@@ -140,12 +140,12 @@ impl Group {
         }
     }
 
-    /// The consumer that has what others have given back. It has no name, and is one like any other to Redis 7.0.
+    /// Returns the placeholder consumer that owns released entries. Its name is empty, and Redis 7.0 sees an ordinary consumer.
     pub fn nobody(&mut self) -> ConsumerNumber {
         self.find(b"").unwrap_or_else(|| self.consumer_named(b"", 0).0)
     }
 
-    /// Takes a consumer away with all that it has; how many entries that were.
+    /// Removes a consumer and its pending entries. Returns the number of those entries.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let consumer = self.consumers.remove(&self.by_name.remove(name)?)?;
         for id in &consumer.pending {
@@ -154,7 +154,7 @@ impl Group {
         Some(consumer.pending.len())
     }
 
-    /// Gives an entry to a consumer, whoever had it before.
+    /// Assigns a pending entry to a consumer, replacing any previous owner.
     pub fn give(&mut self, id: Id, pending: Pending) {
         if let Some(old) = self.pending.insert(id, pending) {
             self.unindex(id, old);
@@ -167,7 +167,7 @@ impl Group {
         }
     }
 
-    /// Somebody is done with an entry; false: it is not pending.
+    /// Acknowledges an entry. Returns false if it was not pending.
     pub fn acknowledge(&mut self, id: Id) -> bool {
         self.pending.remove(&id).inspect(|old| self.unindex(id, *old)).is_some()
     }
@@ -181,7 +181,7 @@ impl Group {
         }
     }
 
-    /// Frees up to `budget` pending entries; whether any are left.
+    /// Frees up to `budget` pending entries. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let Some(id) = self.pending.keys().next_back().copied() else { break };

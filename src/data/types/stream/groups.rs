@@ -1,4 +1,4 @@
-//! A stream's consumer groups by name. Every write asks for their total size, so it is kept up to date.
+//! A stream's consumer groups by name. Every write needs their total size, so it is maintained incrementally.
 
 use super::Group;
 use crate::base::heap::{Defrag, Relocator, rounded};
@@ -14,7 +14,7 @@ const MAP_BYTES: usize = rounded(10 * size_of::<(Vec<u8>, Group)>());
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
     by_name: BTreeMap<Vec<u8>, Group>,
-    /// The group that was last open for changes. It need not exist.
+    /// The name of the group that was last borrowed mutably. It need not exist.
     edited: Vec<u8>,
     /// The size of all other groups.
     other_bytes: usize,
@@ -27,7 +27,7 @@ impl Groups {
         if self.by_name.is_empty() { 0 } else { MAP_BYTES + self.other_bytes + self.bytes_of(&self.edited) }
     }
 
-    /// Returns a group for changing.
+    /// Returns a mutable reference to a group.
     pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         if name != self.edited {
             self.by_name.get(name)?;

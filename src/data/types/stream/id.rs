@@ -1,21 +1,21 @@
-//! The id of an entry: milliseconds and a number among those of the same millisecond.
+//! Stream entry IDs: a millisecond timestamp and a sequence number.
 
 use arrayvec::ArrayString;
 use std::fmt;
 
-/// An id. Ordered by time, then number.
+/// An entry ID, ordered by timestamp and then by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
     /// Milliseconds.
     pub ms: u64,
-    /// The number among ids of the same millisecond.
+    /// The sequence number within the millisecond.
     pub seq: u64,
 }
 
 impl Id {
-    /// The least id. No entry has it.
+    /// The smallest ID. No entry has it.
     pub const ZERO: Id = Id { ms: 0, seq: 0 };
-    /// The greatest.
+    /// The largest ID.
     pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
 
     /// The id after it.
@@ -36,7 +36,7 @@ impl Id {
         }
     }
 
-    /// Returns it as clients write it.
+    /// Formats the ID as `ms-seq`.
     pub fn text(self) -> ArrayString<41> {
         let (mut text, mut digits) = (ArrayString::new(), itoa::Buffer::new());
         text.push_str(digits.format(self.ms));
@@ -45,7 +45,7 @@ impl Id {
         text
     }
 
-    /// As it lies in a dump: both numbers, big-endian.
+    /// Returns the RDB encoding: both numbers, big-endian.
     pub fn to_bytes(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }

@@ -1,9 +1,8 @@
-//! The stream: entries by id in nodes (`node`), and its groups of consumers (`group`).
+//! The stream type: entries ordered by ID and packed into nodes (`node`), and consumer groups (`group`).
 //!
-//! The nodes are a persistent map: a copy of the stream, as a snapshot makes one, costs the same whatever their number, but
-//! for its groups. A node's key is the id that its first entry had when it was made; entries are only added at the end.
-//! A node without entries is gone. Invariants: `length` is the sum of the nodes' entries; `first_id` is the id of the
-//! first of them.
+//! Nodes are stored in a persistent map, so cloning a stream for a snapshot is O(1) apart from its groups. A node's key is the ID
+//! of its original first entry. Entries are only appended, and empty nodes are removed. Invariants: `length` is the number of
+//! live entries in all nodes, and `first_id` is the ID of the first one.
 
 mod group;
 mod groups;
@@ -27,21 +26,21 @@ use crate::base::shared_map::SharedMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-/// When a node is full.
+/// The size limits of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeLimits {
-    /// Bytes; 0: no limit.
+    /// Maximum bytes, or 0 for no limit.
     pub bytes: usize,
-    /// Entries; 0: no limit.
+    /// Maximum entries, or 0 for no limit.
     pub entries: usize,
 }
 
-/// What to keep of a stream.
+/// A trimming strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// At most so many entries.
+    /// MAXLEN: keeps at most this many entries.
     Length(u64),
-    /// Nothing before this id.
+    /// MINID: keeps the entries at or after this ID.
     From(Id),
 }
 
@@ -51,11 +50,11 @@ pub struct Stream {
     nodes: SharedMap<Id, Arc<Node>>,
     length: u64,
     first_id: Id,
-    /// The last id that was given to an entry.
+    /// The last ID assigned to an entry.
     pub last_id: Id,
     /// The greatest id of a deleted entry.
     pub max_deleted_id: Id,
-    /// Entries there ever were.
+    /// The number of entries ever added.
     pub entries_added: u64,
     /// The groups by name.
     pub groups: Groups,
@@ -65,12 +64,12 @@ pub struct Stream {
     node_bytes: usize,
 }
 
-/// Bytes of a node beside its listpack.
+/// Overhead of a node in bytes, excluding its listpack.
 const NODE_BYTES: usize = size_of::<(Id, Node)>() + 24;
 /// Bytes of the root of the map of nodes.
 const ROOT_BYTES: usize = 128;
 
-/// Bytes that a new node has room for at most.
+/// Maximum bytes preallocated for a new node.
 const MOST_ROOM: usize = 4096;
 
 impl Stream {
@@ -79,24 +78,24 @@ impl Stream {
         self.length
     }
 
-    /// Returns whether it has none. A stream can be empty.
+    /// Returns whether it has no entries. Unlike other collections, an empty stream can exist as a key.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// Bytes it has on the heap, about.
+    /// Returns the approximate heap usage in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         let idempotency = self.idempotency.as_deref().map_or(0, Idempotency::heap_bytes);
         idempotency + self.node_bytes + self.groups.heap_bytes() + if self.nodes.is_empty() { 0 } else { ROOT_BYTES }
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         "stream"
     }
 
-    /// Frees at most about `budget` nodes and pending entries; whether any are left.
+    /// Frees up to about `budget` nodes and pending entries. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let Some(&(key, _)) = self.nodes.last() else { break };
@@ -133,13 +132,14 @@ impl Stream {
         self.nodes.len()
     }
 
-    /// The node behind the one with this key, or the first, and its key.
+    /// Returns the node after `key`, or the first one for `None`, with its key.
     pub fn node_after(&self, key: Option<Id>) -> Option<(Id, &Node)> {
         let after = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.nodes.range((after, Bound::Unbounded)).next().map(|(key, node)| (*key, &**node))
     }
 
-    /// A stream out of a dump: its nodes, which are well-formed; `length` as told. None: that does not add up.
+    /// Builds a stream from validated RDB nodes. Returns `None` if a node is empty or out of order, or if `length` does not
+    /// match.
     pub fn from_nodes(nodes: Vec<(Id, Node)>, length: u64) -> Option<Stream> {
         let mut stream = Stream::default();
         for (key, node) in nodes {
@@ -155,7 +155,7 @@ impl Stream {
         (stream.length == length).then_some(stream)
     }
 
-    /// Adds an entry with an id greater than `last_id`; `pairs`: names and values in turn.
+    /// Appends an entry, whose ID must exceed `last_id`. `pairs` alternates field names and values.
     pub fn push(&mut self, id: Id, pairs: &[&[u8]], limits: NodeLimits) {
         let bytes: usize = pairs.iter().map(|text| text.len()).sum();
         let last = self.nodes.last().filter(|(_, node)| {
@@ -174,7 +174,7 @@ impl Stream {
             }
             None => {
                 let mut node = Node::new(pairs);
-                // It will be about as large as the last one: it need not grow step by step.
+                // Preallocate the size of the previous node, to avoid repeated reallocation.
                 node.set_room(self.close_last_node().min(MOST_ROOM));
                 node.push(id, id, pairs);
                 self.node_bytes += node.heap_bytes() + NODE_BYTES;
@@ -189,7 +189,7 @@ impl Stream {
         }
     }
 
-    /// Takes the spare room from the last node, which gets no more entries. Returns its size.
+    /// Shrinks the last node to fit, because it receives no more entries. Returns its size.
     fn close_last_node(&mut self) -> usize {
         let Some((_, node)) = self.nodes.floor_mut(&Id::MAX) else { return 0 };
         if let Some(node) = Arc::get_mut(node) {
@@ -200,12 +200,12 @@ impl Stream {
         node.listpack().as_bytes().len()
     }
 
-    /// Shows `visit` the entries from `start` to `end`, in order or backwards, until it breaks.
+    /// Calls `visit` on each entry in `start..=end`, forwards or backwards, until it breaks.
     pub fn each(&self, start: Id, end: Id, backwards: bool, mut visit: impl FnMut(View<'_>) -> ControlFlow<()>) {
         if start > end {
             return;
         }
-        // It either has seen all or enough.
+        // An early break needs no handling.
         _ = if backwards {
             let views = self.nodes.range(..=end).rev().flat_map(|(key, node)| node.entries_backwards(*key));
             views.skip_while(|view| view.id > end).take_while(|view| view.id >= start).try_for_each(&mut visit)
@@ -234,7 +234,7 @@ impl Stream {
         found
     }
 
-    /// Deletes an entry; false: there is none with this id.
+    /// Deletes an entry. Returns whether it existed.
     pub fn delete(&mut self, id: Id) -> bool {
         let Some((&key, node)) = self.nodes.floor_mut(&id) else { return false };
         let before = node.heap_bytes();
@@ -260,9 +260,8 @@ impl Stream {
         self.first_id = first.map_or(Id::ZERO, |view| view.id);
     }
 
-    /// Deletes from the front what is not to be kept; how many entries that were. `whole_nodes`: leaves what is in a
-    /// node with others. `limit`: deletes at most so many, 0: any number. Trimmed entries are no gaps: unlike deleted
-    /// ones they leave `max_deleted_id` as it is.
+    /// Trims the oldest entries and returns the number removed. With `whole_nodes`, only entire nodes are removed. A nonzero
+    /// `limit` caps the number of entries. Unlike deletion, trimming leaves no gaps and does not update `max_deleted_id`.
     pub fn trim(&mut self, keep: Keep, whole_nodes: bool, limit: u64) -> u64 {
         let mut deleted = 0;
         while let Some((key, first)) = self.nodes.first() {
@@ -302,13 +301,13 @@ impl Stream {
         deleted
     }
 
-    /// Returns whether an entry between `start` and the end was deleted, as far as is known.
+    /// Returns whether an entry at or after `start` is known to have been deleted.
     fn has_gaps_from(&self, start: Id) -> bool {
         let gone = self.max_deleted_id;
         self.length > 0 && gone != Id::ZERO && start <= gone
     }
 
-    /// The number of the entry `id` in the stream's whole history, if that can be told.
+    /// Returns the position of `id` among all entries ever added, if it can be determined.
     pub fn place_in_history(&self, id: Id) -> Option<u64> {
         if self.entries_added == 0 {
             return Some(0);
@@ -336,12 +335,13 @@ impl Stream {
         None
     }
 
-    /// Returns whether all that the group has read is gone, and perhaps more: what it counts says nothing of the rest.
+    /// Returns whether the stream starts after the group's last delivered ID. Unread entries may then have been removed, so the
+    /// group's read counter is unreliable.
     fn begins_behind(&self, group: &Group) -> bool {
         self.length > 0 && group.last_id < self.first_id
     }
 
-    /// Returns how many entries a group has yet to read, if that can be told.
+    /// Returns the number of entries that a group has yet to read, if it can be determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
         if self.length == 0 || self.begins_behind(group) && self.max_deleted_id < self.first_id {
             return Some(self.length as i64);
@@ -353,7 +353,7 @@ impl Stream {
         read.map(|read| self.entries_added.wrapping_sub(read) as i64)
     }
 
-    /// Returns what a group has read once it has read the entry `id`, which follows what it had read.
+    /// Returns the value of the group's read counter after it reads its next entry, `id`.
     pub fn entries_read(&self, group: &Group, id: Id) -> Option<u64> {
         match group.entries_read {
             Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => {

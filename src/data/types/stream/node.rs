@@ -1,10 +1,10 @@
-//! A node: some dozens of entries in one listpack, in the format in which Redis keeps and dumps them
-//! (`t_stream.c`):
+//! A stream node: a few dozen entries in one listpack, in Redis's in-memory and RDB format (`t_stream.c`). The head is what Redis
+//! calls the master entry.
 //!
 //! ```text
 //! head   count, deleted, number of fields, field names ..., 0
-//! entry  flags, ms and seq beyond the node's id, [number of fields, name, value ...] or the values alone if the names
-//!        are the head's (SAME), number of elements of this entry
+//! entry  flags, ms and seq as deltas from the node's ID, [number of fields, name, value ...] or only the values if the
+//!        names match the head's (SAME), number of listpack elements in this entry
 //! ```
 
 use super::Id;
@@ -35,7 +35,7 @@ pub struct View<'n> {
 }
 
 impl Node {
-    /// A node whose head has the names of these pairs; it has no entry yet.
+    /// Creates an empty node whose head has the field names of `pairs`.
     pub fn new(pairs: &[&[u8]]) -> Node {
         let mut pack = Listpack::new();
         pack.push_back_int(0);
@@ -46,33 +46,33 @@ impl Node {
         Node(pack)
     }
 
-    /// A node out of a dump; none: it is not well-formed. `key`: the node's id.
+    /// Validates a deserialized listpack as a node with the ID `key`. Returns `None` if it is malformed.
     pub fn from_listpack(pack: Listpack, key: Id) -> Option<Node> {
         let node = Node(pack);
         node.is_valid(key).then_some(node)
     }
 
-    /// It, as it is dumped.
+    /// Returns the underlying listpack, for serialization.
     pub fn listpack(&self) -> &Listpack {
         &self.0
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.0.heap_bytes()
     }
 
-    /// Gives it room for `bytes` in all, or for as few more as it has.
+    /// Sets the capacity to `bytes`, or to the current size if that is larger.
     pub fn set_room(&mut self, bytes: usize) {
         self.0.set_room(bytes);
     }
 
-    /// Entries that are not deleted.
+    /// Returns the number of live entries.
     pub fn live(&self) -> usize {
         self.number_at(0).max(0) as usize
     }
 
-    /// Entries, deleted ones among them.
+    /// Returns the number of entries, including deleted ones.
     pub fn all(&self) -> usize {
         self.live() + self.number_at(1).max(0) as usize
     }
@@ -88,7 +88,7 @@ impl Node {
         }
     }
 
-    /// Adds an entry. `key`: the node's id.
+    /// Appends an entry. `key` is the node's ID.
     pub fn push(&mut self, key: Id, id: Id, pairs: &[&[u8]]) {
         let same = self.has_names(pairs);
         let fields = pairs.len() as i64 / 2;
@@ -106,7 +106,7 @@ impl Node {
         self.set_number(0, self.live() as i64 + 1);
     }
 
-    /// Returns whether the pairs have the names of the head.
+    /// Returns whether the field names of `pairs` match the head's.
     fn has_names(&self, pairs: &[&[u8]]) -> bool {
         let fields = pairs.len() / 2;
         if self.number_at(2) != fields as i64 {
@@ -120,12 +120,12 @@ impl Node {
         })
     }
 
-    /// The entries that are not deleted, in order. `key`: the node's id.
+    /// Iterates over the live entries in order. `key` is the node's ID.
     pub fn entries(&self, key: Id) -> impl Iterator<Item = View<'_>> {
         self.walk(key).filter(|view| !view.deleted)
     }
 
-    /// Returns the same from the last to the first. Each entry ends with the number of its elements, and the head with 0.
+    /// Iterates over the live entries in reverse. Each entry ends with its element count, and the head ends with 0.
     pub fn entries_backwards(&self, key: Id) -> impl Iterator<Item = View<'_>> {
         let (pack, names) = (&self.0, self.number_at(2).max(0) as usize);
         let mut end = pack.last();
@@ -148,7 +148,7 @@ impl Node {
         Walk { node: self, key, names: names as usize, place: self.0.seek(4 + names) }
     }
 
-    /// Marks an entry as deleted; false: there is none with this id.
+    /// Marks an entry as deleted. Returns whether it existed.
     pub fn delete(&mut self, key: Id, id: Id) -> bool {
         let Some(view) = self.entries(key).find(|view| view.id == id) else { return false };
         let (flags, marks) = (view.flags, if view.same { SAME | DELETED } else { DELETED });
@@ -159,7 +159,7 @@ impl Node {
         true
     }
 
-    /// Returns whether everything in it adds up; for what comes from outside.
+    /// Checks the structure, ID order and counts of an untrusted node.
     fn is_valid(&self, key: Id) -> bool {
         let names = self.number_at(2);
         let (count, deleted) = (self.number_at(0), self.number_at(1));
@@ -194,7 +194,7 @@ struct Walk<'n> {
 impl<'n> Iterator for Walk<'n> {
     type Item = View<'n>;
 
-    /// The next entry; none also where it is not well-formed, with `place` left behind then.
+    /// Returns the next entry. At a malformed entry, returns `None` and leaves `place` set.
     fn next(&mut self) -> Option<View<'n>> {
         let pack = &self.node.0;
         let flags = self.place?;
@@ -227,7 +227,7 @@ impl<'n> Iterator for Walk<'n> {
 }
 
 impl<'n> View<'n> {
-    /// Names and values in turn.
+    /// Iterates over alternating field names and values.
     pub fn texts(&self) -> impl Iterator<Item = Entry<'n>> + use<'n> {
         let pack = &self.node.0;
         let mut name = if self.same { pack.seek(3) } else { None };

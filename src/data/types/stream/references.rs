@@ -3,15 +3,15 @@
 use super::{Id, Keep, Stream};
 use std::ops::{Bound, ControlFlow};
 
-/// What becomes of the groups' references to entries that are deleted.
+/// The policy for consumer group references to deleted entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum References {
-    /// They stay.
+    /// KEEPREF: keeps the references.
     #[default]
     Keep,
-    /// They go, too.
+    /// DELREF: removes the references.
     Delete,
-    /// An entry that some group still needs is not deleted.
+    /// ACKED: deletes only entries that no group still needs.
     Respect,
 }
 
@@ -24,15 +24,15 @@ impl Stream {
         self.groups.values().any(|group| group.last_id < id || group.pending().contains_key(&id))
     }
 
-    /// Deletes from the front what is beyond `keep` and needed by no group, at most `limit` entries (0: any number),
-    /// and returns their ids.
+    /// Trims according to `keep`, skipping entries that a group still needs. A nonzero `limit` caps the number of entries.
+    /// Returns the deleted IDs.
     pub fn trim_unneeded(&mut self, keep: Keep, limit: u64) -> Vec<Id> {
         let (excess, end) = match keep {
             Keep::Length(length) => (self.len().saturating_sub(length), Id::MAX),
             Keep::From(id) => (u64::MAX, id.previous().unwrap_or(Id::ZERO)),
         };
         let most = if limit == 0 { excess } else { excess.min(limit) };
-        // What one of the groups has not read yet is needed, and all that follows it.
+        // Every entry after the slowest group's last delivered ID is still needed.
         let read = self.groups.values().map(|group| group.last_id).min().unwrap_or(Id::MAX);
         let mut unneeded = Vec::new();
         if most > 0 {
@@ -50,7 +50,7 @@ impl Stream {
     /// Trims like [`Stream::trim`], and removes the trimmed entries from all groups. Returns their number, and which were
     /// pending in each group.
     pub fn trim_with_references(&mut self, keep: Keep, whole_nodes: bool, limit: u64) -> (u64, IdsByGroup) {
-        // Shares the nodes. It tells trimmed entries from those that were deleted earlier, whose references stay.
+        // This cheap clone distinguishes trimmed entries from previously deleted ones, whose references are kept.
         let before = Stream { nodes: self.nodes.clone(), ..Stream::default() };
         let start = self.first_id;
         let trimmed = self.trim(keep, whole_nodes, limit);

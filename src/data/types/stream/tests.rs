@@ -1,4 +1,4 @@
-//! What it promises, by examples and against a model.
+//! Unit tests, and property tests against a reference model.
 
 use super::*;
 use proptest::prelude::*;
@@ -29,7 +29,7 @@ fn filled(count: u64) -> Stream {
 }
 
 #[test]
-fn entries_keep_their_fields_whether_their_names_are_the_nodes_or_not() {
+fn fields_round_trip_with_shared_or_own_names() {
     let mut stream = Stream::default();
     stream.push(id(1), &[b"a", b"1", b"b", b"two"], LIMITS);
     stream.push(id(2), &[b"a", b"3", b"b", b"4"], LIMITS);
@@ -54,7 +54,7 @@ fn a_node_is_filled_to_its_limit_and_keeps_no_spare_room() {
 }
 
 #[test]
-fn trimming_by_whole_nodes_leaves_what_shares_a_node() {
+fn approximate_trim_removes_only_whole_nodes() {
     let mut stream = filled(12);
     assert_eq!(stream.trim(Keep::Length(3), true, 0), 5, "the next node has entries that stay");
     assert_eq!(stream.trim(Keep::Length(3), false, 0), 4);
@@ -82,7 +82,7 @@ fn entries_that_were_trimmed_away_count_as_read() {
 }
 
 #[test]
-fn an_entry_is_with_one_consumer_only() {
+fn pending_entry_has_one_owner() {
     let mut group = Group::new(Id::ZERO, None);
     let (one, _) = group.consumer_named(b"one", 1);
     let (two, _) = group.consumer_named(b"two", 1);
@@ -95,7 +95,7 @@ fn an_entry_is_with_one_consumer_only() {
 
 proptest! {
     #[test]
-    fn it_is_a_sorted_list_of_ids(steps in prop::collection::vec((0..4_u8, 1..60_u64), 1..200)) {
+    fn matches_sorted_id_list(steps in prop::collection::vec((0..4_u8, 1..60_u64), 1..200)) {
         let (mut stream, mut model) = (Stream::default(), Vec::new());
         let mut last = 0;
         for (step, number) in steps {

@@ -1,4 +1,4 @@
-//! The form of a small sorted set: a listpack of members and scores, in ascending order, as Redis has it.
+//! The encoding of small sorted sets, which matches Redis's.
 
 use super::search::Cut;
 use crate::base::double;
@@ -6,15 +6,15 @@ use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::{Entry, Iter, Listpack, Place};
 use std::ops::Range;
 
-/// Integers up to here are written as such, whatever `%.17g` would say. Source: Redis 7.0 `double2ll`.
+/// Integral scores up to this magnitude are stored as integers instead of in `%.17g` format. Source: Redis 7.0 `double2ll`.
 const LARGEST_INTEGER: f64 = (i64::MAX / 2) as f64;
 
-/// See the module's description.
+/// A listpack of alternating members and scores, in ascending order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Compact(Listpack);
 
 impl Compact {
-    /// Takes a listpack that came from elsewhere, if it is a sorted set.
+    /// Validates an untrusted listpack as a sorted set.
     pub fn from_listpack(listpack: Listpack) -> Option<Compact> {
         if !listpack.len().is_multiple_of(2) {
             return None;
@@ -54,7 +54,7 @@ impl Compact {
         self.find(member).map(|(_, score)| score)
     }
 
-    /// Sets a member's score; the old one, if it was there.
+    /// Sets a member's score. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let found = self.find(member);
         if let Some((place, old)) = found {
@@ -86,7 +86,7 @@ impl Compact {
         }
     }
 
-    /// Removes a member; its score, if it was there.
+    /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let (place, score) = self.find(member)?;
         self.0.delete_at(place, 2);
@@ -103,7 +103,7 @@ impl Compact {
         self.0.iter().step_by(2).position(|entry| entry.is(member))
     }
 
-    /// Returns how many elements are before a place.
+    /// Returns the number of elements before `cut`.
     pub fn count_before(&self, cut: Cut<'_>) -> usize {
         let is_before = |(member, score): &(Entry<'_>, Entry<'_>)| {
             let mut buffer = itoa::Buffer::new();
@@ -112,7 +112,7 @@ impl Compact {
         self.pairs().take_while(is_before).count()
     }
 
-    /// All elements from `rank` on, upwards or downwards.
+    /// Iterates from `rank`, in descending order if `reverse` is set.
     pub fn walk(&self, rank: usize, reverse: bool) -> CompactWalk<'_> {
         let mut entries = self.0.iter();
         let passed = if reverse { self.len().saturating_sub(rank + 1) } else { rank };
@@ -144,7 +144,7 @@ impl Compact {
     }
 }
 
-/// A score as it is written; `None` if it is none.
+/// Decodes a score. Returns `None` if it is invalid.
 fn score_of(entry: Entry<'_>) -> Option<f64> {
     match entry {
         Entry::Int(value) => Some(value as f64),
@@ -152,7 +152,7 @@ fn score_of(entry: Entry<'_>) -> Option<f64> {
     }
 }
 
-/// The same for one that was checked, or written here.
+/// Decodes a score that is known to be valid.
 fn known_score(entry: Entry<'_>) -> f64 {
     score_of(entry).unwrap_or_default()
 }

@@ -1,16 +1,15 @@
-//! The elements of a large sorted set, each once, densely numbered.
+//! Element storage for a large sorted set. Each element is stored once, under a dense ID.
 //!
-//! A number changes only when its element takes the place of one that is removed: then the last one moves down. So a
-//! walk from the highest number to the lowest meets every element that stays, whatever is added and removed meanwhile.
-//! Memory is taken and given back segment by segment.
+//! An ID changes only when the last element moves down to replace a removed one. A scan from the highest ID to the lowest
+//! therefore visits every element that is present throughout. Memory is allocated and freed one segment at a time.
 
 use crate::base::heap::{Defrag, Relocator, touched};
 use crate::data::types::segments::Segments;
 
-/// An element's number.
+/// An element's index in the storage.
 pub type Id = u32;
 
-/// The longest member that needs no memory of its own.
+/// Maximum length of a member that is stored inline.
 const SHORT: usize = 22;
 
 /// A member and its score.
@@ -56,7 +55,7 @@ impl Element {
         }
     }
 
-    /// Bytes it has on the heap.
+    /// Returns the heap usage in bytes.
     fn outside(&self) -> usize {
         match &self.member {
             Member::Short { .. } => 0,
@@ -65,7 +64,7 @@ impl Element {
     }
 }
 
-/// See the module's description. A copy shares its elements with the original until one of the two changes them.
+/// A copy-on-write array of elements, indexed by ID.
 #[derive(Clone, Debug, Default)]
 pub struct Elements {
     elements: Segments<Element>,
@@ -74,17 +73,17 @@ pub struct Elements {
 }
 
 impl Elements {
-    /// Returns how many there are.
+    /// Returns the number of elements.
     pub fn len(&self) -> usize {
         self.elements.len()
     }
 
-    /// Returns whether there are none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.elements.len() == 0
     }
 
-    /// The one with this number.
+    /// Returns the element with this ID.
     #[inline]
     pub fn get(&self, id: Id) -> &Element {
         &self.elements[id as usize]
@@ -95,10 +94,10 @@ impl Elements {
         self.elements[id as usize].score = score;
     }
 
-    /// Adds an element under the next number.
+    /// Appends an element and returns its ID.
     ///
     /// # Panics
-    /// When there are 2^32 already: callers see to `limits::MAX_ZSET_MEMBERS`.
+    /// Panics if there are already 2^32 elements. Callers enforce `limits::MAX_ZSET_MEMBERS`.
     pub fn push(&mut self, element: Element) -> Id {
         let id = Id::try_from(self.len()).expect("one sorted set has less than 2^32 members");
         self.outside += element.outside();
@@ -106,15 +105,14 @@ impl Elements {
         id
     }
 
-    /// Removes an element; the last one takes its number.
+    /// Removes an element. The last element takes over its ID.
     pub fn remove(&mut self, id: Id) -> Element {
         let removed = self.elements.swap_remove(id as usize).expect("there is the element to be removed");
         self.outside -= removed.outside();
         removed
     }
 
-    /// Frees at most about `budget` elements, those with the highest numbers; whether any are left. Only good for being
-    /// released further then.
+    /// Frees up to about `budget` elements from the end. Returns whether any remain. Afterwards, only `release` may be called.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if self.elements.pop_shared() {
@@ -127,7 +125,7 @@ impl Elements {
         !self.is_empty()
     }
 
-    /// Bytes on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.elements.heap_bytes() + self.outside
     }

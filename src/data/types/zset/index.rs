@@ -1,7 +1,7 @@
-//! Finds the number of a large sorted set's member.
+//! The member index of a large sorted set.
 //!
-//! Linear hashing: many small tables, and one of them is split when they get full, merged when they get empty. So the
-//! index grows with no pause that grows with it.
+//! It uses linear hashing over many small tables, splitting or merging one at a time as the load changes. Resize pauses therefore
+//! do not grow with the size of the set.
 
 use super::elements::{Elements, Id};
 use crate::base::bytes::are_equal;
@@ -12,10 +12,10 @@ use crate::base::prefetch::prefetch;
 use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hasher};
 
-/// Members a table has on average at most; at least a quarter of it.
+/// Average members per table at which a table is split. Tables are merged below a quarter of this.
 const TARGET: usize = 128;
 
-/// See the module's description.
+/// Maps members to element IDs.
 #[derive(Clone, Debug, Default)]
 pub struct Index {
     shards: Chunks<HashTable<Id>>,
@@ -25,7 +25,7 @@ pub struct Index {
     state: RandomState,
 }
 
-/// The table that has a member, and its hash.
+/// A staged prefetch of a member: its table and its hash.
 pub struct Probe<'z> {
     shard: &'z HashTable<Id>,
     hash: u64,
@@ -33,7 +33,7 @@ pub struct Probe<'z> {
 }
 
 impl Probe<'_> {
-    /// Brings nearer the first element that may be the member.
+    /// Prefetches the first candidate element.
     #[inline]
     pub fn prefetch_element(&self) {
         if let Some(id) = self.shard.find(self.hash, |_| true) {
@@ -49,13 +49,13 @@ impl Index {
         hasher.finish()
     }
 
-    /// The number of the member with this hash.
+    /// Returns the ID of `member`, given its hash.
     pub fn find(&self, hash: u64, member: &[u8], elements: &Elements) -> Option<Id> {
         let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
         shard.find(hash, |id| are_equal(elements.get(*id).member(), member)).copied()
     }
 
-    /// Brings nearer the table for this hash.
+    /// Prefetches the table for this hash.
     #[inline]
     pub fn probe<'z>(&'z self, hash: u64, elements: &'z Elements) -> Option<Probe<'z>> {
         let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
@@ -63,7 +63,7 @@ impl Index {
         Some(Probe { shard, hash, elements })
     }
 
-    /// Adds a member that is not there; `elements` has it already.
+    /// Indexes a new member, which must already be in `elements`.
     pub fn insert(&mut self, hash: u64, id: Id, elements: &Elements) {
         if self.length >= self.shards.len() * TARGET {
             self.split(elements);
@@ -73,7 +73,7 @@ impl Index {
         self.length += 1;
     }
 
-    /// Removes the entry of a number; `elements` still has its member.
+    /// Removes the entry for `id`, which must still be in `elements`.
     pub fn remove(&mut self, hash: u64, id: Id, elements: &Elements) {
         let shard = shard_of(hash, self.shards.len());
         if let Ok(entry) = self.shards[shard].find_entry(hash, |entry| *entry == id) {
@@ -85,7 +85,7 @@ impl Index {
         }
     }
 
-    /// Gives a member another number.
+    /// Changes a member's ID.
     pub fn renumber(&mut self, hash: u64, from: Id, to: Id) {
         let shard = shard_of(hash, self.shards.len());
         if let Some(entry) = self.shards[shard].find_mut(hash, |entry| *entry == from) {
@@ -129,7 +129,7 @@ impl Index {
         moved.into_iter().for_each(|(hash, id)| self.insert_into(new, hash, id, elements));
     }
 
-    /// Takes the last table away; its members go where they came from.
+    /// Merges the last table into the one it was split from.
     fn merge(&mut self, elements: &Elements) {
         let Some(table) = self.pop_shard() else { return };
         for id in table {
@@ -143,20 +143,19 @@ impl Index {
         Some(table)
     }
 
-    /// Frees about `budget` members; whether any are left. Nothing can be found any more.
+    /// Frees about `budget` members. Returns whether any remain. Lookups are invalid afterwards.
     pub fn release(&mut self, budget: usize) -> bool {
         (0..=budget / TARGET).for_each(|_| drop(self.pop_shard()));
         !self.shards.is_empty()
     }
 
-    /// Bytes on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.shards.bytes() + self.bytes
     }
 }
 
-/// Returns which of `count` tables has the members with this hash. The hash's low bits and its highest seven have their use
-/// within the table.
+/// Maps a hash to one of `count` tables. Avoids the low bits and the top seven, which the table uses internally.
 fn shard_of(hash: u64, count: usize) -> usize {
     let bits = (hash >> 24) as usize & ((1 << 32) - 1);
     let mask = count.next_power_of_two() - 1;

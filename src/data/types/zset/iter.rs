@@ -1,23 +1,23 @@
-//! Walking over a large sorted set from a rank on, in either direction.
+//! Iteration over a large sorted set from a given rank, in either direction.
 
 use super::elements::{Element, Elements};
 use super::tree::{Inner, Leaf, Node, Tree};
 use smallvec::SmallVec;
 
-/// Elements in order.
+/// An iterator over elements in rank order.
 pub struct Walk<'t> {
     elements: &'t Elements,
-    /// The way to the leaf: nodes and which of their children it leads to.
+    /// The path to the current leaf: each inner node and the index of the child taken.
     path: SmallVec<[(&'t Inner, usize); 4]>,
     leaf: Option<&'t Leaf>,
-    /// The next one's place in the leaf.
+    /// The index of the next element in the leaf.
     at: usize,
     left: usize,
     reverse: bool,
 }
 
 impl<'t> Walk<'t> {
-    /// `count` elements from the one at `rank` on, upwards or downwards; all are there.
+    /// Iterates over `count` elements from `rank`, in descending order if `reverse` is set. The range must be in bounds.
     pub fn new(tree: &'t Tree, elements: &'t Elements, rank: usize, count: usize, reverse: bool) -> Walk<'t> {
         let mut walk = Walk { elements, path: SmallVec::new(), leaf: None, at: rank, left: count, reverse };
         if count > 0 {
@@ -33,7 +33,7 @@ impl<'t> Walk<'t> {
         walk
     }
 
-    /// Goes down from `node` to a leaf by the children `choose` says.
+    /// Descends from `node` to a leaf, using `choose` to select each child.
     fn descend(&mut self, mut node: Option<&'t Node>, choose: impl Fn(&Inner, &mut usize) -> usize) {
         while let Some(Node::Inner(inner)) = node {
             let child = choose(inner, &mut self.at);

@@ -1,6 +1,6 @@
-//! The form of a sorted set that has no limit: elements by number, an index of their members, and a tree of their order.
+//! The encoding of large sorted sets.
 //!
-//! Each member's bytes are stored once, in [`Elements`]; the index and the tree say it by its number.
+//! Each member is stored once, in [`Elements`]. The index and the tree refer to it by ID.
 
 use super::elements::{Element, Elements, Id};
 use super::index::{Index, Probe};
@@ -10,7 +10,7 @@ use super::tree::Tree;
 use crate::base::heap::{Defrag, Relocator};
 use std::ops::Range;
 
-/// See the module's description.
+/// An element array, with a hash index by member and a B+ tree by score.
 #[derive(Clone, Debug, Default)]
 pub struct Large {
     elements: Elements,
@@ -23,12 +23,12 @@ impl Large {
         self.elements.len()
     }
 
-    /// Its elements, whatever their order.
+    /// Returns the unordered element storage.
     pub fn elements(&self) -> &Elements {
         &self.elements
     }
 
-    /// The element with a number; numbers are below the length.
+    /// Returns the element with the ID `number`, which must be less than the length.
     pub fn nth_stored(&self, number: usize) -> &Element {
         self.elements.get(number as Id)
     }
@@ -37,7 +37,7 @@ impl Large {
         self.index.find(self.index.hash(member), member, &self.elements)
     }
 
-    /// Takes the first step to a member.
+    /// Starts a staged prefetch of `member`.
     #[inline]
     pub fn probe(&self, member: &[u8]) -> Option<Probe<'_>> {
         self.index.probe(self.index.hash(member), &self.elements)
@@ -47,7 +47,7 @@ impl Large {
         self.find(member).map(|id| self.elements.get(id).score)
     }
 
-    /// Sets a member's score; the old one, if it was there.
+    /// Sets a member's score. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let hash = self.index.hash(member);
         let Some(id) = self.index.find(hash, member, &self.elements) else {
@@ -65,7 +65,7 @@ impl Large {
         Some(old)
     }
 
-    /// Removes a member; its score, if it was there.
+    /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let hash = self.index.hash(member);
         let id = self.index.find(hash, member, &self.elements)?;
@@ -88,7 +88,7 @@ impl Large {
         }
     }
 
-    /// Copies the elements at all other ranks, which costs a fraction of removing as many. No number grows, as ZSCAN requires.
+    /// Copies the elements outside `ranks`, which is much cheaper per element than removal. No ID increases, as ZSCAN requires.
     fn without(&self, ranks: Range<usize>) -> Large {
         let kept = [0..ranks.start, ranks.end..self.len()].into_iter().filter(|kept| !kept.is_empty());
         let elements = kept.flat_map(|kept| self.walk(kept.start, kept.len(), false));
@@ -104,7 +104,7 @@ impl Large {
         copy
     }
 
-    /// Removes an element that is neither in the index nor in the tree any more; the last one takes its number.
+    /// Frees an element that was already removed from the index and the tree. The last element takes over its ID.
     fn forget(&mut self, id: Id) {
         let last = (self.elements.len() - 1) as Id;
         if last != id {
@@ -121,22 +121,22 @@ impl Large {
         Some(self.tree.rank(Cut::BeforeKey(score, member), &self.elements))
     }
 
-    /// Returns how many elements are before a place.
+    /// Returns the number of elements before `cut`.
     pub fn count_before(&self, cut: Cut<'_>) -> usize {
         self.tree.rank(cut, &self.elements)
     }
 
-    /// `count` elements from `rank` on, upwards or downwards; all are there.
+    /// Iterates over `count` elements from `rank`, in descending order if `reverse` is set. The range must be in bounds.
     pub fn walk(&self, rank: usize, count: usize, reverse: bool) -> Walk<'_> {
         Walk::new(&self.tree, &self.elements, rank, count, reverse)
     }
 
-    /// Bytes on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.elements.heap_bytes() + self.index.heap_bytes() + self.tree.heap_bytes()
     }
 
-    /// Frees at most about `budget` elements; whether any are left. Only good for being released further then.
+    /// Frees up to about `budget` elements. Returns whether any remain. Afterwards, only `release` may be called.
     pub fn release(&mut self, budget: usize) -> bool {
         let elements_left = self.elements.release(budget);
         let index_left = self.index.release(budget);
@@ -157,7 +157,7 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::{BTreeMap, HashMap};
 
-    /// What a sorted set is, without any cleverness.
+    /// A simple reference implementation of a sorted set.
     #[derive(Default)]
     struct Model {
         scores: HashMap<Vec<u8>, i32>,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn member(number: u16) -> Vec<u8> {
-        // Some are too long to be kept in their element.
+        // Some members are too long to be stored inline.
         format!("{number}{}", "x".repeat(if number.is_multiple_of(7) { 30 } else { 0 })).into_bytes()
     }
 
@@ -215,7 +215,7 @@ mod tests {
     proptest! {
            #![proptest_config(ProptestConfig::with_cases(40))]
            #[test]
-           fn it_does_what_a_plain_map_does(steps in prop::collection::vec(step(), 1..3000)) {
+           fn matches_model(steps in prop::collection::vec(step(), 1..3000)) {
                let (mut large, mut model) = (Large::default(), Model::default());
                for step in &steps {
                    match *step {
@@ -247,7 +247,7 @@ mod tests {
        }
 
     #[test]
-    fn ascending_and_descending_and_emptied_it_stays_whole() {
+    fn survives_ordered_inserts_and_full_removal() {
         let (mut large, mut model) = (Large::default(), Model::default());
         for number in 0..5000i32 {
             for (name, score) in [(number as u16, number), (10_000 + number as u16, -number)] {
@@ -268,8 +268,8 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_members_take_half_of_what_redis_takes() {
-        // MEMORY USAGE of such a set on redis-server 7.0.15 with jemalloc: about 90 bytes a member at the least.
+    fn uses_less_memory_than_redis() {
+        // MEMORY USAGE reports at least about 90 bytes per member for this set on redis-server 7.0.15 with jemalloc.
         let mut large = Large::default();
         for number in 0..10_000u32 {
             let scattered = number.wrapping_mul(2_654_435_761);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_freed_piece_by_piece() {
+    fn release_is_incremental() {
         let mut large = Large::default();
         for number in 0..20_000u32 {
             large.set(&number.to_le_bytes(), f64::from(number));
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_most_ranks_keeps_the_order_and_raises_no_number() {
+    fn bulk_removal_keeps_order_and_never_raises_ids() {
         let mut large = Large::default();
         (0..3000u32).for_each(|number| _ = large.set(&number.to_le_bytes(), f64::from(number * 7 % 3000)));
         let before = large.clone();
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_down_the_numbers_meets_all_that_stay() {
+    fn descending_id_scan_visits_stable_members() {
         let mut large = Large::default();
         for number in 0..3000u32 {
             large.set(&number.to_le_bytes(), f64::from(number % 10));
@@ -317,7 +317,7 @@ mod tests {
         while cursor > 0 {
             cursor = cursor.min(large.len()) - 1;
             met.insert(large.nth_stored(cursor).member().to_vec());
-            // Meanwhile odd members go and others come.
+            // Remove odd members and add new ones during the scan.
             large.remove(&(next * 2 + 1u32).to_le_bytes());
             large.set(&(10_000 + next).to_le_bytes(), 5.0);
             next += 1;

@@ -1,11 +1,11 @@
-//! The sorted set: members with scores, in order of score and then of bytes.
+//! The sorted set type: members ordered by score, then lexicographically.
 //!
-//! Small ones are a listpack (`compact`), as zset-max-listpack-entries and zset-max-listpack-value say; one that has
-//! outgrown it is never made compact again. Large ones (`large`) keep their elements by number (`elements`), with an
-//! index of the members (`index`) and a counted B+ tree of the order (`tree`, searched by `search`, walked by `iter`).
+//! A set within `zset-max-listpack-entries` and `zset-max-listpack-value` is a listpack (`compact`). Beyond them it is
+//! permanently converted to the `large` encoding: an element array (`elements`), a member index (`index`) and a counted B+ tree
+//! (`tree`, with `search` and `iter`).
 //!
-//! All ranges are ranges of ranks: a border by score or by member is a [`Cut`], and [`count_before`](Zset::count_before)
-//! makes it a rank. Scores are never NaN.
+//! All ranges are rank ranges. A score or member bound is a [`Cut`], which [`count_before`](Zset::count_before) converts to a
+//! rank. Scores are never NaN.
 
 mod compact;
 mod elements;
@@ -56,12 +56,12 @@ impl PartialEq for Zset {
 }
 
 impl Zset {
-    /// Takes a listpack of members and scores that came from elsewhere, if it is a sorted set.
+    /// Validates an untrusted listpack of members and scores as a sorted set.
     pub fn from_listpack(listpack: Listpack) -> Option<Zset> {
         Compact::from_listpack(listpack).map(|compact| Zset(Form::Compact(compact)))
     }
 
-    /// Its listpack, if it is one.
+    /// Returns the listpack, if that is the encoding.
     pub fn listpack(&self) -> Option<&Listpack> {
         match &self.0 {
             Form::Compact(compact) => Some(compact.listpack()),
@@ -69,7 +69,7 @@ impl Zset {
         }
     }
 
-    /// Takes the first step to a member of a large one.
+    /// Starts a staged prefetch of `member`. Returns `None` for a listpack.
     #[inline]
     pub fn probe(&self, member: &[u8]) -> Option<Probe<'_>> {
         match &self.0 {
@@ -78,7 +78,7 @@ impl Zset {
         }
     }
 
-    /// Its elements in no order, unless it is a listpack. A copy of them costs little.
+    /// Returns the unordered element storage, which is cheap to clone, or `None` for a listpack.
     pub fn elements(&self) -> Option<&StoredElements> {
         match &self.0 {
             Form::Compact(_) => None,
@@ -94,7 +94,7 @@ impl Zset {
         }
     }
 
-    /// Returns whether it has none.
+    /// Returns whether it is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -107,7 +107,7 @@ impl Zset {
         }
     }
 
-    /// Gives a member a score; the old one, if it was there.
+    /// Sets a member's score. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
         debug_assert!(!score.is_nan());
         if let Form::Compact(compact) = &self.0 {
@@ -123,7 +123,7 @@ impl Zset {
         }
     }
 
-    /// Gives it the form that has no limit.
+    /// Converts to the large encoding.
     fn enlarge(&mut self) {
         let mut large = Box::<Large>::default();
         for (member, score) in self.iter() {
@@ -132,7 +132,7 @@ impl Zset {
         self.0 = Form::Large(large);
     }
 
-    /// Removes a member; its score, if it was there.
+    /// Removes a member. Returns its score if it existed.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
             Form::Compact(compact) => compact.remove(member),
@@ -140,7 +140,7 @@ impl Zset {
         }
     }
 
-    /// Removes the elements at these ranks, which are below the length.
+    /// Removes the elements at `ranks`, which must be in bounds.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
         match &mut self.0 {
             Form::Compact(compact) => compact.remove_ranks(ranks),
@@ -148,7 +148,7 @@ impl Zset {
         }
     }
 
-    /// Returns how many members are before this one, if it is there.
+    /// Returns the zero-based rank of `member`, if it exists.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match &self.0 {
             Form::Compact(compact) => compact.rank(member),
@@ -156,7 +156,7 @@ impl Zset {
         }
     }
 
-    /// Returns how many members are before a place: the rank of the first one behind it.
+    /// Returns the number of members before `cut`, which is the rank of the first member after it.
     pub fn count_before(&self, cut: Cut<'_>) -> usize {
         match &self.0 {
             Form::Compact(compact) => compact.count_before(cut),
@@ -180,8 +180,7 @@ impl Zset {
         Elements { walk, left: ranks.len() }
     }
 
-    /// The element with a number below the length: each has one, in no order, until the next change. To choose one at
-    /// random.
+    /// Returns the element at index `number` in storage order, for random sampling. The order is stable until the next write.
     pub fn nth(&self, number: usize) -> Option<Pair<'_>> {
         match &self.0 {
             Form::Compact(compact) => compact.walk(number, false).next(),
@@ -193,8 +192,8 @@ impl Zset {
         }
     }
 
-    /// One step of a walk over all elements that may change meanwhile: visits some from `cursor` on, and returns where
-    /// to go on; it starts and ends with 0. What is there from the start to the end is visited at least once.
+    /// Visits a batch of elements at `cursor` and returns the next cursor. A scan starts and ends at 0. The set may change
+    /// between calls; an element that is present throughout is visited at least once.
     pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(Pair<'_>)) -> u64 {
         match &self.0 {
             Form::Compact(_) => {
@@ -202,7 +201,7 @@ impl Zset {
                 0
             }
             Form::Large(large) => {
-                // Downwards, because an element's number only ever gets lower.
+                // Scan downwards, because an element's ID can only decrease.
                 let length = large.len() as u64;
                 let from = if cursor == 0 { length } else { cursor.min(length) };
                 let to = from.saturating_sub(count.max(1) as u64);
@@ -212,7 +211,7 @@ impl Zset {
         }
     }
 
-    /// Bytes it has on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Form::Compact(compact) => compact.heap_bytes(),
@@ -220,7 +219,7 @@ impl Zset {
         }
     }
 
-    /// The word OBJECT ENCODING answers with.
+    /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Form::Compact(_) => "listpack",
@@ -228,7 +227,7 @@ impl Zset {
         }
     }
 
-    /// Frees at most about `budget` elements; whether any are left. Only good for being released further then.
+    /// Frees up to about `budget` elements. Returns whether any remain. Afterwards, only `release` may be called.
     pub fn release(&mut self, budget: usize) -> bool {
         match &mut self.0 {
             Form::Compact(_) => false,
@@ -237,7 +236,7 @@ impl Zset {
     }
 }
 
-/// Elements in order, of either form.
+/// An iterator over the elements of either encoding, in rank order.
 pub struct Elements<'z> {
     walk: AnyWalk<'z>,
     left: usize,

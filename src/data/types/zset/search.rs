@@ -1,33 +1,33 @@
-//! Finding a place among the keys of one node of the tree: by their scores, and among equal scores by their members.
+//! Binary search within a tree node, by score and then by member.
 
 use super::elements::{Elements, Id};
 use crate::base::prefetch::prefetch;
 use std::hint::select_unpredictable;
 use std::ops::Range;
 
-/// A place between two keys. What is before it is told by [`Cut::follows`].
+/// A boundary between two keys. [`Cut::follows`] tests whether a key precedes it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Cut<'c> {
     /// Before the first key.
     Start,
-    /// Behind the last key.
+    /// After the last key.
     End,
     /// Before all keys of this score.
     BeforeScore(f64),
-    /// Behind all keys of this score.
+    /// After all keys of this score.
     AfterScore(f64),
     /// Before this member, among members of one score.
     BeforeMember(&'c [u8]),
-    /// Behind this member, among members of one score.
+    /// After this member, among members of one score.
     AfterMember(&'c [u8]),
     /// Before the key of this score and member.
     BeforeKey(f64, &'c [u8]),
-    /// Behind the key of this score and member.
+    /// After the key of this score and member.
     AfterKey(f64, &'c [u8]),
 }
 
 impl<'c> Cut<'c> {
-    /// Returns whether the key of `score` and `member` is before this place.
+    /// Returns whether the key of `score` and `member` precedes this boundary.
     #[inline]
     pub fn follows<'m>(self, score: f64, member: impl FnOnce() -> &'m [u8]) -> bool {
         match self {
@@ -42,8 +42,8 @@ impl<'c> Cut<'c> {
         }
     }
 
-    /// Returns how many of `length` keys in ascending order are before this place. `key` gives the score and number of each, and
-    /// `prefix` the prefix of its member, if the node has that.
+    /// Returns how many of `length` sorted keys precede this boundary. `key` returns a key's score and ID, and `prefix` returns
+    /// its member's prefix if the node stores prefixes.
     #[inline(always)]
     pub(super) fn count_before(
         self,
@@ -73,7 +73,7 @@ impl<'c> Cut<'c> {
             }
             ties.end = partition(ties.clone(), |at| prefix(at) <= own);
         }
-        // Each member lies elsewhere: the two that may be next are fetched while one is waited for.
+        // Members are scattered in memory, so prefetch both possible next candidates while the current one loads.
         let mut fetched = None;
         while !ties.is_empty() {
             let middle = ties.start + ties.len() / 2;
@@ -92,7 +92,7 @@ impl<'c> Cut<'c> {
     }
 }
 
-/// The first bytes of a member, filled up with zeroes. Members whose prefixes differ are in the order of these.
+/// The first bytes of a member, zero-padded. Members with different prefixes sort in prefix order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Prefix(u128);
 
@@ -106,8 +106,7 @@ impl Prefix {
     }
 }
 
-/// Returns the first of these numbers for which `is_before` does not hold, given that it does up to some number. Without a
-/// branch that could be guessed wrong.
+/// Returns the first of `numbers` for which `is_before` is false, like `partition_point`. Branchless, to avoid mispredictions.
 #[inline(always)]
 fn partition(numbers: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut first, mut length) = (numbers.start, numbers.len());
@@ -125,8 +124,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_place_is_found_among_any_number_of_equal_scores() {
-        // The members differ at the start of their prefixes, at the end, or behind it.
+    fn finds_every_cut_among_tied_scores() {
+        // The members differ in the first byte of the prefix, in its last byte, or after it.
         let shapes = [(1, 0), (3, 0), (20, 15), (20, 16), (100, 0), (100, 16)];
         for (length, (ties, shared)) in (0..=70_u8).flat_map(|length| shapes.map(|shape| (length, shape))) {
             let member = |byte: u8| [&vec![0; shared][..], &[byte]].concat();

@@ -1,4 +1,4 @@
-//! What it promises, by examples and against a model.
+//! Unit tests, and property tests against a reference model.
 
 use super::*;
 use crate::contract::settings::IdempotencyLimits;
@@ -62,7 +62,7 @@ fn scores_survive_the_listpack() {
 }
 
 #[test]
-fn only_a_listpack_that_is_a_sorted_set_is_taken() {
+fn loaded_listpack_is_validated() {
     let listpack = |entries: &[&str]| {
         let mut listpack = Listpack::new();
         entries.iter().for_each(|entry| listpack.push_back(entry.as_bytes()));
@@ -75,8 +75,8 @@ fn only_a_listpack_that_is_a_sorted_set_is_taken() {
 }
 
 #[test]
-fn small_ones_take_no_more_memory_than_in_redis() {
-    // MEMORY USAGE on redis-server 7.0.15 less its key's 56 bytes; the long members are of 70 bytes.
+fn small_sets_use_no_more_memory_than_redis() {
+    // The limits are MEMORY USAGE on redis-server 7.0.15, minus 56 bytes for the key. Long members have 70 bytes.
     let mut ten = Zset::default();
     for number in 0..10 {
         ten.set(format!("m{number}").as_bytes(), f64::from(number), &LIMITS);
@@ -91,7 +91,7 @@ fn small_ones_take_no_more_memory_than_in_redis() {
 
 proptest! {
     #[test]
-    fn both_forms_do_what_a_plain_map_does(
+    fn both_encodings_match_model(
         steps in prop::collection::vec((0..60u8, -5..5i8, any::<bool>()), 0..300),
         from in 0..70usize,
         to in 0..70usize,

@@ -1,16 +1,15 @@
-//! The order of a large sorted set: a B+ tree of scores and numbers that counts what is below each of its nodes.
+//! The ordering of a large sorted set: a B+ tree of scores and element IDs, with a key count for each subtree.
 //!
 //! ```text
-//! Inner: (first key, count, node) a child
+//! Inner: (first key, count, node) per child
 //!   Inner ...
-//!     Leaf: scores | numbers         keys in ascending order
+//!     Leaf: scores | IDs             keys in ascending order
 //! ```
 //!
-//! A key is a score and a member; the tree has the member's number, and asks [`Elements`] where scores are equal. Inner nodes have
-//! the member's first bytes too, which mostly spares them that.
-//! Invariants: a child's `score`, `prefix` and `id` are those of the first key below it, `count` is how many there are; no node
-//! but the root is empty. Splitting and merging concern two neighbours at a time. Neighbours are merged when one is
-//! nearly empty and both fit in one, so nodes are more than a third full on average.
+//! A key is a score and a member. The tree stores the member's ID, and reads [`Elements`] to break ties. Inner nodes also store a
+//! prefix of the member, which usually avoids that read. Invariants: a child's `score`, `prefix` and `id` describe the first key
+//! in its subtree, and `count` is the subtree's key count; only the root can be empty. Splits and merges involve two siblings at
+//! a time. Siblings are merged when one is nearly empty and both fit in one node, so nodes are more than a third full on average.
 
 use super::elements::{Element, Elements, Id};
 use super::search::{Cut, Prefix};
@@ -18,12 +17,12 @@ use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
 use arrayvec::ArrayVec;
 
-/// Keys of a leaf, which then fills 768 bytes.
+/// Keys per leaf, chosen so that a leaf takes 768 bytes.
 const LEAF: usize = 63;
 /// Children of an inner node.
 const INNER: usize = 32;
 
-/// See the module's description.
+/// A B+ tree that supports lookup by key and by rank.
 #[derive(Clone, Debug, Default)]
 pub struct Tree {
     pub(super) root: Option<Node>,
@@ -58,7 +57,7 @@ pub(super) struct Child {
 }
 
 impl Tree {
-    /// Returns how many keys are before a place.
+    /// Returns the number of keys before `cut`.
     pub fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         let mut rank = 0;
         let mut node = self.root.as_ref();
@@ -75,7 +74,7 @@ impl Tree {
         }
     }
 
-    /// Adds a key that is not there; `elements` has it already.
+    /// Inserts the key of a new element, which must already be in `elements`.
     pub fn insert(&mut self, id: Id, elements: &Elements) {
         let root = self.root.take().unwrap_or_else(|| {
             self.leaves += 1;
@@ -94,7 +93,7 @@ impl Tree {
         self.inners += grown.inners;
     }
 
-    /// Removes the key of an element, which is there. Returns false where it gets a `new` score in its place instead.
+    /// Removes an element's key, which must exist. If the `new` score can be set in place, does that instead and returns false.
     pub fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements) -> bool {
         let Some(root) = &mut self.root else { return true };
         let mut shrunk = Grown::default();
@@ -117,14 +116,14 @@ impl Tree {
         true
     }
 
-    /// Gives the key of an element another number. `elements` still has the old one.
+    /// Changes the ID in an element's key. `elements` must still have the element under its old ID.
     pub fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         if let Some(root) = &mut self.root {
             root.renumber(from, to, elements);
         }
     }
 
-    /// Frees about `budget` keys; whether any are left. The counts are wrong from then on.
+    /// Frees about `budget` keys. Returns whether any remain. The counts are invalid afterwards.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..=budget / LEAF {
             let left = match &mut self.root {
@@ -138,13 +137,13 @@ impl Tree {
         self.root.is_some()
     }
 
-    /// Bytes on the heap. O(1).
+    /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
         self.leaves * rounded(size_of::<Leaf>()) + self.inners * rounded(size_of::<Inner>())
     }
 }
 
-/// Nodes that were made, or freed.
+/// Counts of allocated or freed nodes.
 #[derive(Default)]
 struct Grown {
     leaves: usize,
@@ -152,7 +151,7 @@ struct Grown {
 }
 
 impl Node {
-    /// Adds a key; the new right neighbour, if the node had to be split. `is_last`: nothing in the tree is behind it.
+    /// Inserts a key. Returns the new right sibling if the node was split. `is_last` marks the rightmost node of its level.
     fn insert(
         &mut self,
         (id, element): (Id, &Element),
@@ -190,7 +189,7 @@ impl Node {
         }
     }
 
-    /// Does as [`Tree::remove`].
+    /// Implements [`Tree::remove`] for a subtree.
     fn remove(
         &mut self,
         (id, element): (Id, &Element),
@@ -224,7 +223,7 @@ impl Node {
         true
     }
 
-    /// Gives a key another number.
+    /// Changes a key's ID.
     fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         match self {
             Node::Leaf(leaf) => {
@@ -242,7 +241,7 @@ impl Node {
         }
     }
 
-    /// Takes all that is in its right neighbour, if both fit in one with some room left.
+    /// Absorbs the right sibling if both fit in one node with space to spare. Returns whether it did.
     fn merge(&mut self, right: &mut Node) -> bool {
         match (self, right) {
             (Node::Leaf(left), Node::Leaf(right)) if left.ids.len() + right.ids.len() <= LEAF * 3 / 4 => {
@@ -260,33 +259,34 @@ impl Node {
 }
 
 impl Leaf {
-    /// Returns how many of its keys are before a place.
+    /// Returns the number of keys before `cut`.
     fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         self.prefetch();
         cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), None::<fn(usize) -> Prefix>, elements)
     }
 
-    /// Returns where a key is that it has. The numbers lie side by side, which the members do not.
+    /// Returns the index of `id`, which must be present. Scans the IDs because, unlike the members, they are contiguous.
     fn place_of(&self, id: Id) -> usize {
         self.prefetch();
         self.ids.iter().position(|own| *own == id).expect("the tree leads to the leaf of each element")
     }
 
-    /// Brings all of it nearer: a search would wait for one cache line after the other.
+    /// Prefetches the whole leaf, so that a search does not incur its cache misses one by one.
     #[inline(always)]
     fn prefetch(&self) {
         self.scores.iter().step_by(8).for_each(prefetch);
         self.ids.iter().step_by(16).for_each(prefetch);
     }
 
-    /// Returns whether the key at `at` stays there with another score. The first and the last would need other leaves to tell.
+    /// Returns whether the key at `at` keeps its position with a new score. Always false for the first and last keys, which would
+    /// need a comparison with other leaves.
     fn keeps_order(&self, at: usize, score: f64, elements: &Elements) -> bool {
         let place = Cut::BeforeKey(score, elements.get(self.ids[at]).member());
         let precedes = |at: usize| place.follows(self.scores[at], || elements.get(self.ids[at]).member());
         at > 0 && at + 1 < self.ids.len() && precedes(at - 1) && !precedes(at + 1)
     }
 
-    /// Adds a key; the new right neighbour, if the leaf was full.
+    /// Inserts a key. Returns the new right sibling if the leaf was split.
     fn insert(&mut self, at: usize, score: f64, id: Id, is_last: bool) -> Option<Box<Leaf>> {
         if !self.ids.is_full() {
             self.scores.insert(at, score);
@@ -304,7 +304,7 @@ impl Leaf {
 }
 
 impl Inner {
-    /// The child that has what is just before a place, or the first one.
+    /// Returns the index of the child that holds the last key before `cut`, or 0 if there is no such key.
     fn child_at(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         self.children.iter().for_each(prefetch);
         let key = |at: usize| (self.children[at].score, self.children[at].id);
@@ -317,7 +317,7 @@ impl Inner {
         self.child_at(Cut::AfterKey(element.score, element.member()), elements)
     }
 
-    /// Adds a child; the new right neighbour, if the node was full.
+    /// Inserts a child. Returns the new right sibling if the node was split.
     fn insert(&mut self, at: usize, child: Child, is_last: bool) -> Option<Box<Inner>> {
         if !self.children.is_full() {
             self.children.insert(at, child);
@@ -333,7 +333,7 @@ impl Inner {
         Some(right)
     }
 
-    /// Sees to a child that has lost something: it goes when it is empty, and joins a neighbour when it nearly is.
+    /// Rebalances child `at` after a removal: drops it if empty, and tries to merge it with a sibling if nearly empty.
     fn tidy(&mut self, at: usize, freed: &mut Grown) {
         let (length, nearly_empty) = match &self.children[at].node {
             Node::Leaf(leaf) => (leaf.ids.len(), LEAF / 4),
@@ -359,7 +359,7 @@ impl Inner {
         }
     }
 
-    /// Moves what the right neighbour of child `at` has into it, if it fits; the neighbour is to be removed then.
+    /// Merges child `at + 1` into child `at` if it fits. On success, the caller must remove the emptied child.
     fn merge(&mut self, at: usize) -> bool {
         let [left, right] = &mut self.children[at..at + 2] else { unreachable!("both are there") };
         let merged = left.node.merge(&mut right.node);
@@ -369,7 +369,7 @@ impl Inner {
         merged
     }
 
-    /// Frees the last leaf below it; false: it has nothing left but what can be freed at once.
+    /// Frees the last leaf of this subtree. Returns false once the node is empty and can be dropped.
     fn drop_last_leaf(&mut self) -> bool {
         if let Some(Child { node: Node::Inner(inner), .. }) = self.children.last_mut()
             && inner.drop_last_leaf()
@@ -391,7 +391,7 @@ impl Child {
         Child { score, prefix: Prefix::of(elements.get(id).member()), id, count, node }
     }
 
-    /// Takes note of the first key below it, which may be another one now.
+    /// Refreshes the cached first key of the subtree.
     fn refresh_key(&mut self, elements: &Elements) {
         let (score, id) = self.node.first_key();
         if id != self.id {
@@ -400,15 +400,15 @@ impl Child {
     }
 }
 
-/// Returns where a full node is split to take something at `at`: in the middle; or before what comes last of all, since what
-/// arrives in ascending order fills nodes then.
+/// Returns the split point of a full node for an insertion at `at`. This is the middle, except when appending to the rightmost
+/// node, so that ascending insertions leave nodes full.
 fn split_at(capacity: usize, at: usize, is_last: bool) -> usize {
     if is_last && at == capacity { capacity } else { capacity / 2 }
 }
 
 impl Defrag for Tree {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
-        // A part is a range of ranks, short enough to meet nearly every leaf.
+        // A part is a range of ranks, short enough that nearly every leaf is visited.
         const RANKS: usize = LEAF / 4;
         let (mut node, mut rank) = (self.root.as_mut(), part * RANKS);
         while let Some(Node::Inner(inner)) = node {
