@@ -1,7 +1,7 @@
-//! The folder of the append-only log: its manifest, and the files that it names.
+//! The AOF directory: the manifest and the files that it lists.
 //!
-//! Every change makes the new manifest first and lets it take effect only when it is on the disk: whatever happens, the
-//! manifest that is found at the next start names a whole log.
+//! Every change builds a new manifest, which takes effect only once it is on disk. After any failure, the manifest found at the
+//! next startup therefore describes a complete AOF.
 
 use super::manifest::Manifest;
 use crate::base::text_file;
@@ -10,10 +10,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// What the folder and its files are called.
+/// The names of the AOF directory and its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {
-    /// The node's own folder.
+    /// The node's working directory.
     pub dir: PathBuf,
     /// `appenddirname`.
     pub folder: String,
@@ -22,19 +22,19 @@ pub struct Names {
 }
 
 impl Names {
-    /// Returns where a file of the log is.
+    /// Returns the path of a file in the AOF directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(&self.folder).join(name)
     }
 
-    /// Names the same files as before: the folder `old` is called `new` now.
+    /// Updates the paths after the directory `old` was renamed to `new`.
     pub fn follow_rename(&mut self, old: &Path, new: &Path) {
         if self.dir == old {
             self.dir = new.to_owned();
         }
     }
 
-    /// Returns where a log of Redis before 7.0 is.
+    /// Returns the path of the single-file AOF used before Redis 7.0.
     fn old(&self) -> PathBuf {
         self.dir.join(&self.file)
     }
@@ -43,10 +43,10 @@ impl Names {
         format!("{}.manifest", self.file)
     }
 
-    /// Finds out whether a log can be written here.
+    /// Checks that the AOF directory is writable.
     ///
     /// # Errors
-    /// When it can't, in words for the log.
+    /// If the directory or a file in it cannot be created.
     pub fn check(&self) -> Outcome<()> {
         self.make_folder()?;
         let name = format!("temp-check-{}", std::process::id());
@@ -56,14 +56,15 @@ impl Names {
 
     fn make_folder(&self) -> Outcome<()> {
         let path = self.dir.join(&self.folder);
-        // Not the node's own folder: if that is missing, the log is somewhere else.
+        // Never create the working directory: if it is missing, the AOF is somewhere else.
         let made = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
-        // An earlier attempt may have ended between the two steps.
+        // Always fsync, because an earlier attempt may have stopped after creating the directory.
         let made = made.and_then(|()| folder::sync(&self.dir));
         wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
-    /// Frees a name for a new file at the node's start. What has it so far may be all that is left of a log without its manifest.
+    /// Frees a file name at startup by renaming the existing file, which may be all that remains of an AOF that lost its
+    /// manifest.
     fn set_aside(&self, name: &str) -> Outcome<()> {
         let (path, kept) = (self.path(name), format!("{name}.unlisted"));
         let found = wrong(folder::if_exists(fs::metadata(&path)), format_args!("Cannot access the AOF file {name}"))?;
@@ -71,34 +72,34 @@ impl Names {
             wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
             log::warn!("AOF file {name} is not in the manifest and was not loaded. Renamed it to {kept}");
         }
-        // An empty file is still there, and so is one that had both names.
+        // The name still exists if the file is empty, or if both names are hard links to it.
         let _ = fs::remove_file(path);
         Ok(())
     }
 
-    /// Opens a file of changes. A new one is emptied: a crash may have left one of that name that no manifest knows any more.
+    /// Opens an incremental file. A new one is truncated, because a crash may have left an unlisted file with the same name.
     fn open_incr(&self, name: &str, is_new: bool) -> Outcome<File> {
-        // What is written after a truncation by another hand goes to the end all the same.
+        // Append mode keeps writes at the end even if the file is truncated through another descriptor.
         let opened = OpenOptions::new().create(true).append(true).open(self.path(name));
         let emptied = opened.and_then(|file| if is_new { file.set_len(0).map(|()| file) } else { Ok(file) });
         wrong(emptied, format_args!("Can't open the append-only file {name}"))
     }
 
-    /// The file of changes while the log waits for its first base.
+    /// Returns the name of the incremental file used until the AOF has its first base.
     fn temporary(&self) -> String {
         format!("temp-{}.incr", self.file)
     }
 }
 
-/// See the module's header.
+/// An AOF directory and its current manifest.
 #[derive(Clone, Debug)]
 pub struct Directory {
-    /// What it is called.
+    /// The directory and file names.
     pub names: Names,
     manifest: Manifest,
 }
 
-/// A result, or words for the log.
+/// A result whose error is a log message.
 pub type Outcome<T> = Result<T, String>;
 
 fn wrong<T>(result: io::Result<T>, what: impl std::fmt::Display) -> Outcome<T> {
@@ -106,7 +107,7 @@ fn wrong<T>(result: io::Result<T>, what: impl std::fmt::Display) -> Outcome<T> {
 }
 
 impl Directory {
-    /// The folder as it is on the disk, if it is there at all.
+    /// Reads the manifest. If there is none, the AOF is empty.
     ///
     /// # Errors
     /// When the manifest can't be read.
@@ -119,10 +120,10 @@ impl Directory {
         Ok(Directory { names, manifest })
     }
 
-    /// Takes over the single file of Redis before 7.0, if there is one and no log of several files.
+    /// Migrates a single-file AOF from before Redis 7.0, unless a multi-part AOF exists.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log; it is tried again at the next start.
+    /// If a file operation fails. The migration is retried at the next startup.
     pub fn upgrade(&mut self) -> Outcome<()> {
         let (old, manifest) = (self.names.old(), &self.manifest);
         let begun = manifest.incr.is_empty()
@@ -142,10 +143,11 @@ impl Directory {
         Ok(())
     }
 
-    /// Begins the log with a snapshot, which stays where it is, too: nobody writes to a snapshot that has its name.
+    /// Makes a snapshot the AOF's base and leaves the original in place. A hard link is safe, because a finished snapshot is
+    /// never modified.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log.
+    /// If the base or the manifest cannot be written.
     pub fn begin_with(&mut self, snapshot: &Path, named_so: bool) -> Outcome<()> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -153,13 +155,13 @@ impl Directory {
         let path = self.names.path(&name);
         self.names.set_aside(&name)?;
         let there = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
-        // Whoever has put the snapshot there need not have synced it.
+        // The snapshot may have been placed there without an fsync.
         let synced = there.and_then(|()| File::open(&path)?.sync_all());
         wrong(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
         self.put(manifest)
     }
 
-    /// Returns whether there is a log, or the single file of Redis before 7.0.
+    /// Returns whether an AOF exists, either multi-part or in the single-file format used before Redis 7.0.
     pub fn has_log(&self) -> bool {
         !self.manifest.is_empty() || folder::is_file(&self.names.old()) != Ok(false)
     }
@@ -179,31 +181,32 @@ impl Directory {
         self.manifest.parts().map(|part| part.name.clone()).collect()
     }
 
-    /// Returns whether the part with this index was the last to be written on, so that a crash can have torn its end. Empty files
-    /// behind it don't count: a failing disk may have kept the node from going on with one that the manifest had got.
+    /// Returns whether this part was the last one written, so that a crash may have torn its tail. Later empty files are ignored:
+    /// a disk error may have kept the node from switching to a file that the manifest already lists.
     pub fn is_last(&self, index: usize) -> bool {
         let is_base = index == 0 && self.begins_with_base();
         self.manifest.parts().skip(index + 1).all(|part| !is_base && self.size(&part.name) == Ok(0))
     }
 
-    /// Returns how long a file is.
+    /// Returns the size of a file.
     ///
     /// # Errors
-    /// When it isn't there, in words for the log.
+    /// If the file is missing or inaccessible.
     pub fn size(&self, name: &str) -> Outcome<u64> {
         let found = fs::metadata(self.names.path(name)).map(|found| found.len());
         wrong(found, format_args!("Unable to obtain the AOF file {name} length. stat"))
     }
 
-    /// Returns how long the base is; 0 without one.
+    /// Returns the size of the base, or 0 if there is none.
     pub fn base_size(&self) -> u64 {
         self.manifest.base.as_ref().and_then(|base| self.size(&base.name).ok()).unwrap_or(0)
     }
 
-    /// Opens the log at the node's start, to go on with it: its last file, or the first, with a base that is `empty`.
+    /// Opens or creates the last incremental file at startup, and returns it with its size. A new AOF gets a base that contains
+    /// `empty`.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log.
+    /// If a file cannot be opened, written or fsynced.
     pub fn start(&mut self, snapshot: bool, empty: &[u8]) -> Outcome<(File, u64)> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -235,10 +238,10 @@ impl Directory {
         Ok((file, size))
     }
 
-    /// A new file for what changes from now on; `temporary`: the log knows it only when it has a base.
+    /// Creates a new incremental file. A `temporary` one is added to the manifest only together with the base.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log; the file before it is to be written on then.
+    /// If the file or the manifest cannot be written. The caller must then keep using the previous file.
     pub fn new_incr(&mut self, temporary: bool) -> Outcome<File> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -251,11 +254,11 @@ impl Directory {
         Ok(file)
     }
 
-    /// The log was rewritten: the file at `written` is its base; `writing`: changes since then are in its last file,
-    /// which may be `temporary` so far.
+    /// Installs the file at `written` as the new base. If `writing`, later changes are in the last incremental file, which may
+    /// still be `temporary`.
     ///
     /// # Errors
-    /// When that can't be done, in words for the log; the log is whole then, with the old base or with this one.
+    /// If a file operation fails. The AOF remains complete, with either the old base or the new one.
     pub fn rewritten(&mut self, written: &Path, snapshot: bool, writing: bool, temporary: bool) -> Outcome<()> {
         self.names.make_folder()?;
         let mut manifest = self.manifest.clone();
@@ -274,18 +277,18 @@ impl Directory {
         self.put(manifest)
     }
 
-    /// Deletes the file that waited for a base.
+    /// Deletes the temporary incremental file.
     pub fn delete_temporary(&self) {
         let name = self.names.temporary();
         log::info!("Removing the temp incr aof file {name} in the background");
-        // It may not even be there.
+        // The file may not exist.
         let _ = fs::remove_file(self.names.path(&name));
     }
 
-    /// Deletes what is history.
+    /// Deletes the history files.
     ///
     /// # Errors
-    /// When the manifest can't be written, in words for the log.
+    /// If the manifest cannot be written.
     pub fn delete_history(&mut self) -> Outcome<()> {
         if self.manifest.history.is_empty() {
             return Ok(());
@@ -302,15 +305,15 @@ impl Directory {
         Ok(())
     }
 
-    /// Writes a manifest. It counts once it has its name, also if the disk fails after that: the next start may find it, so the
-    /// names in it must not be given to other files.
+    /// Writes a manifest. It takes effect with the rename, even if the following fsync fails: the next startup may find it, so
+    /// its file names must not be reused.
     fn put(&mut self, manifest: Manifest) -> Outcome<()> {
         let name = self.names.manifest();
         let temporary = self.names.path(&format!("temp-{name}"));
         let written = File::create(&temporary).and_then(|mut file| {
             file.write_all(&manifest.text())?;
             file.sync_all()?;
-            // The files that it names first: Btrfs may bring a later name to the disk without the earlier ones.
+            // Persist the listed files' directory entries first: Btrfs may persist a later entry without the earlier ones.
             folder::sync(&self.names.path(""))?;
             fs::rename(&temporary, self.names.path(&name))?;
             self.manifest = manifest;
@@ -333,8 +336,8 @@ mod tests {
     }
 
     #[test]
-    fn a_start_goes_on_in_no_file_that_a_rewrite_has_replaced() {
-        // A crash behind a rewrite of a log that was off: before its history is out of the manifest, and before that is deleted.
+    fn startup_does_not_reuse_history_files() {
+        // Crashes after a rewrite with the AOF disabled: before the history is unlisted, and before its files are deleted.
         for history in ["file a.aof.1.incr.aof seq 1 type h\n", ""] {
             let dir = tempfile::tempdir().unwrap();
             let names = names(dir.path());
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_started_rewritten_and_found_again() {
+    fn rewritten_aof_can_be_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let names = names(dir.path());
         let mut log = Directory::open(names.clone()).unwrap();
@@ -373,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_before_the_first_base_are_known_only_with_it() {
+    fn temporary_file_is_listed_with_first_base() {
         let dir = tempfile::tempdir().unwrap();
         let names = names(dir.path());
         let mut log = Directory::open(names.clone()).unwrap();
@@ -388,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_single_file_of_old_is_taken_over_also_at_the_second_try() {
+    fn legacy_aof_upgrade_is_resumable() {
         let dir = tempfile::tempdir().unwrap();
         let names = names(dir.path());
         fs::write(dir.path().join("a.aof"), "old").unwrap();

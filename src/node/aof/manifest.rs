@@ -1,9 +1,9 @@
-//! The manifest of the append-only log: which files it consists of. Text in, text out; what it says is Redis 7.0's.
+//! Parses and serializes the manifest, which lists the files of the AOF in Redis 7.0's format. Does no I/O.
 //!
 //! ```text
-//! file appendonly.aof.2.base.rdb seq 2 type b      where loading begins
-//! file appendonly.aof.1.incr.aof seq 1 type h      what was rewritten, and is to be deleted
-//! file appendonly.aof.2.incr.aof seq 2 type i      what changed since then, in order; the last is being written
+//! file appendonly.aof.2.base.rdb seq 2 type b      base: loaded first
+//! file appendonly.aof.1.incr.aof seq 1 type h      history: replaced by a rewrite, to be deleted
+//! file appendonly.aof.2.incr.aof seq 2 type i      incremental: changes since the base, in order; the last is being written
 //! ```
 
 use crate::resp::inline::split_args;
@@ -20,24 +20,24 @@ const UNTERMINATED: &str =
 pub struct Part {
     /// Its name, without a path.
     pub name: String,
-    /// Its number among its kind.
+    /// Its sequence number. Base and incremental files are numbered separately.
     pub number: u64,
 }
 
-/// See the module's header.
+/// The files that make up the AOF.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// The data as it was when the log was last rewritten.
+    /// The dataset as of the last rewrite.
     pub base: Option<Part>,
-    /// What changed since then.
+    /// The incremental files, with the changes since the base.
     pub incr: Vec<Part>,
-    /// What is to be deleted, the newest first.
+    /// Obsolete files awaiting deletion, newest first.
     pub history: Vec<Part>,
     last_base: u64,
     last_incr: u64,
 }
 
-/// What is wrong with a manifest.
+/// A manifest parse error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("*** FATAL AOF MANIFEST FILE ERROR *** Reading the manifest file, at line {line}: >>> '{text}' {reason}")]
 pub struct Malformed {
@@ -47,10 +47,10 @@ pub struct Malformed {
 }
 
 impl Manifest {
-    /// Reads a manifest.
+    /// Parses a manifest.
     ///
     /// # Errors
-    /// When it can't be taken for one: then nothing of the log is to be touched.
+    /// If it is malformed. The caller must then leave all AOF files untouched.
     pub fn parse(text: &[u8]) -> Result<Manifest, Malformed> {
         let mut manifest = Manifest::default();
         // Editors add blank lines at the end. Elsewhere a blank line is an error, as in Redis.
@@ -90,7 +90,7 @@ impl Manifest {
                 b"file" => name = value,
                 b"seq" => number = value.parse().unwrap_or(0),
                 b"type" => kind = pair[1].first().copied().unwrap_or(0),
-                // A later version may say more.
+                // Ignore unknown fields, for forward compatibility.
                 _ => {}
             }
         }
@@ -115,7 +115,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// Its text.
+    /// Serializes the manifest.
     pub fn text(&self) -> Vec<u8> {
         let kinds = [(self.base.as_slice(), 'b'), (&self.history, 'h'), (&self.incr, 'i')];
         let mut text = Vec::new();
@@ -139,13 +139,13 @@ impl Manifest {
         self.base.iter().chain(&self.incr)
     }
 
-    /// The log begins with this file of an older version.
+    /// Makes a legacy single-file AOF the base.
     pub fn adopt(&mut self, name: &str) {
         self.last_base = 1;
         self.base = Some(Part { name: name.to_owned(), number: 1 });
     }
 
-    /// A new base, whose predecessor is history; its name.
+    /// Adds a new base, moves the previous one to the history, and returns the new name.
     pub fn new_base(&mut self, file: &str, snapshot: bool) -> String {
         self.last_base += 1;
         let name = format!("{file}.{}.base.{}", self.last_base, if snapshot { "rdb" } else { "aof" });
@@ -156,7 +156,7 @@ impl Manifest {
         name
     }
 
-    /// Makes history of what changed before the new base; `writing`: the last file is what comes after it.
+    /// Moves the incremental files to the history. If `writing`, keeps the last one, which follows the new base.
     pub fn retire_incr(&mut self, writing: bool) {
         let keep = self.incr.len().saturating_sub(usize::from(writing));
         for part in self.incr.drain(..keep).rev() {
@@ -164,9 +164,9 @@ impl Manifest {
         }
     }
 
-    /// A new file of changes; its name.
+    /// Adds an incremental file and returns its name.
     pub fn new_incr(&mut self, file: &str) -> String {
-        // A manifest without such files tells their last number by its history only, whose files are about to be deleted.
+        // Numbering restarts if the manifest had no incremental files. Skip names in the history: they are about to be deleted.
         let name = loop {
             self.last_incr += 1;
             let name = format!("{file}.{}.incr.aof", self.last_incr);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn rewriting_makes_history_of_what_there_was() {
+    fn rewrite_moves_old_files_to_history() {
         let mut manifest = Manifest::default();
         assert_eq!(manifest.new_base("a.aof", true), "a.aof.1.base.rdb");
         assert_eq!(manifest.new_incr("a.aof"), "a.aof.1.incr.aof");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_manifest_is_refused_in_redis_words() {
+    fn malformed_manifest_errors_match_redis() {
         let line = "file a seq 1 type i\n";
         assert_eq!(refusal(""), "Found an empty AOF manifest");
         assert_eq!(refusal(&format!("\n{line}")), "Invalid AOF manifest file format");

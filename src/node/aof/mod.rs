@@ -1,15 +1,16 @@
-//! The append-only log on the disk: every change of the data, in the one order of all cores, as Redis 7.0 has it.
+//! The append-only file (AOF): the writes of all cores in a single order, in Redis 7.0's format.
 //!
 //! ```text
-//! data cores: log --> bus core: merge -+-> replication's stream
-//!                                      +-> controller/aof --> writer's thread --> appendonlydir/*.incr.aof
-//! rewrite: a cut in the logs of all cores:  before it -> the base, from their snapshots    behind it -> a new file
-//! start:   manifest -> base -> stores;  changes -> pieces -> data cores, as if a primary had sent them
+//! data cores: batches ---> commit log -+-> replication stream
+//!                                      +-> AOF writer --> appendonlydir/*.incr.aof
+//! rewrite: a cut in the logs of all cores:  before it -> the base, from their snapshots    after it -> a new file
+//! start:   manifest -> base -> stores;  changes -> frames -> data cores, as if a primary had sent them
 //! ```
 //!
-//! To read: [`manifest`], [`directory`], [`writer`] (the thread that owns both), [`scan`] and [`reader`] (the way back).
-//! Invariant: replies leave a data core when the writer has what they are about (see `NodeState::durable`): with
-//! `appendfsync always` that is on the disk, otherwise with the kernel.
+//! Reading order: [`manifest`], [`directory`], [`writer`] (the thread that owns both), then [`scan`] and [`reader`] for loading.
+//! Invariant: a data core sends replies only after the writer has accepted the writes that they depend on (see
+//! `NodeState::durable`). With `appendfsync always`, those are on disk. Otherwise they are in the page cache, or buffered while
+//! an fsync is in flight.
 
 pub mod directory;
 pub mod manifest;

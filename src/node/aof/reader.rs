@@ -1,7 +1,7 @@
-//! Reads the append-only log beside the bus core's thread and the data cores: its base into new stores, what changed
-//! since then as frames of a stream, which the cores execute as they execute a primary's.
+//! Reads the AOF on a background thread. The base is loaded into new stores. Later commands become frames, which the data cores
+//! execute like a primary's replication stream.
 //!
-//! The channel is bounded, so what is read is never far ahead of what is executed.
+//! The channel is bounded, so reading never runs far ahead of execution.
 
 use super::directory::{Directory, Names};
 use super::scan::{Fault, Scan};
@@ -26,32 +26,32 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::Instant;
 
-/// Events that may wait to be taken.
+/// The capacity of the event channel.
 const WAITING: usize = 8;
 
-/// What comes out of the log, in this order.
+/// The reader's events, in the order in which they occur.
 pub enum Event {
-    /// This many bytes are to be loaded.
+    /// The total number of bytes to load.
     Total(u64),
-    /// The base, or stores without keys.
+    /// The loaded base, or empty stores.
     Base(Box<Loaded>),
-    /// Something to execute.
+    /// Commands to execute.
     Frame(QueuedFrame),
-    /// So many bytes were read.
+    /// The number of bytes read so far.
     Progress(u64),
     /// The commands so far reach at least this replication offset.
     Offset(u64),
     /// There is nothing to load.
     Missing,
-    /// That was all; the folder as it is.
+    /// Reading has finished. Carries the current state of the directory.
     End(Box<Directory>),
-    /// It can't be loaded, for this reason.
+    /// Loading failed for this reason.
     Failed(String),
 }
 
-/// What the thread needs to know.
+/// The parameters of the reader thread.
 pub struct Request {
-    /// What the log is called.
+    /// The location of the AOF.
     pub names: Names,
     /// How the base is loaded.
     pub plan: Plan,
@@ -61,20 +61,20 @@ pub struct Request {
     pub may_truncate: bool,
     /// `aof-load-corrupt-tail-max-size`.
     pub max_corrupt_tail: u64,
-    /// The commands there are.
+    /// The command table.
     pub registry: &'static Registry,
-    /// Who executes a command.
+    /// Routes commands to data cores.
     pub router: Arc<Router>,
 }
 
-/// The bus core's end.
+/// The bus core's handle to the reader thread.
 pub struct LogReader(Receiver<Event>);
 
 impl LogReader {
-    /// Starts to read; `waker` rings at every event.
+    /// Starts the reader thread, which signals `waker` for each event.
     ///
     /// # Errors
-    /// When there is no thread to be had.
+    /// If a thread cannot be spawned.
     pub fn start(request: Request, waker: Waker) -> io::Result<LogReader> {
         let (events, incoming) = sync_channel(WAITING);
         unpinned::spawn("loader", move || {
@@ -88,7 +88,7 @@ impl LogReader {
         Ok(LogReader(incoming))
     }
 
-    /// Returns what came next, if it is there.
+    /// Returns the next event, if any.
     pub fn event(&self) -> Option<Event> {
         match self.0.try_recv() {
             Ok(event) => Some(event),
@@ -105,7 +105,7 @@ struct Tell {
 
 impl Tell {
     fn event(&self, event: Event) {
-        // Nobody listens any more when the node ends.
+        // The receiver is gone during shutdown.
         if self.events.send(event).is_ok() {
             self.waker.ring();
         }
@@ -136,14 +136,14 @@ fn read(request: Request, tell: &Tell) -> Result<Directory, String> {
 struct LogFile<'r> {
     request: &'r Request,
     tell: &'r Tell,
-    /// Bytes of the files before it.
+    /// The total size of the preceding files.
     before: u64,
-    /// Whether there are stores.
+    /// Whether `Event::Base` has been sent.
     based: bool,
 }
 
 impl LogFile<'_> {
-    /// Loads a file. The last one with something in it may be cut off at its last whole command.
+    /// Loads a file. The last non-empty file may be truncated after its last complete command.
     fn load(&mut self, name: &str, directory: &Directory, is_last: bool) -> Result<(), String> {
         let path = directory.names.path(name);
         let unreadable = |error: io::Error| format!("Unrecoverable error reading the append only file {name}: {error}");
@@ -210,7 +210,7 @@ impl LogFile<'_> {
             ));
         }
         if !is_last {
-            // It stays as it is: cut off, it would be loaded at the next start, with a hole behind it.
+            // Do not truncate it: the next startup would then load the AOF with a gap in it.
             return Err(format!("Fatal error: the truncated file is not the last file, but {name}"));
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
@@ -219,7 +219,7 @@ impl LogFile<'_> {
         Ok(())
     }
 
-    /// Loads a snapshot; where it ends.
+    /// Loads an RDB base and returns the offset of its end.
     fn load_base(&mut self, file: &mut File) -> Result<u64, String> {
         if self.based {
             return Err("RDB data is allowed only at the start of the AOF".to_owned());
@@ -233,7 +233,7 @@ impl LogFile<'_> {
         Ok(end)
     }
 
-    /// Without a snapshot everything begins with nothing.
+    /// Sends empty stores if no RDB base was loaded.
     fn base_or_nothing(&mut self) -> Result<(), String> {
         if !self.based {
             self.based = true;
@@ -257,7 +257,7 @@ impl LogFile<'_> {
         let (mut framer, mut bytes, mut unframed) = (Framer::new(Db(0)), Vec::new(), 0);
         loop {
             let more = scan.next(&mut bytes, knows);
-            // After an error, what came of the last unit does not count.
+            // Discard the partial unit after an error.
             if more.is_ok() {
                 framer.input().extend_from_slice(&bytes);
                 unframed += bytes.len();

@@ -1,7 +1,7 @@
-//! Reads a file of the append-only log command by command, and knows where the last whole one ends.
+//! Reads an AOF file command by command, and tracks where the last complete one ends.
 //!
-//! A transaction is one unit: of one that lacks its EXEC nothing counts. What is not a file of commands is a [`Fault`],
-//! never a guess.
+//! A *unit* is a command or a whole transaction, so a transaction without its EXEC is discarded entirely. Malformed input is
+//! reported as a [`Fault`], never guessed at.
 
 use crate::data::command::foreign;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
@@ -10,24 +10,24 @@ use std::io::{self, BufRead, Read};
 
 /// The longest line. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
 const LONGEST_LINE: u64 = 1024;
-/// The longest argument: more than any command can have had.
+/// The maximum argument length, well above that of any real command.
 const LONGEST_ARGUMENT: u64 = 1 << 40;
 
 /// Begins the annotation that gives the replication offset of the commands before it. Redis skips unknown annotations.
 pub use crate::contract::log::OFFSET_ANNOTATION;
 
-/// Why there is no next unit.
+/// The reason why the next unit cannot be read.
 #[derive(Debug)]
 pub enum Fault {
-    /// The file ends in the middle of one.
+    /// The file ends in the middle of a command.
     Short,
     /// The file ends in the middle of a transaction.
     Unfinished,
-    /// These are no commands.
+    /// The input is not a valid RESP command.
     Format,
-    /// There is no such command.
+    /// An unknown command: its name and an explanation.
     Unknown(Vec<u8>, String),
-    /// It can't be read.
+    /// An I/O error.
     Unreadable(io::Error),
 }
 
@@ -37,15 +37,15 @@ impl From<io::Error> for Fault {
     }
 }
 
-/// See the module's header.
+/// A sequential reader of AOF commands and transactions.
 pub struct Scan<R> {
     source: R,
-    /// How far it was read.
+    /// The current file offset.
     position: u64,
     /// The end of the last unit.
     valid: u64,
     line: Vec<u8>,
-    /// Where the arguments of the last command lie in it.
+    /// The argument positions within the last command.
     spans: Args,
     /// The last offset annotation.
     offset: Option<u64>,
@@ -53,17 +53,17 @@ pub struct Scan<R> {
 }
 
 impl<R: BufRead> Scan<R> {
-    /// Scans `source` from where it is, which is `position`.
+    /// Scans `source`, whose current file offset is `position`.
     pub fn new(source: R, position: u64) -> Scan<R> {
         Scan { source, position, valid: position, line: Vec::new(), spans: Args::new(), offset: None, timestamp: None }
     }
 
-    /// The end of the last whole unit.
+    /// Returns the end offset of the last complete unit.
     pub fn valid(&self) -> u64 {
         self.valid
     }
 
-    /// Returns the replication offset that the commands so far have reached at least, if the file says.
+    /// Returns a lower bound on the replication offset of the commands so far, if the file has offset annotations.
     pub fn offset(&self) -> Option<u64> {
         self.offset
     }
@@ -73,8 +73,8 @@ impl<R: BufRead> Scan<R> {
         self.timestamp
     }
 
-    /// Adds the next unit to `unit`, in RESP; false: there is none, and the file ends as it should. `knows` tells
-    /// whether there is a command of these words, the name first.
+    /// Appends the next unit to `unit` in RESP. Returns false at a clean end of file. `knows` receives a command's name and first
+    /// argument, and returns whether the command exists.
     pub fn next(&mut self, unit: &mut Vec<u8>, knows: impl Fn(&[&[u8]]) -> bool) -> Result<bool, Fault> {
         let mut in_transaction = false;
         loop {
@@ -98,7 +98,7 @@ impl<R: BufRead> Scan<R> {
         if !self.copy_command(unit) && !self.read_command(unit)? {
             return Ok(None);
         }
-        // Subcommands count: there is no command that needs a third word to be known.
+        // The name and the subcommand are enough to identify any command.
         let words: ArrayVec<&[u8], 2> = self.spans.iter().take(2).map(|span| span.of(&unit[start..])).collect();
         if !knows(&words) {
             return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(&words)));
@@ -113,13 +113,13 @@ impl<R: BufRead> Scan<R> {
         }))
     }
 
-    /// Takes the next command as it is, if it lies whole in the source's buffer and is written as servers write it.
+    /// Copies the next command verbatim if it is fully buffered and in canonical RESP.
     fn copy_command(&mut self, unit: &mut Vec<u8>) -> bool {
         let Ok(bytes) = self.source.fill_buf() else { return false };
         self.spans.clear();
         let parsed = parse(bytes, &mut ParseState::default(), &Limits::primary(), &mut self.spans);
         let Parsed::Command { consumed } = parsed else { return false };
-        // That parser does not look at all of a line's end.
+        // The parser does not fully validate line terminators.
         let stands_alone =
             |span: &Span| bytes[span.start - 1] == b'\n' && bytes[span.start + span.len..].starts_with(b"\r\n");
         let after_count = bytes.iter().skip_while(|byte| **byte != b'\r').nth(1);
@@ -173,7 +173,7 @@ impl<R: BufRead> Scan<R> {
         Ok(true)
     }
 
-    /// Reads a line; false: there is none.
+    /// Reads a line. Returns false at end of file.
     fn read_line(&mut self) -> Result<bool, Fault> {
         self.line.clear();
         let read = self.source.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut self.line)? as u64;
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_last_whole_unit_is_known() {
+    fn tracks_end_of_last_complete_unit() {
         let whole = encode("SET a 0");
         let (units, valid, fault) = scan(&(whole.clone() + &encode("MULTI") + &encode("SET a 1")));
         assert!(units.len() == 1 && valid == whole.len() as u64 && matches!(fault, Some(Fault::Unfinished)));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_any_byte_changed_is_read_the_same_from_a_large_buffer_as_byte_by_byte() {
+    fn corrupt_input_scans_alike_at_any_buffer_size() {
         let lines = ["SET a 0", "MULTI", "SET  0123456789", "exec", "PING", "BAD x y"];
         for text in ["", "#TS:1\r\n"].map(|between| lines.map(encode).join(between)) {
             for (at, byte) in (0..text.len()).flat_map(|at| b"\r\n*$01-x ".map(|byte| (at, byte))) {
@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_make_a_result(bytes in proptest::collection::vec(prop_oneof![Just(b'*'), Just(b'$'), Just(b'1'),
+        fn scanning_never_panics(bytes in proptest::collection::vec(prop_oneof![Just(b'*'), Just(b'$'), Just(b'1'),
             Just(b'\r'), Just(b'\n'), any::<u8>()], 0..64)) {
             let mut scan = Scan::new(&bytes[..], 0);
             while let Ok(true) = scan.next(&mut Vec::new(), |_| true) {}

@@ -1,23 +1,23 @@
-//! Who wants to know when what was written is on the disk: WAITAOF, and a replica that tells its primary.
+//! Requests to be notified when the AOF is fsynced, for WAITAOF and for a replica's acknowledgements.
 
-/// Their numbers.
+/// The pending requests, by ticket number.
 #[derive(Default)]
 pub struct Tickets {
-    /// Those who have asked and not been told anything yet.
+    /// New tickets that have had no answer yet.
     pub asked: Vec<u64>,
-    /// Those who know that it is not there yet.
+    /// Tickets that were answered "not yet" and await an fsync.
     pub waiting: Vec<u64>,
-    /// Whether the disk has lost something of the log: then a sync proves nothing before the next rewrite.
+    /// Whether the disk may have lost AOF data. If so, an fsync proves nothing until the next rewrite.
     pub damaged: bool,
 }
 
 impl Tickets {
-    /// Returns whether nobody waits.
+    /// Returns whether no tickets are pending.
     pub fn is_empty(&self) -> bool {
         self.asked.is_empty() && self.waiting.is_empty()
     }
 
-    /// Returns whom to tell now, and what: all is on the disk, or, to those who have just asked, that it is not.
+    /// Returns the tickets to answer, with the answer: true for all of them if `is_synced`, otherwise false for the new ones.
     pub fn take(&mut self, is_synced: bool) -> Vec<(Vec<u64>, bool)> {
         let asked = std::mem::take(&mut self.asked);
         if is_synced {

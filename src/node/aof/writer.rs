@@ -1,17 +1,17 @@
-//! Writes the append-only log beside the bus core's thread, which must not wait for a disk.
+//! Writes the AOF on a background thread, because the bus core must not block on disk I/O.
 //!
-//! One thread owns the log's folder and the file that is being written, and does its tasks in order; another one syncs
-//! for it when that is not urgent. As in Redis, what comes while a sync is under way waits in memory, for two seconds at
-//! most: writing would wait for the sync. A write that fails is tried again; what comes meanwhile waits as well, and the
-//! node refuses writes. With `appendfsync always` there is no way on after a failure: the program ends.
+//! One thread owns the directory and the current file, and runs its tasks in order. A second thread does background fsyncs. As in
+//! Redis, appends are buffered for up to two seconds while an fsync is in flight, because the write would block on it. A failed
+//! write is retried; meanwhile, appends are buffered and the node rejects writes. With `appendfsync always`, a failure is fatal
+//! and the process exits.
 //!
-//! Appends come from the commit log. While that thread is idle, a data core writes a small one itself (`shared`).
+//! Appends come from the commit log. While the writer thread is idle, a data core writes a small one itself (`shared`).
 //!
-//! A log whose folder is to be another one moves with a rewrite. Until the new one has its base, both get what changes: so
-//! there is a whole log at any time (`moving`).
+//! The AOF moves to another directory by means of a rewrite. Both AOFs receive writes until the new one has its base, so a
+//! complete AOF exists at all times (`moving`).
 //!
-//! Invariant: a base gets into the log only if the files behind it begin exactly at its cut. The thread sees to that itself: the
-//! bus core may hear of a failure after it has handed over the base.
+//! Invariant: a base is installed only if the files that follow it begin exactly at its cut. The writer thread enforces this,
+//! because the bus core may learn of a failure only after it has submitted the base.
 
 mod deferred;
 mod shared;
@@ -35,97 +35,97 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use thread::Thread;
 
-/// The sync ticket that nobody waits for.
+/// A sync ticket that has no waiter.
 pub const UNANSWERED: u64 = u64::MAX - 1;
 
-/// What the thread is to do.
+/// A task for the writer thread.
 pub enum Task {
-    /// Go by this from now on: when to sync, and whether not to, because of a snapshot.
+    /// Set the fsync policy, and whether fsyncs are suspended because of a snapshot.
     Configure(Fsync, bool),
     /// Write and fsync everything so far before the next task, whatever the policy.
     Persist,
-    /// Open the log at the node's start; if it is empty, its base says so in these bytes (true: a snapshot).
+    /// Open the AOF at startup. A new AOF gets these bytes as its empty base; the flag is true for RDB format.
     Start(bool, Vec<u8>),
     /// Write these bytes, which complete the commit log's appends up to this number.
     Append(Vec<Bytes>, u64),
-    /// Bring this file to the disk, with its name: a start needs it to understand what comes next.
+    /// Fsync this file and its directory entry. A restart needs the file to interpret the appends that follow.
     Keep(PathBuf),
-    /// Answer when all before it is written.
+    /// Write everything so far, then report `Flushed`.
     Flush,
-    /// The rewrite with this number, of the log with these names, has its point in time here: what comes next is not in its base.
+    /// Mark the snapshot point of the rewrite with this number and destination. Later appends are not in its base.
     Cut(u64, Incr, Names),
-    /// The log was rewritten, to this file (true: a snapshot).
+    /// Install this file as the new base; the flag is true for RDB format.
     Rewritten(PathBuf, bool),
-    /// It will not be rewritten: forget the temporary file.
+    /// Abandon the rewrite and delete the temporary file.
     GiveUp,
-    /// Go on with the folder as it was found on the disk.
+    /// Replace the directory state with the one read from disk.
     Adopt(Box<Directory>),
-    /// The first folder has the second name now.
+    /// The directory was renamed from the first path to the second.
     Renamed(PathBuf, PathBuf),
-    /// Delete what is history, from now on too or not.
+    /// Enable or disable the deletion of history files. Enabling it also deletes existing ones.
     Collect(bool),
-    /// Close the file, with all in it on the disk; answer.
+    /// Flush, fsync and close the file, then report `Closed`.
     Close,
-    /// Sleep so long before each write, for tests.
+    /// Sleep this long before each write, for tests.
     Sleep(Duration),
     /// Report under this ticket whether everything so far is on the disk and, if not, when it is.
     Sync(u64),
-    /// A sync came to this; whoever has these numbers waited for it.
+    /// The result of a background fsync, and the tickets that waited for it.
     Synced(io::Result<()>, Vec<u64>),
-    /// End.
+    /// Close the file and stop the thread.
     End,
 }
 
-/// Where that goes which changes behind the cut of a rewrite.
+/// The destination of writes after the cut of a rewrite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Incr {
-    /// Nowhere: the log is off.
+    /// None, because the AOF is disabled.
     None,
-    /// To a file that the manifest gets with the base: there is no whole log yet.
+    /// A file that is added to the manifest together with the base, because there is no complete AOF yet.
     Temporary,
-    /// To one more file of the log.
+    /// A new file that is listed in the manifest at once.
     Listed,
 }
 
-/// What has happened.
+/// A report from the writer to the bus core.
 #[derive(Debug)]
 pub enum Event {
-    /// The log is open, with these sizes; or it can't be had.
+    /// The result of opening the AOF.
     Started(Outcome<Sizes>),
     /// The appends up to this number could not be written. Their replies leave once the data cores refuse further writes.
     Unwritten(u64),
-    /// Writing fails, for this reason; none: no longer.
+    /// Writes are failing for this reason. `None` means that they have recovered.
     Failing(Option<String>),
-    /// The disk has lost something of the log: only a rewrite brings it back.
+    /// The disk may have lost AOF data. Only a rewrite repairs this.
     Damaged,
-    /// The rewrite with this number has no file for what comes behind its cut, for this reason: its base will be refused.
+    /// The rewrite with this number could not start a file at its cut, for this reason. Its base will be rejected.
     Uncut(u64, String),
-    /// The log was rewritten, or is what it was.
+    /// The result of installing a new base.
     Rewritten(Outcome<()>),
-    /// All is written that was to be.
+    /// A `Flush` has completed.
     Flushed,
-    /// Whether all is on the disk that came before these numbers; if not, this is told again when it is.
+    /// Whether all writes before these tickets are on disk. If not, another event follows once they are.
     Synced(Vec<u64>, bool),
     /// The file is closed.
     Closed,
 }
 
-/// How large the log is.
+/// AOF sizes and write statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
-    /// Its base.
+    /// The size of the base in bytes.
     pub base: u64,
-    /// The file that is being written.
+    /// The size of the current incremental file in bytes.
     pub incr: u64,
-    /// Writes that could not wait for a sync.
+    /// The number of writes that stopped waiting for a slow fsync.
     pub delayed: u64,
-    /// Bytes that wait in memory.
+    /// Bytes buffered in memory.
     pub waiting: u64,
-    /// Whether a sync is under way.
+    /// Whether an fsync is in flight.
     pub syncing: bool,
 }
 
-/// The bus core's end. Dropping it ends the thread, which first writes what it was handed.
+/// The bus core's handle to the writer. Dropping it stops the thread after the queued tasks.
 pub struct LogWriter {
     shared: Arc<Shared>,
     events: Receiver<Event>,
@@ -137,7 +137,7 @@ impl LogWriter {
     /// Starts the writer of the AOF in `directory`. It reports appends to `commit`, and wakes the bus core for events.
     ///
     /// # Errors
-    /// When there is no thread to be had.
+    /// If a thread cannot be spawned.
     pub fn start(directory: Directory, commit: Arc<GroupCommit>) -> io::Result<LogWriter> {
         let sizes = Arc::<Mutex<Sizes>>::default();
         let (outgoing, events) = channel();
@@ -159,7 +159,7 @@ impl LogWriter {
         Ok(LogWriter { shared, events, sizes, thread: Some(thread) })
     }
 
-    /// Has something done.
+    /// Queues a task.
     pub fn give(&self, task: Task) {
         self.shared.give(task);
     }
@@ -189,7 +189,7 @@ impl LogWriter {
         *lock(&self.sizes)
     }
 
-    /// Returns what has happened, if there is something new.
+    /// Returns the next event, if any.
     pub fn event(&self) -> Option<Event> {
         self.events.try_recv().ok()
     }

@@ -1,4 +1,4 @@
-//! The AOF's queue of tasks, and who works on it.
+//! The AOF task queue, and the choice of the thread that processes it.
 //!
 //! One thread at a time *drives* the writer. That is the AOF thread, unless the queue holds one small append and the disk has been
 //! fast: then the data core that committed the append writes it.

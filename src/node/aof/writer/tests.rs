@@ -1,4 +1,4 @@
-//! The writer's thread, with real files.
+//! Tests of the AOF writer, with real files.
 
 use super::*;
 use crate::cores::wake;
@@ -25,7 +25,7 @@ fn flush(writer: &LogWriter) {
 }
 
 #[test]
-fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
+fn flushed_appends_are_in_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
     writer.give(Task::Start(true, b"empty".to_vec()));
@@ -46,7 +46,7 @@ fn what_is_appended_is_in_the_file_when_it_is_said_to_be() {
 }
 
 #[test]
-fn what_comes_while_the_log_is_closed_is_nobodys() {
+fn appends_to_closed_aof_are_discarded() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
     writer.give(append("one"));
@@ -117,7 +117,7 @@ fn a_base_is_refused_if_no_file_begins_at_its_cut() {
 }
 
 #[test]
-fn a_log_that_moves_is_whole_in_the_old_folder_until_it_is_in_the_new_one() {
+fn old_aof_stays_complete_during_move() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let writer = writer(old.path());
     writer.give(Task::Start(true, b"empty".to_vec()));

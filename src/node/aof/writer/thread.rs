@@ -20,20 +20,20 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How long what is written may wait for a sync that is under way. Source: Redis 7.0 `flushAppendOnlyFile`.
+/// How long a write may be postponed while an fsync is in flight. Source: Redis 7.0 `flushAppendOnlyFile`.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Seconds between two lines of the log about failures. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
+/// The minimum interval between logged errors. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
 const QUIET: Duration = Duration::from_secs(30);
 
-/// What becomes of the base of the rewrite under way.
+/// What to do with the base of the current rewrite.
 #[derive(Default)]
 enum Rewrite {
-    /// It gets into this log.
+    /// Install it in this AOF.
     #[default]
     InPlace,
-    /// It begins the log in another folder that is to take the place of this one.
+    /// Install it in the AOF in another directory, which then replaces this one.
     Moving(Moving),
-    /// Nothing, for this reason.
+    /// Discard it, for this reason.
     Failed(String),
 }
 
@@ -44,12 +44,12 @@ pub(super) struct Thread {
     events: Sender<Event>,
     commit: Arc<GroupCommit>,
     policy: Fsync,
-    /// No sync now, because of a snapshot.
+    /// Whether fsyncs are suspended because of a snapshot.
     spared: bool,
     collects: bool,
     /// Shared with the sync thread, so that an fsync needs no free descriptor.
     file: Option<Arc<File>>,
-    /// Whether the file is one that the manifest does not know yet.
+    /// Whether the file is not yet listed in the manifest.
     temporary: bool,
     rewrite: Rewrite,
     /// Bytes of the base.
@@ -57,13 +57,13 @@ pub(super) struct Thread {
     size: u64,
     synced: u64,
     buffer: Buffer,
-    /// The number of the last append, until it is written, postponed or has failed. Then it is `taken`, unless it has failed.
+    /// The number of the last append. It moves to `taken` once written or postponed, and is cleared if the write fails.
     appended: Option<u64>,
     taken: Option<u64>,
     deferred: Deferred,
-    /// Syncs under way.
+    /// The number of fsyncs in flight.
     syncing: usize,
-    /// Who waits for one.
+    /// Requests that wait for an fsync.
     tickets: Tickets,
     synced_at: Instant,
     postponed_since: Option<Instant>,
@@ -157,8 +157,8 @@ impl Thread {
         self.taken.take()
     }
 
-    /// Returns whether an append needs no timer that is not running yet, and only one write(2) that no sync holds up. Under
-    /// `appendfsync always`, the caller `may_sync` too.
+    /// Returns whether an append needs at most one write(2) that no fsync blocks, and no new timer. `appendfsync always` also
+    /// requires `may_sync`.
     pub(super) fn may_append_directly(&self, may_sync: bool) -> bool {
         let is_plain =
             self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
@@ -213,7 +213,7 @@ impl Thread {
                 self.appended = Some(number);
             }
             Task::Keep(path) => {
-                // One that is gone is not needed any more.
+                // A deleted file is no longer needed.
                 if let Some(error) =
                     folder::sync_file(&path).err().filter(|error| error.kind() != io::ErrorKind::NotFound)
                 {
@@ -230,7 +230,7 @@ impl Thread {
                 self.tell(Event::Flushed);
             }
             Task::Cut(number, incr, names) => {
-                // A move that was given up takes its file with it.
+                // Drop any abandoned move first, which deletes its file.
                 self.rewrite = Rewrite::default();
                 self.rewrite = self.cut(incr, names).unwrap_or_else(|error| {
                     self.tell(Event::Uncut(number, error.clone()));
@@ -310,26 +310,26 @@ impl Thread {
         self.collect();
     }
 
-    /// Begins the file for what comes behind the cut of a rewrite.
+    /// Starts the file for the writes after the cut of a rewrite.
     fn cut(&mut self, incr: Incr, names: Names) -> Outcome<Rewrite> {
         self.flush(true);
         if names != self.directory.names {
             if incr == Incr::Listed {
                 return Moving::begin(names).map(Rewrite::Moving);
             }
-            // There is no whole log that could be lost.
+            // There is no complete AOF to preserve.
             self.directory = Directory::open(names)?;
         }
         if incr == Incr::None {
             return Ok(Rewrite::InPlace);
         }
         if !self.buffer.is_empty() {
-            // In the new file it would be executed a second time, behind the base that has it.
+            // The base includes the buffered commands, so in the new file they would be applied twice.
             return Err("Cannot flush pending writes to the AOF before the rewrite".to_owned());
         }
         let temporary = incr == Incr::Temporary;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
-            // Nothing more comes to it.
+            // The previous file gets its final fsync.
             let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
         }
         (self.size, self.synced, self.temporary) = (0, 0, temporary);
@@ -343,7 +343,7 @@ impl Thread {
             Rewrite::Moving(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
                 log::info!("Moved the AOF to {}", directory.names.dir.display());
                 (self.directory, self.file, self.size, self.synced) = (directory, Some(file.into()), size, size);
-                // What the old file has not taken is in the base, or in the new one.
+                // Anything not written to the old file is in the base or in the new file.
                 self.buffer.clear();
             }),
             Rewrite::Failed(error) => Err(error),
@@ -355,13 +355,13 @@ impl Thread {
             self.collect();
             result = self.recover();
         } else {
-            // It is of no use to anybody.
+            // Discard the unused base.
             let _ = std::fs::remove_file(path);
         }
         self.tell(Event::Rewritten(result));
     }
 
-    /// All data is in new files: what the disk has lost of the old ones does not matter any more, if it takes these.
+    /// Clears the error state after a rewrite if the new file can be fsynced. Data lost from the old files no longer matters.
     fn recover(&mut self) -> Outcome<()> {
         if !self.failing || !self.buffer.is_empty() {
             return Ok(());
@@ -383,8 +383,7 @@ impl Thread {
         }
     }
 
-    /// Writes what waits, unless a sync is under way and that is not urgent (`force`); then its clients' replies may
-    /// leave.
+    /// Writes the buffer and releases the replies. Unless `force` is set, an fsync in flight may postpone the write.
     fn flush(&mut self, force: bool) {
         let defers = self.policy == Fsync::Always
             && !self.spared
@@ -436,7 +435,7 @@ impl Thread {
             }
             Err(error) => {
                 RarePath::AofWriteFailed.reached();
-                // What was written of it is written again, or, if it can't be taken away, gone on behind.
+                // Truncate the partial write so that it can be retried. If that fails, resume after the bytes written.
                 let cut = file.set_len(self.size);
                 self.complain(&format!("Error writing to the AOF file: {error}"));
                 if let Err(error) = cut {
@@ -451,7 +450,7 @@ impl Thread {
         }
     }
 
-    /// The file has so many bytes more of what waits.
+    /// Records that `bytes` bytes of the buffer were written.
     fn taken(&mut self, bytes: usize) {
         self.size += bytes as u64;
         self.buffer.advance(bytes);
@@ -479,7 +478,7 @@ impl Thread {
         self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty()
     }
 
-    /// Has the other thread sync the file, and answer the tickets that this satisfies.
+    /// Starts a background fsync, whose completion answers the tickets that it covers.
     fn begin_sync(&mut self) {
         self.deferred.begin_sync();
         if let Some(file) = self.file.clone() {
@@ -494,8 +493,8 @@ impl Thread {
         }
     }
 
-    /// Tells those who have asked whether all is on the disk, and syncs what is not, unless that is the kernel's business
-    /// alone (`appendfsync no`). A log without a base, or with a hole, is rewritten first.
+    /// Answers the tickets, and starts an fsync for those still waiting, except under `appendfsync no`. If the AOF has no base or
+    /// is damaged, they wait for a rewrite.
     fn serve_tickets(&mut self) {
         if self.tickets.is_empty() {
             return;
@@ -562,7 +561,7 @@ impl Thread {
     }
 }
 
-/// Writes until all is written or there is an error; returns how much was.
+/// Writes until done or until an error occurs. Returns the number of bytes written and the result.
 fn write_as_much(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io::Result<()>) {
     let mut slices: SmallVec<[_; 8]> = chunks.iter().map(|chunk| IoSlice::new(chunk)).collect();
     let (mut rest, mut written) = (&mut slices[..], 0);
@@ -585,7 +584,7 @@ fn exit_after_failed_sync(error: &io::Error) -> ! {
     give_up(&format!("Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."))
 }
 
-/// There is no way on: what was promised can't be kept.
+/// Logs `text` and exits, because the durability guarantee cannot be met.
 fn give_up(text: &str) -> ! {
     last_words(text);
     std::process::exit(1);
@@ -596,7 +595,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_write_is_told() {
+    fn short_write_is_reported() {
         struct Short(usize);
         impl Write for Short {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
