@@ -1,11 +1,11 @@
-//! What the control plane goes by, from the configuration.
+//! Builds the cluster options from the configuration.
 
 use crate::cluster::attributes::{Attributes, Label, MachineId};
 use crate::cluster::options::{EndpointType, Options};
 use crate::node::config::Config;
 use crate::slot::owner::OwnerMap;
 use xxhash_rust::xxh3::xxh3_64;
-/// The directives of the control plane.
+/// Returns the options of the cluster control plane.
 pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
     let text =
         |name: &str| Some(String::from_utf8_lossy(config.text(name)).into_owned()).filter(|text| !text.is_empty());

@@ -1,10 +1,9 @@
 //! The command line: redis-server's grammar, `coreslot [redis.conf | -] [--directive value ...] [-]`.
 //!
-//! Redis turns its arguments into lines of a configuration file, and so do we, since that is the only
-//! way to give every odd form the same meaning: `--save 900 1`, `--save ''`, `--port --1`,
-//! `"--maxmemory 1gb"` as one argument. A first pass gathers each directive with its values into one
-//! `--name=values` (which clap cannot do: where a directive ends depends on what follows it); clap,
-//! fed from the table, then knows names, switches and help; and the lines are read as those of a file.
+//! As in Redis, the arguments are converted to configuration file lines. Only this gives every unusual form the same meaning:
+//! `--save 900 1`, `--save ''`, `--port --1`, or `"--maxmemory 1gb"` as one argument. A first pass joins each directive and its
+//! values into `--name=values`, which clap cannot do because the end of a directive depends on what follows it. Then clap,
+//! configured from the directive table, handles names, switches and help. Finally, the lines are parsed like a file.
 
 use super::directive::Meaning;
 use super::error::ConfigError;
@@ -25,16 +24,16 @@ use std::path::{Path, PathBuf};
 pub enum Invocation {
     /// Start a node.
     Run(Box<Config>),
-    /// Say what the data folder holds, and whether it is whole.
+    /// Report the contents of the data directory and verify their integrity.
     Inspect(Box<Config>),
     /// Print this to standard output and exit with success.
     Print(String),
 }
 
-/// Columns of `--help` at most.
+/// The maximum width of `--help`, in columns.
 const HELP_WIDTH: usize = 120;
 
-/// Switches that are no directives.
+/// Switches that are not directives.
 const SWITCHES: [&str; 9] = [
     "check-config",
     "check-data",
@@ -47,10 +46,10 @@ const SWITCHES: [&str; 9] = [
     "completions-fish",
 ];
 
-/// Makes a page out of the command line.
+/// Generates a man page or a completion script from the command definition.
 type Page = fn(Command) -> String;
 
-/// Switches that print a page made of the table, for packages.
+/// Switches that print generated files, for packaging.
 const PAGES: [(&str, Page); 4] = [
     ("man-page", manual::man_page),
     ("completions-bash", |command| manual::completions(command, Shell::Bash)),
@@ -91,7 +90,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Resu
     Ok(if matches.get_flag("check-data") { Invocation::Inspect(config) } else { Invocation::Run(config) })
 }
 
-/// The version as redis-server tells it, so that programs that look for `v=` find it, and our own.
+/// Returns the version line in redis-server's format, for programs that look for `v=`. It includes coreslot's own version.
 pub fn version() -> String {
     let (sha, dirty) = (git_sha1(), git_dirty());
     format!("Redis server v=7.0.15 sha={sha}:{dirty} malloc=slots bits=64 build=coreslot-{VERSION}\n")
@@ -103,7 +102,7 @@ struct Piece {
     rest: Vec<u8>,
 }
 
-/// The arguments, each directive with its values in one piece.
+/// The arguments, grouped by directive.
 #[derive(Default)]
 struct Gathered {
     file: Option<Vec<u8>>,
@@ -139,8 +138,8 @@ impl Gathered {
         self.switches.push(OsStr::from_bytes(arg).to_owned());
     }
 
-    /// Begins a directive and says whether it is complete: it may bring its values with it, after a
-    /// space or, beyond what Redis takes, after `=`. `--save` alone means none.
+    /// Starts a directive and returns whether it already has a value. Values may follow in the same argument after a space or,
+    /// unlike in Redis, after `=`. A bare `--save` means no save points.
     fn option(&mut self, option: &[u8], next_is_option: bool) -> bool {
         let end = option.iter().position(|byte| byte.is_ascii_whitespace() || *byte == b'=');
         let (name, rest) = option.split_at(end.unwrap_or(option.len()));
@@ -156,8 +155,8 @@ impl Gathered {
         complete
     }
 
-    /// The first argument is the file if it is no option. Beyond Redis, the file may also follow a
-    /// directive that has its one value already, if there is such a file.
+    /// Returns whether `arg` is the configuration file: the first argument, unless it is an option. Unlike in Redis, the name of
+    /// an existing file may also follow a complete single-valued directive.
     fn is_file(&self, index: usize, arg: &[u8], complete: bool) -> bool {
         if index == 0 {
             return !arg.starts_with(b"-");
@@ -177,12 +176,12 @@ impl Gathered {
                 }
                 piece.rest.extend(quote(arg));
             }
-            // A directive without its dashes right after the file; Redis takes that, too.
+            // Redis also accepts a directive without dashes directly after the file.
             None => self.pieces.push(Piece { name: arg.to_ascii_lowercase(), rest: Vec::new() }),
         }
     }
 
-    /// Reads the file, then lines of `input` if those are wanted, then the options' `lines`.
+    /// Loads the file, then `input` if requested, then the options in `lines`.
     fn load(&self, lines: &[u8], mut input: impl Read) -> Result<Config, ConfigError> {
         let mut more = Vec::new();
         if self.from_input {
@@ -296,8 +295,8 @@ fn directive_lines(matches: &ArgMatches) -> Vec<u8> {
     found.iter().map(|(_, line)| line.as_slice()).collect::<Vec<_>>().join(&b'\n')
 }
 
-/// Returns what to do about clap's refusal: help is no error, and a name that clap does not know is told as
-/// Redis tells it, if no earlier line is wrong: by reading the lines.
+/// Handles a clap error. A request for help succeeds. Otherwise the lines are loaded, so that the first invalid one, such as an
+/// unknown directive, is reported as in Redis.
 fn explain(error: &clap::Error, gathered: &Gathered, input: impl Read) -> Result<Invocation, ConfigError> {
     if error.kind() == ErrorKind::DisplayHelp {
         return Ok(Invocation::Print(error.to_string()));
@@ -336,12 +335,12 @@ mod tests {
     }
 
     #[test]
-    fn clap_finds_nothing_wrong_with_the_table() {
+    fn clap_definition_is_valid() {
         command().debug_assert();
     }
 
     #[test]
-    fn nothing_means_defaults() {
+    fn no_arguments_give_defaults() {
         assert_eq!(shown(&[], "port"), "6379");
         assert_eq!(run(&[]).file(), None);
     }
@@ -365,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_save_is_none_in_all_its_forms() {
+    fn empty_save_clears_save_points() {
         for args in [
             &["--save", "--loglevel", "verbose"][..],
             &["--loglevel", "verbose", "--save"],
@@ -389,7 +388,7 @@ mod tests {
 
     /// The cases of Redis's tests/unit/introspection.tcl.
     #[test]
-    fn mistakes_are_told_as_redis_tells_them() {
+    fn argument_errors_match_redis() {
         for (args, line, reason) in [
             (&["--port"][..], "port", "wrong number of arguments"),
             (&["--port", "6380", "--loglevel"], "loglevel", "wrong number of arguments"),
@@ -434,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn help_teaches_and_is_no_error() {
+    fn help_and_version_succeed() {
         for args in [&["--help"][..], &["-h"], &["--port", "1", "--help"]] {
             let help = printed(args);
             for part in ["Examples:", "--maxmemory-policy", "Cluster:", "A Redis Cluster node", "[6379]"] {
@@ -455,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checked_configuration_tells_what_has_no_effect() {
+    fn check_config_reports_warnings_and_errors() {
         let report = printed(&["--always-show-logo", "yes", "--check-config"]);
         assert!(report.starts_with("Accepted without effect: always-show-logo: "), "{report}");
         assert!(report.ends_with("\nThe configuration is valid.\n"), "{report}");

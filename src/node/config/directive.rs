@@ -1,24 +1,23 @@
-//! What a row of the table of directives says, and the words rows are written in.
+//! A row of the directive table, and its builder functions.
 //!
-//! A row is built by a `const fn` for its type and refined by chained words:
-//! `number("port", 0, 65535, "6379", "...").immutable()`. So a row reads as a sentence and the table
-//! is plain static data.
+//! A `const fn` for the value type creates the row, and chained modifiers refine it:
+//! `number("port", 0, 65535, "6379", "...").immutable()`. The table is therefore plain static data.
 
 use super::value::Value;
 use crate::node::config::value::{Kind, Refusal};
 
-/// A rule beyond the type of a value: the error text if the value breaks it.
+/// Validates a value beyond its type, and returns an error message if it is invalid.
 pub type Check = fn(&Value) -> Result<(), &'static str>;
 
-/// One row of the table: all that is known of a directive.
+/// The definition of a directive: one row of the table.
 pub struct Directive {
     /// Its name.
     pub name: &'static str,
     /// An older name that means the same.
     pub alias: Option<&'static str>,
-    /// What newer versions call it. It is understood, and told to nobody who does not ask for it.
+    /// Its name in newer versions. It is accepted, but reported only when requested explicitly.
     pub later_name: Option<&'static str>,
-    /// What its values are.
+    /// The type of its value.
     pub kind: Kind,
     /// Its default, written as in redis.conf.
     pub default: &'static str,
@@ -28,7 +27,7 @@ pub struct Directive {
     pub meaning: Meaning,
     /// Whether CONFIG SET may change it.
     pub mutable: bool,
-    /// CONFIG GET tells it only to those who name it in full.
+    /// CONFIG GET returns it only for its exact name, not for a pattern.
     pub hidden: bool,
     /// Its value is a secret: MONITOR and the slow log must not show it.
     pub sensitive: bool,
@@ -36,11 +35,11 @@ pub struct Directive {
     pub protected: bool,
     /// CONFIG SET is refused while the data set is being loaded.
     pub deny_loading: bool,
-    /// It names a file whose content counts: setting it to the value it has reads the file again.
+    /// It names a file, which CONFIG SET reloads even if the value is unchanged.
     pub of_file: bool,
-    /// A rule beyond the type.
+    /// Additional validation.
     pub check: Option<Check>,
-    /// A number within its bounds but beyond these is taken as the nearest of them.
+    /// The range to which a valid number is clamped.
     pub clamp: Option<(i128, i128)>,
 }
 
@@ -48,7 +47,7 @@ impl Directive {
     /// Returns its default. It must be a parameter.
     ///
     /// # Panics
-    /// If the table is wrong; its tests look at every self.
+    /// If the default is invalid. The table's tests check every row.
     pub fn default_value(&self) -> Value {
         let words = default_words(self);
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
@@ -56,8 +55,7 @@ impl Directive {
         read.unwrap_or_else(|refusal| panic!("the default of {}: {refusal}", self.name))
     }
 
-    /// Reads a value of it from `words`. `old` is the value it changes, for those kinds that a
-    /// line only adds to.
+    /// Parses a value from `words`. `old` is the previous value, for kinds that are updated incrementally.
     pub fn read_value(&self, words: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
         let value = Value::read_kind(self.kind, words, old)?;
         let value = match (value, self.clamp) {
@@ -80,16 +78,16 @@ fn default_words(row: &Directive) -> Vec<&'static str> {
 pub enum Meaning {
     /// It does what its documentation says.
     Active,
-    /// It is accepted, kept and told, with a warning, but has no effect; the text says why.
+    /// It is stored and reported, but has no effect and causes a warning; the text says why.
     Accepted(&'static str),
-    /// What a `yes` asks for is done in any case; the text says how.
+    /// The behavior is always enabled; the text says how.
     Always(&'static str),
-    /// A value that asks for something is an error; the text says why.
+    /// Any value other than `no`, 0 or empty is an error; the text says why.
     Refused(&'static str),
 }
 
 impl Directive {
-    /// Returns whether `name` is this directive's name or alias, also that of newer versions, in any case.
+    /// Returns whether `name` is this directive's name, alias or newer name, ignoring case.
     pub fn is_called(&self, name: &[u8]) -> bool {
         self.names().chain(self.later_name).any(|own| own.as_bytes().eq_ignore_ascii_case(name))
     }
@@ -99,7 +97,7 @@ impl Directive {
         std::iter::once(self.name).chain(self.alias)
     }
 
-    /// Returns whether CONFIG knows it; otherwise it is an order that only a configuration file can give.
+    /// Returns whether CONFIG can access it. Other directives are valid only in a configuration file.
     pub fn is_parameter(&self) -> bool {
         !matches!(self.kind, Kind::Line(_))
     }
@@ -122,7 +120,7 @@ impl Directive {
         self
     }
 
-    /// Not told by CONFIG GET with a pattern.
+    /// Hidden from CONFIG GET patterns.
     pub(super) const fn hidden(mut self) -> Self {
         self.hidden = true;
         self
@@ -134,7 +132,7 @@ impl Directive {
         self
     }
 
-    /// The name of a file whose content counts.
+    /// Names a file that CONFIG SET always reloads.
     pub(super) const fn of_file(mut self) -> Self {
         self.of_file = true;
         self
@@ -158,25 +156,25 @@ impl Directive {
         self
     }
 
-    /// Done whatever the value is: the text says how.
+    /// Always enabled, whatever the value; the text says how.
     pub(super) const fn always(mut self, how: &'static str) -> Self {
         self.meaning = Meaning::Always(how);
         self
     }
 
-    /// An error for this reason, unless the value asks for nothing (`no`, 0, empty).
+    /// Rejected for this reason, unless the value is `no`, 0 or empty.
     pub(super) const fn refused(mut self, reason: &'static str) -> Self {
         self.meaning = Meaning::Refused(reason);
         self
     }
 
-    /// A hint: beyond these the nearest is taken.
+    /// Clamps the value to this range.
     pub(super) const fn clamped(mut self, min: i128, max: i128) -> Self {
         self.clamp = Some((min, max));
         self
     }
 
-    /// With a rule beyond its type.
+    /// Adds a validation function.
     pub(super) const fn check(mut self, check: Check) -> Self {
         self.check = Some(check);
         self
@@ -231,12 +229,12 @@ pub(super) const fn memory(
     special(name, Kind::Memory(min, max), default, doc)
 }
 
-/// A text.
+/// A string.
 pub(super) const fn text(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     special(name, Kind::Text, default, doc)
 }
 
-/// One of some words.
+/// One of a fixed set of keywords.
 pub(super) const fn choice(
     name: &'static str,
     words: &'static [&'static str],

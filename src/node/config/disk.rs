@@ -1,4 +1,4 @@
-//! What `--check-config` looks at on the disk. Nothing is changed there.
+//! The read-only file system checks of `--check-config`.
 
 use super::cluster::cluster_options;
 use super::error::ConfigError;
@@ -13,7 +13,7 @@ use rand_xoshiro::rand_core::SeedableRng;
 use std::path::Path;
 
 impl Config {
-    /// Looks whether a start could write to the append-only file and to nodes.conf, and read that one.
+    /// Checks that the AOF and nodes.conf are writable, and that nodes.conf can be loaded.
     ///
     /// # Errors
     /// Names the file and the reason.

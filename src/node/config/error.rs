@@ -1,30 +1,29 @@
-//! Why the node cannot start with what it was given.
+//! Configuration errors that prevent startup.
 
 use crate::base::escape;
 use std::fmt;
 use std::path::PathBuf;
 
-/// A mistake in a configuration file or on the command line. `Display` is the text that Redis
-/// writes to stderr, followed by what helps to find the mistake.
+/// An error in a configuration file or on the command line. `Display` prints Redis's message, followed by any hints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// What is wrong.
     pub reason: String,
-    /// The line it is in: its number and text. The command line's options count as lines after the file's.
+    /// The number and text of the offending line. Command-line options count as lines after the file's.
     pub line: Option<(usize, String)>,
-    /// The file the line is in if it was included by another.
+    /// The included file that contains the line, if any.
     pub included: Option<PathBuf>,
-    /// What may have been meant.
+    /// A suggested correction.
     pub hint: Option<String>,
 }
 
 impl ConfigError {
-    /// An error that no single line is to blame for.
+    /// Creates an error that is not tied to a line.
     pub fn new(reason: impl Into<String>) -> ConfigError {
         ConfigError { reason: reason.into(), line: None, included: None, hint: None }
     }
 
-    /// The same with the line it is in, unless a line is known already.
+    /// Attaches the offending line, unless one is already set.
     pub(super) fn at(mut self, number: usize, line: &[u8]) -> ConfigError {
         self.line.get_or_insert_with(|| (number, escape::line(line).into_owned()));
         self

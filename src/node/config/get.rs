@@ -7,7 +7,7 @@ use crate::base::glob;
 use crate::resp::Reply;
 use std::collections::BTreeMap;
 
-/// What CONFIG HELP says, a line each.
+/// The lines of the CONFIG HELP reply.
 const HELP: [&str; 11] = [
     "CONFIG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GET <pattern>",
@@ -30,7 +30,7 @@ impl Config {
             if pattern.iter().any(|byte| matches!(byte, b'[' | b'*' | b'?')) {
                 found.extend(self.matching(pattern));
             } else if let Some(row) = table::find(pattern).filter(|row| row.is_parameter()) {
-                // Told under the name it was asked for, once whatever its case.
+                // Use the name as the client spelled it, and skip duplicates that differ only in case.
                 let told = found.keys().any(|name: &Vec<u8>| name.eq_ignore_ascii_case(pattern));
                 if !told {
                     found.insert(pattern.to_vec(), self.shown(row));
@@ -87,12 +87,12 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_name_is_told_as_it_was_asked_for() {
+    fn exact_name_is_echoed_as_given() {
         assert_eq!(got(&["PORT", "slave-priority", "port", "nothing"]), ["PORT 6379", "slave-priority 100"]);
     }
 
     #[test]
-    fn a_pattern_tells_aliases_too_and_never_hidden_rows() {
+    fn pattern_matches_aliases_but_not_hidden_rows() {
         assert_eq!(
             got(&["hash-max-*-ENTRIES", "hash-max-l*"]),
             ["hash-max-listpack-entries 512", "hash-max-listpack-value 64", "hash-max-ziplist-entries 512"]

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-/// The files to read for `pattern`. A plain path is given back as it is, whether it exists or not; a
-/// pattern may match none. A relative pattern starts at `dir`, whose own name is never treated as a pattern.
+/// Returns the files to read for `pattern`. A plain path is returned even if it does not exist, whereas a pattern may match
+/// nothing. A relative pattern starts at `dir`, whose own name is never treated as a pattern.
 pub fn files(dir: &Path, pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = vec![dir.to_path_buf()];
     for component in pattern.components() {
@@ -16,7 +16,7 @@ pub fn files(dir: &Path, pattern: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// The paths that `path` leads to by `component`, sorted by name.
+/// Expands `component` under `path`, sorted by name.
 fn step(path: PathBuf, component: Component<'_>) -> io::Result<Vec<PathBuf>> {
     let part = component.as_os_str().as_bytes();
     if !part.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[')) {

@@ -1,4 +1,4 @@
-//! Reading redis.conf: line by line, later lines win, `include` reads another file at its place.
+//! Parses redis.conf line by line. Later lines override earlier ones, and `include` is expanded in place.
 
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
@@ -14,7 +14,7 @@ use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// How deep files may include files. Redis has no bound and overflows its stack on a cycle.
+/// The maximum nesting of includes. Redis has no limit, and overflows its stack on a cycle.
 const MAX_DEPTH: usize = 16;
 
 impl Config {
@@ -35,7 +35,7 @@ impl Config {
         self.check_whole()
     }
 
-    /// The rules that concern more than one line.
+    /// Checks the constraints that involve several directives.
     fn check_whole(&self) -> Result<(), ConfigError> {
         if let Some(path) = self.path("logfile") {
             can_append(&path)
@@ -115,7 +115,7 @@ impl Loader<'_> {
         }
     }
 
-    /// Returns who takes a dangerous command away must not believe that it is gone while it is there.
+    /// Records a `rename-command`. An unknown command is an error, so that a typo cannot leave a dangerous command enabled.
     fn rename(&mut self, command: &[u8], name: &[u8]) -> Result<(), &'static str> {
         let renames = &mut self.config.renames;
         if !is_command(renames, command) {
@@ -147,7 +147,7 @@ impl Loader<'_> {
     }
 }
 
-/// Returns whether a file can be written to, or made. It is not made: who only checks a configuration is perhaps another user.
+/// Checks that a file can be written or created. Does not create it, because `--check-config` may run as a different user.
 pub(super) fn can_append(path: &Path) -> std::io::Result<()> {
     match OpenOptions::new().append(true).open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -158,7 +158,7 @@ pub(super) fn can_append(path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Returns whether a command is called so after these renames.
+/// Returns whether a command has this name after the renames.
 fn is_command(renames: &[(Vec<u8>, Vec<u8>)], name: &[u8]) -> bool {
     let last = renames.iter().rev().find_map(|(old, new)| match name {
         _ if new.eq_ignore_ascii_case(name) => Some(true),
@@ -168,7 +168,7 @@ fn is_command(renames: &[(Vec<u8>, Vec<u8>)], name: &[u8]) -> bool {
     last.unwrap_or_else(|| spec::lookup(&[name]).is_some())
 }
 
-/// Refuses a `value` that asks for what this build must not pretend to do.
+/// Rejects a `value` that enables an unsupported feature.
 pub(super) fn refuse(row: &Directive, value: &Value) -> Result<(), String> {
     match row.meaning {
         Meaning::Refused(reason) if !value.asks_nothing() => Err(format!("{} is not supported: {reason}", row.name)),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_told_as_redis_tells_it() {
+    fn error_format_matches_redis() {
         assert_eq!(
             refused("port 1\nmaxmemroy 1"),
             "\n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\nReading the configuration file, at line 2\n\
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_that_there_are_can_be_renamed_and_to_new_names_only() {
+    fn rename_requires_known_command_and_unused_name() {
         let config = loaded("rename-command CONFIG cfg\nrename-command cfg cfg2\nrename-command FLUSHALL \"\"");
         assert_eq!(config.renames().len(), 3);
         for (lines, reason) in [
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_newer_versions_ship_is_taken_and_warned_about_only_if_it_asks_for_something() {
+    fn newer_directives_warn_only_when_enabled() {
         let shipped = "set-max-listpack-entries 128\nlocale-collate \"\"\nrdb-version-check strict\n\
                        commandlog-request-larger-than 1048576\ncommandlog-slow-execution-max-len 7\nprimaryauth x\n\
                        hide-user-data-from-log yes\ndual-channel-replication-enabled no\ndisable-thp yes\n";
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_and_what_asks_for_nothing_is_not() {
+    fn unsupported_directives_are_rejected() {
         assert!(refused("loadmodule x.so").contains("coreslot has no modules"));
         loaded("tls-cluster no");
     }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn users_are_defined_here_or_in_their_file() {
+    fn users_come_from_config_or_acl_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("users.acl"), "user alice on nopass ~* +@all\n").unwrap();
         let from = format!("dir {}\naclfile users.acl\n", dir.path().display());
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn included_files_are_read_at_their_place() {
+    fn includes_are_expanded_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         write("b.conf", "port 2\nmaxclients 20");

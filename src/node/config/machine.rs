@@ -1,4 +1,4 @@
-//! Defaults that follow from the machine's shape.
+//! Defaults derived from the machine's CPUs and memory.
 
 use super::Config;
 use super::memory::usable_memory;
@@ -7,7 +7,7 @@ use crate::base::limits::MAX_CORES;
 use crate::contract::settings::OutputLimit;
 
 const MIB: u64 = 1 << 20;
-/// What one data core can hold of keys and short values.
+/// The capacity of one data core for keys and short values.
 const CORE_CAPACITY: u64 = 30 << 30;
 
 const BACKLOG: &str = "repl-backlog-size";
@@ -87,8 +87,7 @@ impl Config {
     }
 }
 
-/// Returns how many data cores suit a machine of `cpus` CPUs: all but one, which is left to the bus core and
-/// the kernel; on one or two CPUs one.
+/// Returns the default number of data cores, at least 1. One CPU is left for the bus core and the kernel.
 pub fn data_cores(cpus: usize) -> usize {
     cpus.saturating_sub(1).clamp(1, MAX_CORES)
 }
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cpu_is_left_where_there_is_one_to_leave() {
+    fn default_core_count_leaves_one_cpu_free() {
         let cores = [0, 1, 2, 3, 4, 64, 1000].map(data_cores);
         assert_eq!(cores, [1, 1, 1, 2, 3, 63, MAX_CORES]);
     }

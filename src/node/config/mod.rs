@@ -11,8 +11,8 @@
 //!                                          `----snapshot----> Settings for the data cores
 //! ```
 //!
-//! Invariants: every parameter of the table has a value of its kind at all times; a value that a
-//! person gave is either in effect, or warned about, or an error.
+//! Invariants: every parameter always has a value of its kind. A value set by the user takes effect, causes a warning, or is
+//! rejected.
 
 pub mod cluster;
 pub mod command_line;
@@ -50,18 +50,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use value::Value;
 
-/// All that was configured.
+/// The complete configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The value of every parameter, by the name of its row.
     values: BTreeMap<&'static str, Value>,
-    /// The rows a file or the command line named.
+    /// The directives set in a file or on the command line.
     named: BTreeSet<&'static str>,
-    /// The file it came from, absolute; what CONFIG REWRITE writes.
+    /// The absolute path of the configuration file, which CONFIG REWRITE writes.
     file: Option<PathBuf>,
-    /// Commands and their new names, empty for none.
+    /// Commands and their new names. An empty name disables the command.
     renames: Vec<(Vec<u8>, Vec<u8>)>,
-    /// What `user` lines say.
+    /// The users declared by `user` lines.
     users: Vec<user::Declared>,
     sizing: machine::Sizing,
 }
@@ -80,10 +80,9 @@ impl Default for Config {
     }
 }
 
-/// Reading values by name. The names are those of the table; a wrong name or type is a mistake in
-/// this program, not in its input, and panics.
+/// Accessors by directive name. A wrong name or type is a programming error, and panics.
 impl Config {
-    /// Takes note which node is copied: REPLICAOF.
+    /// Records the primary set by REPLICAOF.
     pub fn set_primary(&mut self, primary: Option<(String, u16)>) {
         let primary = primary.map(|(host, port)| (host.into_bytes(), port));
         self.values.insert("replicaof", Value::ReplicaOf(primary));
@@ -116,7 +115,7 @@ impl Config {
         }
     }
 
-    /// A parameter that is one of some words.
+    /// The keyword of a choice parameter.
     pub fn choice(&self, name: &str) -> &'static str {
         match self.value(name) {
             Value::Choice(word) => word,
@@ -143,7 +142,7 @@ impl Config {
         }
     }
 
-    /// The primary to copy outside of a cluster: host and port.
+    /// The host and port of the primary, in standalone mode.
     pub fn replica_of(&self) -> Option<(&[u8], u16)> {
         match self.value("replicaof") {
             Value::ReplicaOf(Some((host, port))) => Some((host, *port)),
@@ -151,7 +150,7 @@ impl Config {
         }
     }
 
-    /// The words of `shutdown-on-sigint` or `shutdown-on-sigterm`.
+    /// The keywords of a multiple-choice parameter, such as `shutdown-on-sigint`.
     pub fn words(&self, name: &str) -> &[&'static str] {
         match self.value(name) {
             Value::Choices(words) => words,
@@ -183,20 +182,20 @@ impl Config {
         self.file.as_deref()
     }
 
-    /// Returns what `rename-command` lines say: a command and its new name, empty for none.
+    /// Returns the `rename-command` pairs of old and new name. An empty name disables the command.
     pub fn renames(&self) -> &[(Vec<u8>, Vec<u8>)] {
         &self.renames
     }
 
-    /// Returns whether a file or the command line has this directive, whatever it says.
+    /// Returns whether this directive was set in a file or on the command line, to any value.
     pub fn is_named(&self, name: &str) -> bool {
         self.named.contains(name)
     }
 
-    /// Looks at what a start will need: users, certificates, addresses of this host, the folder of the Unix socket.
+    /// Checks the resources that startup needs: users, certificates, bind addresses, data files and the Unix socket's directory.
     ///
     /// # Errors
-    /// Says what a start would.
+    /// The error that startup would report.
     pub fn check_what_it_names(&self) -> Result<(), ConfigError> {
         self.initial_users().map_err(ConfigError::new)?;
         if self.uses_tls() {
@@ -213,15 +212,15 @@ impl Config {
         }
     }
 
-    /// Looks whether there is something to listen on, and whether this host has the addresses. The ports may be in use: by
-    /// the node that is to be started anew.
+    /// Checks that a listener is configured and that this host has the bind addresses. The ports are not checked, because the
+    /// node that is about to be restarted may be using them.
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let has_port = ["port", "tls-port"].iter().any(|name| self.number::<u16>(name) != 0);
         let addresses = if has_port { self.addresses("bind") } else { &[] };
         if addresses.is_empty() && self.path("unixsocket").is_none() {
             return Err(ConfigError::new("Configured to not listen anywhere"));
         }
-        // A node starts without addresses that have a `-` in front.
+        // An address with a leading `-` is optional.
         for name in addresses.iter().filter(|name| !name.starts_with(b"-") && !name.ends_with(b"*")) {
             let name = String::from_utf8_lossy(name);
             TcpListener::bind((&*name, 0))
@@ -230,7 +229,7 @@ impl Config {
         Ok(())
     }
 
-    /// Returns what a person asked for that has no effect here, one line for each reason.
+    /// Returns warnings about configured directives that have no effect, one line per reason.
     pub fn warnings(&self) -> Vec<String> {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for row in table::all().filter(|row| self.named.contains(row.name)) {
@@ -243,14 +242,14 @@ impl Config {
         by_reason.into_iter().map(|(reason, names)| no_effect(&names, reason)).chain(self.password_warning()).collect()
     }
 
-    /// Gives a text parameter the value that follows from others.
+    /// Sets a text parameter to a value derived from other settings.
     pub fn assume(&mut self, name: &str, text: impl Into<Vec<u8>>) {
         if let Some(row) = table::find(name.as_bytes()) {
             self.put(row, Value::Text(text.into()));
         }
     }
 
-    /// Puts `value` in the place of `row`'s.
+    /// Sets the value of `row` and returns the previous one.
     fn put(&mut self, row: &Directive, value: Value) -> Option<Value> {
         self.values.insert(row.name, value)
     }
@@ -265,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn typed_reading_knows_every_accessor() {
+    fn typed_accessors_return_defaults() {
         let config = Config::default();
         assert_eq!(config.number::<u16>("port"), 6379);
         assert!(config.flag("protected-mode"));
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_for_and_has_no_effect_is_warned_about() {
+    fn warns_only_about_ignored_settings() {
         let mut config = Config::default();
         assert!(config.warnings().is_empty());
         config.load_text(b"io-threads 4\nserver_cpulist 0-1\ndisable-thp no\nport 1\n").unwrap();

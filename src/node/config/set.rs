@@ -1,4 +1,4 @@
-//! CONFIG SET: several parameters at once, all or none.
+//! CONFIG SET: changes several parameters atomically.
 
 use super::directive::{Directive, Meaning};
 use super::load::refuse;
@@ -8,22 +8,22 @@ use super::{Config, no_effect, table};
 use crate::node::config::value::Kind;
 use crate::resp::Error;
 
-/// Who asks for a change, and when.
+/// The context of a CONFIG SET.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Caller {
-    /// The client is of this machine: `enable-protected-configs local` is for it.
+    /// Whether the client is local, for `enable-protected-configs local`.
     pub local: bool,
     /// The node is loading its data set.
     pub loading: bool,
 }
 
-/// What a CONFIG SET changed. The node puts it into effect, or gives it back to [`Config::undo`].
+/// The changes made by a CONFIG SET. The node either applies them or passes them to [`Config::undo`].
 #[derive(Debug)]
 #[must_use]
 pub struct Changes(Vec<(&'static str, Value)>, Sizing);
 
 impl Changes {
-    /// The parameters whose value is another one now, or may be read again, by the names of their rows.
+    /// Returns the canonical names of the parameters that changed, or whose files must be reloaded.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|(name, _)| *name)
     }
@@ -34,7 +34,7 @@ impl Changes {
     }
 }
 
-/// A parameter to be set: its row, which of its names it was called by, and its new value as text.
+/// A parameter to set: its row, the name or alias used, and the new value as text.
 struct Assignment<'a> {
     row: &'static Directive,
     name: &'static str,
@@ -42,8 +42,7 @@ struct Assignment<'a> {
 }
 
 impl Config {
-    /// Sets parameters to values: `args` are names and values in turn, as they follow CONFIG SET.
-    /// After an error nothing is changed.
+    /// Sets parameters from `args`, the alternating names and values of CONFIG SET. On error, nothing is changed.
     pub fn set(&mut self, args: &[&[u8]], caller: Caller) -> Result<Changes, Error> {
         let assignments = self.assignments(args, caller)?;
         let mut changes = Changes(Vec::new(), self.sizing.clone());
@@ -58,14 +57,14 @@ impl Config {
         Ok(changes)
     }
 
-    /// Takes back what [`set`](Config::set) changed, for when it cannot be put into effect.
+    /// Reverts a [`set`](Config::set) that could not be applied.
     pub fn undo(&mut self, changes: Changes) {
         self.values.extend(changes.0);
         self.sizing = changes.1;
         self.derive_sizes();
     }
 
-    /// Looks all names up and checks that all of them may be set; the first that may not is told.
+    /// Resolves all names and checks that they may be set. Reports the first failure.
     fn assignments<'a>(&self, args: &[&'a [u8]], caller: Caller) -> Result<Vec<Assignment<'a>>, Error> {
         let (pairs, rest) = args.as_chunks::<2>();
         if pairs.is_empty() || !rest.is_empty() {
@@ -136,7 +135,7 @@ impl Config {
     }
 }
 
-/// The answer to CONFIG SET when parameter `name` could not be set or put into effect because of `why`.
+/// Returns the CONFIG SET error for a parameter that could not be set or applied.
 pub fn failed(name: &[u8], why: &str) -> Error {
     let name = String::from_utf8_lossy(name);
     Error::new(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"))
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_is_told_once_and_what_stayed_is_not() {
+    fn only_changed_parameters_are_reported() {
         let mut config = Config::default();
         let changed =
             set(&mut config, &["maxclients", "5", "hz", "10", "SLAVE-PRIORITY", "1", "replica-priority", "2"]);
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_in_redis_words() {
+    fn set_errors_match_redis() {
         let mut config = Config::default();
         let failed =
             |name: &str, why: &str| format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}");
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_must_exist_and_wait_for_loading() {
+    fn dir_must_exist_and_is_fixed_while_loading() {
         let mut config = Config::default();
         config.load_text(b"enable-protected-configs yes").unwrap();
         let error = set(&mut config, &["dir", "/does/not/exist"]).unwrap_err();
@@ -242,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn every_parameter_takes_the_value_it_has() {
+    fn setting_current_value_changes_nothing() {
         let mut config = Config::default();
         config.load_text(b"enable-protected-configs yes").unwrap();
         for row in table::all().filter(|row| row.is_parameter() && row.mutable && !row.of_file) {

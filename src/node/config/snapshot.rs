@@ -1,4 +1,4 @@
-//! The part of the configuration that the data plane reads, as the immutable value it gets.
+//! Builds the immutable settings snapshot that the data plane reads.
 
 use super::Config;
 use super::value::Value;
@@ -105,12 +105,12 @@ impl Config {
             && self.words("cluster-slot-stats-enabled").iter().any(|word| ["yes", metric].contains(word))
     }
 
-    /// The version that snapshots are written for; 0: the first one that can hold the data.
+    /// Returns the RDB version to write. 0 means the oldest that can represent the data.
     pub fn rdb_version(&self) -> u16 {
         self.choice("rdb-version").parse().unwrap_or(0)
     }
 
-    /// The port that the node is known by, where one has to do.
+    /// Returns the port that identifies the node: `port`, or `tls-port` if that is 0.
     pub fn main_port(&self) -> u16 {
         match self.number("port") {
             0 => self.number("tls-port"),
@@ -118,7 +118,7 @@ impl Config {
         }
     }
 
-    /// Returns the port of data core 0 with or without TLS, if each core has one. There are none of a kind whose main port is 0.
+    /// Returns the TLS or plaintext port of data core 0. `None` if those core ports are off, or the matching main port is 0.
     pub fn core_port_base(&self, tls: bool) -> Option<u16> {
         let (base, main) = if tls { ("tls-core-port-base", "tls-port") } else { ("core-port-base", "port") };
         Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
@@ -139,7 +139,7 @@ impl Config {
         if let Value::AckPolicy(policy) = self.value("ack-policy") { *policy } else { AckPolicy::default() }
     }
 
-    /// Returns whether core ports are asked for.
+    /// Returns whether core ports are configured.
     pub fn has_core_ports(&self) -> bool {
         ["core-port-base", "tls-core-port-base"].iter().any(|name| self.number::<u16>(name) != 0)
     }
@@ -183,7 +183,7 @@ impl Config {
         }
     }
 
-    /// A percentage is one of `maxmemory`.
+    /// A percentage is relative to `maxmemory`.
     fn maxmemory_clients(&self) -> u64 {
         match self.value("maxmemory-clients") {
             Value::Percent(percent) => self.maxmemory() / 100 * u64::from(*percent),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_each_kind_arrives() {
+    fn each_value_kind_reaches_settings() {
         let mut config = Config::default();
         let text = "cluster-enabled yes\nmaxmemory 200\nmaxmemory-clients 50%\n\
                     maxmemory-policy volatile-ttl\nenable-debug-command local\nnotify-keyspace-events Kx\n\

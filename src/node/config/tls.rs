@@ -1,10 +1,10 @@
-//! The part of the configuration that TLS is made of.
+//! Builds the TLS options from the configuration.
 
 use super::{Changes, Config};
 use crate::tls::{ClientAuth, Options, Pair};
 
 impl Config {
-    /// Returns what the directives of TLS say.
+    /// Returns the values of the TLS directives.
     pub fn tls_options(&self) -> Options {
         let text =
             |name: &str| Some(String::from_utf8_lossy(self.text(name)).into_owned()).filter(|text| !text.is_empty());
@@ -35,7 +35,7 @@ impl Config {
         }
     }
 
-    /// Returns whether there is anything for which certificates are needed.
+    /// Returns whether any listener or link uses TLS, and so needs certificates.
     pub fn uses_tls(&self) -> bool {
         ["tls-port", "proxy-tls-port"].iter().any(|name| self.number::<u16>(name) != 0)
             || self.flag("tls-cluster")
@@ -44,7 +44,7 @@ impl Config {
 }
 
 impl Changes {
-    /// The first of them that TLS is made of.
+    /// Returns the first changed TLS parameter.
     pub fn of_tls(&self) -> Option<&'static str> {
         self.names().find(|name| name.starts_with("tls-"))
     }

@@ -1,4 +1,4 @@
-//! `user` lines: checked when they are read, made users of when the node starts.
+//! `user` lines, which are validated when parsed and become ACL users at startup.
 
 use super::Config;
 use crate::data::acl::{RuleError, User, Users, merge_selectors};
@@ -6,8 +6,7 @@ use crate::data::acl::{RuleError, User, Users, merge_selectors};
 /// A user as a line defines it: a name and its rules, selectors merged.
 pub type Declared = (Vec<u8>, Vec<Vec<u8>>);
 
-/// Reads `user <name> <rules>`; `earlier`: what was read before. A command that is unknown is for the start to refuse, as
-/// in Redis.
+/// Parses `user <name> <rules>`, given the `earlier` declarations. As in Redis, unknown commands are rejected later, at startup.
 pub fn read(name: &[u8], rules: &[&[u8]], earlier: &[Declared]) -> Result<Declared, String> {
     let refuse = |what: &[u8], error: RuleError| {
         format!("Error in user declaration '{}': {error}", String::from_utf8_lossy(what))
@@ -64,7 +63,7 @@ impl Config {
         Some(format!("WARNING: {source} overrides requirepass at startup, so clients need no password. {fix}."))
     }
 
-    /// The users that the ACL file defines, in the place of `users`; or all that is wrong with it.
+    /// Returns the users in the ACL file, to replace `users`, or all errors in the file.
     pub fn users_of_file(&self, users: &Users) -> Result<Users, String> {
         let name = String::from_utf8_lossy(self.text("aclfile")).into_owned();
         let path = self.path("aclfile").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Clients: how many, how much they may use, and who may do what.
+//! Client limits and access control.
 
 use super::{LONG, MIB, NO_MODULES, UINT};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};

@@ -1,4 +1,4 @@
-//! Up to which size collections keep their compact encodings.
+//! Size limits of the compact encodings.
 
 use super::newer::newer;
 use super::{INT, INT_MIN, LONG};

@@ -1,4 +1,4 @@
-//! Lines that only a configuration file can have: orders, not values. CONFIG does not know them.
+//! File-only directives, which are not parameters and are not available through CONFIG.
 
 use super::NO_MODULES;
 use crate::node::config::directive::{Directive, special};

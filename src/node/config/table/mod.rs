@@ -1,8 +1,8 @@
-//! The one table of directives: Redis 7.0.15's and our own, in groups as a person would look for them.
+//! The table of all directives, Redis 7.0.15's and coreslot's own, grouped by topic.
 //!
-//! Everything else is made from these rows: the command line and its help, the file parser, CONFIG
-//! GET, SET and REWRITE, and the reference. Names, types, defaults and bounds are those of Redis
-//! 7.0.15. A row that has no effect yet says why; who builds the effect deletes that word of the row.
+//! The command line and its help, the file parser, CONFIG GET, SET and REWRITE, and the reference are all derived from these
+//! rows. Names, types, defaults and bounds follow Redis 7.0.15. A row that has no effect gives the reason in `without_effect`;
+//! remove that call when implementing the directive.
 
 mod clients;
 mod cluster;
@@ -22,7 +22,7 @@ use super::directive::Directive;
 
 /// Rows that belong together.
 pub struct Group {
-    /// What they are about, as a heading.
+    /// The group's heading.
     pub title: &'static str,
     /// The rows.
     pub rows: &'static [Directive],
@@ -50,19 +50,19 @@ pub fn all() -> impl Iterator<Item = &'static Directive> {
     GROUPS.iter().flat_map(|group| group.rows)
 }
 
-/// The row called `name`, by its name or alias, in any case.
+/// Finds a row by name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
     all().find(|row| row.is_called(name))
 }
 
-/// The name most like `name`, if one is alike enough to be what was meant.
+/// Returns the most similar directive name, if it is close enough to suggest.
 pub fn nearest(name: &[u8]) -> Option<&'static str> {
     const ALIKE: f64 = 0.75;
     let name = String::from_utf8_lossy(name).to_lowercase();
     all()
         .filter(|row| !row.hidden)
         .flat_map(|row| row.names())
-        // What is no configuration file may have words of any length, and to compare takes memory for each letter.
+        // Arbitrary input may contain very long names, and the comparison needs memory proportional to the length.
         .filter(|candidate| name.len() <= 2 * candidate.len())
         .map(|candidate| (strsim::normalized_damerau_levenshtein(&name, candidate), candidate))
         .filter(|(likeness, _)| *likeness >= ALIKE)
@@ -70,7 +70,7 @@ pub fn nearest(name: &[u8]) -> Option<&'static str> {
         .map(|(_, candidate)| candidate)
 }
 
-// Bounds, named as C's types are.
+// Bounds, named after C types.
 const INT: i128 = i32::MAX as i128;
 const INT_MIN: i128 = i32::MIN as i128;
 const UINT: i128 = u32::MAX as i128;
@@ -79,7 +79,7 @@ const ULONG: i128 = u64::MAX as i128;
 const PORT: i128 = u16::MAX as i128;
 const MIB: i128 = 1024 * 1024;
 
-// Why rows have no effect. One text for all rows that wait for the same thing.
+// Reasons why a directive has no effect, shared between rows.
 const FREED_IN_STEPS: &str = "coreslot always frees memory incrementally";
 const NO_MODULES: &str = "coreslot has no modules";
 const NO_FORK: &str = "coreslot never forks";
@@ -118,18 +118,18 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_name_finds_what_was_meant() {
+    fn misspelled_name_gets_suggestion() {
         assert_eq!(nearest(b"maxmemroy"), Some("maxmemory"));
         assert_eq!(nearest(b"Cluster-Enable"), Some("cluster-enabled"));
         assert_eq!(nearest(b"frobnicate"), None);
     }
 
     #[test]
-    fn a_word_of_millions_of_letters_is_compared_with_no_name() {
+    fn huge_name_gets_no_suggestion() {
         assert_eq!(nearest(&vec![b'a'; 50_000_000]), None);
     }
 
-    /// Compares with what redis-server 7.0.15 tells with CONFIG GET '*'.
+    /// Compares with the reply of redis-server 7.0.15 to CONFIG GET '*'.
     #[test]
     fn every_parameter_of_redis_has_its_default_here() {
         let redis = include_str!("../testdata/redis-7.0.15.txt");

@@ -1,4 +1,4 @@
-//! Databases and what is kept of them on disk.
+//! Databases and persistence.
 
 use super::{INT, INT_MIN, LONG};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};

@@ -83,8 +83,7 @@ fn save_or_nosave(value: &Value) -> Result<(), &'static str> {
     }
 }
 
-/// A template is text with variables in braces, those that Redis knows, and has to show something
-/// where there is no title.
+/// Checks that a template uses only Redis's variables, and is not blank without `{title}`.
 fn title_template(value: &Value) -> Result<(), &'static str> {
     const VARIABLES: [&str; 7] =
         ["title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file"];

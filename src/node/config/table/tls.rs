@@ -1,4 +1,4 @@
-//! TLS. The words mean what they mean to OpenSSL.
+//! TLS. Values have the same meaning as in OpenSSL.
 
 use super::{INT, PORT};
 use crate::node::config::directive::{Directive, choice, flag, number, text};

@@ -12,7 +12,7 @@ const UNITS: [(&str, u64); 8] = [
     ("", 1),
 ];
 
-/// Reads `512mb`, and nothing as 0; `None` if it is not a number of bytes or beyond 64 bits.
+/// Parses a size such as `512mb`; empty input is 0. Returns `None` if it is invalid or overflows 64 bits.
 pub fn read(text: &[u8]) -> Option<u64> {
     if text.is_empty() {
         return Some(0);
@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_reads_back(bytes in any::<u64>(), shift in 0u32..40) {
+        fn formatted_size_round_trips(bytes in any::<u64>(), shift in 0u32..40) {
             let bytes = bytes >> shift << shift;
             prop_assert_eq!(read(show(bytes.into()).as_bytes()), Some(bytes));
         }

@@ -1,4 +1,4 @@
-//! A directive's value: read from arguments, shown as CONFIG GET shows it, written as redis.conf has it.
+//! Directive values: parsing, and formatting for CONFIG GET and redis.conf.
 
 mod memory;
 mod special;
@@ -10,7 +10,7 @@ use crate::resp::quote::{quote, quote_if_needed};
 use std::borrow::Cow;
 use std::path::Path;
 
-/// Why a value was refused, in Redis's words where it has some.
+/// The reason why a value was rejected, using Redis's message if there is one.
 pub type Refusal = Cow<'static, str>;
 
 /// A value. Which variant belongs to a directive follows from its [`Kind`].
@@ -26,9 +26,9 @@ pub enum Value {
     Percent(u8),
     /// A text, a directory, or a list of CPUs.
     Text(Vec<u8>),
-    /// One of the words of its directive.
+    /// One of the directive's keywords.
     Choice(&'static str),
-    /// Some of the words of its directive, in the order of the table.
+    /// A subset of the directive's keywords, in table order.
     Choices(Vec<&'static str>),
     /// Seconds and changes.
     Save(Vec<(i64, i64)>),
@@ -49,7 +49,7 @@ pub enum Value {
 }
 
 impl Value {
-    /// Reads a value of this kind from `words`. `old` is the value it changes, for those kinds that a line only adds to.
+    /// Parses a value from `words`. `old` is the previous value, for kinds that are updated incrementally.
     pub fn read_kind(kind: Kind, words: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
         use special::*;
         match kind {
@@ -98,7 +98,7 @@ impl Value {
         }
     }
 
-    /// The value as CONFIG GET tells it.
+    /// Formats the value for CONFIG GET.
     pub fn show(&self) -> Vec<u8> {
         match self {
             Value::Bool(yes) => if *yes { "yes" } else { "no" }.into(),
@@ -173,12 +173,12 @@ impl Value {
         }
     }
 
-    /// Returns whether it asks for nothing: off, 0, empty.
+    /// Returns whether the value is `no`, 0 or empty.
     pub fn asks_nothing(&self) -> bool {
         matches!(self.show().as_slice(), b"" | b"no" | b"0")
     }
 
-    /// The bytes of a text; empty for what is none.
+    /// Returns the bytes of a `Text`; empty for other variants.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Value::Text(text) => text,
@@ -192,7 +192,7 @@ pub fn cpus(list: &[u8]) -> Option<Vec<usize>> {
     special::cpu_list(list).ok()
 }
 
-/// Returns whether `path` is a directory that this process may enter; otherwise the system's words for why not.
+/// Checks that `path` is a directory that this process may enter. Fails with the OS error message.
 pub(super) fn enterable(path: &Path) -> Result<(), Refusal> {
     match path.join(".").metadata() {
         Ok(_) => Ok(()),
@@ -200,7 +200,7 @@ pub(super) fn enterable(path: &Path) -> Result<(), Refusal> {
     }
 }
 
-/// Returns what the C library says of `error`, without the number that Rust adds.
+/// Returns the OS message for `error`, without the error number that Rust appends.
 pub(super) fn system_words(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {
@@ -213,7 +213,7 @@ fn joined(words: impl Iterator<Item = String>) -> Vec<u8> {
     words.collect::<Vec<_>>().join(" ").into()
 }
 
-/// What the values of a directive are.
+/// The type of a directive's value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     /// `yes` or `no`.
@@ -230,9 +230,9 @@ pub enum Kind {
     Octal(i128, i128),
     /// Any text; empty for none.
     Text,
-    /// One of some words.
+    /// One of these keywords.
     Choice(&'static [&'static str]),
-    /// Any of some words; the first means none of the others.
+    /// A subset of these keywords. The first one stands for the empty set.
     Choices(&'static [&'static str]),
     /// `oom-score-adj`: a choice where `relative` is another word for `yes`.
     OomScoreAdj,
@@ -252,11 +252,11 @@ pub enum Kind {
     ReplicaOf,
     /// Percentages.
     Percentiles,
-    /// A policy, and how many replicas it wants.
+    /// An acknowledgement policy and its replica count.
     AckPolicy,
     /// CPU numbers and ranges: `0-3,6`.
     CpuList,
-    /// A line of the configuration file that is an order, not a value; CONFIG does not know it.
+    /// A file-only directive, which has no value and is not available through CONFIG.
     Line(Line),
 }
 
@@ -300,12 +300,12 @@ impl Kind {
     }
 }
 
-/// The orders a configuration file can give.
+/// The file-only directives.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Line {
     /// Read another file here.
     Include,
-    /// Call a command by another name.
+    /// Rename a command.
     RenameCommand,
     /// Define an ACL user.
     User,
@@ -313,7 +313,7 @@ pub enum Line {
     LoadModule,
     /// Configure Sentinel.
     Sentinel,
-    /// Something that Redis reads and forgets.
+    /// An obsolete directive that Redis accepts and ignores.
     Forgotten,
 }
 
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_known_in_any_case() {
+    fn keywords_are_case_insensitive() {
         assert_eq!(read("maxmemory-policy", &["AllKeys-LRU"]).unwrap(), "allkeys-lru");
         assert_eq!(read("appendonly", &["YES"]).unwrap(), "yes");
         assert_eq!(read("oom-score-adj", &["relative"]).unwrap(), "yes");
@@ -430,7 +430,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_shown_reads_back(number in any::<u32>(), percent in 1u8..=100) {
+        fn formatted_value_round_trips(number in any::<u32>(), percent in 1u8..=100) {
             for (name, text) in [("maxmemory", number.to_string()), ("maxmemory-clients", format!("{percent}%"))] {
                 prop_assert_eq!(read(name, &[&text]).unwrap(), text);
             }

@@ -1,4 +1,4 @@
-//! The readers of each kind of value, and the forms that more than one word makes.
+//! Parsers for each kind of value, including those with several arguments.
 
 use super::{Refusal, Value, enterable, memory};
 use crate::base::notify::Class;
@@ -42,7 +42,7 @@ const OTHER_LETTERS: [(u8, Class); 11] = [
     (b'V', Class::SUBKEYSPACE_EVENT),
 ];
 
-/// A decimal integer in the only form Redis takes: no sign but `-`, no leading zero, no blank.
+/// Parses a decimal integer as strictly as Redis: no `+`, leading zeros or whitespace.
 pub fn integer(word: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(word).ok()?;
     let number = text.parse::<i64>().ok()?;
@@ -91,7 +91,7 @@ pub fn choice(word: &[u8], known: &[&'static str]) -> Result<&'static str, Refus
     found.copied().ok_or_else(|| one_of(known))
 }
 
-/// Some of the `known` words, told in their order; the first of them is none of the others.
+/// Parses a subset of the `known` keywords, and returns it in their order. The first keyword stands for the empty set.
 pub fn choices(words: &[&[u8]], known: &[&'static str]) -> Result<Value, Refusal> {
     if words.is_empty() {
         return Err(one_of(known));
@@ -109,7 +109,7 @@ fn one_of(known: &[&str]) -> Refusal {
     format!("argument(s) must be one of the following: {}", known.join(", ")).into()
 }
 
-/// A directory, made absolute from the one it is changed from, so that it keeps its meaning.
+/// Resolves a directory against the previous one. The result is absolute, so it stays valid after a `chdir`.
 pub fn directory(word: &[u8], old: Option<&Value>) -> Result<Value, Refusal> {
     let from = match old {
         Some(old) => Path::new(std::ffi::OsStr::from_bytes(old.bytes())).to_path_buf(),
@@ -121,7 +121,7 @@ pub fn directory(word: &[u8], old: Option<&Value>) -> Result<Value, Refusal> {
     Ok(Value::Text(path.into_os_string().into_vec()))
 }
 
-/// Save points, added to those of `old`; one empty word clears them.
+/// Parses save points and appends them to `old`. A single empty argument clears them.
 pub fn save(words: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
     const WRONG: &str = "Invalid save parameters";
     if matches!(words, [[]]) {
@@ -199,7 +199,7 @@ pub fn notify_letters(classes: Class) -> String {
     if classes.0 & all_classes() != all_classes() {
         return letters(&ALL_LETTERS) + &letters(&OTHER_LETTERS);
     }
-    // Redis leaves `n` out when it writes `A`, though `A` does not mean it.
+    // Redis omits `n` after `A`, although `A` does not include it.
     format!("A{}", letters(&OTHER_LETTERS[2..]))
 }
 
@@ -243,7 +243,7 @@ pub fn percentiles(words: &[&[u8]]) -> Result<Value, Refusal> {
     words.iter().map(read).collect::<Result<_, _>>().map(Value::Percentiles)
 }
 
-/// A number with at most six decimals and no zeros at its end.
+/// Formats a number with at most six decimals and no trailing zeros.
 pub fn decimal(number: f64) -> String {
     let text = format!("{number:.6}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
