@@ -1,4 +1,4 @@
-//! What the endpoint has to say: one page for each path, and refusals that name their reason.
+//! Routes HTTP requests and builds the responses.
 
 use super::findings;
 use super::host::Host;
@@ -19,7 +19,7 @@ use std::sync::mpsc::RecvTimeoutError;
 /// How many slow commands the page shows.
 const SLOW_COMMANDS: &str = "20";
 
-/// A page: its type and text.
+/// A content type and a body.
 type Page = (&'static str, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -51,7 +51,7 @@ pub(super) fn response(page: Result<Page, Refusal>, head_only: bool) -> Vec<u8> 
     bytes
 }
 
-/// Makes the page that a request wants. All but the fixed parts of the status page take a user who may ask for it.
+/// Builds the requested page. Everything except static assets and health checks requires an authorized user.
 pub(super) fn page(
     request: &Request,
     connector: &Connector,
@@ -71,7 +71,7 @@ pub(super) fn page(
         "/metrics" | "/info" | "/findings" => match scrape() {
             Ok(figures) => return Ok(show(figures, &request.path, here)),
             Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
-            // As a client he is told why not, and ACL LOG has it.
+            // Access was denied. Retry as a client, to get the reason and record it in ACL LOG.
             Err(RecvTimeoutError::Disconnected) => {}
         },
         // A stuck node is still live: killing it would lose the acknowledged writes that wait for the disk.
@@ -94,7 +94,7 @@ pub(super) fn page(
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),
         "/latency" => Ok((PLAIN, metrics::latency_buckets(&node.ask(&["LATENCY", "HISTOGRAM"])?))),
-        // Asked for the password here, a browser has it for all that the page wants.
+        // Authenticate here, so that the browser has credentials for the page's later requests.
         _ => {
             node.ask(&["PING"])?;
             Ok(("text/html; charset=utf-8", include_str!("page/page.html").into()))
@@ -121,13 +121,13 @@ pub(super) fn unanswered(error: io::Error) -> Refusal {
     Refusal { status: Refusal::UNAVAILABLE, reason: format!("The node does not answer: {error}") }
 }
 
-/// The node, as it answers one request.
+/// A client connection to the node, for one request.
 struct Node {
     client: SimpleClient,
 }
 
 impl Node {
-    /// Has a command executed; an error of it is a refusal.
+    /// Executes a command, and converts an error reply to an HTTP error.
     fn ask(&mut self, words: &[&str]) -> Result<Reply, Refusal> {
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         match self.client.ask(&words).map_err(unanswered)? {
@@ -144,14 +144,14 @@ impl Node {
         }
     }
 
-    /// Returns what the log last told of failures and elections, a line each: Unix time in ms, and the text. It is for those who may see
-    /// the slow log, since there is no command for it.
+    /// Returns recent log records on failures and elections, one per line: Unix time in ms, and the text. There is no equivalent
+    /// command, so this requires permission to read the slow log.
     fn events(&mut self) -> Result<String, Refusal> {
         self.ask(&["SLOWLOG", "LEN"])?;
         Ok(log::recent().into_iter().map(|(time, text)| format!("{time}\t{text}\n")).collect())
     }
 
-    /// The last slow commands, a line each: number, time, microseconds, client, its name, the command.
+    /// Returns the latest slow log entries, one per line: ID, time, microseconds, client address, client name and command.
     fn slow_commands(&mut self) -> Result<String, Refusal> {
         let mut text = Vec::new();
         for entry in self.ask(&["SLOWLOG", "GET", SLOW_COMMANDS])?.list() {

@@ -1,15 +1,15 @@
-//! Why a request gets no page.
+//! HTTP error responses.
 
 const FORBIDDEN: &str = "403 Forbidden";
 const HOST_HINT: &str = "In protected mode, connect from this machine and use localhost, an IP address or a name \
                          listed in http-allowed-hosts. Otherwise set a password.";
 
-/// Why there is no page.
+/// An HTTP error status with an explanation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
-    /// Code and phrase.
+    /// The status code and reason phrase.
     pub status: &'static str,
-    /// The reason, for a person.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
@@ -30,7 +30,7 @@ impl Refusal {
         Refusal { reason: "Send exactly one valid Host header.".into(), ..Refusal::NONSENSE }
     }
 
-    /// Returns what a node's error means here.
+    /// Maps a Redis error reply to an HTTP error.
     pub fn of(error: &str) -> Refusal {
         let status = match error.split(' ').next().unwrap_or_default() {
             "NOAUTH" | "WRONGPASS" => Refusal::PASSWORD.status,

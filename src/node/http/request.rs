@@ -1,28 +1,28 @@
-//! Reads the head of an HTTP request: what it wants, and as whom. Nothing here takes a body.
+//! Parses the request line and headers of an HTTP request. No route accepts a body.
 
 use super::host::Host;
 use super::refusal::Refusal;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-/// The longest head that is read, and the most lines of one.
+/// The maximum size of a request head, in bytes.
 pub(super) const LONGEST: usize = 8 * 1024;
 const LINES: usize = 64;
 
-/// See the module's header.
+/// A parsed GET or HEAD request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
-    /// What is wanted, without what follows a question mark.
+    /// The path, without the query string.
     pub path: String,
     /// From an absolute-form target, or else from the `Host` header.
     pub host: Host,
-    /// Whether the answer is to have no body.
+    /// Whether this is a HEAD request.
     pub head_only: bool,
-    /// Name and password, if it has any.
+    /// The user name and password, if given.
     pub user: Option<(String, String)>,
 }
 
-/// Returns nothing as long as the head is not whole.
+/// Parses a request head. Returns `None` while it is incomplete.
 pub(super) fn parse(head: &[u8]) -> Result<Option<Request>, Refusal> {
     let mut lines = [httparse::EMPTY_HEADER; LINES];
     let mut request = httparse::Request::new(&mut lines);
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_read_when_its_head_is_whole() {
+    fn request_is_parsed_once_complete() {
         let text = b"GET /metrics?name=x HTTP/1.1\r\nHost: a\r\naUTHORIZATION: basic  dTpwOnE=\r\n\r\n";
         assert_eq!(parse(&text[..text.len() - 1]).unwrap(), None);
         let host = Host::parse(b"a").unwrap();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused_with_its_reason() {
+    fn invalid_requests_get_matching_status() {
         let refused = |text: &[u8]| parse(text).unwrap_err();
         assert_eq!(refused(b"POST / HTTP/1.1\r\n\r\n"), Refusal::METHOD);
         assert_eq!(refused(b"*1\r\n$4\r\nPING\r\n"), Refusal::NONSENSE);
