@@ -16,7 +16,7 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Reads blocks of `size` bytes from the file's position on, with up to so many `threads`.
+    /// Reads blocks of `size` bytes from the file's current position, with up to `threads` threads.
     pub fn start(mut file: &File, size: usize, threads: usize) -> io::Result<Blocks> {
         let threads = threads.min(file.metadata()?.len() as usize / size).max(1);
         // A pipe has no position.

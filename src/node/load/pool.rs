@@ -61,7 +61,7 @@ impl Pool {
         let (position, records) = (self.position(), self.splitter.records());
         let (batches, result) = self.splitter.push(block);
         for (worker, batch) in self.workers.iter_mut().zip(batches).filter(|(_, batch)| !batch.is_empty()) {
-            // A thread that has ended has reported why.
+            // A worker that has exited has already reported its error.
             _ = worker.batches.send(batch);
             worker.pending.push_back(position);
         }
