@@ -1,6 +1,6 @@
-//! The form of a line in the log: Redis's own, or one that log systems take apart (`log-format`, `log-timestamp-format`).
+//! Log line formats: Redis's own, or a structured one (`log-format`, `log-timestamp-format`).
 //!
-//! Lines for systemd's journal begin with their priority, which the journal takes off.
+//! Lines for the systemd journal have a priority prefix, which the journal strips.
 
 use crate::node::config::Config;
 use jiff::Zoned;
@@ -32,7 +32,7 @@ enum TimeForm {
 }
 
 impl LineForm {
-    /// Returns what the configuration asks for.
+    /// Returns the configured format.
     pub fn of(config: &Config) -> LineForm {
         let format = match config.choice("log-format") {
             "logfmt" => Format::Logfmt,
@@ -47,7 +47,7 @@ impl LineForm {
         LineForm { format, time, for_journal: config.path("logfile").is_none() && journal_reads() }
     }
 
-    /// Writes a line. `mark` is that of its level, `role` the letter for what the node is.
+    /// Formats a line. `mark` is the level character, and `role` the node's role letter.
     pub fn line(self, time: &Zoned, role: char, mark: char, text: &str) -> String {
         let time = match self.time {
             TimeForm::Legacy => time.strftime("%d %b %Y %H:%M:%S.%3f").to_string(),
@@ -82,7 +82,7 @@ fn journal_reads() -> bool {
     matches!((found, std::env::var("JOURNAL_STREAM")), (Ok(output), Ok(journal)) if output == journal)
 }
 
-/// Escapes what can't stand in a text in double quotes, as JSON has it.
+/// Escapes text for a double-quoted JSON string.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for letter in text.chars() {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_is_read_back_by_those_who_read_it() {
+    fn formats_legacy_logfmt_and_json() {
         assert_eq!(line("", 'M', '#', "said \"a\""), "<4>PID:M 22 Nov 2026 16:16:54.123 # said \"a\"\n");
         assert_eq!(
             line("log-format logfmt\nlog-timestamp-format iso8601", 'S', '*', "said \"a\""),
