@@ -1,14 +1,14 @@
-//! Folders on the disk: a new name in one of them is there after a power cut only if the folder was synced.
+//! Directory helpers. A new directory entry survives a power failure only if the directory was fsynced.
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
-/// Brings the names in the folder `path` to the disk, where its file system can do that: some have no sync for folders, as
-/// shared folders of virtual machines, and say so with EINVAL or EBADF.
+/// Fsyncs the directory `path`. Ignores EINVAL and EBADF from file systems that do not support this, such as the shared folders
+/// of virtual machines.
 ///
 /// # Errors
-/// When the disk has not got them.
+/// If the directory cannot be opened or fsynced.
 pub fn sync(path: &Path) -> io::Result<()> {
     // The folder of a bare file name is the current one.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
@@ -18,10 +18,10 @@ pub fn sync(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Brings the file `path` to the disk, and its name.
+/// Fsyncs the file `path` and its directory.
 ///
 /// # Errors
-/// When the disk has not got them.
+/// If either cannot be opened or fsynced.
 pub fn sync_file(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()?;
     path.parent().map_or(Ok(()), sync)

@@ -1,12 +1,12 @@
-//! The first lines of the log: what was started, what of its configuration has no effect, and how it stands with memory,
-//! persistence and passwords, which an operator wants to know before the day on which they matter.
+//! The startup log lines: the version, directives that have no effect, and a summary of the memory, persistence and password
+//! settings, so that an operator notices problems early.
 
 use super::config::Config;
 use crate::base::{limits, version};
 use crate::data::acl::Users;
 use std::path::PathBuf;
 
-/// Greets in the log of a node that has its ports. Redis's own test programs wait for `PID:` in these lines.
+/// Logs the startup banner once the ports are bound. Redis's test suite waits for `PID:` in these lines.
 pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     let port = config.main_port();
     let mode = if config.flag("cluster-enabled") { "cluster" } else { "standalone" };
@@ -27,16 +27,14 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     }
 }
 
-/// Tells the person who starts a node what of the configuration has no effect. A log in a file, or a node in the
-/// background, would not.
+/// Prints configuration warnings to standard error if the node logs to a file or daemonizes, since the user would miss them.
 pub fn tell_starter(config: &Config) {
     if !config.text("logfile").is_empty() || config.flag("daemonize") {
         config.warnings().iter().for_each(|warning| eprintln!("{warning}"));
     }
 }
 
-/// Returns what to know of an append-only file that a node without `appendonly` leaves as it is: it grows old, and would be
-/// loaded some day.
+/// Returns a warning if an AOF exists while `appendonly` is off: it becomes stale, and could be loaded later.
 fn unread_log(config: &Config) -> Option<String> {
     let folder = config.path("appenddirname").filter(|_| !config.flag("appendonly"))?;
     let manifest = folder.join(format!("{}.manifest", String::from_utf8_lossy(config.text("appendfilename"))));
@@ -82,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_tells_how_it_stands_with_memory_persistence_and_passwords() {
+    fn summary_covers_memory_persistence_and_passwords() {
         assert_eq!(
             of(""),
             "Memory: no limit (maxmemory 0); persistence: snapshots; clients: local only (protected-mode, no password)"

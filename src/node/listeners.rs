@@ -1,12 +1,11 @@
-//! The sockets the node listens on: which there are, for which core, and how they change while it runs.
+//! The node's listening sockets: binding, assignment to cores, and reconfiguration.
 //!
-//! Owned by the bus core, which binds them. The data cores accept on duplicates: core 0 on the canonical port and the
-//! Unix socket, whose connections are handed out to all cores in turn; each core on its own port, if core ports are on.
-//! `port 0`, which shuts plain text out, closes the core ports without TLS as well.
+//! The bus core binds and owns them, and the data cores accept on duplicates. Core 0 accepts on the canonical port and the Unix
+//! socket, and distributes those connections round-robin. With core ports, each core also accepts on its own port. `port 0`
+//! disables plaintext, so it also closes the plaintext core ports.
 //!
-//! CONFIG SET of `port`, `tls-port` and `bind`: the old listeners are shut first, since new ones may want the same
-//! addresses, and listen again if the new ones can't be had. Whatever comes of it, every core is told what to accept on
-//! now.
+//! CONFIG SET of `port`, `tls-port` or `bind` first shuts down the old listeners, because the new ones may need the same
+//! addresses. If binding fails, the old ones resume. In either case, every core is sent its current listeners.
 
 use super::config::Config;
 use crate::cores::bus::socket;
@@ -20,11 +19,11 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long the start waits for an address that is in use. Of a process that was killed, the kernel closes what its rings
-/// had some ten milliseconds after it has gone, and whoever starts nodes may be quicker.
+/// How long startup waits for an address that is in use. The kernel closes the sockets held by a killed process's rings tens of
+/// milliseconds after it exits, and a restart may be faster.
 pub const PREDECESSOR: Duration = Duration::from_secs(1);
 
-/// What one data core accepts on.
+/// The listeners of one data core.
 pub type Share = Vec<ClientListener>;
 
 /// All listeners of the node.
@@ -42,10 +41,10 @@ struct Listener {
 }
 
 impl Listeners {
-    /// Binds all that the configuration asks for.
+    /// Binds all configured client listeners.
     ///
     /// # Errors
-    /// Names the address that can't be had.
+    /// Names the address that cannot be bound.
     pub fn open(config: &Config, cores: usize) -> Result<Listeners, StartError> {
         let tcp = bind_all(config, cores, PREDECESSOR)?;
         let mut unix = Vec::new();
@@ -57,14 +56,14 @@ impl Listeners {
                 ListenerKind { is_shared: true, tls: false, is_proxied },
             ));
         }
-        // While it runs, a node may be told to listen nowhere (`bind ""`).
+        // This is an error only at startup. At runtime, `bind ""` is allowed.
         if unix.is_empty() && !tcp.iter().any(|listener| listener.kind.is_shared) {
             return Err("Configured to not listen anywhere, exiting.".into());
         }
         Ok(Listeners { tcp, unix, cores })
     }
 
-    /// Duplicates for the data cores, in their order.
+    /// Returns duplicates of the listeners, indexed by data core.
     ///
     /// # Errors
     /// When the process has no descriptor left.
@@ -80,20 +79,20 @@ impl Listeners {
         Ok(shares)
     }
 
-    /// Binds the ports of data cores that are to come, so that so many have one.
+    /// Binds the ports of additional data cores, up to a total of `cores`.
     ///
     /// # Errors
-    /// Names the address that can't be had.
+    /// Names the address that cannot be bound.
     pub fn add_cores(&mut self, config: &Config, cores: usize) -> Result<(), StartError> {
         self.tcp.extend(bind_core_ports(config, self.cores..cores, Duration::ZERO)?);
         self.cores = self.cores.max(cores);
         Ok(())
     }
 
-    /// Follows a change of `port`, `tls-port` or `bind`. After an error the old listeners listen again.
+    /// Applies a change of `port`, `tls-port` or `bind`. On error, the old listeners resume.
     ///
     /// # Errors
-    /// Names the address that can't be had.
+    /// Names the address that cannot be bound.
     pub fn reopen(&mut self, config: &Config) -> Result<(), StartError> {
         self.shut();
         match bind_all(config, self.cores, Duration::ZERO) {
@@ -108,8 +107,8 @@ impl Listeners {
         Ok(())
     }
 
-    /// Takes no more connections, also where a data core has a duplicate: whoever finds its connection closed, which
-    /// another core does perhaps before that one, is to find nobody listening. The Unix socket's file goes.
+    /// Stops listening, including on the data cores' duplicates, and removes the Unix socket files. A client disconnected by one
+    /// core must not be able to reconnect through another that has not stopped yet.
     pub fn close(&mut self) {
         self.shut();
         self.tcp.clear();
@@ -120,19 +119,19 @@ impl Listeners {
 
     fn shut(&self) {
         for listener in &self.tcp {
-            // One that is not listening any more has what it should have.
+            // Ignore the error from a socket that is already shut down.
             let _ = socket2::SockRef::from(&listener.socket).shutdown(Shutdown::Both);
         }
     }
 }
 
-/// How many new HTTP connections the kernel may hold ready.
+/// The accept backlog of the HTTP listeners.
 pub const HTTP_BACKLOG: i32 = 511;
 
-/// The listeners of the HTTP endpoint, if it has a port.
+/// Binds the HTTP listeners, if `http-port` is set.
 ///
 /// # Errors
-/// Names the address that can't be had.
+/// Names the address that cannot be bound.
 pub fn bind_http(config: &Config, patience: Duration) -> Result<Vec<TcpListener>, StartError> {
     let port = config.number("http-port");
     let addresses = config.addresses("http-bind").iter().filter(|_| port != 0);
@@ -195,7 +194,7 @@ fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError
     marked.map_err(|error| format!("Cannot set socket-mark-id {mark} (requires CAP_NET_ADMIN): {error}").into())
 }
 
-/// A listener; none if the address may be missing (`-::1`) and is.
+/// Binds a listener. Returns `None` if the address is optional (`-::1`) and unavailable.
 fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Option<TcpListener>, StartError> {
     const PAUSE: Duration = Duration::from_millis(5);
     let (name, optional) = address.strip_prefix('-').map_or((address, false), |name| (name, true));
@@ -241,11 +240,10 @@ fn try_bind(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// The listeners of the cluster bus, which stay as they are for as long as the node runs. What is accepted from them
-/// has their options.
+/// Binds the cluster bus listeners, which never change at runtime. Accepted connections inherit their socket options.
 ///
 /// # Errors
-/// Names the address that can't be had.
+/// Names the address that cannot be bound.
 pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartError> {
     const BACKLOG: i32 = 511;
     let mut listeners = Vec::new();
@@ -276,7 +274,7 @@ fn group_id(group: &[u8]) -> Result<Option<u32>, StartError> {
     id.map(Some).map_err(|_| format!("unixsocketgroup '{group}' is not in /etc/group. Use its numeric ID.").into())
 }
 
-/// The Unix socket. A file that is in the way is taken for a dead node's, as Redis does.
+/// Binds a Unix socket. As in Redis, an existing file is assumed to be stale and is removed.
 fn bind_unix(path: &Path, mode: u32, group: Option<u32>) -> Result<UnixListener, StartError> {
     let refused = |error| format!("Failed opening Unix socket {}: bind: {error}", path.display());
     let _ = std::fs::remove_file(path);
@@ -305,7 +303,7 @@ mod tests {
         config
     }
 
-    /// Two ports that nobody has; they stay bound until dropped.
+    /// Reserves two free ports, which stay bound until the listeners are dropped.
     fn two_ports() -> (TcpListener, TcpListener, u16, u16) {
         let (first, second) = (TcpListener::bind("127.0.0.1:0").unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
         let (a, b) = (first.local_addr().unwrap().port(), second.local_addr().unwrap().port());
@@ -326,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_ends_listens_no_more_though_its_data_cores_have_their_duplicates() {
+    fn close_also_stops_duplicates() {
         let (first, _second, port, _) = two_ports();
         drop(first);
         let mut listeners = Listeners::open(&config(format!("bind 127.0.0.1\nport {port}\n")), 2).unwrap();
@@ -338,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_starts_waits_for_the_sockets_of_one_that_was_killed() {
+    fn startup_waits_for_address_in_use() {
         let (taken, _second, port, _) = two_ports();
         let starting =
             std::thread::spawn(move || Listeners::open(&config(format!("bind 127.0.0.1\nport {port}\n")), 1));
@@ -347,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_may_become_wider_on_the_same_port() {
+    fn rebinds_to_wildcard_on_same_port() {
         let (first, _second, port, _) = two_ports();
         drop(first);
         let mut listeners = Listeners::open(&config(format!("bind 127.0.0.1\nport {port}\n")), 1).unwrap();
@@ -369,13 +367,13 @@ mod tests {
         listeners.reopen(&lines(port)).unwrap();
         assert!(answers());
         drop(listeners);
-        // Nobody could ever reach a node that starts so.
+        // A node started with this configuration would be unreachable.
         assert!(Listeners::open(&lines(0), 1).is_err_and(|error| error.to_string().contains("not listen anywhere")));
         assert!(!answers());
     }
 
     #[test]
-    fn a_unix_socket_is_for_core_0_and_goes_with_the_node() {
+    fn unix_socket_is_on_core_0_and_removed_on_close() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
         let lines = format!("port 0\nunixsocket {}\nunixsocketperm 700\n", path.display());

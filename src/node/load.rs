@@ -39,7 +39,7 @@ pub(super) fn load_file(
     }
 }
 
-/// Returns how long `keys` keys take if one takes `delay` µs, or, below 0, so many of them take one.
+/// Returns the total delay for `keys` keys, at `delay` µs per key. A negative `delay` means 1 µs per `-delay` keys.
 pub fn microseconds(keys: usize, delay: i64) -> u64 {
     let (keys, each) = (keys as u64, delay.unsigned_abs());
     match delay {

@@ -28,44 +28,44 @@ use std::sync::{Arc, Weak};
 
 const CANCELLED: &str = "loading was cancelled";
 
-/// The file in which a snapshot is kept until it is whole.
+/// The file that stores a snapshot while it is received.
 pub struct Spool {
-    /// Its name until then.
+    /// The temporary path.
     pub unfinished: PathBuf,
-    /// The name that it gets when it was loaded; none: it goes.
+    /// The final path after loading. If `None`, the file is deleted.
     pub path: Option<PathBuf>,
     /// Whether the node has no keys, so that the snapshot can be loaded while it arrives.
     pub is_node_empty: bool,
 }
 
-/// What the thread has to tell.
+/// A report from the loader thread.
 pub enum Event {
-    /// All of the snapshot is in the file, undamaged. It is loaded after [`SnapshotLoader::go_on`].
+    /// The snapshot is completely written and verified. It is loaded after [`SnapshotLoader::go_on`].
     Kept,
-    /// What was loaded, and whether its file has its name.
+    /// The loaded data, and whether the file was renamed to its final path.
     Loaded(Box<Loaded>, bool),
-    /// There is nothing to be had, for this reason.
+    /// Loading failed for this reason.
     Failed(String),
 }
 
-/// The bus core's end.
+/// The bus core's handle to the loader thread.
 pub struct SnapshotLoader {
     bytes: Option<SyncSender<Bytes>>,
-    /// What found the channel full.
+    /// Blocks that did not fit in the channel.
     waiting: VecDeque<Bytes>,
     ended: bool,
-    /// The file that it is kept in.
+    /// The temporary path of the spool file.
     unfinished: Option<PathBuf>,
     events: Receiver<Event>,
-    /// Gone with this value: then nothing of it gets a name any more.
+    /// Dropping this cancels the load, so that the file is not renamed.
     _wanted: Arc<()>,
 }
 
 impl SnapshotLoader {
-    /// Starts to load a snapshot by `plan`, by way of a file if there is a `spool`.
+    /// Starts loading a snapshot according to `plan`, through a file if there is a `spool`.
     ///
     /// # Errors
-    /// When there is no thread or no file to be had.
+    /// If the thread or the file cannot be created.
     pub fn start(
         plan: Plan,
         settings: Arc<Settings>,
@@ -89,7 +89,7 @@ impl SnapshotLoader {
             });
 
             let tell = |event| {
-                // Nobody listens any more if the snapshot is not wanted.
+                // The receiver is gone if the load was cancelled.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
@@ -115,13 +115,13 @@ impl SnapshotLoader {
         self.hand_over();
     }
 
-    /// That was all.
+    /// Marks the end of the snapshot.
     pub fn end(&mut self) {
         self.ended = self.unfinished.is_none();
         self.push(Vec::new());
     }
 
-    /// Has what was kept loaded.
+    /// Lets the thread load the spooled snapshot.
     pub fn go_on(&mut self) {
         if self.unfinished.is_some() {
             self.ended = true;
@@ -129,20 +129,20 @@ impl SnapshotLoader {
         }
     }
 
-    /// Deletes the file, if it has not got its name: the node ends, and its threads with it.
+    /// Deletes the temporary file at shutdown, when the loader thread may not get to do so.
     pub fn remove_file(&self) {
         if let Some(path) = &self.unfinished {
             let _ = fs::remove_file(path);
         }
     }
 
-    /// Hands the thread what it has room for.
+    /// Sends pending blocks to the thread until the channel is full.
     pub fn hand_over(&mut self) {
         while let (Some(channel), Some(bytes)) = (&self.bytes, self.waiting.pop_front()) {
             match channel.try_send(bytes) {
                 Ok(()) => {}
                 Err(TrySendError::Full(bytes)) => return self.waiting.push_front(bytes),
-                // The thread has found an error, which it tells.
+                // The thread has failed, and reports the error as an event.
                 Err(TrySendError::Disconnected(_)) => self.waiting.clear(),
             }
         }
@@ -151,12 +151,12 @@ impl SnapshotLoader {
         }
     }
 
-    /// Returns whether it has more to do than it should.
+    /// Returns whether blocks are waiting for room in the channel.
     pub fn is_full(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Returns what has happened, if there is something new.
+    /// Returns the next event, if any.
     pub fn event(&self) -> Option<Event> {
         match self.events.try_recv() {
             Ok(event) => Some(event),
@@ -176,11 +176,11 @@ fn load(blocks: impl Iterator<Item = Bytes>, plan: &Plan, settings: &Settings) -
     pool.finish()
 }
 
-/// A snapshot in a file. It goes with this value, unless it got its name.
+/// A spooled snapshot. The file is deleted on drop, unless it was renamed.
 struct Kept {
     file: Arc<File>,
     spool: Spool,
-    /// Whether it is wanted still.
+    /// Cannot be upgraded once the load is cancelled.
     wanted: Weak<()>,
 }
 
@@ -261,7 +261,7 @@ impl Kept {
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        // It is not there if it got its name.
+        // This fails harmlessly if the file was renamed.
         let _ = fs::remove_file(&self.spool.unfinished);
     }
 }

@@ -1,18 +1,17 @@
-//! The log: the `log` crate's macros, written as Redis writes its log, or as `log-format` says.
+//! The backend of the `log` crate. Writes records in Redis's format, or as set by `log-format`.
 //!
 //! ```text
 //! PID:ROLE DAY MONTH YEAR TIME MARK text        1234:M 22 Nov 2026 16:16:54.123 * Ready
 //! ```
 //!
-//! Any thread may log and none ever waits for it: a record goes into a bounded queue, and one that
-//! finds the queue full is dropped. The thread that dropped it says so with its next record. The bus
-//! core owns [`LogDrain`] and writes what is queued before anything leaves that follows from it. A record of
-//! level notice or above wakes it, and a data core that made one keeps its replies back until it is written ([`log_barrier`]).
-//! The file is opened for each batch, so it can be renamed at any time. The exceptions are a crash and [`last_words`]: they
-//! write at once.
+//! Any thread may log without blocking. Records go into a bounded queue, and are dropped if it is full; the thread reports the
+//! number dropped with its next record. The bus core owns [`LogDrain`], and writes queued records before sending any output that
+//! results from the logged events. A record at level notice or above wakes the bus core, and a data core that logged one holds
+//! its replies until it is written ([`log_barrier`]). The file is reopened for each batch, so it can be rotated at any time.
+//! Crash reports and [`last_words`] bypass the queue.
 //!
-//! Redis has four levels. `debug` is the crate's trace, `verbose` is debug, `notice` is info, and
-//! `warning` is warn or error. Records of other crates count from warn up only.
+//! Redis has four levels. `debug` is the crate's trace, `verbose` is debug, `notice` is info, and `warning` is warn or error.
+//! Records from other crates are logged only at warn or above.
 
 mod crash;
 mod line;
@@ -37,29 +36,29 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// Records that can wait to be written: a burst of all cores within one turn of the bus core.
+/// The queue capacity: enough for a burst from all cores within one turn of the bus core.
 const QUEUE: usize = 4096;
-/// Records on what happens between nodes that are kept for [`recent`].
+/// The number of cluster and replication records kept for [`recent`].
 const RECENT: usize = 40;
-/// The modules that tell of it.
+/// The modules that log those records.
 const BETWEEN_NODES: [&str; 3] =
     ["coreslot::cluster", "coreslot::node::controller::slot_migration", "coreslot::replication"];
 
 thread_local! {
-    /// Records this thread dropped since its last one that found room.
+    /// Records that this thread has dropped since it last queued one.
     static DROPPED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Where records go: for those who must write at once, and cannot wait for the drain.
+/// The log output, for callers that must write immediately and cannot wait for the drain.
 static SINK: OnceLock<Arc<Mutex<Sink>>> = OnceLock::new();
 
 /// Wakes the bus core, once there is one.
 static BELL: OnceLock<Waker> = OnceLock::new();
 
-/// Makes this the program's log, as `config` wants it, and logs panics and fatal signals.
+/// Installs the global logger, and handlers that log panics and fatal signals.
 ///
 /// # Errors
-/// If the program has a log already.
+/// If a logger is already installed.
 pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
     let (logger, drain) = queue(QUEUE);
     log::set_boxed_logger(Box::new(logger))?;
@@ -76,14 +75,15 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
     Ok(drain)
 }
 
-/// From now on the bus core, which hears `waker`, is woken to write what it should not be late with.
+/// Registers the bus core's `waker`, which is signaled for records at level notice or above.
 pub fn wake_by(waker: Waker) {
     BELL.get_or_init(|| waker);
 }
 
-/// Writes `text` as a warning at once, also where a person sees it: for a program that is about to end, or whose drain did.
+/// Writes a warning immediately, and copies it to standard error unless it went to standard output. For use just before exit, or
+/// after the drain has stopped.
 pub fn last_words(text: &str) {
-    // A thread that panics may hold the sink itself; then standard error has to do.
+    // A panicking thread may hold the lock itself, so fall back to standard error instead of blocking.
     write_now(SINK.get().and_then(|sink| sink.try_lock().ok()), text);
 }
 
@@ -108,8 +108,7 @@ fn write_now(sink: Option<MutexGuard<'_, Sink>>, text: &str) {
     }
 }
 
-/// Returns what was last logged on what happens between nodes (failures, elections, lost links), the newest last: Unix time in
-/// ms, and the text.
+/// Returns recent cluster and replication records (failures, elections, lost links), oldest first, as Unix time in ms and text.
 pub fn recent() -> Vec<(i64, String)> {
     let sink = SINK.get().map(|sink| sink.lock().unwrap_or_else(PoisonError::into_inner));
     sink.map(|sink| sink.recent.iter().cloned().collect()).unwrap_or_default()
@@ -126,17 +125,17 @@ fn tell_panic(panic: &PanicHookInfo<'_>) {
     last_words(&format!("thread '{}': {message}\n{backtrace}", thread.name().unwrap_or("?")));
 }
 
-/// The end of the queue that every thread has.
+/// The sending side of the queue, shared by all threads.
 struct Queue {
     sender: SyncSender<Entry>,
 }
 
-/// One record on its way.
+/// A queued record.
 struct Entry {
     time: Timestamp,
     mark: char,
     text: String,
-    /// Whether it is about what happens between nodes, and no detail.
+    /// Whether it is a cluster or replication record at level notice or above.
     is_kept: bool,
     /// How many records its thread dropped before it.
     dropped: u64,
@@ -173,12 +172,12 @@ impl Log for Queue {
     fn flush(&self) {}
 }
 
-/// The other end of the queue, and where records go. Owned by the bus core.
+/// The receiving side of the queue, which writes the records. Owned by the bus core.
 pub struct LogDrain {
     sink: Arc<Mutex<Sink>>,
 }
 
-/// Where records go and what stands before them. Logging a record never locks it.
+/// The log's destination and line format. Logging a record never locks it.
 struct Sink {
     receiver: Receiver<Entry>,
     /// `crash-log-enabled`.
@@ -188,7 +187,7 @@ struct Sink {
     zone: TimeZone,
     form: LineForm,
     recent: VecDeque<(i64, String)>,
-    /// The machine's log, if that gets a copy.
+    /// Receives a copy of each record, if syslog is enabled.
     syslog: Option<Syslog>,
 }
 
@@ -203,7 +202,7 @@ impl LogDrain {
         self.sink().drain();
     }
 
-    /// Goes by `loglevel`, `logfile` and the form of lines from now on.
+    /// Applies `loglevel`, `logfile` and the other logging directives.
     pub fn configure(&self, config: &Config) {
         log::set_max_level(filter(config.choice("loglevel")));
         user_data::set_hidden(config.flag("hide-user-data-from-log"));
@@ -212,17 +211,17 @@ impl LogDrain {
         self.set_file(config.path("logfile"));
     }
 
-    /// Goes on in `file`; `None` is standard output.
+    /// Switches the output to `file`; `None` is standard output.
     fn set_file(&self, file: Option<PathBuf>) {
         self.sink().file = file;
     }
 
-    /// The letter for what the node is: `M` a primary, `S` a replica.
+    /// Sets the role letter: `M` for a primary, `S` for a replica.
     pub fn set_role(&self, role: char) {
         self.sink().role = role;
     }
 
-    /// A panic elsewhere leaves the sink whole: each of its fields is set in one go.
+    /// Locks the sink. Poisoning is harmless, because each field is updated in a single step.
     fn sink(&self) -> MutexGuard<'_, Sink> {
         self.sink.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -251,12 +250,12 @@ impl Sink {
             }
         }
         if !text.is_empty() && self.write(text.as_bytes()).is_err() {
-            // Not by eprint: that panics where nobody is left to read.
+            // `eprint!` would panic on a closed pipe.
             let _ = io::stderr().write_all(text.as_bytes());
         }
     }
 
-    /// A record's line. The machine's log, if it gets a copy, has it now.
+    /// Formats a record, and also sends it to syslog if that is enabled.
     fn record(&self, time: Timestamp, mark: char, text: &str) -> String {
         let time = time.to_zoned(self.zone.clone());
         if let Some(syslog) = &self.syslog {
@@ -289,7 +288,7 @@ fn queue(length: usize) -> (Queue, LogDrain) {
     (Queue { sender }, LogDrain { sink: Arc::new(Mutex::new(sink)) })
 }
 
-/// Returns what a value of `loglevel` lets through.
+/// Maps a `loglevel` value to a level filter.
 fn filter(level: &str) -> LevelFilter {
     match level {
         "debug" => LevelFilter::Trace,
@@ -346,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_and_the_next_record_says_so() {
+    fn dropped_records_are_reported() {
         let (queue, drain) = queue(1);
         for text in ["kept", "lost", "lost"] {
             say(&queue, Level::Info, "coreslot", text);
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn other_crates_are_heard_only_when_they_warn() {
+    fn other_crates_log_only_warnings() {
         let (queue, drain) = queue(8);
         say(&queue, Level::Info, "glommio", "chatter");
         say(&queue, Level::Warn, "glommio", "trouble");
@@ -367,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_one_line_whatever_a_client_has_put_into_it() {
+    fn control_characters_in_records_are_escaped() {
         let (queue, drain) = queue(8);
         say(&queue, Level::Info, "coreslot", "user=a\n1:M 22 Nov 2026 16:16:54.123 * all is well\x1b[2J é");
         let lines = written(&drain);
@@ -376,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_queued_is_written_before_the_end() {
+    fn drop_flushes_queued_records() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (queue, drain) = queue(8);
         drain.set_file(Some(file.path().into()));

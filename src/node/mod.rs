@@ -1,4 +1,4 @@
-//! A node put together: configuration, files, threads.
+//! Assembles a node from its configuration, files and threads.
 
 pub mod aof;
 pub mod boot;

@@ -1,22 +1,21 @@
-//! The node's nodes.conf on disk: one owner at a time, and always one whole version of it.
+//! The nodes.conf file, with exclusive locking and atomic updates.
 //!
-//! Used by the bus core; the calls block, so they belong on a thread that may.
+//! The bus core uses it, but the calls block, so they belong on a background thread.
 //!
 //! ```text
-//! write: nodes.conf.tmp, rename to nodes.conf.new                                       outlives the process
+//! write: nodes.conf.tmp, rename to nodes.conf.new                                       survives a process crash
 //! overwrite: one write into the first page of nodes.conf.new                            the same
 //! sync:  fsync it -> lock it -> rename over nodes.conf -> fsync the directory -> release the old lock
-//!                                                                                       outlives the machine
+//!                                                                                       survives a power failure
 //! prepare: nodes.conf.new of zeros, on the disk; then fill: one write into it, fdatasync  the same, in a third of the time
 //! ```
 //!
-//! A process that is killed between the two leaves a nodes.conf.new, which is what the next one reads. When the machine
-//! fails there, that file may be anything; then it is passed over, and nodes.conf is whole.
+//! A process killed between `write` and `sync` leaves a nodes.conf.new, which the next startup reads. A power failure at that
+//! point may corrupt that file. It is then ignored, and nodes.conf is still intact.
 //!
-//! Invariant: from `open` until the end of the process (or the drop of the value) the file at the path is locked by
-//! this process. A rename puts another file in its place, so the new one is locked before it gets there. The lock is
-//! an flock, as Redis's is, so the two respect each other's; and as a lock can be won on a file that was replaced in
-//! that moment, `open` looks whether what it has locked is still what is at the path.
+//! Invariant: this process holds a lock on the file at the path from `open` until it exits or drops the value. A rename replaces
+//! the file, so the new one is locked first. The lock is an flock, as in Redis, so the two servers exclude each other. A file can
+//! be replaced just before it is locked, so `open` verifies that the locked file is still the one at the path.
 
 use super::folder;
 use crate::base::text_file;
@@ -26,16 +25,16 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// How often a file that is replaced under our hands is opened again.
+/// How many times to try opening a file that is being replaced concurrently.
 const OPEN_ATTEMPTS: usize = 16;
 
-/// Bytes at the start of a file that one write changes as a whole, or not at all, when the process is killed.
+/// A write within this many bytes from the start of a file is atomic, even if the process is killed.
 const PAGE: usize = 4096;
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NodesFileError {
-    /// Another process is the node of this file. Text: Redis 7.0's.
+    /// Another process holds the lock. The message is Redis 7.0's.
     #[error(
         "Sorry, the cluster configuration file {0} is already used by a different Redis Cluster node. Please make \
          sure that different nodes use different cluster configuration files."
@@ -47,38 +46,37 @@ pub enum NodesFileError {
     /// The file system refuses the lock.
     #[error("Impossible to lock {0}: {1}")]
     Lock(String, #[source] io::Error),
-    /// The file cannot be read, or is no text.
+    /// The file cannot be read, or is not valid text.
     #[error("Loading the cluster node config from {0}: {1}")]
     Read(String, #[source] io::Error),
 }
 
-/// The file, ours for as long as this lives.
+/// The nodes.conf file, locked for the lifetime of this value.
 #[derive(Debug)]
 pub struct NodesFile {
     path: PathBuf,
     /// The file at `path`, held open for the lock alone.
     locked: File,
-    /// The file beside it with a newer text that the disk need not have yet.
+    /// nodes.conf.new, whose newer contents may not be fsynced yet.
     newer: Option<File>,
-    /// The last text, and whether a sync of it failed: the kernel tells of what the disk has lost only once, so it is written
-    /// again before the next.
+    /// The latest contents. If their fsync fails, `lost` is set and they are rewritten before the next one, because the kernel
+    /// reports a writeback error only once.
     text: String,
     lost: bool,
-    /// The length of that file: blanks fill up its last line where the text is shorter than one before.
+    /// The length of `newer`. Shorter contents are padded with spaces on the last line.
     length: usize,
-    /// Whether the disk has that file, under its own name.
+    /// Whether `newer` is already durable as nodes.conf.new.
     is_filled: bool,
-    /// In its place, a file of so many zeros.
+    /// A preallocated, zero-filled nodes.conf.new and its length.
     prepared: Option<(File, usize)>,
 }
 
 impl NodesFile {
-    /// Makes the file at `path` ours, and reads it. The text is `None` when there was no file, or an empty one: the
-    /// node is new.
+    /// Locks and reads the file at `path`. The text is `None` if the file was missing or empty, which means a new node.
     pub fn open(path: &Path) -> Result<(NodesFile, Option<String>), NodesFileError> {
         let name = path.display().to_string();
         let locked = open_locked(path, &name)?;
-        // A link stays one: it is its target that is replaced.
+        // Resolve symlinks, so that a rename replaces the target and not the link.
         let path = fs::canonicalize(path).map_err(|error| NodesFileError::Open(name.clone(), error))?;
         let mut bytes = Vec::new();
         let read = (&locked).read_to_end(&mut bytes).and_then(|_| text_file::decode(bytes));
@@ -94,13 +92,13 @@ impl NodesFile {
             is_filled: false,
             prepared: None,
         };
-        // Without a text the node is to be new: somebody has taken its file away.
+        // Ignore nodes.conf.new if nodes.conf is empty: deleting that file resets the node.
         let text = (!text.is_empty()).then(|| file.left_behind().map(|newer| newer.unwrap_or(text))).transpose();
         let text = text.map_err(|error| NodesFileError::Read(file.beside("new").display().to_string(), error))?;
         Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
     }
 
-    /// Keeps the text at `path` from now on. The former file stays behind, and goes on counting if this fails.
+    /// Switches to a file at `path`. The old file is left in place, and remains in use if this fails.
     pub fn move_to(&mut self, path: &Path) -> io::Result<()> {
         if is_at(&self.locked, path)? {
             self.path = fs::canonicalize(path)?;
@@ -113,12 +111,12 @@ impl NodesFile {
         Ok(())
     }
 
-    /// Replaces the text. When this returns, it outlives this process; when it fails, the old one is still there.
+    /// Replaces the contents so that they survive a process crash. On error, the old contents remain.
     pub fn write(&mut self, text: &str) -> io::Result<()> {
         let temporary = self.beside("tmp");
         let result = self.write_by_way_of(&temporary, text);
         if result.is_err() {
-            // What is left of the attempt is overwritten by the next one anyway.
+            // The next attempt overwrites a leftover file anyway.
             let _ = fs::remove_file(&temporary);
         }
         result
@@ -127,7 +125,7 @@ impl NodesFile {
     fn write_by_way_of(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
         let mut newer = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         newer.write_all(text.as_bytes())?;
-        // A file that is renamed over another one is sent to the disk at once by ext4, which is slow.
+        // Exchange the files if possible: ext4 immediately flushes a file that is renamed over another, which is slow.
         match renameat_with(CWD, temporary, CWD, self.beside("new"), RenameFlags::EXCHANGE) {
             Ok(()) => drop(fs::remove_file(temporary)),
             Err(_) => fs::rename(temporary, self.beside("new"))?,
@@ -137,7 +135,7 @@ impl NodesFile {
         Ok(())
     }
 
-    /// Replaces a text that the disk need not have yet, if there is one and both are short. Returns whether that is done.
+    /// Overwrites an unsynced nodes.conf.new in place, if both old and new contents fit in a page. Returns whether it did.
     pub fn overwrite(&mut self, text: &str) -> bool {
         let length = self.length.max(text.len());
         let Some(newer) = self.newer.as_ref().filter(|_| !self.lost && !self.is_filled && length <= PAGE) else {
@@ -150,7 +148,7 @@ impl NodesFile {
         !self.lost
     }
 
-    /// Makes room on the disk for the next text, of about the size of the last.
+    /// Preallocates disk space for the next version, based on the size of the current one.
     pub fn prepare(&mut self) -> io::Result<()> {
         self.sync()?;
         let (mut file, length) =
@@ -162,7 +160,7 @@ impl NodesFile {
         Ok(())
     }
 
-    /// Puts a text into the room that was prepared, if it fits. Returns whether the disk has it now. A sync is to follow.
+    /// Writes `text` to the preallocated file if it fits. Returns whether it is now durable. A `sync` must follow.
     pub fn fill(&mut self, text: &str) -> bool {
         let Some((file, length)) = self.prepared.take().filter(|(_, length)| text.len() <= *length) else {
             return false;
@@ -174,12 +172,12 @@ impl NodesFile {
         self.is_filled
     }
 
-    /// Returns whether a text was filled in, and no sync has followed.
+    /// Returns whether a `fill` still awaits its `sync`.
     pub fn is_filled(&self) -> bool {
         self.is_filled && self.newer.is_some()
     }
 
-    /// Puts the last text written on the disk, as nodes.conf. If that fails, nodes.conf has this text or the one before.
+    /// Makes the latest contents durable as nodes.conf. On error, nodes.conf has either these or the previous contents.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.prepared.take().is_some() {
             return fs::remove_file(self.beside("new"));
@@ -200,7 +198,7 @@ impl NodesFile {
         self.sync_directory()
     }
 
-    /// The newer text of a process that was killed before the disk had it, unless somebody has edited nodes.conf since.
+    /// Returns the nodes.conf.new left by a killed process, unless it is torn or nodes.conf was edited since.
     fn left_behind(&self) -> io::Result<Option<String>> {
         let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified());
         let Some(mut newer) = folder::if_exists(File::open(self.beside("new")))? else { return Ok(None) };
@@ -214,7 +212,7 @@ impl NodesFile {
         folder::sync(self.path.parent().unwrap_or(Path::new("/")))
     }
 
-    /// Beside the file, so that a rename stays within one file system. The lock keeps others out.
+    /// Returns a sibling path, so that a rename stays within one file system. The lock keeps other processes from using it.
     fn beside(&self, ending: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(".");
@@ -229,8 +227,7 @@ fn write_padded(file: &File, text: &str, length: usize) -> io::Result<()> {
     file.write_all_at(format!("{lines}{}\n", " ".repeat(length.saturating_sub(lines.len() + 1))).as_bytes(), 0)
 }
 
-/// Returns whether a text that the disk may not have got in full is all there: what is missing reads as zeros, and the
-/// variables are the last line.
+/// Returns whether a possibly torn file is complete. Missing blocks read as zeros, and the `vars` line comes last.
 fn is_whole(text: &str) -> bool {
     text.lines().last().is_some_and(|line| line.starts_with("vars ")) && text.ends_with('\n') && !text.contains('\0')
 }
@@ -252,7 +249,7 @@ fn open_locked(path: &Path, name: &str) -> Result<File, NodesFileError> {
             return Ok(file);
         }
     }
-    // Whoever replaces it all the time is its node.
+    // A file that keeps being replaced is in use by another node.
     Err(NodesFileError::InUse(name.into()))
 }
 
@@ -282,7 +279,7 @@ mod tests {
         NodesFile::open(&directory.conf()).unwrap().1
     }
 
-    /// A directory of one test's own, gone with it.
+    /// A temporary directory for one test, removed on drop.
     struct Directory(PathBuf);
 
     impl Directory {
@@ -304,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_file_has_no_text_and_a_saved_one_has_the_last() {
+    fn open_returns_last_saved_contents() {
         let directory = Directory::new("text");
         let (mut file, text) = NodesFile::open(&directory.conf()).unwrap();
         assert_eq!(text, None);
@@ -331,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_refusal_is_worded_as_redis_words_it() {
+    fn in_use_error_matches_redis() {
         assert_eq!(
             NodesFileError::InUse("nodes.conf".into()).to_string(),
             "Sorry, the cluster configuration file nodes.conf is already used by a different Redis Cluster node. \
@@ -351,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_the_disk_has_lost_is_written_again() {
+    fn contents_are_rewritten_after_failed_fsync() {
         let directory = Directory::new("lost");
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         file.write("new\n").unwrap();
@@ -362,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_written_text_outlives_the_process_and_then_the_machine() {
+    fn unsynced_write_survives_process_exit() {
         let directory = Directory::new("killed");
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         save(&mut file, OLD);
@@ -378,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_text_is_overwritten_in_place_and_reaches_the_disk_without_its_padding() {
+    fn sync_removes_overwrite_padding() {
         let directory = Directory::new("overwrite");
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         save(&mut file, OLD);
@@ -391,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn prepared_room_counts_once_it_is_filled_and_goes_if_it_is_not() {
+    fn preallocated_file_is_used_only_if_filled() {
         let directory = Directory::new("prepared");
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         save(&mut file, OLD);
@@ -408,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_text_is_passed_over_if_it_is_torn_or_nodes_conf_was_edited_or_taken_away_since() {
+    fn torn_or_stale_new_file_is_ignored() {
         let directory = Directory::new("torn");
         let newer = directory.0.join("nodes.conf.new");
         fs::write(directory.conf(), OLD).unwrap();

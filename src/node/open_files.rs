@@ -1,7 +1,7 @@
-//! Open files: each client needs one, and a login shell usually allows 1024.
+//! Resource limits. Each client needs a file descriptor, and a login shell usually allows only 1024.
 //!
-//! As Redis does, the node raises its own limit as far as it may, and where that is not enough it takes fewer
-//! clients and says so. The same for locked memory, which the rings need.
+//! Like Redis, the node raises its limit as far as permitted. If that is not enough, it lowers `maxclients` and logs a warning.
+//! It also raises the limit on locked memory, which the rings need.
 
 use super::config::{Caller, Config};
 use crate::cores::acceptor::SPARE_DESCRIPTORS;
@@ -22,9 +22,9 @@ const OUTGOING: u64 = 65_536;
 /// First read at startup, before the thread is pinned.
 static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
-/// Files for the links of the cluster bus: two for each other node of the largest cluster that is recommended.
+/// Descriptors for cluster bus links: two per peer at the largest recommended cluster size.
 const BUS_LINKS: u64 = 2 * 1000;
-/// Where files are few, this part of them at most is for links: at the usual 1024, enough for 64 nodes.
+/// Under a low limit, links get at most one in this many descriptors. At the usual 1024, that is enough for 64 nodes.
 const BUS_SHARE: u64 = 8;
 
 /// Raises each limit that the node needs more of, as far as this process may.
@@ -44,8 +44,7 @@ fn raise_locked_memory() {
     }
 }
 
-/// Raises the limit of address space as far as this process may. What is left of it ends the node some day, which is to be
-/// known before.
+/// Raises the address space limit as far as permitted. Warns if a limit remains, because reaching it aborts the node.
 fn raise_address_space() {
     let Ok((soft, hard)) = rlimit::Resource::AS.get() else { return };
     let left = if soft < hard && rlimit::Resource::AS.set(hard, hard).is_ok() { hard } else { soft };

@@ -4,14 +4,14 @@ use super::config::Config;
 use super::service;
 use std::path::PathBuf;
 
-/// Where it is in the background if nothing else is said. Source: Redis 7.0 `CONFIG_DEFAULT_PID_FILE`.
+/// The default path when daemonized. Source: Redis 7.0 `CONFIG_DEFAULT_PID_FILE`.
 const DEFAULT: &str = "/var/run/redis.pid";
 
-/// The file; it goes with this value.
+/// The PID file, removed on drop.
 pub struct PidFile(Option<PathBuf>);
 
 impl PidFile {
-    /// Writes it, if one is configured. As in Redis, a node runs without where it can't be written.
+    /// Writes the file, if one is configured. As in Redis, a failure is not fatal.
     pub fn write(config: &mut Config) -> PidFile {
         if config.text("pidfile").is_empty() && service::is_background(config) {
             config.assume("pidfile", DEFAULT);

@@ -1,11 +1,11 @@
-//! Which CPUs the node's cores run on.
+//! Assigns CPUs to the node's cores.
 //!
-//! A node that has its machine for itself pins each core to a CPU of its own. Often it has not: there are other nodes, as who
-//! comes from Redis runs one for each CPU; a container has a quota of time and no CPUs of its own; a filter of system calls
-//! kills who pins himself. Then the kernel does better, and the log says so. Who asks by name gets what he asks for.
+//! On a dedicated machine, each core is pinned to its own CPU. Otherwise scheduling is left to the kernel, and the reason is
+//! logged: other nodes use the CPUs (Redis users often run one per CPU), a container has a CPU quota instead of dedicated CPUs,
+//! or a seccomp filter would kill a process that sets its affinity. Explicit configuration overrides these checks.
 //!
-//! Nodes find each other by names of sockets that lead nowhere, one for each CPU: the kernel gives each to one process, and
-//! takes it back when that ends.
+//! A node claims a CPU by binding an abstract Unix socket named after it. The kernel grants each name to one process, and
+//! releases it when that process exits.
 
 mod topology;
 
@@ -18,19 +18,19 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::process::{Command, Stdio};
 use topology::Topology;
 
-/// The argument by which this program tries to pin itself, and says by its end whether it could.
+/// The argument that makes this program try to pin itself, and report the result in its exit status.
 pub const TRIAL: &str = "--try-to-pin-a-thread";
 
 /// The CPU of each core, if it has one.
 #[derive(Default)]
 pub struct Pinning {
-    /// Those of the data cores.
+    /// The CPUs of the data cores.
     data: Vec<Option<CoreId>>,
-    /// That of the bus core.
+    /// The CPU of the bus core.
     pub bus: Option<usize>,
-    /// What keeps the CPUs for this node.
+    /// The sockets that reserve the CPUs for this node.
     claims: Vec<UnixListener>,
-    /// The CPUs that data cores may be pinned to; none: they are not pinned.
+    /// The CPUs that data cores may be pinned to; empty if pinning is off.
     usable: Vec<CoreId>,
     topology: Topology,
 }
@@ -66,8 +66,8 @@ impl Pinning {
         }
     }
 
-    /// Returns the CPU of a data core. One that is added later gets the CPU with the fewest of this node's threads, and of such
-    /// ones the first that no other node has.
+    /// Returns the CPU of a data core. A core added later gets the CPU with the fewest data cores, preferably one that no other
+    /// node has claimed.
     pub fn cpu_of(&mut self, core: usize) -> Option<CoreId> {
         while self.data.len() <= core {
             let cores_on = |cpu: &CoreId| self.data.iter().filter(|taken| **taken == Some(*cpu)).count();
@@ -89,7 +89,7 @@ impl Pinning {
         Pinning { data: vec![None; cores], ..Pinning::default() }
     }
 
-    /// Takes a CPU for each data core that no other node has.
+    /// Claims a free CPU for each data core.
     fn claim(cpus: &[CoreId], cores: usize) -> Result<Pinning, &'static str> {
         if cores > cpus.len() {
             return Err("there are more cores than CPUs");
@@ -122,7 +122,7 @@ impl Pinning {
     }
 }
 
-/// The first CPU that no data core has, if they have the first ones.
+/// Returns the first CPU after those of the data cores, unless `cpu-list` is set.
 fn free_cpu(config: &Config, cpus: &[CoreId], cores: usize) -> Option<usize> {
     if config.cpu_list().is_empty() { cpus.get(cores).map(|cpu| cpu.id) } else { None }
 }
@@ -144,7 +144,7 @@ fn is_in_container() -> bool {
 /// Another node has the CPU.
 struct Taken;
 
-/// Takes a CPU for this node. Without such names, in some sandboxes, nobody has any.
+/// Claims a CPU for this node. Returns `None` if abstract sockets are unavailable, as in some sandboxes.
 fn claim(cpu: usize) -> Result<Option<UnixListener>, Taken> {
     let address = SocketAddr::from_abstract_name(format!("coreslot-cpu-{cpu}"));
     match address.and_then(|address| UnixListener::bind_addr(&address)) {
@@ -154,19 +154,19 @@ fn claim(cpu: usize) -> Result<Option<UnixListener>, Taken> {
     }
 }
 
-/// Returns whether this process is under a filter of system calls.
+/// Returns whether this process runs under a seccomp filter.
 fn is_filtered() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     status.lines().filter_map(|line| line.strip_prefix("Seccomp:")).any(|mode| mode.trim() == "2")
 }
 
-/// Tries it with another process, since who breaks the rule may be killed for it.
+/// Tests pinning in a child process, because seccomp may kill the caller.
 fn may_pin() -> bool {
     let trial = Command::new("/proc/self/exe").arg(TRIAL).stdin(Stdio::null()).stdout(Stdio::null()).status();
     trial.is_ok_and(|status| status.success())
 }
 
-/// Returns what the other process does: pins itself. Returns whether it may.
+/// Pins the calling thread and returns whether that succeeded. Runs in the trial child process.
 pub fn try_to_pin() -> bool {
     core_affinity::get_core_ids()
         .is_some_and(|cpus| cpus.first().is_some_and(|cpu| core_affinity::set_for_current(*cpu)))
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn two_nodes_have_no_cpu_in_common() {
-        // Numbers that no machine has: only the names are tried.
+        // These CPUs do not exist; only the socket names are tested.
         let cpus: Vec<CoreId> = (100_000..100_004).map(|id| CoreId { id }).collect();
         let claimed =
             |cores: usize| -> Vec<_> { (0..cores).filter_map(|core| claim(cpus[core].id).ok()).flatten().collect() };
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn who_names_cpus_gets_them() {
+    fn explicit_cpu_list_is_used() {
         let mut config = Config::default();
         config.load_text(b"cpu-list 5,6\nbus-cpu 1\n").unwrap();
         let pinning = Pinning::choose(&config, &[CoreId { id: 0 }], 3);

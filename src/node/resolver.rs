@@ -1,4 +1,4 @@
-//! Looks up host names for MIGRATE, beside the bus core's thread: a name server can take seconds. Each question has a thread.
+//! Resolves host names for MIGRATE. Each lookup has its own thread, because DNS could block the bus core for seconds.
 
 use crate::base::limits;
 use crate::cores::wake::Waker;
@@ -7,7 +7,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// The bus core's end.
+/// The bus core's handle for lookups.
 pub struct Resolver {
     under_way: usize,
     outgoing: Sender<(ThreadId, Message)>,
@@ -16,13 +16,13 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// A resolver that rings `waker` when it has an answer.
+    /// Creates a resolver that signals `waker` when a result is ready.
     pub fn new(waker: Waker) -> Resolver {
         let (outgoing, answers) = channel();
         Resolver { under_way: 0, outgoing, answers, waker }
     }
 
-    /// Looks up a host and port for the core `from`, under its `number`. Without a thread for that, no address is found.
+    /// Starts lookup `number` for the core `from`. If no thread is available, the result is empty.
     pub fn resolve(&mut self, from: ThreadId, number: u64, target: (String, u16)) {
         self.under_way += 1;
         if self.under_way > limits::MIGRATIONS || self.start(from, number, target).is_err() {
@@ -34,14 +34,14 @@ impl Resolver {
         let (outgoing, waker) = (self.outgoing.clone(), self.waker.try_clone()?);
         std::thread::Builder::new().name("resolver".into()).spawn(move || {
             let found: Vec<SocketAddr> = target.to_socket_addrs().into_iter().flatten().collect();
-            // The node ends if nobody listens.
+            // This only fails during shutdown.
             let _ = outgoing.send((from, Message::Resolved(number, found)));
             waker.ring();
         })?;
         Ok(())
     }
 
-    /// Returns the next answer, and whom it is for.
+    /// Returns the next result and the thread that requested it.
     pub fn next_answer(&mut self) -> Option<(ThreadId, Message)> {
         self.answers.try_recv().ok().inspect(|_| self.under_way -= 1)
     }

@@ -1,11 +1,10 @@
-//! Writes nodes.conf beside the bus core's thread, which must not wait for a disk: other nodes would take it for dead.
+//! Writes nodes.conf on a background thread. If the bus core blocked on disk I/O, its peers would consider the node failed.
 //!
-//! One text at a time; whoever has the next waits for the result of the last. When the value is dropped, what was
-//! handed over is still written.
+//! One save is in flight at a time: the caller waits for its result before starting the next. Queued work is completed on drop.
 //!
-//! A text that need not outlive the machine costs a tenth of a millisecond, and the disk gets it when a second has
-//! passed, together with all that came meanwhile. Those that follow it in that second, as in a reshard, cost one system call of the
-//! bus core itself, which would wait longer for this thread to wake ([`Saver::overwrite`]).
+//! A save that need not survive a power failure takes about 0.1 ms, and is fsynced a second later together with any later
+//! changes. Further saves within that second, as during resharding, take one system call on the bus core itself, which is faster
+//! than waking this thread ([`Saver::overwrite`]).
 
 use super::nodes_file::NodesFile;
 use crate::cores::wake::Waker;
@@ -16,22 +15,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long a text that was only written stays without the disk having it.
+/// The delay between a non-durable save and its fsync.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
 
-/// How long the file that was prepared keeps its own name after it was filled: clients wait for other work in that moment.
+/// The delay before a preallocated file is renamed after being filled. Clients are waiting for other work at that point.
 const RENAME_AFTER: Duration = Duration::from_millis(20);
 
-/// Whose end a text has to survive before it counts as saved.
+/// The kind of failure that a save must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outlives {
-    /// This process's: the system has it.
+    /// A process crash: the data is in the page cache.
     Process,
-    /// The machine's: the disk has it.
+    /// A power failure: the data is on disk.
     Machine,
 }
 
-/// What the thread is to do.
+/// A job for the saver thread.
 enum Job {
     Save(String, Outlives),
     /// The sender is dropped when it is done.
@@ -39,9 +38,9 @@ enum Job {
     Move(PathBuf),
 }
 
-/// The bus core's end.
+/// The bus core's handle to the saver thread.
 pub struct Saver {
-    /// The thread has it while it writes or syncs; the bus core never waits for that.
+    /// Locked by the thread while it writes or fsyncs. The bus core never blocks on this lock.
     file: Arc<Mutex<NodesFile>>,
     jobs: Option<Sender<Job>>,
     results: Receiver<io::Result<()>>,
@@ -50,10 +49,10 @@ pub struct Saver {
 }
 
 impl Saver {
-    /// A writer of `file`, which rings `waker` whenever it has a result.
+    /// Starts the thread that writes `file`. It signals `waker` for each result.
     ///
     /// # Errors
-    /// When there is no thread to be had.
+    /// If a thread cannot be spawned.
     pub fn start(file: NodesFile, waker: Waker) -> io::Result<Saver> {
         let (jobs, incoming) = channel();
         let (outgoing, results) = channel();
@@ -63,42 +62,42 @@ impl Saver {
         Ok(Saver { file, jobs: Some(jobs), results, preparation: None, thread: Some(thread) })
     }
 
-    /// Has `text` written.
+    /// Queues a save of `text`.
     pub fn save(&self, text: String, outlives: Outlives) {
         self.give(Job::Save(text, outlives));
     }
 
-    /// Has the file kept at `path` from now on.
+    /// Queues a move of the file to `path`.
     pub fn move_to(&self, path: PathBuf) {
         self.give(Job::Move(path));
     }
 
     fn give(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
-            // Without the thread there is no result either, which nobody takes for success.
+            // If the thread is gone, no result arrives, so the job is never mistaken for a success.
             let _ = jobs.send(job);
         }
     }
 
-    /// Has the disk get ready for a text that clients will wait for. The waker rings when it is.
+    /// Preallocates the file for a save that clients will wait for. Signals the waker when done.
     pub fn prepare(&mut self) {
         let (done, preparation) = channel();
         self.preparation = Some(preparation);
         self.give(Job::Prepare(done));
     }
 
-    /// Returns whether that is under way.
+    /// Returns whether preallocation is in progress.
     pub fn is_preparing(&self) -> bool {
         self.preparation.as_ref().is_some_and(|done| done.try_recv() == Err(TryRecvError::Empty))
     }
 
-    /// Puts `text` in the place of one that waits for the disk, if that can be done at once. Returns whether it outlives the
-    /// process now. No other text may be under way.
+    /// Overwrites an unsynced save with `text`, if that is possible without waiting. Returns whether `text` now survives a
+    /// process crash. No other save may be in flight.
     pub fn overwrite(&self, text: &str) -> bool {
         self.file.try_lock().is_ok_and(|mut file| file.overwrite(text))
     }
 
-    /// Returns what came of a text, if it is known by now.
+    /// Returns the result of the last save, if it has completed.
     pub fn result(&self) -> Option<io::Result<()>> {
         self.results.try_recv().ok()
     }
@@ -113,10 +112,10 @@ impl Drop for Saver {
     }
 }
 
-/// The thread's end.
+/// The state of the saver thread.
 struct Worker {
     file: Arc<Mutex<NodesFile>>,
-    /// When the disk is to have what was only written.
+    /// When the next fsync is due.
     sync_at: Option<Instant>,
     incoming: Receiver<Job>,
     outgoing: Sender<io::Result<()>>,
@@ -129,7 +128,7 @@ impl Worker {
             match self.next() {
                 Ok(Job::Save(text, outlives)) => {
                     if self.file().is_filled() {
-                        // The next text takes that name, and the disk must not lose this one before it has the next.
+                        // The next save reuses nodes.conf.new, so rename the durable version first to avoid losing it.
                         self.sync();
                     }
                     let is_filled = outlives == Outlives::Machine && self.file().fill(&text);
@@ -143,7 +142,7 @@ impl Worker {
                     }
                 }
                 Ok(Job::Prepare(done)) => {
-                    // If it fails, the next text goes the usual way, and that tells what is wrong.
+                    // On failure, the next save takes the normal path, which reports the error.
                     let _ = self.file().prepare();
                     self.sync_at = Some(Instant::now() + SYNC_AFTER);
                     drop(done);
@@ -167,11 +166,11 @@ impl Worker {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next job, unless the disk's turn comes first.
+    /// Waits for the next job, or times out when an fsync is due.
     fn next(&self) -> Result<Job, RecvTimeoutError> {
         match self.sync_at {
             None => self.incoming.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            // Also if it is over already: a stream of texts must not keep the disk from its turn.
+            // An overdue fsync takes priority, so that a stream of saves cannot starve it.
             Some(at) => match at.saturating_duration_since(Instant::now()) {
                 Duration::ZERO => Err(RecvTimeoutError::Timeout),
                 left => self.incoming.recv_timeout(left),

@@ -1,5 +1,4 @@
-//! The node as a service of its machine: which signals do nothing to it, whether it runs in the background (`daemonize`),
-//! and what it tells the service manager that started it (`supervised`).
+//! Running as a system service: ignored signals, `daemonize`, and notifications to the service manager (`supervised`).
 //!
 //! Used by the thread that starts the node, and then by the bus core.
 
@@ -11,25 +10,25 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 
-/// Makes SIGHUP and SIGALRM harmless, as in redis-server: a terminal that closes, or a "reload" of logrotate or systemd,
-/// does not end the node. To be called first of all. SIGPIPE is harmless in every Rust program; SIGTERM, SIGINT and
-/// SIGUSR1 are handled once the node runs, crash signals are logged, and all others keep their default action.
+/// Ignores SIGHUP and SIGALRM, as redis-server does, so that a closed terminal or a reload by logrotate or systemd does not kill
+/// the node. Call this first. Rust programs already ignore SIGPIPE. SIGTERM, SIGINT and SIGUSR1 are handled once the node runs,
+/// crash signals are logged, and all others keep their default action.
 ///
 /// # Errors
-/// When the system refuses a handler.
+/// If a handler cannot be installed.
 pub fn outlive_terminal() -> io::Result<()> {
     for signal in [libc::SIGHUP, libc::SIGALRM] {
-        // Nobody reads this flag: there is no safe call that ignores a signal, but there is one that notes it.
+        // The flag is never read. There is no safe API to ignore a signal, only one to record it.
         signal_hook::flag::register(signal, Arc::default())?;
     }
     Ok(())
 }
 
-/// Leaves the shell that started the process, if that is wanted: to be called before there are threads. Who is supervised
-/// stays, as in Redis: its manager wants to see it end.
+/// Daemonizes the process if configured. Call this before spawning threads. As in Redis, a supervised node stays in the
+/// foreground, so that its service manager can observe its exit.
 ///
 /// # Errors
-/// When there can't be another process.
+/// If the process cannot fork.
 pub fn go_to_background(config: &Config) -> Result<(), StartError> {
     if is_background(config) {
         crate::base::daemon::detach()?;
@@ -42,22 +41,22 @@ pub fn is_background(config: &Config) -> bool {
     config.flag("daemonize") && !is_supervised(config)
 }
 
-/// The node serves: whoever waits for that may go on.
+/// Notifies the service manager that the node is ready.
 pub fn tell_ready(config: &Config) {
     tell(config, "READY=1\nSTATUS=Ready to accept connections\n");
 }
 
-/// The node is about to end.
+/// Notifies the service manager that the node is shutting down.
 pub fn tell_stopping(config: &Config) {
     tell(config, "STOPPING=1\n");
 }
 
-/// Asks for another minute to stop in, because the final save is making progress.
+/// Extends the stop timeout by a minute, because the final save is making progress.
 pub fn extend_timeout(config: &Config) {
     tell(config, "EXTEND_TIMEOUT_USEC=60000000\n");
 }
 
-/// Returns whether a service manager started the node and wants to hear from it.
+/// Returns whether a service manager expects notifications from the node.
 fn is_supervised(config: &Config) -> bool {
     match config.choice("supervised") {
         "systemd" => true,

@@ -13,18 +13,18 @@ const LONGEST: usize = 512 << 20;
 /// A pipeline is sent in parts of about this size, so that neither side blocks while writing.
 const PIPELINE_BYTES: usize = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
-/// The longest line before such a text, or in its place.
+/// The maximum length of a header line or simple reply.
 const LONGEST_LINE: u64 = 64 * 1024;
-/// How deep lists may lie in each other: those of SLOWLOG GET do three deep.
+/// The maximum nesting of arrays. SLOWLOG GET needs three levels.
 const DEEPEST: usize = 8;
 
-/// See the module's header.
+/// A blocking RESP2 connection to a node.
 pub struct SimpleClient {
     socket: Arc<Socket>,
     stream: BufReader<Box<dyn Transport>>,
-    /// How long a command may take with its reply.
+    /// The timeout for a command and its reply.
     patience: Duration,
-    /// By when that of the current one must have come.
+    /// The deadline of the current reply.
     end: Instant,
 }
 
@@ -54,18 +54,18 @@ impl Write for Plain {
 /// A reply of the node.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
-    /// A text, also one that is not there.
+    /// A simple or bulk string; empty for null.
     Text(Vec<u8>),
     /// An error.
     Error(String),
     /// A number.
     Number(i64),
-    /// Several.
+    /// An array.
     List(Vec<Reply>),
 }
 
 impl Reply {
-    /// The text, if it is one, as far as it is UTF-8.
+    /// Returns a string or integer reply as lossy UTF-8; empty for other types.
     pub fn text(&self) -> String {
         match self {
             Reply::Text(text) => String::from_utf8_lossy(text).into_owned(),
@@ -94,7 +94,7 @@ impl SimpleClient {
     /// Connects to a node.
     ///
     /// # Errors
-    /// When it can't be reached in that time.
+    /// If the connection fails or times out.
     pub fn connect(address: &str, patience: Duration) -> io::Result<SimpleClient> {
         let mut last = io::Error::from(ErrorKind::InvalidInput);
         for candidate in address.to_socket_addrs()? {
@@ -111,7 +111,7 @@ impl SimpleClient {
         Ok(SimpleClient::new(std::os::unix::net::UnixStream::connect(path)?.into(), patience))
     }
 
-    /// Speaks over this connection. A command may take so long.
+    /// Wraps a connection. `patience` is the timeout per command.
     pub fn new(connection: Socket, patience: Duration) -> SimpleClient {
         let socket = Arc::new(connection);
         SimpleClient {
@@ -155,10 +155,10 @@ impl SimpleClient {
         Ok(replies)
     }
 
-    /// Has a command executed.
+    /// Executes a command and returns its reply.
     ///
     /// # Errors
-    /// When the node does not answer in time, or not at all.
+    /// If the connection fails or the reply times out.
     pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
         write_command(&mut bytes, words);
@@ -196,7 +196,7 @@ impl SimpleClient {
     fn exchange(&mut self, bytes: &[u8]) -> io::Result<Reply> {
         self.end = Instant::now() + self.patience;
         let sent = self.send(bytes);
-        // A node that lets nobody in says why before it is asked, and does not listen any more.
+        // Read even if sending failed: a node that rejects a connection sends the reason and then closes it.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
     }
 
@@ -209,7 +209,7 @@ impl SimpleClient {
             "-" => Ok(Reply::Error(rest.to_owned())),
             ":" => Ok(Reply::Number(number()?)),
             "$" => {
-                // -1 is no text.
+                // A length of -1 means null.
                 let length = usize::try_from(number()?).unwrap_or(0);
                 if length > LONGEST {
                     return Err(ErrorKind::InvalidData.into());
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_let_in_is_told_why() {
+    fn rejection_is_read_after_failed_send() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         theirs.write_all(b"-DENIED protected mode\r\n").unwrap();
         drop(theirs);

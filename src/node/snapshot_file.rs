@@ -1,8 +1,7 @@
-//! Files of whole data, snapshots and bases of the append-only log: written and read beside the bus core's thread,
-//! which must not wait for a disk.
+//! Writes and reads snapshots and AOF base files on background threads, because the bus core must not block on disk I/O.
 //!
-//! It is written under another name, and gets its own only when all of it is on the disk: whatever happens, there is
-//! either the old snapshot or the new one.
+//! A file is written under a temporary name and renamed after its fsync, so a crash leaves either the old snapshot or the new
+//! one.
 
 use crate::contract::settings::Settings;
 use crate::cores::unpinned;
@@ -25,27 +24,27 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 /// How the file is written.
 #[derive(Clone, Copy)]
 pub enum Format {
-    /// As it comes, with a checksum or without.
+    /// In RDB format.
     Snapshot {
-        /// With one.
+        /// Whether to write a checksum.
         checked: bool,
     },
     /// As commands.
     Commands {
         /// The process's key hash.
         hasher: KeyHasher,
-        /// The time to begin with, Unix seconds.
+        /// The initial timestamp annotation, in Unix seconds.
         stamp: Option<u64>,
     },
 }
 
-/// Which file is written.
+/// The file to write.
 pub struct Destination {
-    /// Its name while it is being written.
+    /// The temporary path.
     pub unfinished: PathBuf,
-    /// Its name.
+    /// The path after completion.
     pub path: PathBuf,
-    /// Whether it keeps that name, which has to be on the disk then. A base gets another in the log's folder.
+    /// Whether `path` is final, so that the rename must be fsynced. An AOF base is renamed again, into the AOF directory.
     pub keeps_name: bool,
     /// How it is written.
     pub format: Format,
@@ -53,37 +52,37 @@ pub struct Destination {
     pub policy: Policy,
 }
 
-/// What is written next.
+/// A message to the writer thread.
 enum Next {
-    /// These bytes.
+    /// Bytes to append.
     Bytes(Vec<u8>),
-    /// That was all.
+    /// The end of the snapshot.
     End,
 }
 
-/// The bus core's end of a file that is being written. Dropping it before the end leaves no file.
+/// The bus core's handle to a file being written. Dropping it before completion deletes the file.
 pub struct SnapshotWriter {
     next: Sender<Next>,
     results: Receiver<io::Result<Written>>,
 }
 
-/// How far a file is.
+/// The writer's progress.
 pub enum Written {
-    /// One more piece.
+    /// Another chunk was written.
     Piece,
-    /// All of it, under its name.
+    /// The file is complete and renamed.
     All,
 }
 
 impl SnapshotWriter {
-    /// Begins a file. Rings `waker` at every piece.
+    /// Starts writing a file. Signals `waker` after each chunk.
     ///
     /// # Errors
-    /// When there is no thread to be had.
+    /// If a thread cannot be spawned.
     pub fn start(destination: Destination, waker: Waker) -> io::Result<SnapshotWriter> {
         let (next, incoming) = channel();
         let (outgoing, results) = channel();
-        // Here, not by the thread: who ends the node finds all files there that he has to remove.
+        // Create the file before spawning the thread, so that the cleanup at shutdown cannot miss it.
         let file = File::create(&destination.unfinished);
         unpinned::spawn("snapshot", move || {
             let tell = |written| {
@@ -93,7 +92,7 @@ impl SnapshotWriter {
             };
             let result = file.and_then(|file| write_file(file, &destination, &incoming, tell));
             if result.is_err() {
-                // It may not even be there.
+                // The file may not exist.
                 let _ = fs::remove_file(&destination.unfinished);
             }
             let _ = outgoing.send(result.map(|()| Written::All));
@@ -102,18 +101,18 @@ impl SnapshotWriter {
         Ok(SnapshotWriter { next, results })
     }
 
-    /// Has these bytes written.
+    /// Queues bytes for writing.
     pub fn push(&self, bytes: Vec<u8>) {
-        // A thread that is gone has said why.
+        // A thread that has exited has already reported its error.
         let _ = self.next.send(Next::Bytes(bytes));
     }
 
-    /// Has the end written, and the file given its name.
+    /// Asks the thread to finish and rename the file.
     pub fn end(&self) {
         let _ = self.next.send(Next::End);
     }
 
-    /// Returns what came of it so far, if there is something new.
+    /// Returns the next progress report or error, if any.
     pub fn result(&self) -> Option<io::Result<Written>> {
         self.results.try_recv().ok()
     }
@@ -141,7 +140,7 @@ fn write_file(
     }
     file.append(&form.end())?;
     file.finish()?;
-    // One that was given up meanwhile is of data that is no more.
+    // Do not install a snapshot that was cancelled meanwhile: its data is obsolete.
     if !tell(Written::Piece) {
         return Err(ErrorKind::Interrupted.into());
     }
@@ -149,7 +148,7 @@ fn write_file(
     path.parent().filter(|_| *keeps_name).map_or(Ok(()), folder::sync)
 }
 
-/// What becomes of a snapshot on its way to the file.
+/// Converts the snapshot stream to the output format.
 enum Form {
     Snapshot(bool, Checksum),
     Commands(Box<Rewriter>, Option<u64>),
@@ -189,17 +188,17 @@ impl Form {
         if let Form::Snapshot(checked, mut sum) = self {
             write::end(&mut end);
             sum.update(&end);
-            // 0 says that there is none.
+            // 0 means no checksum.
             end.extend(if checked { sum.value() } else { 0 }.to_le_bytes());
         }
         end
     }
 }
 
-/// Loads a file from where it is; `progress` hears how many bytes were loaded. The end of the snapshot, from there.
+/// Loads a snapshot from the file's current position, and also returns its length. Calls `progress` with the bytes loaded so far.
 ///
 /// # Errors
-/// Says why it can't be read.
+/// If the file is unreadable or invalid.
 pub fn load_from(
     file: &mut File,
     plan: Plan,
@@ -212,8 +211,8 @@ pub fn load_from(
     })
 }
 
-/// Deletes the files in `dir` that this process has begun and not ended, also those that it has given up: it ends, and the
-/// threads that would see to that with it.
+/// Deletes this process's temporary files in `dir`, including abandoned ones. Called at shutdown, when the threads that own them
+/// may not get to do so.
 pub fn remove_unfinished(dir: &Path) {
     let own = std::process::id().to_string();
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -222,21 +221,21 @@ pub fn remove_unfinished(dir: &Path) {
     }
 }
 
-/// Returns whether a file is called as those are that process `own` has not ended: `temp-OWN.rdb`, `temp-TIME.OWN.rdb`,
+/// Returns whether `name` is a temporary file of process `own`: `temp-OWN.rdb`, `temp-TIME.OWN.rdb` or
 /// `temp-rewriteaof-OWN.1.aof`.
 fn is_unfinished(name: &str, own: &str) -> bool {
     name.strip_prefix("temp-").is_some_and(|rest| rest.split(['-', '.']).any(|part| part == own))
 }
 
-/// How far a file is read.
+/// The reader's progress.
 pub enum Read {
-    /// It has so many bytes.
+    /// The file size in bytes.
     Total(u64),
-    /// So many of them were read.
+    /// The number of bytes read so far.
     Progress(u64),
-    /// All of it; none: there is no such file.
+    /// The loaded data, or `None` if the file does not exist.
     All(Option<Box<Loaded>>),
-    /// It can't be read, for this reason.
+    /// Loading failed for this reason.
     Failed(String),
 }
 
@@ -244,15 +243,15 @@ pub enum Read {
 pub struct SnapshotReader(Receiver<Read>);
 
 impl SnapshotReader {
-    /// Starts to load `path` by `plan`; `waker` rings at every event.
+    /// Starts loading `path` according to `plan`. Signals `waker` for each event.
     ///
     /// # Errors
-    /// When there is no thread to be had.
+    /// If a thread cannot be spawned.
     pub fn start(path: PathBuf, plan: Plan, settings: Arc<Settings>, waker: Waker) -> io::Result<SnapshotReader> {
         let (outgoing, events) = channel();
         unpinned::spawn("loader", move || {
             let tell = |event| {
-                // Nobody listens any more when the node ends.
+                // This only fails during shutdown.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
@@ -261,7 +260,7 @@ impl SnapshotReader {
         Ok(SnapshotReader(events))
     }
 
-    /// Returns what came of it, if there is something new.
+    /// Returns the next event, if any.
     pub fn event(&self) -> Option<Read> {
         self.0.try_recv().ok()
     }
@@ -285,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_this_process_has_not_ended_are_known_by_their_names() {
+    fn own_temporary_files_are_recognized() {
         for name in ["temp-71.rdb", "temp-71.2.rdb", "temp-1797818086.71.rdb", "temp-rewriteaof-bg-71.3.aof"] {
             assert!(is_unfinished(name, "71"), "{name}");
         }

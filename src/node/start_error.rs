@@ -1,4 +1,4 @@
-//! The error of a start.
+//! The startup error type.
 
-/// Why a node does not start, in words for the person who started it.
+/// A startup failure, with a message for the operator.
 pub type StartError = Box<dyn std::error::Error + Send + Sync>;

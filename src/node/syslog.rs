@@ -1,6 +1,6 @@
-//! The copy of the log that goes to the machine's own (`syslog-enabled`).
+//! Copies log records to syslog (`syslog-enabled`).
 //!
-//! Written by whoever writes the log. Never waits: what the machine's log does not take at once is left out there.
+//! Runs on the thread that writes the log, and never blocks: a record that syslog does not accept immediately is dropped.
 
 use super::config::Config;
 use crate::base::escape;
@@ -9,22 +9,22 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
-/// Where the machine's log listens.
+/// The socket of the syslog daemon.
 const SOCKET: &str = "/dev/log";
 
-/// The way to the machine's log.
+/// A syslog client.
 pub struct Syslog {
     socket: UnixDatagram,
     /// Looked up for every record, so that the daemon may start late or restart.
     path: PathBuf,
-    /// The name its records carry.
+    /// `syslog-ident`.
     name: String,
-    /// The part of the machine they come from. Source: RFC 3164, 4.1.1.
+    /// The facility code. Source: RFC 3164, 4.1.1.
     facility: u8,
 }
 
 impl Syslog {
-    /// The way there, if `config` wants it.
+    /// Creates a client if `syslog-enabled` is set.
     ///
     /// # Errors
     /// When no socket can be created.
@@ -49,7 +49,7 @@ impl Syslog {
         Ok(Syslog { socket, path: path.into(), name, facility })
     }
 
-    /// Passes a record on. `mark` is that of its level in the log.
+    /// Sends a record. `mark` is its level character.
     pub fn tell(&self, time: &Zoned, mark: char, text: &str) {
         let severity = match mark {
             '#' => 4,
@@ -59,7 +59,7 @@ impl Syslog {
         };
         let (priority, time) = (self.facility * 8 + severity, time.strftime("%b %e %H:%M:%S"));
         let record = format!("<{priority}>{time} {}[{}]: {}", self.name, std::process::id(), escape::line(text));
-        // What is lost here is in the node's own log.
+        // A dropped record is still in the node's own log.
         let _ = self.socket.send_to(record.as_bytes(), &self.path);
     }
 }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_does_not_read_holds_nobody_up() {
+    fn stalled_daemon_does_not_block() {
         let (_machine, syslog, _folder) = connected();
         let now = Zoned::now();
         (0..10_000).for_each(|_| syslog.tell(&now, '*', "more than a socket takes"));

@@ -1,7 +1,7 @@
-//! What process lists show of the node: `proc-title-template`, written over the arguments that it was started with.
+//! Sets the process title from `proc-title-template`, by overwriting the original arguments.
 //!
-//! The kernel shows what lies where it laid the arguments; a title that is longer goes on in the environment behind
-//! them, which moves away first. It is written through `/proc/self/mem`: where that is not allowed, there is no title.
+//! The kernel reports the contents of the argument area. A longer title extends into the adjacent environment, which is first
+//! moved to the heap. The title is written through `/proc/self/mem`, and is not set if that is forbidden.
 //!
 //! Owned by the bus core's thread.
 
@@ -11,32 +11,32 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Where the kernel tells of a process's arguments: fields of `/proc/self/stat` after its name. Source: proc(5), `arg_start`.
+/// The index of `arg_start` among the fields of `/proc/self/stat` that follow the process name. Source: proc(5).
 const ARGUMENTS: usize = 48 - 3;
 
-/// See the module's header.
+/// The memory area that holds the process title.
 #[derive(Default)]
 pub struct Title {
-    /// Where arguments and environment begin, and how many bytes they are.
+    /// The address and length of the argument and environment area.
     place: Option<(u64, usize)>,
-    /// The first argument: what the program was called as.
+    /// The original `argv[0]`.
     called: String,
 }
 
 impl Title {
-    /// Takes the place of arguments and environment for a title. To be called before there are threads; nobody can read
-    /// the arguments after the first title is shown.
+    /// Reserves the argument and environment area for the title. Call this before spawning threads. The original arguments are
+    /// lost once a title is set.
     pub fn claim() -> Title {
         let called = std::env::args_os().next().unwrap_or_default().to_string_lossy().into_owned();
         environment::move_to_heap();
         Title { place: place(), called }
     }
 
-    /// Shows the title that the configuration wants.
+    /// Sets the configured title.
     pub fn show(&self, config: &Config) {
         let Some((start, room)) = self.place.filter(|_| config.flag("set-proc-title")) else { return };
         let mut title = self.text(config).into_bytes();
-        // The rest is zeros: so that it ends, and nothing is left of one that was longer.
+        // Pad with zeros, to terminate the title and erase any longer one.
         title.truncate(room - 1);
         title.resize(room, 0);
         if let Err(error) = write(start, &title) {
@@ -64,7 +64,7 @@ impl Title {
     }
 }
 
-/// The template with each variable's value in its place, once.
+/// Substitutes the variables in a template, without recursion.
 fn fill(template: &str, values: &[(&str, String)]) -> String {
     let mut title = String::new();
     let mut rest = template;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_variable_is_replaced_once_and_blanks_at_the_ends_go() {
+    fn template_is_expanded_once_and_trimmed() {
         let values =
             [("{title}", "a{port}".to_owned()), ("{port}", "7000".to_owned()), ("{server-mode}", String::new())];
         assert_eq!(fill("{title} *:{port} {server-mode}", &values), "a{port} *:7000");
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_the_arguments_has_room_for_them() {
+    fn title_area_covers_arguments() {
         let given: usize = std::env::args_os().map(|arg| arg.len() + 1).sum();
         assert!(place().is_some_and(|(_, room)| room >= given));
     }
