@@ -1,8 +1,7 @@
-//! What this node shows to others, and whom it trusts: its certificates, keys and authorities, made of the `tls-`
-//! directives.
+//! This node's certificates, private keys and trusted CAs, loaded from the `tls-` directives.
 //!
-//! Every thread has a clone of the one identity. The bus core loads it, at the start and on CONFIG SET; connections made
-//! from then on follow the new one, earlier ones keep what they have. Invariant: one that can't be loaded changes nothing.
+//! All threads share one identity. The bus core loads it at startup and on CONFIG SET. A reload affects only new connections.
+//! Invariant: a failed load changes nothing.
 
 use super::native;
 use super::session::{Error, Session, words};
@@ -18,43 +17,43 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What the directives say. Texts that are not given are none, also where the file has an empty one.
+/// The values of the `tls-` directives. Unset and empty strings are both `None`.
 #[derive(Clone, Default)]
 pub struct Options {
-    /// What this node shows.
+    /// The certificate and key that this node presents.
     pub own: Pair,
-    /// What it shows where it is the client; if that is not whole, `own`.
+    /// The certificate and key for outgoing connections. If either is missing, `own` is used.
     pub client: Pair,
-    /// Trusted authorities.
+    /// A file of trusted CA certificates.
     pub ca_file: Option<String>,
-    /// The same, one a file, named by their hashes.
+    /// A directory of trusted CA certificates, one per file, named by hash.
     pub ca_folder: Option<String>,
-    /// Whether clients must show a certificate.
+    /// Whether clients must present a certificate.
     pub client_auth: ClientAuth,
-    /// Whether this node opens connections with TLS: then it must trust somebody.
+    /// Whether this node opens outgoing TLS connections, which requires a trusted CA.
     pub opens_connections: bool,
-    /// Names of versions, between spaces.
+    /// The enabled protocol versions, separated by spaces.
     pub protocols: Option<String>,
-    /// For TLS 1.2 and before.
+    /// The cipher list for TLS 1.2 and earlier.
     pub ciphers: Option<String>,
-    /// For TLS 1.3.
+    /// The cipher suites for TLS 1.3.
     pub ciphersuites: Option<String>,
-    /// Whether the server's order of ciphers counts, not the client's.
+    /// Whether the server's cipher preference overrides the client's.
     pub prefer_server_ciphers: bool,
     /// Diffie-Hellman parameters.
     pub dh_params_file: Option<String>,
     /// Whether sessions can be resumed.
     pub session_caching: bool,
-    /// How many.
+    /// The maximum number of cached sessions.
     pub session_cache_size: i32,
-    /// For how many seconds.
+    /// The lifetime of a cached session, in seconds.
     pub session_cache_timeout: u32,
 }
 
 /// A certificate and its key, as PEM files.
 #[derive(Clone, Default)]
 pub struct Pair {
-    /// The certificate, perhaps with those that lead to an authority.
+    /// The certificate, optionally followed by its chain.
     pub cert_file: Option<String>,
     /// Its private key.
     pub key_file: Option<String>,
@@ -62,26 +61,27 @@ pub struct Pair {
     pub key_password: Option<String>,
 }
 
-/// Whether clients must show a certificate.
+/// Whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// They are not asked for one.
+    /// No certificate is requested.
     No,
-    /// They may, and it must be good.
+    /// A certificate is optional, but must be valid if presented.
     Optional,
-    /// Nobody comes in without.
+    /// A valid certificate is required.
     #[default]
     Yes,
 }
 
-/// See the module's header. Before it is loaded, it refuses every connection.
+/// A shared, reloadable handle to the node's TLS contexts. It rejects all connections until it is loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Identity(Arc<RwLock<Option<Contexts>>>);
 
 #[derive(Clone, Debug)]
 struct Contexts {
     server: SslContext,
-    /// For other nodes: one that shows a certificate must not go on with the session of a client that showed none.
+    /// For the cluster bus. Separate, so that a peer cannot skip authentication by resuming a client session that
+    /// had no certificate.
     bus: SslContext,
     client: SslContext,
     client_auth: ClientAuth,
@@ -98,10 +98,10 @@ struct LoadedFiles {
 type FileVersion = Option<(u64, u64, i64, i64)>;
 
 impl Identity {
-    /// Takes what `options` say for all connections from now on.
+    /// Loads `options` and applies them to new connections.
     ///
     /// # Errors
-    /// In Redis's words, with the file that is to blame.
+    /// Returns Redis's error message, which names the offending file.
     pub fn load(&self, options: &Options) -> Result<(), String> {
         let contexts = Contexts::new(options)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(contexts);
@@ -113,39 +113,39 @@ impl Identity {
         self.contexts().is_some_and(|contexts| contexts.files.versions != options.file_versions())
     }
 
-    /// The server certificate, the client certificate, and the CA certificate that expires first.
+    /// Returns the server certificate, the client certificate, and the CA certificate that expires first.
     pub fn certificates(&self) -> [Option<CertificateInfo>; 3] {
         self.contexts().map(|contexts| contexts.files.certificates.clone()).unwrap_or_default()
     }
 
-    /// Becomes, in all its clones, what `other` is.
+    /// Replaces the contexts of this identity and all its clones with those of `other`.
     pub fn become_like(&self, other: &Identity) {
         let contexts = other.contexts();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = contexts;
     }
 
-    /// The session of a connection that somebody has opened to this node.
+    /// Creates the session for an incoming client connection.
     ///
     /// # Errors
-    /// When nothing was loaded.
+    /// The identity has not been loaded.
     pub fn accept(&self) -> Result<Session, Error> {
         let contexts = self.contexts().ok_or_else(not_loaded)?;
         accept(&contexts.server, contexts.client_auth)
     }
 
-    /// The same where that is another node, which must show a certificate whatever clients have to.
+    /// Creates the session for an incoming connection from another node, which must always present a certificate.
     ///
     /// # Errors
-    /// When nothing was loaded.
+    /// The identity has not been loaded.
     pub fn accept_peer(&self) -> Result<Session, Error> {
         accept(&self.contexts().ok_or_else(not_loaded)?.bus, ClientAuth::Yes)
     }
 
-    /// The session of a connection that this node has opened. Any name in the other side's certificate will do, if an
-    /// authority vouches for it: nodes are known by address.
+    /// Creates the session for an outgoing connection. The peer's certificate must have a trusted issuer, but its name is not
+    /// checked, because nodes are identified by address.
     ///
     /// # Errors
-    /// When nothing was loaded.
+    /// The identity has not been loaded.
     pub fn connect(&self) -> Result<Session, Error> {
         let contexts = self.contexts().ok_or_else(not_loaded)?;
         let mut ssl = Ssl::new(&contexts.client)?;
@@ -162,7 +162,7 @@ fn not_loaded() -> Error {
     Error::new("TLS is not configured")
 }
 
-/// A session for who has opened the connection.
+/// Creates a server-side session.
 fn accept(context: &SslContext, client_auth: ClientAuth) -> Result<Session, Error> {
     let mut ssl = Ssl::new(context)?;
     ssl.set_accept_state();
@@ -192,7 +192,7 @@ impl Contexts {
     }
 }
 
-/// The context for connections that others open.
+/// Builds a context for incoming connections.
 fn incoming(options: &Options, session_caching: bool) -> Result<SslContext, String> {
     let mut server = context(options, &options.own)?;
     if session_caching {
@@ -202,7 +202,7 @@ fn incoming(options: &Options, session_caching: bool) -> Result<SslContext, Stri
         server.set_session_id_context(b"coreslot").map_err(|error| words(&error))?;
     } else {
         server.set_session_cache_mode(SslSessionCacheMode::OFF);
-        // Tickets are sessions that the client keeps.
+        // Tickets would allow resumption without the server's cache.
         server.set_options(SslOptions::NO_TICKET);
         server.set_num_tickets(0).map_err(|error| words(&error))?;
     }
@@ -235,7 +235,7 @@ impl Options {
             .collect()
     }
 
-    /// Refuses what no file can mend.
+    /// Validates the options without reading any files.
     fn check(&self) -> Result<(), String> {
         if self.own.cert_file.is_none() {
             return Err("No tls-cert-file configured!".into());
@@ -251,7 +251,7 @@ impl Options {
                     .into(),
             );
         }
-        // What becomes a text of C can't have a zero byte.
+        // These become C strings, which cannot contain NUL.
         let texts = [
             &self.own.cert_file,
             &self.client.cert_file,
@@ -267,7 +267,7 @@ impl Options {
     }
 }
 
-/// Returns what both sides' contexts have in common.
+/// Returns a builder with the settings common to client and server contexts.
 fn context(options: &Options, pair: &Pair) -> Result<SslContextBuilder, String> {
     let mut context = SslContextBuilder::new(SslMethod::tls()).map_err(|error| words(&error))?;
     context.set_options(
@@ -312,7 +312,7 @@ fn load_pair(context: &mut SslContextBuilder, pair: &Pair) -> Result<(), String>
     context.check_private_key().map_err(|error| refused(words(&error)))
 }
 
-/// A key that needs a password which is not given is refused: OpenSSL alone would ask for it at the terminal.
+/// Parses a private key. Fails if a required password is missing, where OpenSSL would by default prompt on the terminal.
 fn read_key(pem: &[u8], password: Option<&str>) -> Result<PKey<Private>, ErrorStack> {
     PKey::private_key_from_pem_callback(pem, |room| {
         let password = password.unwrap_or_default().as_bytes();
@@ -332,7 +332,7 @@ fn load_dh_params(context: &mut SslContextBuilder, file: &str) -> Result<(), Str
     context.set_tmp_dh(&params).map_err(|error| format!("Failed to load DH params file: {file}: {}", words(&error)))
 }
 
-/// The versions that are not in `names`; without names, those before 1.2.
+/// Returns the options that disable all versions not in `names`. By default, those before TLS 1.2 are disabled.
 fn versions_refused(names: Option<&str>) -> Result<SslOptions, String> {
     const VERSIONS: [(&str, SslOptions); 4] = [
         ("TLSv1", SslOptions::NO_TLSV1),

@@ -1,9 +1,8 @@
-//! TLS, as bytes in and bytes out: what this node shows and trusts ([`Identity`]), and one connection's state
-//! ([`Session`]).
+//! Sans-I/O TLS: the node's certificates and trusted CAs ([`Identity`]), and per-connection state ([`Session`]).
 //!
-//! An identity is shared by all threads, a session belongs to the thread that has its connection, and moves with it.
-//! Nothing here names a socket. The library is OpenSSL, since the directives (`tls-ciphers`, `tls-ca-cert-dir`) mean what
-//! they mean there; only this module names it.
+//! All threads share the identity. A session belongs to the thread that owns its connection, and moves with the connection.
+//! OpenSSL is used because it defines the meaning of directives such as `tls-ciphers` and `tls-ca-cert-dir`. No other module
+//! depends on it.
 
 mod certificate;
 mod client;

@@ -1,7 +1,7 @@
-//! One connection's TLS: what came from the wire goes in, plain bytes come out, and the other way round.
+//! Encrypts and decrypts the data of one connection.
 //!
-//! Owned by the thread that has the connection. OpenSSL reads and writes a [`Wire`], which is memory. Invariant: between two
-//! calls nothing waits in the wire to be read, and what is to leave waits there until it is taken.
+//! Owned by the connection's thread. OpenSSL reads and writes an in-memory [`Wire`]. Invariant: between calls, it holds no unread
+//! input, and output stays there until the caller takes it.
 
 use crate::base::certificate::NameField;
 use openssl::error::ErrorStack;
@@ -10,16 +10,16 @@ use openssl::x509::X509VerifyResult;
 use std::fmt;
 use std::io::{self, Read, Write};
 
-/// See the module's header.
+/// The TLS state of one connection.
 pub struct Session {
     stream: SslStream<Wire>,
     handshaking: bool,
     closed: bool,
-    /// Plain bytes that are to be sent when the handshake is over.
+    /// Plaintext to send once the handshake completes.
     waiting: Vec<u8>,
 }
 
-/// The two directions of a connection.
+/// The ciphertext buffers for input and output.
 #[derive(Default)]
 struct Wire {
     received: Vec<u8>,
@@ -28,7 +28,7 @@ struct Wire {
     sent: Vec<u8>,
 }
 
-/// Why a connection can't go on. What is left to send tells the other side.
+/// A fatal TLS error. The session's remaining output carries the alert for the peer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Error(String);
 
@@ -36,18 +36,18 @@ impl Session {
     pub(super) fn new(ssl: Ssl) -> Result<Session, Error> {
         let stream = SslStream::new(ssl, Wire::default())?;
         let mut session = Session { stream, handshaking: true, closed: false, waiting: Vec::new() };
-        // A client speaks first.
+        // On the client side, this produces the ClientHello.
         session.shake_hands()?;
         Ok(session)
     }
 
-    /// Takes bytes that came, and appends what they say to `plain`.
+    /// Decrypts received bytes and appends the plaintext to `plain`.
     ///
     /// # Errors
-    /// The connection is to be closed, after its output has been sent.
+    /// The caller must send the remaining output, then close the connection.
     pub fn receive(&mut self, wire: &[u8], plain: &mut Vec<u8>) -> Result<(), Error> {
         if self.closed {
-            // After a goodbye nothing counts, however much comes.
+            // Discard all input after close_notify.
             return Ok(());
         }
         self.stream.get_mut().received.extend_from_slice(wire);
@@ -57,10 +57,10 @@ impl Session {
         if self.handshaking { Ok(()) } else { self.read(plain) }
     }
 
-    /// Encrypts plain bytes; before the handshake is over, they wait.
+    /// Encrypts `plain`, or buffers it until the handshake completes.
     ///
     /// # Errors
-    /// The connection is to be closed.
+    /// The caller must close the connection.
     pub fn send(&mut self, mut plain: &[u8]) -> Result<(), Error> {
         if self.handshaking {
             self.waiting.extend_from_slice(plain);
@@ -76,10 +76,10 @@ impl Session {
         Ok(())
     }
 
-    /// Does as [`send`](Self::send) and [`take_output`](Self::take_output), with one copy less.
+    /// Combines [`send`](Self::send) and [`take_output`](Self::take_output), saving one copy.
     ///
     /// # Errors
-    /// The connection is to be closed.
+    /// The caller must close the connection.
     pub fn send_into(&mut self, plain: &[u8], wire: &mut Vec<u8>) -> Result<(), Error> {
         self.take_output(wire);
         self.stream.get_mut().sent = std::mem::take(wire);
@@ -88,15 +88,15 @@ impl Session {
         result
     }
 
-    /// Says goodbye: nothing can be sent after this.
+    /// Queues a close_notify alert. Nothing can be sent afterwards.
     pub fn close(&mut self) {
         if !self.handshaking {
-            // If it fails, the other side sees the connection end, which it has to bear anyway.
+            // On failure the peer sees an abrupt close, which it must handle anyway.
             let _ = self.stream.shutdown();
         }
     }
 
-    /// Appends all that is to leave to `wire`.
+    /// Moves the pending output to the end of `wire`.
     pub fn take_output(&mut self, wire: &mut Vec<u8>) {
         let sent = &mut self.stream.get_mut().sent;
         if !sent.is_empty() {
@@ -104,17 +104,17 @@ impl Session {
         }
     }
 
-    /// Returns whether something is to leave.
+    /// Returns whether output is pending.
     pub fn has_output(&self) -> bool {
         !self.stream.get_ref().sent.is_empty()
     }
 
-    /// Returns whether the two sides still agree on how to speak.
+    /// Returns whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.handshaking
     }
 
-    /// Returns whether the other side has said that it sends nothing more.
+    /// Returns whether the peer has sent close_notify.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
@@ -138,7 +138,7 @@ impl Session {
         }
     }
 
-    /// Reads the plain bytes of all whole records.
+    /// Decrypts all complete records.
     fn read(&mut self, plain: &mut Vec<u8>) -> Result<(), Error> {
         let mut end = plain.len();
         let mut result = Ok(());
@@ -157,14 +157,14 @@ impl Session {
         result
     }
 
-    /// Returns how many plain bytes there may be to read, about: records are longer than what they say, but a part of one may
-    /// have come before.
+    /// Estimates the number of readable plaintext bytes. Record overhead makes the estimate too high, and a partial record
+    /// received earlier can make it too low.
     fn available(&self) -> usize {
         self.stream.get_ref().unread().len() + self.stream.ssl().pending()
     }
 }
 
-/// Returns how many bytes so many plain ones take on the wire at most, about.
+/// Returns an approximate upper bound on the encrypted size of `plain` bytes.
 fn sealed_size(plain: usize) -> usize {
     plain + plain / 64 + 64
 }
@@ -233,10 +233,10 @@ impl From<openssl::ssl::Error> for Error {
     }
 }
 
-/// The first cause, as OpenSSL's tools write it.
+/// Formats the first error on the stack as OpenSSL's tools do.
 pub(super) fn words(error: &ErrorStack) -> String {
     let Some(first) = error.errors().first() else { return "unknown reason".into() };
-    // What the system refuses has no text there, only its number.
+    // For system errors, OpenSSL provides only the errno and no reason string.
     let number = (first.code() & 0x7fff_ffff) as i32;
     let of_system = (first.code() & 0x8000_0000 != 0).then(|| io::Error::from_raw_os_error(number).to_string());
     let (library, reason) = (first.library().unwrap_or_default(), first.reason().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Certificates for tests, made anew each time: an authority, what it has signed, and a stranger that it has not.
+//! Generates test certificates: a CA, certificates signed by it, and an untrusted self-signed one.
 //! `tests/server/common` includes this file, too.
 
 use openssl::asn1::Asn1Time;
@@ -16,12 +16,12 @@ use tempfile::TempDir;
 /// The password of `locked.key`.
 pub const PASSWORD: &str = "secret";
 
-/// A folder with `ca.crt`; `node.crt` and `node.key`; the same key with a password, `locked.key`; `client.crt` and
-/// `client.key`; and `stranger.crt` and `stranger.key`, which that authority knows nothing of.
+/// A temporary directory with `ca.crt`, and a `.crt` and `.key` file each for `node`, `client` and `stranger`. The CA has not
+/// signed `stranger.crt`. `locked.key` is `node.key` encrypted with a password.
 pub struct Certificates(TempDir);
 
 impl Certificates {
-    /// Makes them.
+    /// Generates the certificates and keys.
     pub fn make() -> Certificates {
         let folder = tempfile::tempdir().expect("a folder can be made");
         let write =
@@ -46,7 +46,7 @@ impl Certificates {
     }
 }
 
-/// A certificate for `name` and its key, signed by `issuer` or by itself.
+/// Generates a key and a certificate for `name`, signed by `issuer` or self-signed.
 fn sign(name: &str, issuer: Option<&(X509, PKey<Private>)>) -> (X509, PKey<Private>) {
     let make = || {
         let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1)?;

@@ -1,4 +1,4 @@
-//! Two sessions that talk to each other over memory, and identities that can't be loaded.
+//! Tests pairs of in-memory sessions, and configuration errors.
 
 use super::testing::{Certificates, PASSWORD};
 use super::*;
@@ -23,7 +23,7 @@ fn refusal(options: &Options) -> String {
     Identity::default().load(options).unwrap_err()
 }
 
-/// Moves what `from` has to say to `to`, in pieces of `size` bytes; what it means.
+/// Delivers the output of `from` to `to` in chunks of `size` bytes. Returns the plaintext.
 fn carry(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, Error> {
     let (mut wire, mut plain) = (Vec::new(), Vec::new());
     from.take_output(&mut wire);
@@ -31,7 +31,7 @@ fn carry(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, E
     Ok(plain)
 }
 
-/// Lets a client and a server agree. The client is `client`'s.
+/// Performs a handshake. Returns the client and server sessions.
 fn meet(client: &Identity, server: &Identity) -> Result<(Session, Session), Error> {
     let (mut client, mut server) = (client.connect()?, server.accept()?);
     for _ in 0..3 {
@@ -43,7 +43,7 @@ fn meet(client: &Identity, server: &Identity) -> Result<(Session, Session), Erro
 }
 
 #[test]
-fn what_is_sent_before_the_handshake_arrives_after_it() {
+fn send_is_buffered_during_handshake() {
     let files = &Certificates::make();
     let identity = identity(&options(files));
     let (mut client, mut server) = (identity.connect().unwrap(), identity.accept().unwrap());
@@ -55,7 +55,7 @@ fn what_is_sent_before_the_handshake_arrives_after_it() {
 }
 
 #[test]
-fn a_goodbye_is_heard_and_ends_one_direction_only() {
+fn close_notify_closes_one_direction() {
     let files = &Certificates::make();
     let identity = identity(&options(files));
     let (mut client, mut server) = meet(&identity, &identity).unwrap();
@@ -68,7 +68,7 @@ fn a_goodbye_is_heard_and_ends_one_direction_only() {
 }
 
 #[test]
-fn plain_text_is_no_tls() {
+fn plaintext_is_rejected() {
     let files = &Certificates::make();
     let mut server = identity(&options(files)).accept().unwrap();
     let error = server.receive(b"PING\r\n", &mut Vec::new()).unwrap_err();
@@ -76,7 +76,7 @@ fn plain_text_is_no_tls() {
 }
 
 #[test]
-fn who_is_refused_is_told_why() {
+fn rejected_client_receives_alert() {
     let files = &Certificates::make();
     let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
     let (mut client, mut server) = (stranger.connect().unwrap(), identity(&options(files)).accept().unwrap());
@@ -88,7 +88,7 @@ fn who_is_refused_is_told_why() {
 }
 
 #[test]
-fn a_client_must_show_a_good_certificate_only_if_it_is_asked_for_one() {
+fn client_certificate_is_verified_only_if_requested() {
     let files = &Certificates::make();
     let with = |client_auth| identity(&Options { client_auth, ..options(files) });
     let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
@@ -100,7 +100,7 @@ fn a_client_must_show_a_good_certificate_only_if_it_is_asked_for_one() {
 }
 
 #[test]
-fn a_server_that_no_authority_knows_is_refused() {
+fn untrusted_server_is_rejected() {
     let files = &Certificates::make();
     let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
     let error = meet(&identity(&options(files)), &stranger).unwrap_err();
@@ -108,7 +108,7 @@ fn a_server_that_no_authority_knows_is_refused() {
 }
 
 #[test]
-fn versions_and_ciphers_are_those_that_are_allowed() {
+fn configured_versions_and_ciphers_are_enforced() {
     let files = &Certificates::make();
     let old = identity(&Options { protocols: Some("TLSv1.2".into()), ..options(files) });
     let new = identity(&Options { protocols: Some("tlsv1.3".into()), ..options(files) });
@@ -121,7 +121,7 @@ fn versions_and_ciphers_are_those_that_are_allowed() {
 }
 
 #[test]
-fn a_reload_that_fails_keeps_what_was_and_clones_follow_one_that_succeeds() {
+fn reload_is_atomic_and_shared_by_clones() {
     let files = &Certificates::make();
     let node = identity(&options(files));
     let other_core = node.clone();
@@ -139,7 +139,7 @@ fn a_reload_that_fails_keeps_what_was_and_clones_follow_one_that_succeeds() {
 }
 
 #[test]
-fn a_locked_key_needs_its_password() {
+fn encrypted_key_requires_password() {
     let files = &Certificates::make();
     let locked = |password: Option<&str>| {
         let key_file = Some(files.path("locked.key"));
@@ -152,7 +152,7 @@ fn a_locked_key_needs_its_password() {
 }
 
 #[test]
-fn what_can_not_be_loaded_is_named() {
+fn load_errors_name_the_cause() {
     let files = &Certificates::make();
     assert_eq!(refusal(&Options::default()), "No tls-cert-file configured!");
     assert!(refusal(&Options { ca_file: None, ..options(files) }).starts_with("Either tls-ca-cert-file"));
@@ -172,7 +172,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_split_of_the_bytes_gives_the_same_plain_bytes(
+    fn fragmentation_preserves_plaintext(
         said in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40_000), 1..5),
         sizes in prop::collection::vec(1_usize..20_000, 1..8),
     ) {
