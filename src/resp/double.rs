@@ -1,8 +1,8 @@
-//! Doubles as text, as C's `%.17g` writes them: the form of scores, of RESP3 doubles and of numbers in scripts.
+//! Formats doubles like C's `%.17g`, for scores, RESP3 doubles and numbers in scripts.
 
 use crate::base::double;
 
-/// `number` with at most `precision` significant digits, as `%.{precision}g`; infinities are `inf` and `-inf`.
+/// Formats `number` with at most `precision` significant digits, like `%.{precision}g`. Infinities are `inf` and `-inf`.
 pub fn general(number: f64, precision: usize) -> String {
     if number.is_nan() {
         return "nan".into();
@@ -22,12 +22,12 @@ pub fn general(number: f64, precision: usize) -> String {
     without_zeros(&format!("{number:.decimals$}")).to_owned()
 }
 
-/// `number` as Redis replies with it: `%.17g`.
+/// Formats `number` as in Redis replies: `%.17g`.
 pub fn text(number: f64) -> String {
     String::from_utf8_lossy(double::Buffer::new().format(number)).into_owned()
 }
 
-/// A decimal fraction without what does not count.
+/// Strips trailing fractional zeros and a trailing decimal point.
 fn without_zeros(digits: &str) -> &str {
     if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
 }
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn doubles_are_written_as_printf_writes_them() {
+    fn formatting_matches_printf() {
         for (number, expected) in [
             (0.0, "0"),
             (-0.0, "-0"),

@@ -1,15 +1,15 @@
-//! Where a reply ends, in RESP2 or RESP3: for those who pass replies on without reading them.
+//! Finds the boundaries of RESP2 and RESP3 replies, so that they can be forwarded without decoding.
 
-/// Finds the end of one reply that may come in pieces, and reads no line twice.
+/// Incrementally finds the end of a reply, without reparsing complete values.
 #[derive(Clone, Copy, Debug)]
 pub struct Framer {
-    /// The first byte of the next value.
+    /// The offset of the next value.
     at: usize,
-    /// Values still to come, at all depths.
+    /// The number of remaining values, at all nesting levels.
     missing: usize,
 }
 
-/// The bytes are no reply.
+/// The input is not a valid reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoReply;
 
@@ -20,10 +20,10 @@ impl Default for Framer {
 }
 
 impl Framer {
-    /// Returns the length of the reply that `bytes` begin with, and is ready for the next. None: call again with more of it.
+    /// Returns the length of the first reply in `bytes` and resets the framer, or `None` if more input is needed.
     ///
     /// # Errors
-    /// When they begin with none.
+    /// `bytes` does not start with a valid reply.
     #[inline]
     pub fn length(&mut self, bytes: &[u8]) -> Result<Option<usize>, NoReply> {
         while self.missing > 0 {
@@ -45,7 +45,7 @@ impl Framer {
     }
 }
 
-/// Returns the length of the reply that `bytes` begin with, or all of theirs if it is not whole.
+/// Returns the length of the first reply, or `bytes.len()` if it is incomplete or malformed.
 pub fn first_length(bytes: &[u8]) -> usize {
     Framer::default().length(bytes).ok().flatten().unwrap_or(bytes.len())
 }
@@ -56,7 +56,7 @@ pub fn elements(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || rest.split_off(..first_length(rest)).filter(|value| !value.is_empty()))
 }
 
-/// Returns the bytes of a string.
+/// Returns the payload of a bulk or verbatim string.
 pub fn content(reply: &[u8]) -> Option<&[u8]> {
     match split_line(reply)? {
         (b'$', line, rest) => rest.get(..count(line).ok()?),
@@ -72,7 +72,7 @@ pub fn integer(reply: &[u8]) -> Option<i64> {
         .and_then(|(_, line, _)| str::from_utf8(line).ok()?.parse().ok())
 }
 
-/// Returns the kind of the first line, its text, and what follows it.
+/// Returns the first line's type byte and text, and the remaining input.
 #[inline]
 fn split_line(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (kind, rest) = bytes.split_first()?;
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_ends_where_it_does_however_it_is_cut() {
+    fn finds_end_of_fragmented_reply() {
         for reply in ["+OK|", "$-1|", "*0|", "$4|a|b|", "*2|*1|:1|_|", "%1|+a|~1|,1.5|", ">2|$1|a|=5|txt:b|"] {
             let reply = reply.replace('|', "\r\n");
             let mut framer = Framer::default();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_no_reply() {
+    fn malformed_reply_is_rejected() {
         for text in ["HTTP/1.1\r\n", "$\r\n", "*-2\r\n", "$99999999999999999999999\r\n"] {
             assert_eq!(Framer::default().length(text.as_bytes()), Err(NoReply));
         }

@@ -1,6 +1,6 @@
-//! Inline commands: a line of words as a person types it, with Redis's quoting. The slow path.
+//! Parses inline commands: whitespace-separated arguments with Redis's quoting rules. This is the slow path.
 
-/// Splits a line into its arguments; `None` when a quote does not end, or ends inside a word.
+/// Splits a line into arguments. Returns `None` if a quote is unterminated or closes in the middle of an argument.
 ///
 /// Between double quotes `\xHH` is a byte, `\n \r \t \b \a` are control characters, and a backslash
 /// before anything else stands for that byte. Between single quotes only `\'` is special. The lines
@@ -16,8 +16,8 @@ pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(args)
 }
 
-/// The first word of `rest`, which starts with no blank, and what follows it.
-/// A quote may open inside a word (`a"b c"` is one word) but must end with it.
+/// Returns the first argument of `rest` and the remaining input. `rest` must not start with whitespace. A quote may open inside
+/// an argument (`a"b c"` is one argument), but must close at its end.
 fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut word = Vec::new();
     let after = loop {
@@ -65,7 +65,7 @@ fn single_quoted<'l>(mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]>
     }
 }
 
-/// A closing quote must be followed by a blank or nothing.
+/// A closing quote must be followed by whitespace or the end of the line.
 fn ends_word(after: &[u8]) -> Option<&[u8]> {
     after.first().is_none_or(is_blank).then_some(after)
 }
@@ -110,28 +110,28 @@ mod tests {
     }
 
     #[test]
-    fn blanks_of_any_kind_separate_words() {
+    fn whitespace_separates_arguments() {
         assert_eq!(split(" \t set  a\tb \x0b\x0c"), words(&["set", "a", "b"]));
         assert_eq!(split(""), words(&[]));
     }
 
     #[test]
-    fn double_quotes_know_escapes() {
+    fn double_quotes_support_escapes() {
         assert_eq!(split_args(br#""\x41\xff\n\r\t\b\a\\\"\q\xg""#), Some(vec![b"A\xff\n\r\t\x08\x07\\\"qxg".to_vec()]));
     }
 
     #[test]
-    fn single_quotes_know_only_themselves() {
+    fn single_quotes_escape_only_quotes() {
         assert_eq!(split(r"'a\'b\n' c"), words(&["a'b\\n", "c"]));
     }
 
     #[test]
-    fn a_quote_may_open_inside_a_word() {
+    fn quote_may_open_inside_argument() {
         assert_eq!(split(r#"a"b c" """#), words(&["ab c", ""]));
     }
 
     #[test]
-    fn a_quote_that_does_not_end_or_ends_inside_a_word_is_refused() {
+    fn unbalanced_quotes_are_rejected() {
         for line in [r#""a"#, "'a", r#""a"b"#, "'a'b", r#""a\"#, r#"""""#] {
             assert_eq!(split(line), None, "{line}");
         }

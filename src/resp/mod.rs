@@ -1,4 +1,4 @@
-//! The wire protocol of clients: RESP2 and RESP3. Pure code over byte slices, owned by no thread.
+//! The client protocols, RESP2 and RESP3. Operates on byte slices, without I/O or shared state.
 
 pub mod double;
 pub mod error;

@@ -1,58 +1,57 @@
-//! The request parser: bytes of one connection in, commands out. The hot path of the whole node.
+//! The request parser, which turns a connection's input into commands. This is the node's hot path.
 //!
-//! Incremental: a command that comes in pieces is never read twice from its start, so the work is
-//! linear in the bytes whatever their pieces. The caller keeps a connection's unconsumed bytes
-//! contiguous and calls again with the longer buffer; a [`ParseState`] remembers where to go on.
+//! Parsing is incremental: a fragmented command is never reparsed from its start, so the work is linear in the
+//! input size. The caller keeps a connection's unconsumed bytes contiguous and calls again when more arrive. A
+//! [`ParseState`] records where to resume.
 //!
 //! Invariants:
-//! - A command that lies whole in the input allocates nothing: its arguments are pushed as
-//!   [`Span`]s to the end of a list that the caller reuses for all connections of its core.
-//! - Memory follows bytes that came, never bytes that were announced.
-//! - The same bytes give the same commands and the same error however they were cut. (Redis takes
-//!   an overlong line if it comes in one read; here the first [`MAX_INLINE`] bytes decide.)
-//! - As in Redis, the two bytes after an argument are skipped unseen, and a line ends at CR and
-//!   whatever byte follows.
+//! - A command that is complete in the input needs no allocation: its arguments are appended as [`Span`]s to a list that the
+//!   caller reuses for all connections of its core.
+//! - Memory usage is proportional to the bytes received, never to declared lengths.
+//! - Commands and errors do not depend on how the input is fragmented. (Redis accepts an overlong line if it arrives in one
+//!   read; here the first [`MAX_INLINE`] bytes decide.)
+//! - As in Redis, the two bytes after an argument are skipped unchecked, and a line ends at CR plus any one byte.
 
 use super::{Error, inline};
 use crate::base::limits::MAX_INLINE;
 use crate::base::simulation::Threshold;
 
-/// Arguments an unauthenticated client may announce. Source: Redis 7.0 `processMultibulkBuffer`.
+/// The maximum argument count for an unauthenticated client. Source: Redis 7.0 `processMultibulkBuffer`.
 const UNAUTHENTICATED_ARGS: i64 = 10;
 
-/// The longest argument an unauthenticated client may announce. Source: as above.
+/// The maximum argument length for an unauthenticated client. Source: as above.
 const UNAUTHENTICATED_BULK: u64 = 16 * 1024;
 
-/// Arguments a command may announce. Source: as above (`INT_MAX`; 1024 * 1024 was before 7.0).
+/// The maximum argument count of a command. Source: as above (`INT_MAX`; 1024 * 1024 before 7.0).
 const ANNOUNCED_ARGS: i64 = i32::MAX as i64;
 
-/// What [`Parsed::Incomplete`] asks for beyond the bytes that came while they are few.
+/// The extra buffer space that [`Parsed::Incomplete`] requests while the input is still short.
 const READ_AHEAD: usize = 16 * 1024;
 
-/// For so many times what has come of a large value there may be room: one of a megabyte is not moved while it comes.
+/// The buffer may grow to this multiple of the bytes received, so a 1 MB value is not moved while it arrives.
 const TRUST: usize = 128;
 
-/// One argument: where it lies in the `input` that [`parse`] was given.
+/// The location of an argument in the `input` passed to [`parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Its first byte.
+    /// The offset of its first byte.
     pub start: usize,
     /// Its length.
     pub len: usize,
 }
 
 impl Span {
-    /// The argument's bytes. `input` begins where the command does.
+    /// Returns the argument's bytes. `input` must start at the beginning of the command.
     #[inline]
     pub fn of(self, input: &[u8]) -> &[u8] {
         &input[self.start..self.start + self.len]
     }
 }
 
-/// The arguments of the commands of a batch, one command after the other.
+/// The arguments of all commands in a batch, in order.
 pub type Args = Vec<Span>;
 
-/// What a client may announce.
+/// Limits on the argument count and argument lengths that a client may declare.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     args: i64,
@@ -61,10 +60,10 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// A client that may send bulks of `max_bulk` (proto-max-bulk-len) bytes.
+    /// Returns the limits for a client. `max_bulk` is `proto-max-bulk-len`.
     ///
-    /// While it is not `authenticated` it may send little. The caller must execute AUTH and HELLO
-    /// before it parses what follows them, or it refuses what the client was about to be allowed.
+    /// Unauthenticated clients have much lower limits. The caller must execute AUTH and HELLO before parsing further, or it may
+    /// reject pipelined commands that are valid after authentication.
     pub fn new(max_bulk: u64, authenticated: bool) -> Self {
         if authenticated {
             Limits { args: ANNOUNCED_ARGS, bulk: max_bulk, max_bulk }
@@ -73,33 +72,33 @@ impl Limits {
         }
     }
 
-    /// A primary's replication stream: its own clients were checked there.
+    /// Returns the limits for a replication stream. Lengths are unrestricted, because the primary has already checked them.
     pub fn primary() -> Self {
         Limits::new(i64::MAX as u64, true)
     }
 }
 
-/// What a connection remembers between two calls. Small and without allocation unless a command is half here.
+/// A connection's parser state between calls. It is small, and allocates only for an incomplete command.
 #[derive(Debug, Default)]
 pub struct ParseState {
-    /// Bytes of the line being waited for that are known to hold no line end.
+    /// The number of bytes of the incomplete line that are known to contain no terminator.
     searched: usize,
-    /// The command that is half here.
+    /// The partially received command.
     partial: Option<Box<Partial>>,
 }
 
 impl ParseState {
-    /// Returns whether a multibulk command is half here. (Bytes of an unfinished first line do not count.)
+    /// Returns whether a multibulk command is partially received. An incomplete count line does not qualify.
     pub fn is_partial(&self) -> bool {
         self.partial.is_some()
     }
 
-    /// Returns the bytes that hold the argument positions of an incomplete command.
+    /// Returns the memory used by the argument positions of an incomplete command, in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| size_of_val(&partial.spans[..]))
     }
 
-    /// Returns where the argument that is being received will lie, if it is a large one.
+    /// Returns the span of the argument being received, if it is large.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {
             Cursor { at, body: Some(len), .. } if len >= Threshold::LongArgument.get() => Some(Span { start: at, len }),
@@ -108,76 +107,76 @@ impl ParseState {
     }
 }
 
-/// A multibulk command whose count line has come, but not all of its arguments.
+/// A multibulk command with a complete count line but missing arguments.
 #[derive(Debug)]
 struct Partial {
     cursor: Cursor,
     spans: Args,
 }
 
-/// Where in a multibulk command the parser stands.
+/// The parser's position in a multibulk command.
 #[derive(Clone, Copy, Debug)]
 struct Cursor {
-    /// The next byte to look at: an argument's header, or its body when `body` is given.
+    /// The offset of the next byte to parse: an argument's header, or its body if `body` is set.
     at: usize,
-    /// Arguments still to come.
+    /// The number of remaining arguments.
     missing: usize,
     /// The length of the argument whose header has been read.
     body: Option<usize>,
 }
 
-/// What [`parse`] found.
+/// The result of [`parse`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Parsed {
     /// A command: its arguments were pushed to `out`, relative to the start of `input`.
     Command {
-        /// The bytes of `input` it took.
+        /// The number of input bytes consumed.
         consumed: usize,
     },
-    /// A command as a person types it. Unquoting changes bytes, so it owns its arguments.
+    /// An inline command. It owns its arguments, because unquoting changes their bytes.
     Inline {
-        /// The bytes of `input` it took.
+        /// The number of input bytes consumed.
         consumed: usize,
         /// At least one argument.
         args: Vec<Vec<u8>>,
     },
-    /// Nothing to execute and nothing to answer: `*0`, `*-1` or an empty line.
+    /// An empty request, which gets no reply: `*0`, `*-1` or a blank line.
     Empty {
-        /// The bytes of `input` it took.
+        /// The number of input bytes consumed.
         consumed: usize,
     },
-    /// The command is not all here; call again when `input` has grown.
+    /// The command is incomplete. Call again with more input.
     Incomplete {
-        /// How long to make the buffer of `input`: to the end of the argument being received, but
-        /// never more than 128 times what has come (or a read more, while that is little).
+        /// The suggested size of the input buffer: enough for the current argument, but at most 128 times the bytes received (or
+        /// one more read, if that is larger).
         need: usize,
     },
-    /// The bytes are no command. Answer the error and close: where the next command begins is unknown.
+    /// Malformed input. Reply with the error and close the connection, because the start of the next command is unknown.
     Error(ProtocolError),
 }
 
-/// How a client broke the protocol. Texts are Redis 7.0's.
+/// A protocol violation by a client. The messages match Redis 7.0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The count of a multibulk is no number, or above 2^31 - 1.
+    /// The multibulk count is not a number, or exceeds 2^31 - 1.
     #[error("ERR Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
-    /// No line end after the count of a multibulk.
+    /// The multibulk count line is too long.
     #[error("ERR Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
     /// An argument does not start with `$`.
     #[error("ERR Protocol error: expected '$', got '{}'", char::from(*.0))]
     ExpectedDollar(u8),
-    /// An argument's length is no number, negative, or above proto-max-bulk-len.
+    /// An argument's length is not a number, is negative, or exceeds `proto-max-bulk-len`.
     #[error("ERR Protocol error: invalid bulk length")]
     InvalidBulkLength,
-    /// No line end after an argument's length.
+    /// An argument's length line is too long.
     #[error("ERR Protocol error: too big bulk count string")]
     TooBigBulkCount,
-    /// An inline command without line end.
+    /// An inline command is too long.
     #[error("ERR Protocol error: too big inline request")]
     TooBigInline,
-    /// An inline command with a quote that does not end, or ends inside a word.
+    /// A quote in an inline command is unterminated, or closes in the middle of an argument.
     #[error("ERR Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// Too many arguments for a client that has not authenticated.
@@ -194,9 +193,9 @@ impl From<ProtocolError> for Error {
     }
 }
 
-/// Why the parser does not go on.
+/// The reason that parsing stopped.
 enum Stop {
-    /// The input ends; it should be this long.
+    /// More input is needed. Holds the suggested buffer size.
     More(usize),
     Bad(ProtocolError),
 }
@@ -211,7 +210,7 @@ impl From<Stop> for Parsed {
 }
 
 /// Reads one command from the start of `input`, the unconsumed bytes of one connection, and pushes
-/// its arguments to `out`. Unless it returns [`Parsed::Command`], `out` is as before.
+/// its arguments to `out`. Unless it returns [`Parsed::Command`], `out` is unchanged.
 ///
 /// `state` belongs to the connection. After [`Parsed::Incomplete`] the next `input` must begin with
 /// the same bytes.
@@ -231,7 +230,7 @@ pub fn parse(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Ar
     }
 }
 
-/// A multibulk command from its first byte.
+/// Parses a multibulk command from its first byte.
 #[inline(always)]
 fn multibulk(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Args) -> Parsed {
     let mut cursor = match count_line(input, &mut state.searched, limits) {
@@ -249,7 +248,7 @@ fn multibulk(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Ar
     rest_of_multibulk(input, cursor, state, limits, start, out)
 }
 
-/// Goes on with a multibulk command at an argument that is long, not all here, or wrong. Its first is number `start` of `out`.
+/// Continues at an argument that is long, incomplete or malformed. The command's arguments begin at `out[start]`.
 #[inline(never)]
 fn rest_of_multibulk(
     input: &[u8],
@@ -265,7 +264,7 @@ fn rest_of_multibulk(
     }
 }
 
-/// Keeps what was read of a command that is not all here.
+/// Removes the command's arguments from `out`, and saves them in `state` if more input is needed.
 #[cold]
 fn interrupted(stop: Stop, cursor: Cursor, state: &mut ParseState, start: usize, out: &mut Args) -> Parsed {
     if matches!(stop, Stop::More(_)) {
@@ -275,7 +274,7 @@ fn interrupted(stop: Stop, cursor: Cursor, state: &mut ParseState, start: usize,
     stop.into()
 }
 
-/// A multibulk command that was interrupted.
+/// Resumes parsing an incomplete multibulk command.
 #[cold]
 fn go_on(input: &[u8], partial: &mut Partial, searched: &mut usize, limits: &Limits, out: &mut Args) -> Parsed {
     match arguments(input, &mut partial.cursor, searched, limits, &mut partial.spans) {
@@ -287,7 +286,7 @@ fn go_on(input: &[u8], partial: &mut Partial, searched: &mut usize, limits: &Lim
     }
 }
 
-/// Reads `*<count>`. A count of zero or less misses no arguments.
+/// Reads `*<count>`. A count of zero or less means no arguments.
 #[inline(always)]
 fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cursor, Stop> {
     if let Some((count, at)) = short_length(input, 0, b'*')
@@ -299,7 +298,7 @@ fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cur
     long_count_line(input, searched, limits)
 }
 
-/// [`count_line`] of any number of digits, and with a name for what is wrong.
+/// The slow path of [`count_line`], which handles any number of digits and reports errors.
 #[inline(never)]
 fn long_count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cursor, Stop> {
     let (line, at) = line(input, 0, searched, ProtocolError::TooBigMultibulkCount)?;
@@ -312,7 +311,7 @@ fn long_count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Resul
     Ok(Cursor { at, missing: count.max(0) as usize, body: None })
 }
 
-/// Reads arguments as long as they are all here and shorter than 1000 bytes, as nearly all are.
+/// Reads arguments while they are complete and shorter than 1000 bytes. This is the common case.
 #[inline(always)]
 fn short_arguments(input: &[u8], cursor: &mut Cursor, limits: &Limits, spans: &mut Args) {
     while cursor.missing > 0
@@ -325,7 +324,7 @@ fn short_arguments(input: &[u8], cursor: &mut Cursor, limits: &Limits, spans: &m
     }
 }
 
-/// Reads arguments until none is missing.
+/// Reads all remaining arguments.
 fn arguments(
     input: &[u8],
     cursor: &mut Cursor,
@@ -351,7 +350,7 @@ fn arguments(
     Ok(())
 }
 
-/// Reads `$<length>` of any number of digits, and moves `at` behind it.
+/// Reads `$<length>` with any number of digits, and advances `at` past it.
 fn bulk_length(input: &[u8], at: &mut usize, searched: &mut usize, limits: &Limits) -> Result<usize, Stop> {
     let (line, next) = line(input, *at, searched, ProtocolError::TooBigBulkCount)?;
     if input[*at] != b'$' {
@@ -368,8 +367,8 @@ fn bulk_length(input: &[u8], at: &mut usize, searched: &mut usize, limits: &Limi
     Ok(len as usize)
 }
 
-/// `kind`, one to three digits, CR, LF: the number and where the line ends. `None` when the line at
-/// `at` looks otherwise, or too near the end of the input to be looked at as a whole.
+/// Parses `kind`, one to three digits and CRLF at `at`. Returns the number and the offset after the line, or `None` if the line
+/// has another form or fewer than six bytes remain.
 #[inline(always)]
 fn short_length(input: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     let line: &[u8; 6] = input.get(at..)?.first_chunk()?;
@@ -381,7 +380,7 @@ fn short_length(input: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     if line_ends(2) {
         return Some((digit(1), at + 4));
     }
-    // A number does not start with zero.
+    // Leading zeros are invalid.
     if digit(1) == 0 || digit(2) > 9 {
         return None;
     }
@@ -391,7 +390,7 @@ fn short_length(input: &[u8], at: usize, kind: u8) -> Option<(usize, usize)> {
     (digit(3) <= 9 && line_ends(4)).then(|| (100 * digit(1) + 10 * digit(2) + digit(3), at + 6))
 }
 
-/// The line at `at` up to its CR, and where the next one begins.
+/// Returns the line at `at` without its terminator, and the offset of the next line.
 fn line<'i>(
     input: &'i [u8],
     at: usize,
@@ -407,7 +406,7 @@ fn line<'i>(
     Ok((&input[at..at + len], next))
 }
 
-/// Returns where in `line` the first `end` is. Looks at no byte twice, however often it is called.
+/// Returns the index of the first `end` in `line`. Resumes at `searched`, so repeated calls do not rescan the line.
 fn find_line_end(line: &[u8], end: u8, searched: &mut usize, too_long: ProtocolError) -> Result<usize, Stop> {
     let window = &line[..line.len().min(MAX_INLINE + 1)];
     match memchr::memchr(end, &window[*searched..]) {
@@ -423,7 +422,7 @@ fn find_line_end(line: &[u8], end: u8, searched: &mut usize, too_long: ProtocolE
     }
 }
 
-/// A line that is no multibulk: words and quotes.
+/// Parses an inline command.
 #[cold]
 fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
     let newline = match find_line_end(input, b'\n', &mut state.searched, ProtocolError::TooBigInline) {
@@ -440,12 +439,12 @@ fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
     }
 }
 
-/// Returns a buffer length on the way from `len` to `end` that announcing alone cannot make large.
+/// Returns the buffer size to reserve when `len` of `end` bytes have arrived. A declared length alone cannot make it large.
 pub fn worth_reserving(end: usize, len: usize) -> usize {
     end.min((TRUST * len).max(len + READ_AHEAD))
 }
 
-/// A decimal number as Redis's `string2ll` takes it: no plus sign, no leading zeros, no blanks.
+/// Parses an integer like Redis's `string2ll`: no plus sign, leading zeros or whitespace.
 fn decimal(text: &[u8]) -> Option<i64> {
     match text {
         b"0" => Some(0),
@@ -454,8 +453,8 @@ fn decimal(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Returns the first argument of the command that `input` seems to begin with, if all lengths are of one or two digits. A guess:
-/// nothing is checked.
+/// Returns the first argument after the command name, if the lengths up to it have one or two digits. The input is not validated,
+/// so the result is only a hint.
 #[inline]
 pub fn peek_argument(input: &[u8]) -> Option<&[u8]> {
     fn read_length(input: &[u8]) -> Option<(usize, &[u8])> {

@@ -1,6 +1,6 @@
-//! Quoting a word for a configuration line or MONITOR, so that [`split_args`](super::inline::split_args) reads it back.
+//! Quotes arguments for configuration files and MONITOR, in the syntax of [`split_args`](super::inline::split_args).
 
-/// `text` in double quotes, with escapes for all that is not printable.
+/// Returns `text` in double quotes, with quotes, backslashes and non-printable bytes escaped.
 pub fn quote(text: &[u8]) -> Vec<u8> {
     let mut quoted = vec![b'"'];
     for byte in text {
@@ -32,13 +32,13 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_not_printable_is_escaped() {
+    fn non_printable_bytes_are_escaped() {
         assert_eq!(quote(b"a \"b\"\\\n\x01\xff"), br#""a \"b\"\\\n\x01\xff""#);
     }
 
     proptest! {
         #[test]
-        fn what_is_quoted_splits_back(word in proptest::collection::vec(any::<u8>(), 0..32)) {
+        fn quoting_round_trips(word in proptest::collection::vec(any::<u8>(), 0..32)) {
             prop_assert_eq!(split_args(&quote(&word)).unwrap(), vec![word]);
         }
     }

@@ -1,8 +1,7 @@
-//! The reply writer: the only place that knows how a reply looks on the wire.
+//! The reply writer, which encapsulates the wire format of replies.
 //!
-//! Writes to the end of a borrowed buffer and never looks back, so that one buffer can take the
-//! replies of many commands. Knows RESP2 and RESP3; a caller names what it means (a map, a double,
-//! a null), never how it is written.
+//! It appends to a borrowed buffer, so one buffer can hold the replies of many commands. Callers specify the logical type (map,
+//! double, null), and the writer chooses the RESP2 or RESP3 encoding.
 
 use super::Error;
 use crate::base::double;
@@ -10,7 +9,7 @@ use crate::base::double;
 /// The protocol version a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Proto {
-    /// RESP2, what a connection starts with.
+    /// RESP2, the default for new connections.
     #[default]
     Resp2,
     /// RESP3, after HELLO 3.
@@ -18,20 +17,20 @@ pub enum Proto {
 }
 
 impl Proto {
-    /// Returns the absent array.
+    /// Returns the encoding of a null array.
     pub fn null_array(self) -> &'static [u8] {
         if self == Proto::Resp3 { b"_\r\n" } else { b"*-1\r\n" }
     }
 }
 
-/// Writes one reply after the other to a buffer.
+/// Appends replies to a buffer.
 pub struct Reply<'b> {
     out: &'b mut Vec<u8>,
     proto: Proto,
 }
 
 impl<'b> Reply<'b> {
-    /// A writer at the end of `out`.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'b mut Vec<u8>, proto: Proto) -> Self {
         Reply { out, proto }
     }
@@ -41,29 +40,29 @@ impl<'b> Reply<'b> {
         self.proto
     }
 
-    /// Returns where the next byte will be written; with [`truncate`](Reply::truncate), takes back a half-written reply.
+    /// Returns the write position. Pass it to [`truncate`](Reply::truncate) to discard a partial reply.
     pub fn position(&self) -> usize {
         self.out.len()
     }
 
-    /// Forgets everything after `position`.
+    /// Discards everything after `position`.
     pub fn truncate(&mut self, position: usize) {
         self.out.truncate(position);
     }
 
-    /// Bytes that are a reply already.
+    /// Writes bytes that are already RESP-encoded.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// `+OK`
+    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.raw(b"+OK\r\n");
     }
 
-    /// A status line. `text` holds no CR or LF.
+    /// Writes a simple string. `text` must not contain CR or LF.
     #[inline]
     pub fn simple(&mut self, text: &str) {
         self.out.push(b'+');
@@ -71,7 +70,7 @@ impl<'b> Reply<'b> {
         self.raw(b"\r\n");
     }
 
-    /// An error line. Line ends inside become spaces, as Redis does, so that no text can forge a reply.
+    /// Writes an error. As in Redis, CR and LF become spaces, so that the message cannot inject a reply.
     pub fn error(&mut self, error: &Error) {
         self.out.push(b'-');
         let start = self.out.len();
@@ -87,17 +86,17 @@ impl<'b> Reply<'b> {
         self.raw(b"\r\n");
     }
 
-    /// An integer.
+    /// Writes an integer.
     #[inline]
     pub fn int(&mut self, value: i64) {
         self.prefixed(b':', value);
     }
 
-    /// A byte string.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if bytes.len() >= 100 {
-            // A buffer that grew to the end of a long string would double for its line end.
+            // Otherwise the buffer could grow to fit the string exactly, then double for the CRLF.
             self.out.reserve(bytes.len() + 32);
         }
         self.prefixed(b'$', bytes.len() as i64);
@@ -105,12 +104,12 @@ impl<'b> Reply<'b> {
         self.raw(b"\r\n");
     }
 
-    /// Writes what comes before a bulk string of `length` bytes. They and a CRLF are to follow.
+    /// Writes a bulk string header. The caller must add `length` bytes and a CRLF.
     pub fn bulk_head(&mut self, length: usize) {
         self.prefixed(b'$', length as i64);
     }
 
-    /// A byte string or null.
+    /// Writes a bulk string or null.
     pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => self.bulk(bytes),
@@ -118,28 +117,28 @@ impl<'b> Reply<'b> {
         }
     }
 
-    /// A number written as a byte string.
+    /// Writes an integer as a bulk string.
     pub fn bulk_int(&mut self, value: i64) {
         self.bulk(itoa::Buffer::new().format(value).as_bytes());
     }
 
-    /// The absent value.
+    /// Writes a null.
     pub fn null(&mut self) {
         self.raw(if self.proto == Proto::Resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
-    /// The absent array (EXEC of an aborted transaction, a blocking pop that timed out).
+    /// Writes a null array, as for an aborted EXEC or a blocking pop that timed out.
     pub fn null_array(&mut self) {
         self.raw(self.proto.null_array());
     }
 
-    /// The start of an array of `len` replies.
+    /// Writes the header of an array of `len` elements.
     #[inline]
     pub fn array(&mut self, len: usize) {
         self.prefixed(b'*', len as i64);
     }
 
-    /// The start of a map of `len` pairs: twice as many replies follow.
+    /// Writes the header of a map of `len` key-value pairs.
     pub fn map(&mut self, len: usize) {
         match self.proto {
             Proto::Resp3 => self.prefixed(b'%', len as i64),
@@ -161,17 +160,17 @@ impl<'b> Reply<'b> {
         items.for_each(|item| self.bulk(item.as_ref()));
     }
 
-    /// The start of a set of `len` replies.
+    /// Writes the header of a set of `len` elements.
     pub fn set(&mut self, len: usize) {
         self.prefixed(if self.proto == Proto::Resp3 { b'~' } else { b'*' }, len as i64);
     }
 
-    /// The start of an out-of-band message of `len` replies.
+    /// Writes the header of a push message of `len` elements.
     pub fn push(&mut self, len: usize) {
         self.prefixed(if self.proto == Proto::Resp3 { b'>' } else { b'*' }, len as i64);
     }
 
-    /// A truth value.
+    /// Writes a boolean, or an integer in RESP2.
     pub fn bool(&mut self, value: bool) {
         match self.proto {
             Proto::Resp3 => self.raw(if value { b"#t\r\n" } else { b"#f\r\n" }),
@@ -179,7 +178,7 @@ impl<'b> Reply<'b> {
         }
     }
 
-    /// A double: in RESP2 its text.
+    /// Writes a double, or a bulk string in RESP2.
     pub fn double(&mut self, value: f64) {
         let mut buffer = double::Buffer::new();
         let text = buffer.format(value);
@@ -193,7 +192,7 @@ impl<'b> Reply<'b> {
         }
     }
 
-    /// Text that a person reads (INFO, CLIENT LIST): `txt` in RESP3.
+    /// Writes human-readable text (INFO, CLIENT LIST) as a `txt` verbatim string, or a bulk string in RESP2.
     pub fn verbatim(&mut self, text: &[u8]) {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
@@ -206,7 +205,7 @@ impl<'b> Reply<'b> {
         }
     }
 
-    /// Puts what `write` writes before all that follows `position`: the start of an array whose length was not known.
+    /// Inserts the output of `write` at `position`. Used for the header of an array whose length was not known in advance.
     pub fn insert_at(&mut self, position: usize, write: impl FnOnce(&mut Self)) {
         let end = self.position();
         write(self);
@@ -214,7 +213,7 @@ impl<'b> Reply<'b> {
         self.out[position..].rotate_right(written);
     }
 
-    /// Writes a line of a kind and a number. Nearly all numbers are below 100, and need no formatting.
+    /// Writes a type byte, a number and CRLF. Nearly all numbers are below 100 and take a fast path.
     #[inline(always)]
     fn prefixed(&mut self, kind: u8, value: i64) {
         let digit = |number: i64| b'0' + number as u8;

@@ -1,4 +1,4 @@
-//! What the parser makes of good, bad and cut-up bytes.
+//! Tests the parser with valid, malformed and fragmented input.
 
 use super::*;
 use proptest::prelude::*;
@@ -82,17 +82,17 @@ fn reads_lengths_of_any_number_of_digits() {
 }
 
 #[test]
-fn skips_what_says_nothing() {
+fn skips_empty_commands() {
     assert_eq!(whole(b"*0\r\n*-1\r\n\r\n\n  \r\nPING\r\n"), (vec![vec![b"PING".to_vec()]], None));
 }
 
 #[test]
-fn line_ends_are_not_looked_at() {
+fn line_terminators_are_not_validated() {
     assert_eq!(whole(b"*1\r-$4\r-PING--PING\n").0.len(), 2);
 }
 
 #[test]
-fn errors_are_those_of_redis() {
+fn errors_match_redis() {
     let long = |start: &str| [start.as_bytes(), &vec![b'1'; MAX_INLINE + 1]].concat();
     for (input, text) in [
         (b"*3000000000\r\n".to_vec(), "invalid multibulk length"),
@@ -122,7 +122,7 @@ fn errors_are_those_of_redis() {
 }
 
 #[test]
-fn before_authentication_little_may_be_sent() {
+fn unauthenticated_limits_are_enforced() {
     let error = |input: &[u8]| feed([input], &Limits::new(MAX_BULK, false)).1;
     assert_eq!(error(b"*10\r\n$16384\r\n"), None);
     assert_eq!(error(b"*11\r\n"), Some(ProtocolError::UnauthenticatedMultibulkLength));
@@ -131,7 +131,7 @@ fn before_authentication_little_may_be_sent() {
 }
 
 #[test]
-fn an_announced_length_reserves_only_in_proportion_to_what_came() {
+fn reservation_is_proportional_to_received_bytes() {
     let (mut state, mut out) = (ParseState::default(), Args::new());
     let mut input = b"*1\r\n$100000\r\n".to_vec();
     assert_eq!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { need: 13 + READ_AHEAD });
@@ -142,10 +142,10 @@ fn an_announced_length_reserves_only_in_proportion_to_what_came() {
 }
 
 #[test]
-fn a_million_arguments_in_pieces_are_read_once() {
+fn fragmented_arguments_are_parsed_once() {
     let input = encode(&vec![b"x".to_vec(); 1 << 20]);
     let (mut state, mut out, mut end) = (ParseState::default(), Args::new(), 0);
-    // Each call goes on behind the last whole argument: what was read before may be overwritten.
+    // Each call resumes after the last complete argument, so overwriting parsed bytes must have no effect.
     let mut seen = input.clone();
     loop {
         end = input.len().min(end + 16 * 1024);
@@ -162,7 +162,7 @@ fn a_million_arguments_in_pieces_are_read_once() {
 }
 
 #[test]
-fn a_line_in_pieces_is_searched_once() {
+fn fragmented_line_is_scanned_once() {
     let (mut state, mut out, mut input) = (ParseState::default(), Args::new(), Vec::new());
     for len in 1..=1000 {
         input.push(b'x');
@@ -190,7 +190,7 @@ fn any_stream() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn cuts_change_nothing(stream in any_stream(), seeds in prop::collection::vec(any::<prop::sample::Index>(), 0..12)) {
+    fn fragmentation_does_not_change_result(stream in any_stream(), seeds in prop::collection::vec(any::<prop::sample::Index>(), 0..12)) {
         let mut cuts: Vec<usize> = seeds.iter().map(|seed| seed.index(stream.len() + 1)).collect();
         cuts.sort_unstable();
         cuts.push(stream.len());
@@ -200,18 +200,18 @@ proptest! {
     }
 
     #[test]
-    fn single_bytes_give_the_same_as_the_whole(stream in any_stream()) {
+    fn bytewise_input_does_not_change_result(stream in any_stream()) {
         prop_assert_eq!(feed(stream.chunks(1), &authenticated()), whole(&stream));
     }
 
     #[test]
-    fn garbage_is_no_panic(stream in prop::collection::vec(any::<u8>(), 0..200), unauthenticated: bool) {
+    fn garbage_does_not_panic(stream in prop::collection::vec(any::<u8>(), 0..200), unauthenticated: bool) {
         feed(stream.chunks(7), &Limits::new(MAX_BULK, !unauthenticated));
     }
 }
 
 #[test]
-fn the_first_argument_is_guessed_where_it_has_come() {
+fn peek_requires_complete_argument() {
     let command = b"*3\r\n$3\r\nSET\r\n$12\r\nuser:1234567\r\n$1\r\nv\r\n";
     for length in 0..=command.len() {
         assert_eq!(peek_argument(&command[..length]), (length >= 30).then_some(&b"user:1234567"[..]), "{length}");
