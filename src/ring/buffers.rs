@@ -1,8 +1,8 @@
 //! The pool of receive buffers that a ring shares with the kernel (a "provided buffer ring").
 //!
-//! Every buffer is either with the kernel (it may be written at any time, so nobody may look) or with
-//! us, between the completion that names it and [`BufferPool::release`]. A [`BufferId`] is not `Clone`:
-//! whoever holds it holds the buffer.
+//! The kernel owns a buffer, and may write to it at any time, until a completion returns its ID. The application
+//! then owns it until [`BufferPool::release`], and may read it only during that time. A [`BufferId`] represents
+//! this ownership, so it is not `Clone`.
 
 use super::Unavailable;
 use io_uring::IoUring;
@@ -10,33 +10,32 @@ use io_uring::types::BufRingEntry;
 use memmap2::MmapMut;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// A buffer that the kernel has filled and we have not given back.
+/// A buffer that the kernel has filled and that has not been released yet.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BufferId(pub(super) u16);
 
 pub(super) struct BufferPool {
-    /// The ring of free buffers, read by the kernel: `count` entries; the tail hides in the first.
+    /// The ring of free buffers, read by the kernel. It has `count` entries, and the first also stores the tail.
     ring: MmapMut,
-    /// The buffers themselves, `count` times `size` bytes. Only reached through raw pointers, since the
-    /// kernel writes to those it holds.
+    /// The `count` buffers of `size` bytes each. Accessed only through raw pointers, because the kernel writes to those it owns.
     memory: MmapMut,
     pub(super) size: usize,
     count: u16,
     tail: u16,
-    /// How many of them are in use. The kernel takes them in turn, so each one more costs memory and room in the caches.
+    /// The number of buffers in circulation. The kernel cycles through them, so each one costs resident memory and cache space.
     offered: u16,
-    /// How many the kernel has filled and not got back.
+    /// The number of filled buffers that have not been released.
     taken: u16,
 }
 
-/// Buffers that are in use at first.
+/// The initial number of buffers in circulation.
 const FIRST_OFFER: u16 = 32;
 
 impl BufferPool {
     /// The only buffer group of a ring.
     pub(super) const GROUP: u16 = 0;
 
-    /// Makes `count` (a power of two) buffers of `size` bytes and hands some of them to the kernel.
+    /// Allocates `count` (a power of two) buffers of `size` bytes, and provides an initial subset to the kernel.
     pub(super) fn register(uring: &IoUring, count: u16, size: usize) -> Result<BufferPool, Unavailable> {
         assert!(count.is_power_of_two());
         let map = |bytes| MmapMut::map_anon(bytes).map_err(Unavailable::Memory);
@@ -52,13 +51,13 @@ impl BufferPool {
         Ok(pool)
     }
 
-    /// Notes that the kernel has filled a buffer.
+    /// Takes ownership of a buffer that the kernel has filled.
     pub(super) fn take(&mut self, id: u16) -> BufferId {
         self.taken += 1;
         BufferId(id)
     }
 
-    /// Doubles the buffers in use, if there are more, when few of them are left.
+    /// Doubles the number of buffers in circulation, up to `count`, if less than a quarter are free.
     pub(super) fn offer_more_if_short(&mut self) {
         if self.taken > self.offered - self.offered / 4 {
             self.offer(self.offered.saturating_mul(2));
@@ -79,7 +78,7 @@ impl BufferPool {
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr().add(id.0 as usize * self.size), length) }
     }
 
-    /// Puts a buffer back; the kernel sees it after [`publish`](Self::publish).
+    /// Returns a buffer to the pool. The kernel sees it after [`publish`](Self::publish).
     pub(super) fn release(&mut self, id: BufferId) {
         self.taken -= 1;
         self.put(id);

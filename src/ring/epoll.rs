@@ -17,11 +17,11 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
-/// Event data above the socket slots.
+/// Event tokens outside the range of socket slots.
 const WATCH: u64 = 1 << 32;
 const WAKE: u64 = u64::MAX;
 
-/// After these, a short read does not prove that nothing is left: EOF, an error or urgent data may follow it.
+/// After these events, a short read does not prove that the socket is drained: EOF, an error or urgent data may follow.
 const EXCEPTIONS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR).union(EventFlags::PRI);
 /// After these, a send makes progress or fails. A half-close or urgent data is reported again whenever a blocked send rearms its
 /// socket, so retrying on those would spin.
@@ -335,7 +335,7 @@ impl Epoll {
     }
 
     /// # Safety
-    /// If the receive has a landing, the kernel has written `result` bytes into it.
+    /// If this is a direct receive (`Landing`), the kernel must have written `result` bytes into its buffers.
     unsafe fn end_receive(&mut self, socket: Socket, result: Result<usize, Errno>) {
         // SAFETY: the caller guarantees the count.
         let landing = unsafe { self.landings.end(socket.slot, result.unwrap_or(0)) };

@@ -1,16 +1,16 @@
-//! Receives into memory of the caller's: a long value gets to where it will stay, with no copy but the kernel's.
+//! Direct receives: the kernel writes a large value into the caller's buffer, which avoids a copy in user space.
 
 use super::make_header;
 use crate::base::hash::HashMap;
 
-/// Bytes that such a receive takes beyond those that were asked for: the end of a command, with its options.
+/// Extra bytes to receive after the requested ones, for the rest of the command, such as its options.
 const TAIL: usize = 128;
 
-/// The memory of one such receive. The kernel has all of it until the completion.
+/// The buffers of one direct receive. The kernel owns the whole struct until the completion.
 pub struct Landing {
-    /// What was given, and what has come behind it.
+    /// The caller's buffer, with the received data appended.
     pub bytes: Vec<u8>,
-    /// How many more of them were asked for.
+    /// The number of bytes requested.
     wanted: usize,
     tail: [u8; TAIL],
     tail_length: usize,
@@ -19,7 +19,7 @@ pub struct Landing {
 }
 
 impl Landing {
-    /// Returns what has come beyond the bytes that were asked for.
+    /// Returns the data received after the requested bytes.
     pub fn tail(&self) -> &[u8] {
         &self.tail[..self.tail_length]
     }
@@ -31,17 +31,17 @@ impl std::fmt::Debug for Landing {
     }
 }
 
-/// The receives of this kind that are in flight.
+/// The direct receives in flight.
 #[derive(Default)]
 pub(super) struct Landings {
-    /// By the slots of their sockets.
+    /// Keyed by socket slot.
     all: HashMap<u32, Box<Landing>>,
-    /// The bytes that they ask for together.
+    /// The total number of bytes requested.
     pub(super) wanted: usize,
 }
 
 impl Landings {
-    /// Keeps `bytes` for a receive of `wanted` more. Returns its header, which is valid until [`end`](Self::end).
+    /// Registers a receive that appends up to `wanted` bytes to `bytes`. Returns its header, valid until [`end`](Self::end).
     pub(super) fn begin(&mut self, slot: u32, mut bytes: Vec<u8>, wanted: usize) -> *mut libc::msghdr {
         bytes.reserve_exact(wanted);
         let nothing = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
@@ -57,22 +57,22 @@ impl Landings {
         &raw mut landing.header
     }
 
-    /// Returns the header of the receive of `slot`, if it is of this kind.
+    /// Returns the header of the direct receive on `slot`, if any.
     pub(super) fn header(&mut self, slot: u32) -> Option<*mut libc::msghdr> {
         self.all.get_mut(&slot).map(|landing| &raw mut landing.header)
     }
 
-    /// Takes the memory back, if the receive of `slot` was of this kind.
+    /// Removes the direct receive on `slot`, if any, and returns its buffers.
     ///
     /// # Safety
-    /// That receive has completed, with `count` bytes.
+    /// The receive must have completed with `count` bytes.
     pub(super) unsafe fn end(&mut self, slot: u32, count: usize) -> Option<Box<Landing>> {
         let mut landing = self.all.remove(&slot)?;
         let own = count.min(landing.wanted);
         self.wanted -= landing.wanted;
         landing.tail_length = count - own;
-        // SAFETY: `begin` has reserved `wanted` bytes, and the kernel fills the first part before the second: it has
-        // written `own` of them.
+        // SAFETY: `begin` reserved `wanted` bytes, and the kernel fills the first `iovec` before the second, so it has
+        // initialized `own` of them.
         unsafe { landing.bytes.set_len(landing.bytes.len() + own) };
         Some(landing)
     }

@@ -2,7 +2,7 @@
 //!
 //! The caller queues operations, calls [`Ring::turn`] once per event loop iteration, and then takes the [`Completion`]s. A
 //! socket has at most one receive and one owned send in flight. A ring never leaves the thread that created it.
-#![allow(unsafe_code)] // Submission entries carry raw addresses; every one is proved where it is pushed.
+#![allow(unsafe_code)] // Submission entries contain raw addresses. Each has a safety argument where it is pushed.
 
 mod buffers;
 mod epoll;
@@ -23,33 +23,31 @@ use std::io;
 use std::os::fd::{OwnedFd, RawFd};
 use std::time::Duration;
 
-/// A connection as the ring knows it: its slot in the file table and a generation that tells it from
-/// earlier users of the slot.
+/// Identifies a connection by its slot in the file table, and a generation that distinguishes it from earlier users of the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Socket {
     /// Slot in the ring's file table.
     pub slot: u32,
-    /// Lives of this slot so far, modulo 2^24.
+    /// The number of times the slot has been used, modulo 2^24.
     pub generation: u32,
 }
 
-/// What the kernel finished.
+/// The result of an I/O operation.
 #[derive(Debug)]
 pub enum Completion {
-    /// Bytes from a socket: buffer and length. Give the buffer back with [`Ring::release`].
+    /// Received data: its buffer and length. Return the buffer with [`Ring::release`].
     Received(Socket, BufferId, usize),
-    /// The memory of a [`Ring::receive_into`] is back. The receive's end follows.
+    /// Returns the buffer of a [`Ring::receive_into`]. `ReceiveEnded` follows.
     Landed(Socket, Box<Landing>),
-    /// The socket's receive has ended: by the peer's end of stream (`Ok`), by an error, or because it
-    /// must be armed again (`ENOBUFS`, `ECANCELED`).
+    /// The receive ended with EOF (`Ok`) or an error. After `ENOBUFS` or `ECANCELED`, it must be rearmed to continue.
     ReceiveEnded(Socket, io::Result<()>),
-    /// A planned send of the last turn took only this many bytes (0: none); or failed.
+    /// The last turn's planned send with this index failed, or wrote only this many bytes (possibly 0).
     SendShort(u32, io::Result<usize>),
-    /// An owned send is over; the buffer comes back, all of it sent or an error.
+    /// An owned send completed in full or failed. Returns its buffer.
     Sent(Socket, Parcel, io::Result<()>),
-    /// A socket is here as a descriptor of its own; or not.
+    /// The result of duplicating a socket as a regular file descriptor.
     Installed(Socket, io::Result<OwnedFd>),
-    /// Another core rang.
+    /// Another core woke this ring.
     Woken,
     /// The descriptor given to [`Ring::watch`] is readable.
     Readable(u16),
@@ -58,18 +56,18 @@ pub enum Completion {
 /// How long a turn may sleep.
 #[derive(Clone, Copy, Debug)]
 pub enum Wait {
-    /// Not at all.
+    /// Do not block.
     Poll,
     /// Until something completes or this much time has passed.
     AtMost(Duration),
-    /// The same, but while fewer than `events` have completed, sleep on for `patience`: fewer and fuller turns.
+    /// Like `AtMost`, but waits up to `patience` for `events` completions, which batches work into fewer turns.
     /// With io_uring before Linux 6.12, the same as `AtMost`.
     Gather {
-        /// How many completions end the sleep at once.
+        /// The number of completions that ends the wait immediately.
         events: usize,
-        /// How long fewer than that may be kept waiting.
+        /// The maximum time to wait for that many completions.
         patience: Duration,
-        /// How long to sleep at most while nothing completes.
+        /// The timeout if nothing completes.
         time: Duration,
     },
 }
@@ -181,7 +179,7 @@ impl Ring {
         dispatch!(&mut self.0, receive_into(socket, bytes, wanted))
     }
 
-    /// Returns the total `wanted` of such receives in flight.
+    /// Returns the total `wanted` of the `receive_into` operations in flight.
     #[inline]
     pub fn landing_bytes(&self) -> usize {
         dispatch!(&self.0, landing_bytes())
@@ -278,9 +276,9 @@ impl Ring {
     }
 }
 
-/// Returns the header of a message that lies in `count` parts. An `IoSlice` is an `iovec`, as its documentation promises.
+/// Builds a `msghdr` for `count` buffers. `IoSlice` is guaranteed to be ABI-compatible with `iovec`.
 fn make_header(parts: *mut libc::iovec, count: usize) -> libc::msghdr {
-    // SAFETY: a `msghdr` is numbers and raw pointers, for which zeroes are valid: no name, no control data.
+    // SAFETY: `msghdr` contains only integers and raw pointers, so all zeroes is valid: no address and no control data.
     let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
     (header.msg_iov, header.msg_iovlen) = (parts, count as _);
     header

@@ -1,24 +1,24 @@
-//! What the sends of one turn are made of: parts of one buffer, and long strings between them that stay where they are.
+//! The output of one turn: ranges of a shared buffer, interleaved with long strings that are not copied into it.
 
 use super::Socket;
 use crate::base::parcel::{Parcel, interleave};
 use std::io::IoSlice;
 
-/// The replies of one turn and who gets which part of them.
+/// The replies of one turn, and their destination sockets.
 #[derive(Default)]
 pub struct SendBuffer {
-    /// All bytes to send, but for long strings.
+    /// All bytes to send, except long strings.
     pub bytes: Vec<u8>,
-    /// Parts of `bytes`, one a socket at most.
+    /// Ranges of `bytes`, at most one per socket.
     pub sends: Vec<PlannedSend>,
-    /// In the order of their sends.
+    /// The long strings, ordered by send index.
     pub(super) strings: Vec<LongString>,
 }
 
 /// One socket's part of a [`SendBuffer`].
 #[derive(Clone, Copy, Debug)]
 pub struct PlannedSend {
-    /// Who gets it.
+    /// The destination.
     pub socket: Socket,
     /// First byte.
     pub start: usize,
@@ -26,29 +26,29 @@ pub struct PlannedSend {
     pub end: usize,
 }
 
-/// A string within a send.
+/// A long string that is spliced into a send.
 pub(super) struct LongString {
     /// The index of the send.
     send: usize,
-    /// How many of the send's own bytes come before it.
+    /// Its insertion offset, relative to the start of the send's range.
     place: usize,
     bytes: Parcel,
 }
 
 impl SendBuffer {
-    /// Adds a send with `strings` at their places in its bytes.
+    /// Adds a send, with each of `strings` inserted at its offset.
     pub fn push_with_strings(&mut self, send: PlannedSend, strings: impl Iterator<Item = (usize, Parcel)>) {
         self.strings.extend(strings.map(|(place, bytes)| LongString { send: self.sends.len(), place, bytes }));
         self.sends.push(send);
     }
 
-    /// Returns whether there are strings in send number `index`.
+    /// Returns whether send `index` includes long strings.
     #[inline]
     pub fn has_strings(&self, index: usize) -> bool {
         !self.strings.is_empty() && !self.strings_of(index).is_empty()
     }
 
-    /// Returns what send number `index` has beyond its first `taken` bytes.
+    /// Returns the remainder of send `index` after its first `taken` bytes.
     pub fn rest_of(&self, index: usize, mut taken: usize) -> Vec<Parcel> {
         let strings = self.strings_of(index).iter().map(|string| (string.place, string.bytes.clone()));
         let mut parts = interleave(self.own_bytes(index), strings);
@@ -62,20 +62,20 @@ impl SendBuffer {
         self.sends.len() < 2 || self.sends.iter().all(|send| seen.insert(send.socket))
     }
 
-    /// Forgets the sends, and lets go of their strings.
+    /// Removes the sends and drops their strings.
     pub fn clear_sends(&mut self) {
         self.sends.clear();
         self.strings.clear();
     }
 
-    /// Empties it, keeping a bounded amount of memory.
+    /// Clears the buffer and shrinks its capacity to `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         self.bytes.clear();
         self.bytes.shrink_to(keep);
         self.clear_sends();
     }
 
-    /// Returns all of send number `index`, in order.
+    /// Returns the slices of send `index`, for a vectored write.
     pub(super) fn slices_of(&self, index: usize) -> Vec<IoSlice<'_>> {
         let (bytes, strings, mut start) = (self.own_bytes(index), self.strings_of(index), 0);
         let mut slices = Vec::with_capacity(2 * strings.len() + 1);

@@ -1,8 +1,7 @@
-//! Making a ring, and saying in plain words why there is none.
+//! Creates an io_uring instance, and explains why if that fails.
 //!
-//! Kernels count a ring's queues as locked memory, of which all processes of a user have a few MiB together. So a
-//! process with many rings makes each smaller, as far as that is needed for all of them to take half of the limit at
-//! most.
+//! The kernel counts a ring's queues as locked memory, typically limited to a few MiB for all processes of a user. A process with
+//! many rings therefore shrinks them, aiming to use at most half of the limit.
 
 use io_uring::{IoUring, opcode};
 use std::io;
@@ -10,15 +9,15 @@ use std::io;
 /// Sizes of a ring.
 #[derive(Clone, Copy, Debug)]
 pub struct RingOptions {
-    /// Submission entries at most; more in one turn cost another system call.
+    /// The maximum size of the submission queue. Overflowing it in one turn costs an extra system call.
     pub entries: u32,
-    /// Rings that this process makes.
+    /// The number of rings that this process creates.
     pub rings: usize,
-    /// Sockets the file table has room for.
+    /// The capacity of the file table.
     pub sockets: u32,
-    /// Receive buffers, a power of two.
+    /// The number of receive buffers, a power of two.
     pub buffers: u16,
-    /// Bytes of a receive buffer.
+    /// The size of each receive buffer, in bytes.
     pub buffer_size: usize,
 }
 
@@ -60,7 +59,7 @@ pub enum Unavailable {
     LockedMemory {
         /// The kernel's error.
         error: io::Error,
-        /// What all rings of the process need.
+        /// The locked memory that all rings of the process need, in KiB.
         kib: usize,
     },
     /// Not enough descriptors.
@@ -83,31 +82,31 @@ pub enum Unavailable {
     Epoll(io::Error),
 }
 
-/// The fewest entries of a ring, however little memory may be locked.
+/// A low locked-memory limit never shrinks the submission queue below this size.
 const FEWEST_ENTRIES: u32 = 128;
 
-/// Completions that a ring has room for, for each submission.
+/// Completion queue entries per submission queue entry.
 const COMPLETIONS: u32 = 4;
 
-/// The bytes that a ring with so many entries locks: its queues, and a page each for their ends and for the receive buffers.
+/// Returns a ring's locked bytes: its queues, one page for their heads and tails, and one for the buffer ring.
 fn locked_bytes(entries: u32) -> usize {
     let page = crate::base::pages::page_size();
     (entries as usize * (64 + 4 + COMPLETIONS as usize * 16)).max(page) + 2 * page
 }
 
-/// The KiB of locked memory that a node with so many data cores needs: for their rings, and for the bus core's.
+/// Returns the KiB of locked memory that a node with `rings` data cores needs, including the bus core's rings.
 pub fn locked_kib(rings: usize) -> usize {
     let needed = BUS_CORE_BYTES + rings * locked_bytes(FEWEST_ENTRIES);
     if needed < LEAST_LIMIT { LEAST_LIMIT / 1024 } else { needed.div_ceil(1024) }
 }
 
-/// What the bus core's three rings lock, with the buffers that they have registered.
+/// The locked memory of the bus core's three rings, including their registered buffers.
 const BUS_CORE_BYTES: usize = 280 * 1024;
 
 /// The bus core does not start below this limit. Source: glommio 0.9, `Reactor::new`.
 const LEAST_LIMIT: usize = 512 * 1024;
 
-/// The entries of each of `rings` rings, `most` if they fit into half of `limit` bytes.
+/// Returns the queue size, up to `most`, at which `rings` rings fit in half of `limit` bytes, or else the minimum size.
 fn entries_within(limit: usize, rings: usize, most: u32) -> u32 {
     let mut entries = most;
     while entries > FEWEST_ENTRIES && rings * locked_bytes(entries) > limit / 2 {
@@ -116,7 +115,7 @@ fn entries_within(limit: usize, rings: usize, most: u32) -> u32 {
     entries
 }
 
-/// The bytes that this process may lock, for which it counts together with all others of its user.
+/// Returns the locked-memory limit in bytes. All processes of the same user count toward it.
 fn lockable_bytes() -> usize {
     const CAP_IPC_LOCK: u64 = 1 << 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -128,7 +127,7 @@ fn lockable_bytes() -> usize {
     rlimit::Resource::MEMLOCK.get().map_or(usize::MAX, |(soft, _)| usize::try_from(soft).unwrap_or(usize::MAX))
 }
 
-/// Makes the largest ring that there is locked memory for.
+/// Creates the largest ring that fits in the available locked memory.
 fn allocate(options: &RingOptions) -> io::Result<IoUring> {
     let mut entries = entries_within(lockable_bytes(), options.rings, options.entries);
     loop {
@@ -141,14 +140,14 @@ fn allocate(options: &RingOptions) -> io::Result<IoUring> {
             .setup_cqsize(entries * COMPLETIONS)
             .build(entries);
         match made {
-            // Other nodes of the same user may have taken the rest.
+            // Other nodes of the same user may have used up the limit.
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > FEWEST_ENTRIES => entries /= 2,
             made => return made,
         }
     }
 }
 
-/// A ring, and whether it can make descriptors of its sockets.
+/// Creates a ring. Also returns whether it can convert direct descriptors to regular ones.
 pub(super) fn build(options: &RingOptions) -> Result<(IoUring, bool), Unavailable> {
     let uring = allocate(options).map_err(|error| match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => Unavailable::Forbidden(error),
@@ -174,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_rings_are_small_enough_to_leave_half_of_the_limit() {
+    fn rings_fit_in_half_of_memlock_limit() {
         const LIMIT: usize = 8 << 20;
         for rings in [1, 8, 29, 31, 63, 128] {
             let entries = entries_within(LIMIT, rings, 1024);

@@ -1,4 +1,4 @@
-//! The ring against the kernel's own sockets.
+//! Tests both backends with real sockets.
 
 use super::*;
 use std::io::{Read, Write};
@@ -32,7 +32,7 @@ fn one_send(socket: Socket, bytes: Vec<u8>) -> SendBuffer {
     SendBuffer { bytes, sends: vec![PlannedSend { socket, start: 0, end }], strings: Vec::new() }
 }
 
-fn what_a_peer_writes_is_received_and_its_end_is_told(backend: Backend) {
+fn receives_data_then_eof(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     peer.write_all(b"hello").unwrap();
@@ -50,7 +50,7 @@ fn what_a_peer_writes_is_received_and_its_end_is_told(backend: Backend) {
 
 /// The kernel reads a limited number of buffers per wakeup, so the reset arrives while input is unread.
 #[test]
-fn reset_behind_unread_input_ends_a_multishot_receive() {
+fn reset_after_unread_input_ends_multishot_receive() {
     for size in (1..40).map(|step| step * 1000) {
         let options = RingOptions { entries: 1024, rings: 1, sockets: 16, buffers: 1024, buffer_size: 64 };
         let (mut ring, socket, mut peer) = pair_with(Backend::IoUring { multishot: true }, options);
@@ -83,7 +83,7 @@ fn reset_behind_unread_input_ends_a_multishot_receive() {
     }
 }
 
-fn a_planned_send_that_fits_completes_in_silence(backend: Backend) {
+fn complete_planned_send_has_no_completion(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     assert!(turn(&mut ring, &one_send(socket, b"+OK\r\n".to_vec())).is_empty());
     let mut got = [0; 5];
@@ -91,7 +91,7 @@ fn a_planned_send_that_fits_completes_in_silence(backend: Backend) {
     assert_eq!(&got, b"+OK\r\n");
 }
 
-fn a_planned_send_to_a_full_socket_says_at_once_what_it_took(backend: Backend) {
+fn short_planned_send_reports_length(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     let size = 64 << 20;
     let first = turn(&mut ring, &one_send(socket, vec![1; size])).pop();
@@ -120,7 +120,7 @@ fn a_planned_send_to_a_full_socket_says_at_once_what_it_took(backend: Backend) {
     assert_eq!(reader.join().unwrap(), size - taken);
 }
 
-fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken(backend: Backend) {
+fn vectored_send_preserves_order_and_remainder(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     let long: Vec<u8> = (0..64 << 20).map(|at: u32| (at % 251) as u8).collect();
     let mut buffer = SendBuffer { bytes: b"-abc".to_vec(), ..SendBuffer::default() };
@@ -134,7 +134,7 @@ fn a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_
     assert!(taken > 4 && got == [b"a12b", &long[..], b"c"].concat());
 }
 
-fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes(backend: Backend) {
+fn direct_receive_continues_after_single_shot(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     peer.write_all(&[&[b'-'; 1024][..], b"cdef\r\n"].concat()).unwrap();
     ring.receive_once(socket);
@@ -149,7 +149,7 @@ fn a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes(backend
     assert_eq!((&landing.bytes[..], landing.tail(), ring.landing_bytes()), (&b"abcdef"[..], &b"\r\n"[..], 0));
 }
 
-fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back(backend: Backend) {
+fn direct_receive_returns_buffer_on_cancel_or_eof(backend: Backend) {
     let (mut ring, socket, peer) = pair(backend);
     let is_back = |completions: &[Completion], is_end: bool| {
         matches!(completions, [Completion::Landed(_, landing), Completion::ReceiveEnded(_, result)]
@@ -163,7 +163,7 @@ fn a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back(backend: Back
     assert!(is_back(&turn(&mut ring, &SendBuffer::default()), true));
 }
 
-fn a_stopped_receive_ends_and_can_be_armed_again(backend: Backend) {
+fn cancelled_receive_can_be_rearmed(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     turn(&mut ring, &SendBuffer::default());
@@ -179,7 +179,7 @@ fn a_stopped_receive_ends_and_can_be_armed_again(backend: Backend) {
     assert!(matches!(turn(&mut ring, &SendBuffer::default())[..], [Completion::Received(_, _, 1)]));
 }
 
-fn a_send_that_nobody_takes_can_be_ended(backend: Backend) {
+fn blocked_send_can_be_cancelled(backend: Backend) {
     let (mut ring, socket, _peer) = pair(backend);
     ring.send_owned(socket, vec![7; 64 << 20]);
     assert!(turn(&mut ring, &SendBuffer::default()).is_empty());
@@ -227,7 +227,7 @@ fn one_ring_wakes_another(backend: Backend) {
     assert!(sleeper.join().unwrap());
 }
 
-fn short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow(backend: Backend) {
+fn short_sends_are_reported_despite_queue_overflow(backend: Backend) {
     let mut ring = Ring::with_backend(backend, RingOptions { sockets: 40, ..RingOptions::TINY }).unwrap();
     let mut buffer = SendBuffer { bytes: vec![1; 1 << 20], ..SendBuffer::default() };
     let mut peers = Vec::new();
@@ -275,16 +275,16 @@ macro_rules! on_both_backends {
 }
 
 on_both_backends!(
-    what_a_peer_writes_is_received_and_its_end_is_told,
-    a_planned_send_that_fits_completes_in_silence,
-    a_planned_send_to_a_full_socket_says_at_once_what_it_took,
-    a_send_with_strings_arrives_in_order_and_its_rest_is_what_the_socket_has_not_taken,
-    a_single_receive_leaves_the_rest_to_one_that_lands_behind_given_bytes,
-    a_landing_that_is_stopped_or_meets_the_end_gives_its_bytes_back,
-    a_stopped_receive_ends_and_can_be_armed_again,
-    a_send_that_nobody_takes_can_be_ended,
+    receives_data_then_eof,
+    complete_planned_send_has_no_completion,
+    short_planned_send_reports_length,
+    vectored_send_preserves_order_and_remainder,
+    direct_receive_continues_after_single_shot,
+    direct_receive_returns_buffer_on_cancel_or_eof,
+    cancelled_receive_can_be_rearmed,
+    blocked_send_can_be_cancelled,
     running_out_of_buffers_ends_the_receive_and_loses_nothing,
     one_ring_wakes_another,
-    short_sends_are_all_reported_in_their_own_turn_when_both_queues_overflow,
+    short_sends_are_reported_despite_queue_overflow,
     an_end_of_file_directly_after_data_is_reported,
 );

@@ -35,7 +35,7 @@ pub(super) struct Uring {
     failure: Option<io::Error>,
 }
 
-/// What a completion answers, in the top byte of its user data.
+/// The operation that a completion belongs to, stored in the top byte of its user data.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum Op {
@@ -102,7 +102,7 @@ impl Uring {
         Ok(())
     }
 
-    /// Limits a socket to single receives. Returns false if it already was.
+    /// Restricts a socket to single-shot receives. Returns false if it was already restricted.
     fn end_multishot(&mut self, socket: Socket) -> bool {
         let generation = self.connected.get_mut(socket.slot as usize);
         generation.is_some_and(|it| it.take_if(|generation| *generation == socket.generation).is_some())
@@ -121,7 +121,7 @@ impl Uring {
     }
 
     pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
-        // The header and all that it points to are on the heap, and in `landings` until the completion.
+        // The header and its buffers are heap-allocated, and `landings` keeps them alive until the completion.
         let header = self.landings.begin(socket.slot, bytes, wanted);
         self.push_receive(socket, opcode::RecvMsg::new(types::Fixed(socket.slot), header).build());
     }
@@ -145,8 +145,8 @@ impl Uring {
             .build()
             .user_data(user_data(Op::OwnedSend, socket.generation, index));
         self.owned[index as usize] = Some((socket, bytes));
-        // The heap block of `bytes` stays where it is: a parcel lets nobody change it, and is in `owned` until the
-        // completion with this index, and `drop` ends the kernel's use before `owned` is freed.
+        // The address stays valid: a parcel's heap allocation is immutable, `owned` keeps it until the completion with this
+        // index, and `drop` cancels the send before `owned` is freed.
         self.push(entry);
     }
 
@@ -206,7 +206,7 @@ impl Uring {
 
     pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
         const FLAGS: i32 = libc::MSG_DONTWAIT | libc::MSG_WAITALL | libc::MSG_NOSIGNAL;
-        // There is room for all from the start, so none moves.
+        // Preallocated, so that pushing never moves a header that an entry points to.
         let mut messages = Vec::with_capacity(send_buffer.strings.len());
         for (index, send) in send_buffer.sends.iter().enumerate() {
             let target = types::Fixed(send.socket.slot);
@@ -287,7 +287,7 @@ impl Uring {
         self.push(entry.flags(Flags::SKIP_SUCCESS));
     }
 
-    /// Returns whether there is nothing to hand over, and the kernel tells of nothing to complete.
+    /// Returns whether there is nothing to submit, and the kernel has flagged no pending completions.
     fn is_idle(&mut self) -> bool {
         let queue = self.uring.submission();
         queue.is_empty() && !queue.taskrun() && !queue.cq_overflow()
@@ -360,11 +360,11 @@ fn decode(
                 }
             }
             if !more {
-                // SAFETY: this is the last completion of the socket's only receive, and has its count.
+                // SAFETY: this is the final completion of the socket's only receive, and `result` is its byte count.
                 let landing = unsafe { landings.end(socket.slot, *result.as_ref().unwrap_or(&0)) };
                 out.extend(landing.map(|landing| Completion::Landed(socket, landing)));
                 let ended = match result {
-                    // Data came to a single receive, or the kernel stopped the multishot: as if buffers had run out.
+                    // A single-shot receive completed, or the kernel ended a multishot. ENOBUFS makes the caller rearm it.
                     Ok(length) if length > 0 => Err(io::Error::from_raw_os_error(libc::ENOBUFS)),
                     other => other.map(drop),
                 };
@@ -389,7 +389,7 @@ fn decode(
             out.push(Completion::Sent(socket, bytes, result));
         }
         op if op == Op::Install as u8 => {
-            // SAFETY: a success is the number of a descriptor that the kernel just opened for us, and nobody else has.
+            // SAFETY: on success, the result is a newly opened descriptor that has no other owner.
             let fd = result.map(|number| unsafe { OwnedFd::from_raw_fd(number as RawFd) });
             out.push(Completion::Installed(socket, fd));
         }
