@@ -1,14 +1,13 @@
-//! CRC16 (XMODEM) eight bytes at a time. The `crc16` crate goes byte by byte, each waiting for the one
-//! before it; it is the reference here, and serves the shortest keys.
+//! CRC16 (XMODEM), computed eight bytes at a time. The `crc16` crate works bytewise, with each step depending on the previous
+//! one. It is used for the shortest keys, and as the reference in tests.
 
-/// `TABLES[zeros][byte]` is the CRC of `byte` and that many zero bytes behind it.
+/// `TABLES[zeros][byte]` is the CRC of `byte` followed by `zeros` zero bytes.
 static TABLES: [[u16; 256]; 8] = tables();
 
 /// The CRC16 of `bytes`.
 ///
-/// A CRC is linear, so that of eight bytes is the sum (xor) of eight looked up independently of each
-/// other; what came before them is added to the first two. Zeros in front change nothing, so a length
-/// that is no multiple of eight is filled up there.
+/// A CRC is linear, so the CRC of eight bytes is the XOR of eight independent table lookups. The running CRC is XORed into the
+/// first two bytes. Leading zeros do not affect the result, so the input is padded at the front to a multiple of eight.
 #[inline]
 pub fn crc16(bytes: &[u8]) -> u16 {
     let Some(first) = bytes.first_chunk() else {
@@ -65,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn the_check_value_of_the_cluster_specification() {
+    fn matches_cluster_spec_check_value() {
         assert_eq!(super::crc16(b"123456789"), 0x31c3);
     }
 

@@ -1,4 +1,4 @@
-//! Hash slots: which slot a key belongs to. Pure functions, owned by no thread.
+//! Maps keys to hash slots. All functions are pure.
 
 mod crc;
 
@@ -17,7 +17,7 @@ impl Slot {
         ((number as usize) < SLOTS).then_some(Slot(number))
     }
 
-    /// The slot of `key`: CRC16 (XMODEM) of its hash tag, or of all of it, modulo 16384.
+    /// Returns the slot of `key`: the CRC16 (XMODEM) of its hash tag, or else of the whole key, modulo 16384.
     /// Source: the cluster specification, "Key distribution model".
     #[inline]
     pub fn of_key(key: &[u8]) -> Slot {
@@ -29,7 +29,7 @@ impl Slot {
         self.0
     }
 
-    /// Returns a short text whose slot this is, for names that are to belong to it: three characters at most.
+    /// Returns a three-character hash tag that maps to this slot.
     pub fn tag(self) -> String {
         const LETTERS: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
         let texts = LETTERS.iter().flat_map(|first| LETTERS.iter().map(move |second| [*first, *second]));
@@ -49,7 +49,7 @@ impl Slot {
     }
 }
 
-/// Returns what of a key is hashed: the part between the first `{` and the next `}` when it is not empty.
+/// Returns the hashed part of a key: the bytes between the first `{` and the next `}`, or the whole key if there are none.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     if has(b'{', key) { tagged_part(key) } else { key }
@@ -64,11 +64,11 @@ fn tagged_part(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Returns whether `byte` is in `key`, eight bytes at a time: most keys are too short for memchr to be quick.
+/// Returns whether `key` contains `byte`. Scans eight bytes at a time, because most keys are too short to benefit from memchr.
 #[inline]
 fn has(byte: u8, key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    // The highest bit of each byte that is zero; perhaps also of one next to it, which is no matter.
+    // Sets the high bit of each zero byte. False positives occur only if there is also a true match, so they are harmless.
     let zeros = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
     let found = |bytes: &[u8; 8]| zeros(u64::from_ne_bytes(*bytes) ^ (ONES * u64::from(byte)));
     let Some(first) = key.first_chunk() else { return key.contains(&byte) };
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_in_braces_is_what_counts_wherever_it_is() {
+    fn hash_tag_is_found_at_any_position() {
         for length in 0..40 {
             let plain = vec![b'x'; length];
             assert_eq!(hash_tag(&plain), plain);

@@ -1,8 +1,7 @@
-//! Which data core owns which slot of this process.
+//! Assigns slots to this node's data cores.
 //!
-//! A cluster gives a node ranges of slots and takes them away again, so each core owns a little of every range: then all
-//! cores have work, whatever the node serves, and no slot has to move from core to core for that. Slots are dealt out like cards, a few
-//! at a time: as many as have their tables in one cache line.
+//! A node gains and loses slots in ranges, so slots are assigned to cores round-robin, in small stripes. Every core then has work
+//! whichever ranges the node serves, without moving slots between cores. The tables of one stripe's slots fit in one cache line.
 
 use super::Slot;
 use crate::base::ids::CoreId;
@@ -10,34 +9,34 @@ use crate::base::limits::{MAX_CORES, SLOTS};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Slots that are dealt out at a time.
+/// The number of consecutive slots assigned to one core.
 const STRIPE: usize = 4;
 
-/// The same where cores have ports of their own: clients are told each stripe.
+/// The stripe size with per-core ports. It is larger because each stripe is advertised to clients as a separate range.
 const STRIPE_WITH_PORTS: usize = 128;
 
-/// The ports of a node's data cores, as all nodes tell them to clients.
+/// The per-core ports of a node, which all nodes advertise to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CorePorts {
-    /// The port of core 0 without TLS, and with; 0: none.
+    /// The plaintext and TLS ports of core 0, or 0 if disabled.
     pub bases: [u16; 2],
-    /// How many cores there are.
+    /// The number of data cores.
     pub cores: u8,
 }
 
 impl CorePorts {
-    /// Returns whether there are ports with TLS, or without.
+    /// Returns whether per-core ports exist for the transport that `tls` selects.
     pub fn has_kind(self, tls: bool) -> bool {
         self.bases[usize::from(tls)] != 0
     }
 
-    /// Returns the port of the core that owns `slot`, if there is one of this kind.
+    /// Returns the TLS or plaintext port of the core that owns `slot`, if it has one.
     pub fn port_of(self, slot: Slot, tls: bool) -> Option<u16> {
         let core = (slot.index() / STRIPE_WITH_PORTS).checked_rem(self.cores.into())?;
         self.bases[usize::from(tls)].checked_add(core as u16).filter(|_| self.has_kind(tls))
     }
 
-    /// Returns the last slot up to which all from `slot` on have its port.
+    /// Returns the last slot of the contiguous range that has the same port as `slot`.
     pub fn end_of_stripe(self, slot: Slot, tls: bool) -> usize {
         let stripe = if self.cores > 1 && self.port_of(slot, tls).is_some() { STRIPE_WITH_PORTS } else { SLOTS };
         (slot.index() + 1).next_multiple_of(stripe) - 1
@@ -53,22 +52,23 @@ pub struct OwnerMap {
 }
 
 impl OwnerMap {
-    /// The map of a node with `cores` data cores, which have ports of their own or not.
+    /// Creates the map for `cores` data cores. `core_ports` is whether each core has its own port.
     pub fn new(cores: usize, core_ports: bool) -> OwnerMap {
         let mut map = OwnerMap::dealt(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE });
         // With a multiple of four cores, the owner depends directly on two bits of the CRC that are correlated for numbered
-        // hash tags: some cores would get 45% more than their share. Other nodes compute the owners of core ports.
+        // hash tags: some cores would get 45% more than their share. With per-core ports the map cannot be shuffled, because
+        // other nodes compute it too.
         if !core_ports && cores.is_multiple_of(4) {
             for (group, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(4 * STRIPE)) {
                 let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-                // The same for every core count, so that doubling it moves only half of the slots.
+                // The rotation is independent of the core count, so that doubling the count moves only half of the slots.
                 owners.rotate_left(((mix(mix(group)) >> 32) as usize & 2) * STRIPE);
             }
         }
         map
     }
 
-    /// All slots in as many ranges of nearly the same size as there are cores.
+    /// Creates a map with one contiguous range per core, all of nearly equal size.
     pub fn even(cores: usize) -> OwnerMap {
         OwnerMap::dealt(cores, SLOTS.div_ceil(cores))
     }
@@ -84,12 +84,12 @@ impl OwnerMap {
         CoreId(self.owners[slot.index()])
     }
 
-    /// The owner of each slot, in their order.
+    /// Iterates over the owners of all slots, in slot order.
     pub fn all(&self) -> impl Iterator<Item = CoreId> {
         self.owners.iter().map(|owner| CoreId(*owner))
     }
 
-    /// The owners of some slots, ascending.
+    /// Returns the distinct owners of `slots`, in ascending order.
     pub fn of_all(&self, slots: &[Slot]) -> Vec<CoreId> {
         let mut cores: Vec<CoreId> = slots.iter().map(|slot| self.of(*slot)).collect();
         cores.sort_unstable();
@@ -102,7 +102,7 @@ impl OwnerMap {
         (0..self.cores as u8).map(CoreId)
     }
 
-    /// Returns how many cores are to have slots and new clients: the first ones.
+    /// Returns the number of active cores. These have the lowest IDs, and are assigned slots and new clients.
     pub fn active(&self) -> usize {
         self.active
     }
@@ -112,12 +112,12 @@ impl OwnerMap {
         (self.cores, self.active) = (cores, active.min(cores));
     }
 
-    /// Gives a slot to a core. Clones stay as they are.
+    /// Assigns a slot to a core. Existing clones are unaffected.
     pub fn give(&mut self, slot: Slot, core: CoreId) {
         Arc::make_mut(&mut self.owners)[slot.index()] = core.0;
     }
 
-    /// Returns the first slot behind this one that has another owner, or the number of slots.
+    /// Returns the next slot that has a different owner, or 16384 if there is none.
     pub fn end_of_run(&self, slot: Slot) -> usize {
         slot.index() + self.owners[slot.index()..].iter().take_while(|owner| **owner == self.of(slot).0).count()
     }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn every_core_has_its_share_of_whatever_the_node_serves() {
+    fn node_ranges_spread_evenly_over_cores() {
         let clusters = [(1, STRIPE), (3, STRIPE), (3, STRIPE_WITH_PORTS), (100, STRIPE)];
         for (nodes, stripe) in clusters {
             for cores in 1..=8 {

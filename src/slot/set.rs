@@ -4,7 +4,7 @@ use crate::base::limits::SLOTS;
 use crate::slot::Slot;
 use std::fmt;
 
-/// Slots, each a bit.
+/// A set of slots, stored as a bitmap.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SlotSet {
     bits: Box<[u64; SLOTS / 64]>,
@@ -17,7 +17,7 @@ impl Default for SlotSet {
 }
 
 impl SlotSet {
-    /// Returns whether `slot` is in it.
+    /// Returns whether the set contains `slot`.
     #[inline]
     pub fn has(&self, slot: Slot) -> bool {
         self.bits[slot.index() / 64] >> (slot.index() % 64) & 1 != 0
@@ -30,29 +30,29 @@ impl SlotSet {
         is_new
     }
 
-    /// Takes a slot out. Returns whether it was there.
+    /// Removes a slot. Returns whether it was present.
     pub fn remove(&mut self, slot: Slot) -> bool {
         let was_there = self.has(slot);
         self.bits[slot.index() / 64] &= !(1 << (slot.index() % 64));
         was_there
     }
 
-    /// Returns how many slots there are.
+    /// Returns the number of slots in the set.
     pub fn len(&self) -> usize {
         self.bits.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Returns whether there are none.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.bits.iter().all(|word| *word == 0)
     }
 
-    /// Returns whether a slot is in both.
+    /// Returns whether the two sets intersect.
     pub fn overlaps(&self, other: &SlotSet) -> bool {
         self.bits.iter().zip(other.bits.iter()).any(|(one, other)| one & other != 0)
     }
 
-    /// The slots in order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
         let words = self.bits.iter().enumerate().filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word)| {
@@ -61,7 +61,7 @@ impl SlotSet {
         })
     }
 
-    /// The first and the last slot of each range.
+    /// Returns the first and last slot of each contiguous range.
     pub fn ranges(&self) -> Vec<(Slot, Slot)> {
         let mut ranges: Vec<(Slot, Slot)> = Vec::new();
         for slot in self.iter() {
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_make_a_range() {
+    fn adjacent_slots_form_a_range() {
         let set: SlotSet = [3, 1, 2, 63, 64, 16383].into_iter().filter_map(Slot::new).collect();
         assert_eq!((set.to_string().as_str(), set.len()), ("1-3 63-64 16383-16383", 6));
         let other: SlotSet = Slot::new(64).into_iter().collect();
