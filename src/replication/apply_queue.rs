@@ -1,4 +1,4 @@
-//! The frames of a stream that wait to be applied, and their routing.
+//! Queues the frames of a replication stream until they are routed and applied.
 //!
 //! ```text
 //! reader thread: frames -> queue on the bus core -> any data core: route -> queue: windows in order -> the owners: apply
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Frames that are routed ahead of the one being applied.
+/// The maximum number of frames that are routed in advance.
 const LOOKAHEAD: usize = 16;
 
 type Windows = VecDeque<Window>;
@@ -22,13 +22,13 @@ type Windows = VecDeque<Window>;
 /// How a reader thread prepares frames.
 #[derive(Clone, Debug)]
 pub struct Framing {
-    /// Routes the small ones.
+    /// The router for small frames.
     pub router: Arc<Router>,
     /// The pause between reads of a fast stream ([`pacing`](super::pacing)).
     pub read_delay: Duration,
 }
 
-/// The routing of one frame, for a data core.
+/// A task that routes one frame on a data core.
 #[derive(Debug)]
 pub struct RouteTask {
     frame: Arc<Frame>,
@@ -38,7 +38,7 @@ pub struct RouteTask {
 }
 
 impl RouteTask {
-    /// Routes the frame, and leaves the result for its queue.
+    /// Routes the frame and stores the result for the queue.
     pub fn run(self) {
         let windows = self.router.route(&self.frame, self.start);
         *lock(&self.result) = Some(windows);
@@ -50,10 +50,10 @@ enum Routing {
     Done(Windows),
 }
 
-/// A frame on its way to the data cores.
+/// A frame waiting to be dispatched to the data cores.
 pub struct QueuedFrame {
     frame: Arc<Frame>,
-    /// The end of the windows that have left.
+    /// The end of the last dispatched window.
     start: Cursor,
     routing: Option<(Arc<Router>, Routing)>,
 }
@@ -99,7 +99,7 @@ impl ApplyQueue {
         self.bytes
     }
 
-    /// Returns whether everything has left.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
@@ -114,10 +114,10 @@ impl ApplyQueue {
         })
     }
 
-    /// Returns the next window, if `router` has routed it and it `may_run`.
+    /// Removes and returns the next window, if `router` has routed it and `may_run` accepts it.
     ///
     /// # Errors
-    /// What comes next is not a command.
+    /// The next bytes of the stream are not a valid command.
     pub fn pop_if(
         &mut self,
         router: &Arc<Router>,

@@ -8,12 +8,12 @@
 //! All threads share it under one mutex, so its methods do no I/O and share payloads instead of copying them. They leave the rest as
 //! [`Work`], which [`cores::commit`](crate::cores::commit) does after unlocking.
 //!
-//! A *position* is a number of batches, in the order of their submission. A position is *sequenced* once its commands have offsets,
-//! and *committed* once the AOF and the sockets of all replicas that keep up have taken them.
+//! A *position* counts batches in submission order. A position is *sequenced* once its commands have offsets, and *committed*
+//! once they are written to the AOF and to the sockets of all non-lagging replicas.
 //!
 //! Invariants:
-//! - A batch is submitted after its causes, because a core submits before it publishes messages or replies.
-//! - Nothing gets an offset beyond a snapshot's cut until the bus core has handled that.
+//! - A batch is submitted after those it depends on, because a core submits before it publishes messages or replies.
+//! - No offset is assigned beyond a snapshot's cut (its point in time) until the bus core has handled the cut.
 
 mod acks;
 pub mod disk;
@@ -56,7 +56,7 @@ pub enum Effort {
 
 /// A destination of the log, with its own thread.
 pub trait Sink: Send + Sync {
-    /// Makes sure that what is pending gets written. The log must not be locked.
+    /// Writes the pending data, or wakes the sink's thread to write it. The log must not be locked.
     fn drive(&self, effort: Effort);
 }
 
@@ -67,7 +67,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// Returns the result for [`CommitLog::finish`].
+    /// Interleaves the commands. Pass the result to [`CommitLog::finish`].
     pub fn run(&self) -> VecDeque<Piece> {
         self.assembly.run(self.filter.as_ref())
     }
@@ -78,7 +78,7 @@ impl Job {
 pub struct Work {
     /// Jobs to run.
     pub jobs: SmallVec<[Arc<Job>; 1]>,
-    /// Sinks to drive, with the bytes that wait for each.
+    /// Sinks to drive, each with its number of pending bytes.
     pub sinks: SmallVec<[(Arc<dyn Sink>, usize); 3]>,
 }
 
@@ -103,11 +103,11 @@ pub struct CommitLog {
     /// The number of each core's last batch.
     received: Vec<u64>,
     sequencer: Sequencer,
-    /// The jobs in their order, with the results that have not got offsets yet.
+    /// The jobs in log order, each with the part of its result that has no offsets yet.
     jobs: VecDeque<(Arc<Job>, Option<VecDeque<Piece>>)>,
     unclaimed: SmallVec<[Arc<Job>; 1]>,
     sequenced: u64,
-    /// The snapshot at whose cut the log has stopped, and whether the bus core knows.
+    /// The snapshot at whose cut the log has stopped, and whether that was reported to the bus core.
     cut: Option<(u64, bool)>,
     stream: Stream,
     /// The database that is selected at the end of the stream.
@@ -135,7 +135,7 @@ pub struct CommitLog {
 
 /// Ordering.
 impl CommitLog {
-    /// Takes a data core's batch.
+    /// Adds a data core's batch to the log.
     pub fn submit(&mut self, batch: Prepared) {
         let core = batch.core().index();
         self.received.resize(self.received.len().max(core + 1), 0);
@@ -163,18 +163,19 @@ impl CommitLog {
         self.sequenced
     }
 
-    /// Makes the log wait for a round that the bus core sends now, when the mesh's clock shows `stamp`.
+    /// Makes the log wait for a round that the bus core is sending. `stamp` is the current value of the mesh's clock.
     pub fn expect(&mut self, share: Share, stamp: u64) {
         self.sequencer.expect(share, stamp);
     }
 
-    /// Gives up on rounds that take too long. The time is in milliseconds.
+    /// Stops waiting for rounds that have timed out. `now` is in milliseconds.
     pub fn tick(&mut self, now: u64) {
         self.sequencer.tick(now);
         self.queue_job();
     }
 
-    /// Sequences every batch up to the next cut, whatever is missing. It repeats jobs instead of waiting for the cores that have them.
+    /// Sequences every batch up to the next cut, even if rounds are incomplete. Reruns jobs that other cores have claimed instead
+    /// of waiting for them.
     pub fn drain(&mut self) {
         self.sequencer.give_up();
         self.queue_job();
@@ -183,7 +184,7 @@ impl CommitLog {
         self.advance();
     }
 
-    /// Takes the result of a job.
+    /// Records the result of a job.
     pub fn finish(&mut self, job: &Arc<Job>, pieces: VecDeque<Piece>) {
         if let Some(index) = self.jobs.iter().position(|(queued, _)| Arc::ptr_eq(queued, job)) {
             RarePath::CommitOutOfOrder.reached_if(index > 0);
@@ -212,7 +213,7 @@ impl CommitLog {
         }
     }
 
-    /// Gives offsets to the results of the first jobs.
+    /// Assigns offsets to the results of the finished jobs at the front of the queue.
     fn advance(&mut self) {
         while self.cut.is_none()
             && let Some((job, Some(pieces))) = self.jobs.front_mut()
@@ -250,7 +251,7 @@ impl CommitLog {
         }
     }
 
-    /// Queues the AOF's append, and records what commits the sequenced position.
+    /// Queues an AOF append, and records the offset and append number at which the sequenced position is committed.
     fn end_step(&mut self) {
         let (position, offset) = (self.sequenced, self.stream.end());
         let append = self.disk.flush((!self.is_copy).then_some(offset));
@@ -313,14 +314,14 @@ impl CommitLog {
         self.stream.activate();
     }
 
-    /// Frees the backlog, and forgets the replicas.
+    /// Frees the backlog and unregisters the replicas.
     pub fn deactivate(&mut self) {
         self.restart(self.stream.end());
         self.stream.deactivate();
         self.selected = None;
     }
 
-    /// Continues at `offset` with an empty backlog, and forgets the replicas.
+    /// Restarts the stream at `offset` with an empty backlog, and unregisters the replicas.
     pub fn restart(&mut self, offset: u64) {
         self.stream.restart(offset);
         self.followers.clear();
@@ -363,13 +364,13 @@ impl CommitLog {
         self.stream.trim(self.backlog_size, self.followers.needed().min(self.reserved.unwrap_or(u64::MAX)));
     }
 
-    /// Returns the offset after all batches that were made by `time_ns`.
+    /// Returns the end offset of the batches created up to `time_ns`.
     pub fn offset_at(&self, time_ns: u64) -> u64 {
         self.timeline.offset_at(time_ns)
     }
 
-    /// Returns a monotonic offset for other nodes. Unless it `is_exact`, it counts only what is in the sockets of the replicas that
-    /// keep up, so that they reach it even if this process dies now.
+    /// Returns a monotonic offset to announce to other nodes. Unless `is_exact` is set, it covers only data written to the
+    /// sockets of all non-lagging replicas, so they reach it even if this process crashes now.
     pub fn announced_offset(&mut self, is_exact: bool) -> u64 {
         let limit = if is_exact || self.is_copy { u64::MAX } else { self.followers.sent() };
         self.announced = self.announced.max(self.stream.end().min(limit));
@@ -391,7 +392,7 @@ impl CommitLog {
 
 /// Replicas.
 impl CommitLog {
-    /// Keeps the stream from `offset` on for a replica. Returns false if the backlog lacks that.
+    /// Registers a replica and retains the stream from `offset` for it. Returns false if `offset` is not in the backlog.
     pub fn add_replica(&mut self, link: LinkId, offset: u64) -> bool {
         self.stream.has(offset).then(|| self.followers.add(link, offset)).is_some()
     }
@@ -402,22 +403,22 @@ impl CommitLog {
         self.followers.get_mut(link).into_iter().for_each(|follower| follower.attach(sink.clone(), end));
     }
 
-    /// Forgets a replica.
+    /// Unregisters a replica.
     pub fn remove_replica(&mut self, link: LinkId, was_online: bool) {
         self.followers.remove(link, was_online, self.stream.end());
     }
 
-    /// Returns the bytes of the stream that a replica's socket has not accepted, if the stream is kept for it.
+    /// Returns the number of stream bytes not yet written to a replica's socket, or `None` if it is not registered.
     pub fn unsent(&self, link: LinkId) -> Option<u64> {
         self.followers.get(link).map(|follower| follower.unsent(self.stream.end()))
     }
 
-    /// Returns the offset up to which a replica's writer has taken the stream, if that is kept for it.
+    /// Returns the offset up to which a replica's writer has read the stream, or `None` if it is not registered.
     pub fn taken(&self, link: LinkId) -> Option<u64> {
         self.followers.get(link).map(|follower| follower.taken)
     }
 
-    /// Adds up to `most` more bytes for a replica to `out`. If there are none, its sink is driven again when there are.
+    /// Appends up to `most` pending bytes for a replica to `out`. If there are none, its sink idles until new data arrives.
     pub fn pull(&mut self, link: LinkId, most: usize, out: &mut VecDeque<Bytes>) {
         let Some(follower) = self.followers.get_mut(link).filter(|follower| follower.has_sink()) else { return };
         if self.acks.is_due() && self.cut.is_none() {
@@ -428,7 +429,7 @@ impl CommitLog {
         follower.is_idle = count == 0;
     }
 
-    /// Records that a replica's socket has accepted all that was pulled. Returns whether there is more.
+    /// Records that all pulled data was written to a replica's socket. Returns whether more is pending.
     pub fn mark_sent(&mut self, link: LinkId) -> bool {
         let Some(follower) = self.followers.get_mut(link) else { return false };
         follower.caught_up(self.stream.end());
@@ -446,7 +447,7 @@ impl CommitLog {
         }
     }
 
-    /// Returns the highest offset at which a full or closed socket has cut an online replica's stream short.
+    /// Returns the highest offset at which a full or closed socket has interrupted an online replica's stream.
     pub fn interrupted_at(&self, is_online: impl Fn(LinkId) -> bool) -> Option<u64> {
         self.followers.interrupted_at(self.stream.end(), is_online)
     }
@@ -456,7 +457,7 @@ impl CommitLog {
         self.followers.has_unreported_miss(self.stream.end())
     }
 
-    /// Releases those replies.
+    /// Records that the missed writes were reported, which releases the waiting replies.
     pub fn mark_reported(&mut self) {
         self.followers.mark_reported();
     }
@@ -467,7 +468,7 @@ impl CommitLog {
         self.acks.ask(&mut self.stream);
     }
 
-    /// Takes a request that covers all batches so far. The replicas are asked if its policy needs them.
+    /// Queues a confirmation request for all batches so far. Schedules a GETACK if its policy needs replicas.
     pub fn confirm(&mut self, request: ConfirmRequest) {
         self.acks.push(self.position(), request);
         self.sequence_requests();
@@ -478,7 +479,7 @@ impl CommitLog {
         self.wakes_bus |= self.acks.advance(self.sequenced, self.stream.end(), is_asked);
     }
 
-    /// Returns the requests whose batches are sequenced, with the offset by which a replica has those.
+    /// Takes the requests whose batches are sequenced, each with the offset that a replica must acknowledge.
     pub fn take_requests(&mut self) -> Vec<(ConfirmRequest, u64)> {
         self.acks.take_sequenced()
     }
@@ -486,8 +487,8 @@ impl CommitLog {
 
 /// The spools of replicas in a full sync.
 impl CommitLog {
-    /// If over `memory` bytes wait in memory for a replica, adds up to `most` of them to `out`. Returns the unsent offsets that
-    /// precede them, or `None` if the replica has caught up or is gone.
+    /// If more than `memory` bytes are buffered in memory for a replica, appends up to `most` of them to `out`. Returns the range
+    /// of unsent offsets before them, or `None` if the replica has caught up or disconnected.
     pub fn read_for_spool(
         &self,
         link: LinkId,
@@ -502,7 +503,7 @@ impl CommitLog {
         Some(unsent)
     }
 
-    /// Records that a replica has acknowledged something, so its spool may end once it has caught up.
+    /// Records that a replica has loaded its snapshot and sent an ACK, so spooling can stop once it catches up.
     pub fn mark_loaded(&mut self, link: LinkId) {
         self.followers.get_mut(link).into_iter().for_each(|follower| follower.mark_loaded());
     }
@@ -513,12 +514,12 @@ impl CommitLog {
         self.trim();
     }
 
-    /// Returns the bytes that wait in a replica's spool.
+    /// Returns the number of pending bytes in a replica's spool.
     pub fn spooled(&self, link: LinkId) -> u64 {
         self.followers.get(link).map_or(0, |follower| follower.spooled.saturating_sub(follower.taken))
     }
 
-    /// Takes up to `most` offsets that the writer must read from the spool. If there are none, it must [`pull`](Self::pull).
+    /// Claims a range of up to `most` bytes for the writer to read from the spool. On `None`, it must [`pull`](Self::pull).
     pub fn pull_spooled(&mut self, link: LinkId, most: usize) -> Option<Range<u64>> {
         let follower = self.followers.get_mut(link).filter(|it| it.has_sink() && it.taken < it.spooled)?;
         let end = follower.spooled.min(follower.taken + most as u64);

@@ -9,7 +9,7 @@ use super::{LinkId, Replication};
 /// The delay before each automatic resynchronization, in ms. After the last one the replica stays diverged.
 const RESYNC_DELAYS: [u64; 3] = [0, 60_000, 600_000];
 
-/// A replica that stays complete for this many ms gets all its attempts back.
+/// The attempt counter is reset after this many ms without divergence.
 const STABLE_AFTER: u64 = 3_600_000;
 
 /// Why a replica diverged. If there are several causes, the greatest one determines the recovery.
@@ -72,7 +72,7 @@ impl Divergence {
         );
     }
 
-    /// The data was replaced, or this node became a primary.
+    /// Clears the divergence after the data was replaced or this node became a primary.
     pub(super) fn clear(&mut self, now: u64) {
         (self.gap, self.cleared_at) = (None, now);
     }

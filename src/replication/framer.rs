@@ -1,4 +1,4 @@
-//! Cuts a stream of commands into *frames*: runs of whole commands and transactions.
+//! Splits a command stream into *frames*: sequences of complete commands and transactions.
 //!
 //! This is the only step of applying a stream that must see its commands in order, so it records nothing per command. It runs on the
 //! thread that reads the stream.
@@ -17,15 +17,15 @@ pub struct Frame {
     pub bytes: Bytes,
     /// The database that is selected at its start.
     pub db: Db,
-    /// About how many commands and arguments it has.
+    /// The approximate numbers of commands and arguments.
     pub size: (usize, usize),
     /// Whether the primary has asked for an acknowledgement.
     pub wants_ack: bool,
-    /// Why the stream cannot be read beyond it.
+    /// The protocol error that follows this frame, if any.
     pub error: Option<String>,
 }
 
-/// What the commands so far mean for the next one.
+/// The stream state that carries over from one command to the next.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Context {
     pub db: Db,
@@ -38,7 +38,7 @@ impl Context {
         Context { db, ..Context::default() }
     }
 
-    /// Takes the next command. Returns whether data cores execute it, as they do all but SELECT, MULTI, EXEC, PING and REPLCONF.
+    /// Updates the state for a command. Returns false for SELECT, MULTI, EXEC, PING and REPLCONF, which no data core executes.
     #[inline(always)]
     pub fn take(&mut self, input: &[u8], args: &[Span]) -> bool {
         let is = |index: usize, name: &[u8]| args[index].of(input).eq_ignore_ascii_case(name);
@@ -57,7 +57,7 @@ impl Context {
     }
 }
 
-/// The input that is not in a frame yet.
+/// Buffers input until it forms a frame.
 #[derive(Default)]
 pub struct Framer {
     bytes: Vec<u8>,
@@ -65,9 +65,9 @@ pub struct Framer {
     context: Context,
     /// The database that is selected at the start of the input.
     db: Db,
-    /// The end of the last whole command.
+    /// The end of the last complete command.
     parsed: usize,
-    /// The end of the last whole command or transaction, and the database that is selected there.
+    /// The end of the last complete command or transaction, and the database that is selected there.
     whole: (usize, Db),
     size: (usize, usize),
     has_failed: bool,
@@ -84,7 +84,7 @@ impl Framer {
         &mut self.bytes
     }
 
-    /// Returns all whole commands of the input. After an error, input is discarded.
+    /// Returns a frame with all complete commands and transactions. After an error, input is discarded.
     pub fn next_frame(&mut self) -> Option<Frame> {
         if self.has_failed {
             self.bytes.clear();
@@ -127,7 +127,7 @@ impl Framer {
         }
     }
 
-    /// Removes the first `count` bytes. It copies them if they are few, and otherwise gives away their buffer.
+    /// Removes and returns the first `count` bytes. A small prefix is copied; a large one takes over the buffer.
     fn take_front(&mut self, count: usize) -> Vec<u8> {
         if count <= KEPT / 2 && self.bytes.capacity() <= KEPT {
             return self.bytes.drain(..count).collect();

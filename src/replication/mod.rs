@@ -8,7 +8,8 @@
 //! (INFO, ROLE).
 //!
 //! ```text
-//! primary:  cores' batches -> commit log -> writers -> replicas//! replica:  primary -> framer -> router -> apply queue -> cores -> done -> stream -> its own replicas
+//! primary:  cores' batches -> commit log -> writers -> replicas
+//! replica:  primary -> framer -> router -> apply queue -> cores -> done -> stream -> its own replicas
 //! ```
 //!
 //! Invariants:
@@ -90,13 +91,13 @@ pub enum Action {
     HearOut(LinkId),
     /// Pause or resume reading from the link.
     Pause(LinkId, bool),
-    /// Pass its input to [`Replication::frame_received`] from now on, starting on this database with these bytes.
+    /// Pass the link's input to [`Replication::frame_received`] from now on, starting on this database with these bytes.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
     /// Change the link's framing.
     Reframe(LinkId, Framing),
     /// Run this on any data core, then call [`Replication::routed`].
     Route(RouteTask),
-    /// Apply [`Options::stall_timeout`] to it.
+    /// Apply [`Options::stall_timeout`] to the link.
     SetStallTimeout(LinkId, Option<u64>),
     /// Delete all keys, then load the spooled snapshot if there is one.
     Empty,
@@ -352,7 +353,7 @@ impl Replication {
         self.poll_log();
     }
 
-    /// Handles the cut at which the commit log has stopped, if it has.
+    /// Handles the snapshot cut at which the commit log has stopped, if any.
     pub fn poll_log(&mut self) {
         let Some(number) = self.log().take_cut() else { return };
         self.cut_reached(number);

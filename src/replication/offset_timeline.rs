@@ -1,33 +1,33 @@
-//! Which offset the stream had when: so that WAIT waits for what its client has written, not for what others write.
+//! Maps times to replication offsets, so that WAIT does not wait for later writes by other clients.
 //!
-//! A data core stamps its batches with the time. What a client was answered up to some time is in the stream up to the
-//! end of the last batch made by then. Batches that came a long time ago count as made before any time that is asked for,
-//! which may only make a client wait for more.
+//! Each data core timestamps its batches. Every write that was replied to by a given time is in a batch created by that time.
+//! Batches too old to be tracked count as earlier than any queried time, which can only make a client wait longer.
 
 use crate::base::limits;
 use std::collections::VecDeque;
 
-/// Nanoseconds within which batches count as made at once: when the first of them was.
+/// Batches created within this many nanoseconds share one entry, with the earliest timestamp.
 const RESOLUTION: u64 = 1_000_000;
 
-/// See the module's header.
+/// A bounded history of batch creation times and stream offsets.
 #[derive(Debug, Default)]
 pub struct OffsetTimeline {
-    /// When batches were made, and the offset behind them; both rise.
+    /// The creation times and end offsets of recent batches, both ascending.
     known: VecDeque<(u64, u64)>,
-    /// The offset behind all that came before those.
+    /// The end offset of all batches older than those in `known`.
     before: u64,
 }
 
 impl OffsetTimeline {
-    /// Nothing is known of a stream that has come to `offset`.
+    /// Creates an empty timeline for a stream that is at `offset`.
     pub fn from(offset: u64) -> OffsetTimeline {
         OffsetTimeline { known: VecDeque::new(), before: offset }
     }
 
-    /// A batch was made at `made`, and `end` is the offset behind it.
+    /// Records a batch that was created at `made` and ends at offset `end`.
     pub fn record(&mut self, made: u64, end: u64) {
-        // The clocks of cores that wait for each other's batches are no reason to forget what is behind this one.
+        // Batches of different cores can arrive out of time order. Merge entries with later times into this one, which covers
+        // their offsets.
         let mut made = made;
         while let Some((last, _)) = self.known.back()
             && made < last + RESOLUTION
@@ -41,7 +41,7 @@ impl OffsetTimeline {
         }
     }
 
-    /// The offset behind all that was made up to `time`.
+    /// Returns the end offset of the batches created up to `time`.
     pub fn offset_at(&self, time: u64) -> u64 {
         let made = self.known.partition_point(|(made, _)| *made <= time);
         made.checked_sub(1).map_or(self.before, |last| self.known[last].1)
@@ -55,7 +55,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn what_was_made_by_then_counts_and_what_was_made_later_does_not() {
+    fn offset_excludes_later_batches() {
         let mut moments = OffsetTimeline::from(5);
         moments.record(10 * MS, 100);
         moments.record(20 * MS, 200);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_waited_for_those_of_other_cores_counts_from_when_it_was_made() {
+    fn delayed_batch_uses_creation_time() {
         let mut moments = OffsetTimeline::default();
         moments.record(10 * MS, 100);
         moments.record(30 * MS, 200);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_ago_may_count_for_too_much_but_never_for_too_little() {
+    fn evicted_entries_overestimate_offset() {
         let mut moments = OffsetTimeline::default();
         (1..=2 * limits::TIMELINE as u64).for_each(|number| moments.record(number * 2 * MS, number));
         assert_eq!(moments.known.len(), limits::TIMELINE);

@@ -57,11 +57,11 @@ pub struct Options {
     pub max_lag: u64,
     /// `client-output-buffer-limit replica`.
     pub output_limit: OutputLimit,
-    /// Set if `ack-policy` waits for replicas: a replica replaces a stalled connection after so many milliseconds, instead of
-    /// waiting out TCP's backoff, and a primary keeps what it needs to continue.
+    /// Set if `ack-policy` waits for replicas. A replica replaces a stalled connection after this many milliseconds instead of
+    /// waiting for TCP's backoff, and a primary retains the stream for its partial resynchronization.
     pub stall_timeout: Option<u64>,
     /// The pause between reads of a fast stream: twice `batch-wait-us`.
     pub read_delay: std::time::Duration,
-    /// The same for a [standby](super::pacing).
+    /// The read delay of a [standby](super::pacing).
     pub standby_delay: std::time::Duration,
 }

@@ -16,7 +16,7 @@ const STANDBY_AFTER_MS: u64 = 3_600_000;
 
 const PERIOD_MS: u64 = 100;
 
-/// Commands per period from which a stream is fast.
+/// The number of commands per period at which a stream counts as fast.
 const FAST: usize = 100;
 
 /// How long a request for an acknowledgement (WAIT, WAITAOF, `ack-policy`) disables batching.
@@ -52,7 +52,7 @@ pub struct Pacing {
 }
 
 impl Pacing {
-    /// Records a frame with so many `commands`. Returns whether the next read should wait.
+    /// Records a frame's command count. Returns whether to delay the next read.
     pub fn record(&mut self, commands: usize, wants_ack: bool, now: u64) -> bool {
         if now >= self.period_end {
             (self.period_end, self.commands) = (now + PERIOD_MS, 0);

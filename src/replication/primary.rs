@@ -320,7 +320,7 @@ impl Replication {
         self.feed_replicas();
     }
 
-    /// Returns the bytes of a snapshot that wait for the slowest replica.
+    /// Returns the number of snapshot bytes queued for the slowest replica.
     pub fn unsent_snapshot_bytes(&self) -> usize {
         self.replicas.iter().map(Replica::in_flight).max().unwrap_or(0)
     }

@@ -1,8 +1,9 @@
-//! Parses a [frame](super::framer), and routes its commands to the data cores in *windows*. Any thread can do that in parallel.
+//! Parses a [frame](super::framer) and routes its commands to the data cores in *windows*. Frames can be routed in
+//! parallel, on any thread.
 //!
-//! A window's commands for one core run in their order, and those for different cores at the same time. A window with a command or
-//! transaction that needs several cores runs [together](Window::together): alone, on one core that has locked all shards.
-//! Locking costs as much as hundreds of commands, so such commands share a window with each other and with short runs between them.
+//! Within a window, each core runs its commands in order, concurrently with the other cores. A window with a cross-core command
+//! or transaction is marked [together](Window::together): it runs exclusively, on one core that has locked all shards. Locking
+//! costs as much as hundreds of commands, so nearby cross-core commands share a window, along with the commands between them.
 
 use super::framer::{Context, Frame};
 use crate::base::ids::{CoreId, Db};
@@ -13,26 +14,26 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// The least that an argument counts toward a window's size. Short arguments take longer than their size suggests.
+/// The minimum cost of an argument toward a window's size. Short arguments take longer than their size suggests.
 const ARGUMENT_BYTES: usize = limits::APPLY_WINDOW / 512;
 
-/// How many times larger than one core's part a window that locks all shards may be.
+/// The size limit of a window that locks all shards, as a multiple of the per-core limit.
 const LOCKED_FACTOR: usize = 4;
 
-/// Who executes a command.
+/// The cores that execute a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// One core.
     Core(CoreId),
-    /// Each core, for itself.
+    /// Every core, independently.
     All,
-    /// One core with all shards.
+    /// One core that has locked all shards.
     Several,
-    /// Likewise, in a window of its own.
+    /// Like `Several`, but in a separate window.
     Alone,
 }
 
-/// Returns who executes a command.
+/// Maps a command's arguments to its target.
 pub type TargetOf = Box<dyn Fn(&[&[u8]]) -> Target + Send + Sync>;
 
 /// A position in a frame, between two commands or transactions.
@@ -53,9 +54,9 @@ impl Cursor {
 /// The commands of a window for one core.
 #[derive(Debug, Default)]
 pub struct Part {
-    /// Their arguments, in the frame.
+    /// The positions of their arguments in the frame.
     pub spans: Vec<Span>,
-    /// Each one's database, argument count, and whether it continues the previous one's transaction.
+    /// For each command: its database, its argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
 }
 
@@ -64,15 +65,15 @@ pub struct Part {
 pub struct Window {
     /// The bytes of its frame.
     pub frame: Bytes,
-    /// Its own bytes.
+    /// The part of the frame that this window covers.
     pub stream: Bytes,
-    /// The cores that have commands. A window that runs together has one part.
+    /// The commands for each core that has any. There is a single part if `together` is set.
     pub parts: Vec<(CoreId, Part)>,
     /// Whether it needs all shards.
     pub together: bool,
     /// Whether the primary wants an acknowledgement after it.
     pub wants_ack: bool,
-    /// Where it ends.
+    /// Its end position in the frame.
     pub end: Cursor,
 }
 
@@ -81,13 +82,13 @@ struct Unit {
     target: Target,
     /// An estimate of its work, in bytes.
     cost: usize,
-    /// Where it ends in the frame, and among the frame's commands and their arguments.
+    /// Its end position in the frame, followed by its end indexes in the frame's command and argument lists.
     end: Cursor,
     commands: usize,
     spans: usize,
 }
 
-/// Knows which core owns which slot, at one time.
+/// Routes commands according to a snapshot of slot ownership.
 pub struct Router {
     cores: usize,
     target: TargetOf,
@@ -100,7 +101,7 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// Creates a router for so many data `cores`.
+    /// Creates a router for `cores` data cores.
     pub fn new(cores: usize, target: TargetOf) -> Router {
         Router { cores, target }
     }
@@ -187,7 +188,7 @@ impl Router {
     }
 }
 
-/// Distributes `units` to so many `cores`. `first` is where they start among the commands and arguments of `all`, and moves on.
+/// Splits `units` into per-core parts. `first` holds their first command and argument indexes in `all`, and is advanced.
 fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -> Vec<(CoreId, Part)> {
     let Some(last) = units.last() else { return Vec::new() };
     // Slightly more than an even share, so that most parts never grow.
@@ -208,7 +209,7 @@ fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -
     parts.into_iter().enumerate().filter_map(|(core, part)| Some((CoreId(core as u8), part?))).collect()
 }
 
-/// Returns the target of a transaction with these two.
+/// Combines the targets of two commands in one transaction.
 fn joint_target(one: Target, other: Target) -> Target {
     match (one, other) {
         (Target::Core(_), Target::Core(_)) if one == other => one,
@@ -217,9 +218,9 @@ fn joint_target(one: Target, other: Target) -> Target {
     }
 }
 
-/// Makes short runs between two units that need all shards run with them.
+/// Retargets short runs between two cross-core units, so that they can share a window with those units.
 fn join_short_runs(units: &mut [Unit]) {
-    // The start and the cost of the run since the last such unit.
+    // The start and the cost of the run since the last cross-core unit.
     let mut run: Option<(usize, usize)> = None;
     for index in 0..units.len() {
         match units[index].target {

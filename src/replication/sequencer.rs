@@ -1,23 +1,24 @@
-//! Puts what several cores have logged into the order in which clients have sent it: wherever a crash or a failover cuts the
-//! log, it has no command of a client without those before it.
+//! Merges the logs of several cores into the order in which clients sent the commands. Wherever a crash or a failover truncates
+//! the log, it contains a prefix of each client's commands.
 //!
 //! ```text
 //! pipeline:  SET a  SET b  SET c       core 0 logs: a (7, 1)  c (7, 3)  x (8)       out: a b c x
 //!            one round, with stamp 7   core 1 logs: b (7, 2)
 //! ```
 //!
-//! **The rule.** Commands leave by their [`Place`]s, equal ones as they came. Nothing leaves from the stamp of a round on while a
-//! [`Share`] of that round is missing.
+//! **The rule.** Commands are released in [`Place`] order, with ties in arrival order. A *round* is a sequence of commands sent
+//! to several cores at once. While any [`Share`] of a round is missing, nothing at or after the round's stamp is released.
 //!
-//! **Why it holds.** Batches come with causes first, and a cause never has a later place than its effect. So sorting keeps the order
-//! of all commands on one key, and of all that a client has sent after it was answered. What a client has under way at once is on
-//! one core, or of one round, whose commands are numbered as they were read.
+//! **Why it holds.** Batches arrive in causal order, and a cause never has a later place than its effect. Sorting therefore
+//! preserves the order of commands on one key, and of commands that a client sent after receiving a reply. A client's concurrent
+//! in-flight commands are either on one core or in one round, whose commands are numbered in the order they were read.
 //!
-//! A command can be too late for its place: its store was lent meanwhile, or it is a script of many turns. It has a later place
-//! then, and its round is *tangled*: all from the round's stamp up to that place leaves as one transaction, which nothing cuts.
+//! A command can miss its place if another core had locked its shard, or if it is a script that runs for several turns. It then
+//! gets a later place, and its round is *tangled*: everything from the round's stamp to that place is released as one
+//! transaction, so truncation cannot split it.
 //!
-//! **Limits.** A round is given up, and its shares leave as they come, after [`limits::SEQUENCER_WAIT_MS`], beyond
-//! [`limits::SEQUENCER_BYTES`], and when the node changes its role or closes its log.
+//! **Limits.** The sequencer stops waiting for a round, and releases its shares as they arrive, after
+//! [`limits::SEQUENCER_WAIT_MS`], above [`limits::SEQUENCER_BYTES`], and when the node changes its role or closes its log.
 
 pub mod assembly;
 pub mod batch;
@@ -34,11 +35,11 @@ use std::sync::Arc;
 /// A part of the log in its final order.
 #[derive(Debug)]
 pub enum Piece {
-    /// Whole commands.
+    /// Complete commands.
     Commands {
         /// Their database.
         db: Db,
-        /// Who gets them.
+        /// Their destination: the AOF, replicas or both.
         to: Audience,
         /// Whether a replica logged them for its own AOF.
         of_replica: bool,
@@ -49,20 +50,20 @@ pub enum Piece {
     Exported(Db, Option<Vec<u8>>),
     /// The point in time of the snapshot with this number.
     Cut(u64),
-    /// A primary's batch, made at this monotonic time in nanoseconds, is complete.
+    /// The end of a primary's batch, with its creation time in monotonic nanoseconds.
     BatchEnd(u64),
 }
 
 /// Decides the order of runs of commands. An [`Assembly`] then sorts the commands of each stamp.
 #[derive(Default)]
 pub struct Sequencer {
-    /// Batches that have not left, in the order in which they came.
+    /// Unreleased batches, in arrival order.
     batches: VecDeque<Held>,
-    /// How many came before those.
+    /// The number of released batches.
     released: u64,
-    /// Their bytes.
+    /// The total size of `batches`.
     bytes: usize,
-    /// Their runs that have not left, by stamp.
+    /// Unreleased runs, by stamp.
     runs: BTreeMap<u64, Runs>,
     rounds: BTreeMap<Share, Round>,
     /// For each core, the shares that it has begun and not ended.
@@ -76,21 +77,21 @@ pub struct Sequencer {
 
 struct Held {
     content: Arc<Content>,
-    /// How many of its runs have not left.
+    /// The number of its unreleased runs.
     waiting: usize,
     came_at: u64,
 }
 
 type Runs = Vec<(Arc<Content>, Run)>;
 
-/// A round of which shares are missing.
+/// A round with missing shares.
 struct Round {
     missing: u32,
-    /// From which stamp on commands wait for it; none: it was given up.
+    /// Commands at or after this stamp wait for the round. `None` if the wait was abandoned.
     holds_from: Option<u64>,
-    /// Its stamp, when a share has told it.
+    /// Its stamp, once a share has reported it.
     stamp: Option<u64>,
-    /// The last stamp of commands that were too late for their places.
+    /// The highest stamp of the commands that missed their places.
     tangled_to: Option<u64>,
 }
 
@@ -99,7 +100,7 @@ impl Round {
         Round { missing: share.of, holds_from: Some(stamp), stamp: None, tangled_to: None }
     }
 
-    /// Notes the stamp of a share. Those that found a full queue have later ones than the rest.
+    /// Records the stamp of a share. A share that was delayed by a full queue has a later stamp than the others.
     fn note_stamp(&mut self, stamp: u64) {
         let known = self.stamp.unwrap_or(stamp);
         if known != stamp {
@@ -109,7 +110,7 @@ impl Round {
         self.holds_from = self.holds_from.and(self.stamp);
     }
 
-    /// Notes the place of what a core has logged while it had a share.
+    /// Records the place of commands that a core logged while its share was open.
     fn note_place(&mut self, place: Place) {
         if Some(place.stamp) != self.stamp || place == Place::behind(place.stamp) {
             self.tangled_to = self.tangled_to.max(Some(place.stamp));
@@ -118,29 +119,29 @@ impl Round {
 }
 
 impl Sequencer {
-    /// Returns how many batches it has taken.
+    /// Returns the number of batches received.
     pub fn taken(&self) -> u64 {
         self.released + self.batches.len() as u64
     }
 
-    /// Returns whether no batch waits.
+    /// Returns whether all batches have been released.
     pub fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
 
-    /// Has everything from `stamp` on wait for a round that is sent off now.
+    /// Holds back commands at or after `stamp` until the round that is being sent is complete.
     pub fn expect(&mut self, share: Share, stamp: u64) {
         self.rounds.insert(share, Round::new(share, stamp));
     }
 
-    /// Counts a batch as released if nothing has to be reordered, and returns whether so. Otherwise it must be pushed.
+    /// Counts a batch as released and returns true if no reordering is needed. Otherwise the caller must push it.
     pub fn bypass(&mut self, batch: &Prepared) -> bool {
         let bypasses = self.batches.is_empty() && self.rounds.is_empty() && batch.is_plain();
         self.released += u64::from(bypasses);
         bypasses
     }
 
-    /// Takes a batch, all of whose causes it has taken.
+    /// Adds a batch. All batches that it depends on must already have been added.
     pub fn push(&mut self, batch: Prepared) {
         let (core, number) = (batch.core().index(), self.taken());
         let (content, mut waiting) = (Arc::new(batch.content), 0);
@@ -171,9 +172,9 @@ impl Sequencer {
         (!self.output.groups.is_empty() || !self.output.completed.is_empty()).then(|| std::mem::take(&mut self.output))
     }
 
-    /// Notes the time in ms, and gives up what has taken too long.
+    /// Updates the time (ms), and stops waiting for missing shares if the oldest batch has timed out.
     pub fn tick(&mut self, now: u64) {
-        // While this thread was stopped, the data cores were, too.
+        // If the process was suspended, the data cores did not run either, so restart the timeouts.
         let stopped = now.saturating_sub(std::mem::replace(&mut self.now, now)) > limits::STOP_NS / 1_000_000;
         if stopped {
             self.batches.iter_mut().for_each(|held| held.came_at = now);
@@ -188,7 +189,7 @@ impl Sequencer {
         }
     }
 
-    /// Lets everything leave that has come, whatever is missing.
+    /// Releases all batches without waiting for missing shares.
     pub fn give_up(&mut self) {
         self.rounds.values_mut().for_each(|round| round.holds_from = None);
         self.release();
@@ -198,7 +199,7 @@ impl Sequencer {
         if let Some(place) = self.begun[core].iter().position(|begun| *begun == share) {
             self.begun[core].swap_remove(place);
         }
-        // One that was refused has not begun, and nothing waits for its round yet.
+        // A rejected share ends without having begun, so its round may be unknown. Nothing waits for that round yet.
         let round = self.rounds.entry(share).or_insert_with(|| Round::new(share, u64::MAX));
         round.missing -= 1;
         if round.missing == 0 {
@@ -207,7 +208,7 @@ impl Sequencer {
         }
     }
 
-    /// Lets leave what waits for nothing any more.
+    /// Releases the runs that no incomplete round holds back.
     fn release(&mut self) {
         let limit = self.rounds.values().filter_map(|round| round.holds_from).min().unwrap_or(u64::MAX);
         self.tangles.sort_unstable();

@@ -1,4 +1,4 @@
-//! The replication stream: its length is the replication offset, and its end is kept as the backlog.
+//! The replication stream: its length is the replication offset, and its tail is retained as the backlog.
 //!
 //! It shares large buffers with the AOF and the replicas' writers instead of copying them. Small ones are packed into blocks,
 //! because their overhead would exceed their size.
@@ -9,22 +9,22 @@ use crate::base::simulation::Threshold;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The backlog never keeps a larger buffer for less than a quarter of its bytes, but copies them.
+/// If the backlog needs less than a quarter of a buffer larger than this, it copies that part and drops the buffer.
 pub(super) const LARGE_BUFFER: usize = 8 << 20;
 
-/// The most buffers in one vectored write (`IOV_MAX`).
+/// The maximum number of buffers in one vectored write (`IOV_MAX`).
 pub const MAX_CHUNKS: usize = 1024;
 
-/// The end of the stream.
+/// The replication offset and the backlog.
 #[derive(Default)]
 pub struct Stream {
-    /// Each with the offset of its first byte. The first may begin before `start`.
+    /// Buffers, each with the offset of its first byte. The first may begin before `start`.
     chunks: VecDeque<(u64, Bytes)>,
     /// The last bytes, which follow the chunks.
     block: Vec<u8>,
     start: u64,
     end: u64,
-    /// Whether anything is kept.
+    /// Whether the backlog is enabled.
     active: bool,
 }
 
@@ -49,12 +49,12 @@ impl Stream {
         self.active
     }
 
-    /// Keeps what is appended from now on.
+    /// Enables the backlog for subsequent appends.
     pub fn activate(&mut self) {
         self.active = true;
     }
 
-    /// Frees the backlog, and keeps nothing more.
+    /// Frees and disables the backlog.
     pub fn deactivate(&mut self) {
         *self = Stream { end: self.end, start: self.end, ..Stream::default() };
     }
@@ -120,12 +120,12 @@ impl Stream {
         assert!(self.active || first == self.end, "an inactive stream keeps bytes");
     }
 
-    /// Returns whether the bytes from `offset` on are kept.
+    /// Returns whether the stream can be read from `offset`.
     pub fn has(&self, offset: u64) -> bool {
         self.active && (self.start..=self.end).contains(&offset)
     }
 
-    /// Adds up to `most` bytes from `offset` on to `out`. Returns their number.
+    /// Appends up to `most` bytes to `out`, starting at `offset`. Returns the byte count.
     pub fn read(&self, offset: u64, most: usize, out: &mut VecDeque<Bytes>) -> usize {
         debug_assert!(self.has(offset));
         let (mut at, end) = (offset, self.end.min(offset.saturating_add(most as u64)));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_shared_and_freed_when_the_backlog_keeps_only_its_end() {
+    fn large_value_is_shared_until_mostly_trimmed() {
         let (mut stream, value) = (Stream::default(), Bytes::from(vec![b'x'; 20 << 20]));
         stream.activate();
         stream.share(&value);

@@ -170,7 +170,7 @@ impl Replication {
     /// Starts a primary's new history above `offset`, which its AOF records. Replicas of the old history can be further ahead
     /// than that, and must never outrank the new one.
     pub fn continue_after(&mut self, offset: u64) {
-        /// More than a power loss can take from an AOF.
+        /// More bytes than an AOF can lose in a power failure.
         const GAP: u64 = 1 << 36;
         debug_assert!(!self.is_replica() && !self.has_backlog());
         self.log().restart(offset + GAP);

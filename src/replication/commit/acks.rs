@@ -1,7 +1,8 @@
-//! Requests to confirm replies under `ack-policy` or `read-policy`, until their writes have offsets.
+//! Holds confirmation requests (`ack-policy`, `read-policy`) until their writes have offsets.
 //!
-//! A `REPLCONF GETACK` is appended only when a writer is about to send. So it shares a send with the writes that it covers, and one
-//! serves all requests since the last send. The replica's answer wakes the bus core, which finds the requests then.
+//! A `REPLCONF GETACK` is appended only when a writer is about to send. It therefore shares a send with the writes
+//! that it covers, and one GETACK serves all requests since the last send. The replica's ACK wakes the bus core,
+//! which then collects the requests.
 
 use crate::base::ids::CoreId;
 use crate::contract::ack_policy::AckPolicy;
@@ -14,13 +15,13 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 /// A data core's request to confirm replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfirmRequest {
-    /// The core.
+    /// The requesting core.
     pub core: CoreId,
-    /// Its name for the request.
+    /// The request's ID on that core.
     pub ticket: u64,
     /// What the replies wait for.
     pub policy: AckPolicy,
-    /// When it was made, in monotonic milliseconds.
+    /// The creation time, in monotonic milliseconds.
     pub made_ms: u64,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct AckRequests {
     /// Requests for the bus core, with the offsets that cover them.
     sequenced: Vec<(ConfirmRequest, u64)>,
     is_due: bool,
-    /// Where the last GETACK is in the stream.
+    /// The offsets of the last GETACK in the stream.
     asked: Range<u64>,
 }
 
@@ -40,8 +41,8 @@ impl AckRequests {
         self.unsequenced.push_back((position, request));
     }
 
-    /// Records that the batches up to `position` are in the stream, which ends at `end`. Returns whether a request cannot wait for a
-    /// replica's answer, because it needs more than that, or because no replica `is_asked`.
+    /// Records that the batches up to `position` are in the stream, which ends at `end`. `is_asked` is whether there are replicas
+    /// to ask. Returns whether to wake the bus core now, because a request needs an fsync or will trigger no new ACK.
     pub fn advance(&mut self, position: u64, end: u64, is_asked: bool) -> bool {
         let mut is_urgent = false;
         while let Some((_, request)) = self.unsequenced.pop_front_if(|(covered, _)| *covered <= position) {
@@ -70,7 +71,7 @@ impl AckRequests {
         (self.asked, self.is_due) = (start..stream.end(), false);
     }
 
-    /// Forgets the GETACK of a history that has ended.
+    /// Clears the GETACK state when the replication history changes.
     pub fn reset(&mut self) {
         (self.asked, self.is_due) = (0..0, false);
     }

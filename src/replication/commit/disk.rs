@@ -12,14 +12,14 @@ pub trait DiskSink: Sink {
     fn push(&self, chunks: &mut Vec<Bytes>, number: u64, syncs: bool);
 }
 
-/// The end of the AOF.
+/// The state for appending to the current AOF file.
 #[derive(Default)]
 pub struct DiskFeed {
     /// The writer, while it accepts commands.
     sink: Option<Arc<dyn DiskSink>>,
     /// The database that is selected at the end of the file.
     selected: Option<Db>,
-    /// The clock in Unix seconds, if the AOF has timestamps, and the last of them.
+    /// The clock in Unix seconds, if AOF timestamps are enabled, and the last timestamp written.
     clock: Option<fn() -> u64>,
     timestamp: u64,
     /// Whether the AOF records replication offsets, and the last one in the current file.
@@ -27,7 +27,7 @@ pub struct DiskFeed {
     offset: Option<u64>,
     /// The next append.
     chunks: Vec<Bytes>,
-    /// The number of the last append, and of the last one that the writer has taken.
+    /// The numbers of the last queued append and the last written append.
     appended: u64,
     written: u64,
     /// The bytes appended since the writer was last driven.
@@ -69,7 +69,7 @@ impl DiskFeed {
         self.offset.is_some()
     }
 
-    /// Records that the writer has taken the appends up to `number`.
+    /// Records that the writer has processed the appends up to `number`.
     pub fn mark_written(&mut self, number: u64) {
         self.written = self.written.max(number);
     }
@@ -92,13 +92,13 @@ impl DiskFeed {
         self.chunks.push(commands);
     }
 
-    /// Queues the commands so far, which reach a primary's `offset`. Returns the append that acknowledgements must wait for.
+    /// Queues the buffered commands, which end at `offset` on a primary. Returns the append number that replies must wait for.
     pub(super) fn flush(&mut self, offset: Option<u64>) -> u64 {
         let Some(sink) = &self.sink else { return if self.is_closed { u64::MAX } else { self.appended } };
         let mut syncs = false;
         if let Some(offset) = offset.filter(|offset| self.has_offsets && self.offset != Some(*offset)) {
             self.chunks.push(format!("{OFFSET_ANNOTATION}{offset}\r\n").into());
-            // An AOF without any offset would yield even to a replica that is far behind.
+            // Fsync the first offset: an AOF without one would rank below even a replica that is far behind.
             syncs = self.offset.replace(offset).is_none();
         }
         if !self.chunks.is_empty() {

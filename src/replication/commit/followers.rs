@@ -1,6 +1,6 @@
-//! How far each replica's socket has taken the stream.
+//! Tracks how much of the stream has been written to each replica's socket.
 //!
-//! Replies wait for a replica that keeps up. One whose socket is full *lags*, and is not waited for until it has caught up.
+//! Replies wait for these writes. A replica whose socket is full is *lagging*, and delays no replies until it catches up.
 
 use super::Sink;
 use crate::base::simulation::RarePath;
@@ -8,16 +8,16 @@ use crate::replication::LinkId;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// How close to the end of the stream a replica counts as caught up.
+/// A replica within this many bytes of the end of the stream counts as caught up.
 const SMALL_GAP: u64 = 1 << 20;
 
 pub(super) struct Follower {
     link: LinkId,
-    /// The offset up to which its writer has taken the stream.
+    /// The offset up to which its writer has read the stream.
     pub taken: u64,
-    /// The offset up to which its socket has.
+    /// The offset up to which the stream is written to its socket.
     sent: u64,
-    /// The offset up to which the stream is on disk, if that is beyond `taken`.
+    /// The offset up to which the stream is spooled to disk. Only meaningful if greater than `taken`.
     pub spooled: u64,
     /// Its writer, once the stream may be sent.
     sink: Option<Arc<dyn Sink>>,
@@ -36,7 +36,7 @@ impl Follower {
         self.update_lag(end);
     }
 
-    /// Records that the socket has accepted all that the writer took.
+    /// Records that everything the writer has read is written to the socket.
     pub fn caught_up(&mut self, end: u64) {
         self.sent = self.taken;
         self.update_lag(end);
@@ -65,7 +65,7 @@ impl Follower {
         self.sink.is_some()
     }
 
-    /// Returns the bytes of the stream that its socket has not accepted.
+    /// Returns the number of stream bytes not yet written to its socket.
     pub fn unsent(&self, end: u64) -> u64 {
         end - self.sent
     }
@@ -82,7 +82,7 @@ pub(super) struct Followers {
     all: Vec<Follower>,
     /// The offset at which an online replica last disconnected.
     disconnected_at: Option<u64>,
-    /// Whether the bus core has yet to report a write beyond that. Its reply waits for the report.
+    /// Whether the bus core has yet to report a write after `disconnected_at`. The write's reply waits for the report.
     is_unreported: bool,
 }
 
@@ -110,7 +110,7 @@ impl Followers {
         }
     }
 
-    /// Forgets all of them, because their offsets have lost their meaning.
+    /// Removes all replicas, because their offsets are no longer valid.
     pub fn clear(&mut self) {
         self.all.clear();
         self.is_unreported = false;
@@ -128,12 +128,12 @@ impl Followers {
         self.all.iter_mut().find(|follower| follower.link == link)
     }
 
-    /// Returns the lowest offset that one of them still needs.
+    /// Returns the lowest offset that any replica still needs from the backlog.
     pub fn needed(&self) -> u64 {
         self.all.iter().map(|follower| follower.sent.max(follower.spooled)).min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the offset up to which all that keep up have the stream in their sockets.
+    /// Returns the offset up to which the stream is written to the sockets of all non-lagging replicas.
     pub fn sent(&self) -> u64 {
         self.all.iter().filter(|follower| !follower.is_lagging).map(|follower| follower.sent).min().unwrap_or(u64::MAX)
     }
@@ -151,13 +151,13 @@ impl Followers {
         self.is_unreported = false;
     }
 
-    /// Returns the highest offset at which a full or closed socket has cut an online replica's stream short.
+    /// Returns the highest offset at which a full or closed socket has interrupted an online replica's stream.
     pub fn interrupted_at(&self, end: u64, is_online: impl Fn(LinkId) -> bool) -> Option<u64> {
         let lagging = self.all.iter().filter(|follower| follower.is_lagging && is_online(follower.link));
         lagging.map(|follower| follower.reach(end)).chain(self.disconnected_at).filter(|offset| *offset < end).max()
     }
 
-    /// Returns the idle writers that have something to send, with its size. The caller must drive them.
+    /// Returns the idle writers that have pending data, each with its byte count. The caller must drive them.
     pub fn take_due(&mut self, end: u64, all_are_due: bool) -> impl Iterator<Item = (Arc<dyn Sink>, usize)> {
         let due = self.all.iter_mut().filter(move |it| it.is_idle && (all_are_due || it.taken < end));
         due.filter_map(move |follower| {

@@ -1,4 +1,4 @@
-//! The commit log with handwritten batches, and sinks that the test drives.
+//! Tests the commit log with synthetic batches and mock sinks.
 
 use super::*;
 use crate::base::ids::CoreId;
@@ -39,7 +39,7 @@ fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
     (log, sink)
 }
 
-/// Returns a batch of one-word commands. With a `round`, it is that round's only share.
+/// Returns a batch of commands without arguments. If `round` is set, the batch is that round's only share.
 fn batch(names: &[&str], round: Option<u64>) -> Prepared {
     let mut batch = LogBatch { core: CoreId(0), number: 1, ..LogBatch::default() };
     let share = round.map(|round| Share { sender: 0, round, of: 1 });
@@ -61,7 +61,7 @@ fn run_jobs(log: &mut CommitLog) {
     log.take_work().jobs.iter().for_each(|job| log.finish(job, job.run()));
 }
 
-/// Sends the replica what there is.
+/// Marks the replica's pending stream as sent, and returns it as text.
 fn send(log: &mut CommitLog) -> String {
     let mut out = VecDeque::new();
     log.pull(LINK, usize::MAX, &mut out);
@@ -70,7 +70,7 @@ fn send(log: &mut CommitLog) -> String {
 }
 
 #[test]
-fn a_position_is_committed_when_the_aof_and_the_socket_have_it() {
+fn commit_waits_for_aof_and_socket() {
     let (mut log, aof) = log_with_sinks();
     log.submit(batch(&["a"], None));
     assert_eq!(log.take_work().sinks.len(), 2);
@@ -83,7 +83,7 @@ fn a_position_is_committed_when_the_aof_and_the_socket_have_it() {
 }
 
 #[test]
-fn a_full_socket_holds_no_reply_until_its_replica_has_caught_up() {
+fn lagging_replica_does_not_delay_commit() {
     let (mut log, _) = log_with_sinks();
     log.disk().disable();
     log.submit(batch(&["a"], None));
@@ -96,7 +96,7 @@ fn a_full_socket_holds_no_reply_until_its_replica_has_caught_up() {
 }
 
 #[test]
-fn the_first_write_that_a_disconnected_replica_misses_waits_for_its_report() {
+fn first_missed_write_waits_for_report() {
     let (mut log, _) = log_with_sinks();
     log.disk().disable();
     log.remove_replica(LINK, true);
@@ -109,7 +109,7 @@ fn the_first_write_that_a_disconnected_replica_misses_waits_for_its_report() {
 }
 
 #[test]
-fn jobs_get_offsets_in_their_order_whichever_finishes_first() {
+fn jobs_get_offsets_in_submission_order() {
     for drains in [false, true] {
         let (mut log, _) = log_with_sinks();
         log.submit(batch(&["a", "b"], Some(1)));
@@ -128,7 +128,7 @@ fn jobs_get_offsets_in_their_order_whichever_finishes_first() {
 }
 
 #[test]
-fn nothing_passes_a_cut_until_the_bus_core_has_handled_it() {
+fn log_stops_at_cut_until_resumed() {
     let (mut log, old) = log_with_sinks();
     log.submit(batch(&["a", "cut", "b"], None));
     run_jobs(&mut log);
@@ -157,7 +157,7 @@ fn one_getack_follows_the_writes_of_all_requests() {
     run_jobs(&mut log);
     let end = log.stream().end();
     assert_eq!((log.take_progress().wakes_bus, send(&mut log).as_str()), (false, "a b REPLCONF GETACK"));
-    // No new answer will come for this one.
+    // The stream already ends with a GETACK, so this request triggers no new ACK.
     log.confirm(request(false));
     assert_eq!((log.take_progress().wakes_bus, send(&mut log).as_str()), (true, ""));
     assert_eq!(log.take_requests(), [(request(false), end); 2]);
@@ -169,7 +169,7 @@ fn one_getack_follows_the_writes_of_all_requests() {
 }
 
 #[test]
-fn the_aof_records_the_offset_after_each_append_and_nothing_after_closing() {
+fn aof_records_offsets_until_closed() {
     let (mut log, aof) = log_with_sinks();
     log.record_offsets(true);
     log.submit(batch(&["a"], None));

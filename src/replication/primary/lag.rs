@@ -2,7 +2,7 @@
 
 const MAX_SAMPLES: usize = 1024;
 
-/// When the stream had reached which offset, in ascending order. Older samples are sparser.
+/// Samples of `(offset, time)`, in ascending order. Older samples are sparser.
 #[derive(Default)]
 pub(super) struct OffsetAges(Vec<(u64, u64)>);
 

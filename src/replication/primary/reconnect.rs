@@ -4,7 +4,7 @@ use super::replica::Replica;
 use crate::base::lock::lock;
 use crate::replication::commit::SharedLog;
 
-/// More than socket buffers hold. Bounds what is retained for a replica whose acknowledgements do not advance.
+/// Bounds the bytes retained for a replica whose acknowledgements do not advance. Larger than the socket buffers.
 const MAX_UNACKNOWLEDGED: u64 = 32 << 20;
 
 /// How long the stream is retained for a replica after its connection has closed.

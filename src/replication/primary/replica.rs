@@ -130,7 +130,7 @@ impl Replica {
         self.state
     }
 
-    /// Returns the offset from which it lacks the stream, if that is known.
+    /// Returns its last acknowledged offset, or else the offset of its snapshot.
     pub(super) fn position(&self) -> Option<u64> {
         self.last_ack.map(|ack| ack.offset).or(self.snapshot_offset)
     }

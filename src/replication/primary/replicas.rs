@@ -207,7 +207,7 @@ impl Replicas {
             let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, facts.offset);
             debug_assert!(has_stream, "the log has stopped at the cut");
             replica.begin_full_sync(facts, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
-            // A client of SYNC never acknowledges, so its spool would not end.
+            // A SYNC client never acknowledges, so spooling for it would never stop.
             actions.extend(
                 (replica.needs_stream() && !replica.info().is_old).then_some(Action::SpoolStream(replica.link)),
             );

@@ -1,4 +1,4 @@
-//! Streams through the framer, the router and the apply queue.
+//! Tests the framer, the router and the apply queue together.
 
 use super::*;
 use crate::replication::apply_queue::{ApplyQueue, QueuedFrame, RouteTask};
@@ -102,7 +102,7 @@ fn windows_grow_with_the_cores_that_share_them() {
 }
 
 #[test]
-fn a_window_ends_after_a_whole_transaction_with_the_database_selected_there() {
+fn window_keeps_transaction_and_selected_db() {
     let lines = ["MULTI", "SET 0a 1", "SET 1b 2", "SELECT 5", "EXEC", "SELECT 6", "SET 1x y"];
     for step in [1, 7, usize::MAX] {
         assert_eq!(shown(&lines, step), ["!SET 0a 1@0, SET 1b 2@0", "SET 1x y@6"]);
@@ -122,7 +122,7 @@ fn a_new_router_routes_the_rest_of_a_frame_again() {
 }
 
 #[test]
-fn frames_leave_in_order_whichever_is_routed_first() {
+fn frames_are_dispatched_in_order() {
     let (router, stream) = (router(4), encode(&["SET 3a x"; 2000]));
     let mut queue = queue(&stream, stream.len() / 2, &router);
     let [first, second]: [RouteTask; 2] = Vec::from_iter(queue.take_tasks(&router)).try_into().unwrap();

@@ -29,12 +29,12 @@ pub(super) struct Group {
 #[derive(Default)]
 pub struct Assembly {
     pub(super) groups: Vec<Group>,
-    /// The batches that are complete with it.
+    /// The batches that this assembly completes.
     pub(super) completed: Vec<Arc<Content>>,
 }
 
 impl Assembly {
-    /// Returns how many batches are complete with it.
+    /// Returns the number of batches that this assembly completes.
     pub fn batches(&self) -> u64 {
         self.completed.len() as u64
     }
@@ -85,7 +85,7 @@ struct Output<'a> {
     /// Copied commands that follow the pieces, and their key.
     open: BytesMut,
     key: Key,
-    /// The key of the EXEC that is due, in a transaction.
+    /// The key for the closing EXEC, while a transaction is open.
     transaction: Option<Key>,
 }
 
@@ -98,7 +98,7 @@ impl Output<'_> {
                 self.add_to_transaction((db, to, content.of_replica), content, start..end)
             }
             LogPart::Commands { db, to, end } => self.append((db, to, content.of_replica), content, start..end),
-            // The stores of a snapshot have caught up with each other: no round is half done at its cut.
+            // All stores are synchronized at a snapshot's cut, so no round is partially executed there.
             LogPart::Cut(number) => {
                 self.end_transaction();
                 self.close();
@@ -162,7 +162,7 @@ impl Output<'_> {
         }
     }
 
-    /// Copies the pieces for whose sake the backlog would keep a much larger buffer.
+    /// Copies small pieces, so that they do not keep a much larger buffer alive in the backlog.
     fn detach_small_pieces(&mut self, largest_buffer: usize) {
         let is_for_disk = |piece: &Piece| matches!(piece, Piece::Commands { to: Audience::Disk, .. });
         if largest_buffer <= LARGE_BUFFER && !self.pieces.iter().any(is_for_disk) {

@@ -23,7 +23,7 @@ pub struct Prepared {
 pub(super) struct Content {
     pub bytes: Bytes,
     pub parts: Vec<LogPart>,
-    /// Whether large commands are shared. That keeps all of `bytes`, so they must be most of it.
+    /// Whether large commands are referenced instead of copied. That keeps all of `bytes` alive, so they must make up most of it.
     pub shares: bool,
     pub of_replica: bool,
     pub made_ns: u64,
@@ -35,11 +35,11 @@ pub(super) enum Step {
     Run(Run),
 }
 
-/// Consecutive parts of a batch with the same stamp, which are either all in its round or all behind it.
+/// Consecutive parts of a batch with the same stamp. Either all belong to that stamp's round, or all come after it.
 pub(super) struct Run {
-    /// How many batches the sequencer took before theirs.
+    /// The index of their batch, in order of arrival at the sequencer.
     pub batch: u64,
-    /// The place of the first.
+    /// The place of the first part.
     pub place: Place,
     pub parts: Range<usize>,
     /// The position of their first byte.
@@ -91,7 +91,7 @@ impl Prepared {
         Prepared { mark: LogMark { core, number }, after, content, steps, is_plain }
     }
 
-    /// Returns the core that made it.
+    /// Returns the core that logged the batch.
     pub fn core(&self) -> CoreId {
         self.mark.core
     }

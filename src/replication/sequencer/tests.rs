@@ -1,4 +1,4 @@
-//! The sequencer with batches that are written by hand. Whole nodes: `node/controller/replication/order_tests.rs`.
+//! Tests the sequencer with synthetic batches. For whole nodes, see `node/controller/replication/order_tests.rs`.
 
 use super::*;
 use crate::base::ids::CoreId;
@@ -7,7 +7,7 @@ use crate::contract::log::{LogBatch, LogPart};
 const SHARE: Share = Share { sender: 0, round: 1, of: 2 };
 const BEHIND: u64 = u64::MAX;
 
-/// Gives it commands of one word with their places, as a share of the round with stamp 7 or not.
+/// Pushes a batch of `(name, stamp, order)` commands, optionally as a share of the round with stamp 7. Returns the output.
 fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, u64, u64)]) -> String {
     let mut batch = LogBatch { core: CoreId(core), number: 1, made_ns: core.into(), ..LogBatch::default() };
     batch.parts.extend(is_share.then_some(LogPart::Begin(SHARE, 7)));
@@ -21,7 +21,7 @@ fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, 
     popped(sequencer)
 }
 
-/// Returns the commands that leave, and `#core` where a core's batch is complete.
+/// Returns the released commands, with `#core` marking the end of a core's batch.
 fn popped(sequencer: &mut Sequencer) -> String {
     let mut words = Vec::new();
     for piece in sequencer.pop().into_iter().flat_map(|assembly| assembly.run(None)) {
@@ -38,7 +38,7 @@ fn popped(sequencer: &mut Sequencer) -> String {
 }
 
 #[test]
-fn a_round_leaves_in_its_order_and_batches_are_confirmed_as_they_came() {
+fn round_is_sorted_and_batches_complete_in_arrival_order() {
     let sequencer = &mut Sequencer::default();
     assert_eq!(push(sequencer, 0, true, &[("a", 7, 1), ("c", 7, 3)]), "");
     assert_eq!(push(sequencer, 2, false, &[("early", 6, BEHIND), ("late", 8, BEHIND)]), "early");
@@ -47,7 +47,7 @@ fn a_round_leaves_in_its_order_and_batches_are_confirmed_as_they_came() {
 }
 
 #[test]
-fn a_tangled_round_leaves_as_one_transaction_with_what_came_between() {
+fn tangled_round_becomes_one_transaction() {
     let sequencer = &mut Sequencer::default();
     push(sequencer, 0, true, &[("b", 7, 2)]);
     push(sequencer, 2, false, &[("MULTI", 8, BEHIND), ("x", 8, BEHIND), ("EXEC", 8, BEHIND), ("y", 9, BEHIND)]);
@@ -55,7 +55,7 @@ fn a_tangled_round_leaves_as_one_transaction_with_what_came_between() {
 }
 
 #[test]
-fn a_share_that_does_not_come_is_given_up_but_not_because_the_process_was_stopped() {
+fn share_timeout_excludes_process_suspension() {
     let sequencer = &mut Sequencer::default();
     push(sequencer, 0, true, &[("b", 7, 2)]);
     sequencer.tick(60_000);
@@ -67,7 +67,7 @@ fn a_share_that_does_not_come_is_given_up_but_not_because_the_process_was_stoppe
 }
 
 #[test]
-fn a_small_piece_does_not_keep_a_buffer_that_the_backlog_drops() {
+fn small_piece_does_not_retain_large_buffer() {
     for (size, to) in [(200_000, Audience::Disk), (20 << 20, Audience::All)] {
         let parts = [(0, to, size), (1, Audience::All, size + 3000)];
         let parts = parts.map(|(db, to, end)| LogPart::Commands { db: Db(db), to, end }).into();
