@@ -29,7 +29,8 @@ impl Sizing {
     pub fn record(&mut self, name: &'static str, words: &[impl AsRef<[u8]>]) {
         let is_replica = |word: &[u8]| word.eq_ignore_ascii_case(b"replica") || word.eq_ignore_ascii_case(b"slave");
         let overrides = self.is_explicit(name) == Some(false)
-            && (name != LIMITS || words.iter().any(|word| is_replica(word.as_ref())));
+            && (name != LIMITS
+                || words.iter().flat_map(|word| word.as_ref().split(u8::is_ascii_whitespace)).any(is_replica));
         self.explicit.extend(overrides.then_some(name));
     }
 
@@ -117,6 +118,7 @@ mod tests {
         let stock = "repl-backlog-size 1mb\nclient-output-buffer-limit Replica 256mb 64mb 60";
         assert_eq!(mebibytes(&node(stock, 33, 256)), [1, 256, 262_144]);
         assert_eq!(mebibytes(&node("client-output-buffer-limit slave 32mb 0 0", 33, 256)), [320, 32, 0]);
+        assert_eq!(mebibytes(&node("client-output-buffer-limit 'replica 32mb 0 0'", 33, 256)), [320, 32, 0]);
     }
 
     #[test]
