@@ -439,7 +439,9 @@ impl Decoder<'_> {
         let text = std::str::from_utf8(&self.text[start..start + length]).unwrap_or_default();
         let starts_well = text.starts_with(|first: char| first.is_ascii_digit() || "-nNiI".contains(first));
         let number = match text.trim_start_matches('-').strip_prefix("0x") {
-            Some(digits) => u64::from_str_radix(digits, 16).ok().map(|number| number as f64),
+            Some(digits) => u64::from_str_radix(digits, 16)
+                .ok()
+                .map(|number| number as f64 * if text.starts_with('-') { -1.0 } else { 1.0 }),
             None => text.parse::<f64>().ok(),
         };
         match number.filter(|_| starts_well) {
