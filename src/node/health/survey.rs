@@ -134,8 +134,6 @@ fn visit(connect: &Connect, address: &str, client: Option<SimpleClient>, depth: 
     });
     visit.map_err(|error| {
         let reason = error.split_once(&format!("{address}: ")).map_or(error.as_str(), |(_, reason)| reason);
-        // A node on which AUTH is renamed echoes the password after these words.
-        let reason = reason.split(", with args").next().unwrap_or_default();
         reason.replace(&io::Error::from_raw_os_error(libc::EAGAIN).to_string(), TIMED_OUT)
     })
 }

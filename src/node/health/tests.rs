@@ -156,3 +156,21 @@ fn the_manual_lists_every_rule() {
         assert!(include_str!("../../../docs/health.md").contains(&format!("| `{rule}` |")), "{rule}");
     }
 }
+
+#[test]
+fn too_few_replicas_for_writes_are_critical() {
+    let mut nodes = cluster();
+    edit(&mut nodes[0]).add_info("slave0:state=online,lag=0");
+    edit(&mut nodes[0]).add_setting("min-replicas-to-write", "1");
+    expect(&nodes, "", "");
+    edit(&mut nodes[0]).add_setting("ack-policy", "replicas 2");
+    expect(&nodes, "no-replica!", "writes fail on h:0: its ack-policy");
+}
+
+#[test]
+fn an_empty_replica_is_no_copy() {
+    let mut nodes = cluster();
+    (nodes[4].flags, nodes[4].contact) = (vec!["fail".into()], Contact::None);
+    edit(&mut nodes[5]).add_info("master_link_status:down");
+    assert!(assess(&nodes)[0].fix.starts_with("restart h:4, or give up its keys"));
+}

@@ -1,7 +1,7 @@
 //! Rules about slots, quorum, redundancy and placement.
 
 use super::Severity::{Critical, Warning};
-use super::report::Node;
+use super::report::{Fields, Node};
 use super::{Finding, cli, list, shell_word};
 use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, Risk, risks};
@@ -24,7 +24,8 @@ pub(super) fn assess(nodes: &[&Node], entry: &str) -> Vec<Finding> {
     let mut findings = Vec::from_iter(cluster.quorum().into_iter().chain(cluster.unassigned()));
     findings.extend(cluster.shards.iter().filter_map(|shard| cluster.redundancy(shard)));
     // The findings so far include every cause of an outage that has its own remedy.
-    let outage = cluster.outage(findings.iter().find(|finding| finding.severity == Critical));
+    let outage =
+        cluster.outage(findings.iter().find(|finding| finding.severity == Critical && finding.rule != "no-replica"));
     findings.extend(outage);
     findings.extend(nodes.iter().filter(|node| node.is_suspected()).map(|node| cluster.suspect(node)));
     findings.extend(cluster.disagreement());
@@ -85,6 +86,9 @@ impl<'a> Topology<'a> {
 
     fn redundancy(&self, shard: &[&Node]) -> Option<Finding> {
         let (primary, replica) = (shard[0], shard.get(1));
+        if let Some(finding) = self.missing_acknowledgers(shard) {
+            return Some(finding);
+        }
         if !primary.is_down() {
             return replica.is_none().then(|| {
                 let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_word(&primary.address));
@@ -92,7 +96,15 @@ impl<'a> Topology<'a> {
             });
         }
         let recover = self.tool("recover");
-        let (state, fix) = match replica {
+        let is_empty = |info: &Fields| {
+            info.text("master_link_status") == "down"
+                && info.number("slave_repl_offset") <= 1.0
+                && info.sum("db", "keys") == 0.0
+        };
+        let (state, fix) = match shard[1..]
+            .iter()
+            .find(|replica| !replica.report().is_some_and(|it| is_empty(&it.info)))
+        {
             // This can be the minority side of a partition, so the shard may be alive.
             _ if !self.has_quorum() => {
                 ("cannot fail over", format!("restart or reconnect {primary}, or if that is impossible: {recover}"))
@@ -109,6 +121,20 @@ impl<'a> Topology<'a> {
         };
         let problem = format!("the {} slots of {primary} {state}", primary.slots.len());
         Some(Finding::new(Critical, "coverage", &[primary], problem, fix))
+    }
+
+    /// Reports a primary whose settings need more replicas than are online.
+    fn missing_acknowledgers(&self, shard: &[&Node]) -> Option<Finding> {
+        let (primary, report) = (shard[0], shard[0].report()?);
+        let online = report.info.series("slave").filter(|replica| replica.text("state") == "online").count();
+        let needs_more =
+            |value: &String| value.split(' ').any(|word| word.parse().is_ok_and(|count: usize| count > online));
+        let name = ["min-replicas-to-write", "ack-policy"]
+            .into_iter()
+            .find(|it| report.settings.get(it).is_some_and(needs_more))?;
+        let problem = format!("writes fail on {primary}: its {name} needs more than {online} replicas");
+        let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_word(&primary.address));
+        Some(Finding::new(Critical, "no-replica", &[primary], problem, fix))
     }
 
     fn suspect(&self, node: &Node) -> Finding {
