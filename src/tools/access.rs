@@ -86,11 +86,8 @@ impl Access {
         let mut client = SimpleClient::connect(address, self.timeout)
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;
         let Access { prefix, variable, .. } = self;
-        let explain = |error| {
-            format!(
-                "{address}: {error}. Check whether that port uses TLS (--{prefix}tls, --{prefix}cacert, --{prefix}cert)"
-            )
-        };
+        let options = format!("--{prefix}tls, --{prefix}cacert, --{prefix}cert");
+        let explain = |error| format!("{address}: {}. Check whether that port uses TLS ({options})", describe(error));
         if let Some(tls) = &self.tls {
             client.start_tls(tls).map_err(explain)?;
         }
@@ -107,4 +104,9 @@ impl Access {
             _ => Ok(client),
         }
     }
+}
+
+/// Describes a connection error.
+pub fn describe(error: std::io::Error) -> String {
+    if error.kind() == std::io::ErrorKind::WouldBlock { "timed out".into() } else { error.to_string() }
 }

@@ -111,7 +111,7 @@ impl Inspection {
         }
     }
 
-    /// Checks all data files in a directory, and the AOFs and backups one level down.
+    /// Checks all data files in a directory, and up to three levels down.
     fn add_directory(&mut self, root: &Path, directory: &Path) {
         let paths = match list(directory) {
             Ok(paths) => paths,
@@ -134,7 +134,7 @@ impl Inspection {
             } else if path.is_dir() && backup_folder(path).is_some() {
                 self.lines.push(path.display().to_string());
                 self.add_backup(path);
-            } else if path.is_dir() && directory == root {
+            } else if path.is_dir() && directory.ancestors().take(3).any(|above| above == root) {
                 self.add_directory(root, path);
             }
         }
@@ -246,7 +246,8 @@ fn time(seconds: &[u8]) -> String {
 }
 
 fn snapshot(path: &Path) -> Finding {
-    read_snapshot(&DataFile::open(path)?).map(|(contents, _)| contents.to_string())
+    let file = DataFile::open(path)?;
+    read_snapshot(&file).and_then(|(contents, end)| file.check_end(end).map(|()| contents.to_string()))
 }
 
 fn any_file(path: &Path) -> Finding {

@@ -22,7 +22,7 @@ fn cluster(replicas: usize, zones: &str, machines: &str, seed: u64) -> World {
         World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
     world.run_for(3000);
     for host in 0..world.hosts.len() {
-        let letter = |names: &str| names.split(' ').nth(host % 3)?.bytes().nth(host / 3);
+        let letter = |names: &str| names.split(' ').nth(host % 3)?.as_bytes().get(host / 3).copied();
         configure(&mut world, host, |options| {
             options.zone = letter(zones).map_or(0, u32::from);
             options.attributes.machine = MachineId::new(letter(machines).as_slice());

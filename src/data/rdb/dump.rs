@@ -27,6 +27,16 @@ pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
     out
 }
 
+/// Returns the payload of a listpack or intset with this RDB type.
+pub(crate) fn dump_packed(kind: u8, bytes: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(bytes.len() + 2 * FOOTER);
+    out.push(kind);
+    write::value(&mut out, Value::Bytes(bytes), Style::default());
+    out.extend(VERSION.to_le_bytes());
+    out.extend(checksum(&out).to_le_bytes());
+    out
+}
+
 /// Returns whether Redis and Valkey read a value in different formats.
 pub fn depends_on_server(value: Value<'_>) -> bool {
     write::version_of(value, Style::default()) != Version::REDIS_7_0

@@ -55,6 +55,14 @@ impl<'b> Head<'b> {
         input.take(length as usize).ok().map(|_| input.position())
     }
 
+    /// Returns the type, the listpack or intset, and the record size of a small collection that Redis 7.0 can read.
+    pub fn packed(&mut self) -> Option<(u8, Cow<'b, [u8]>, usize)> {
+        const EMPTY: usize = 8;
+        let is_packed = matches!(self.kind, kind::HASH_LISTPACK | kind::ZSET_LISTPACK | kind::SET_INTSET);
+        let bytes = is_packed.then(|| string(&mut self.value))?.filter(|bytes| bytes.len() > EMPTY)?;
+        Some((self.kind, bytes, self.value.position()))
+    }
+
     /// Returns the value of a complete string key, and the size of the record.
     #[inline(always)]
     pub fn string(&mut self) -> Option<(Cow<'b, [u8]>, usize)> {

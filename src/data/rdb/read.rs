@@ -74,18 +74,24 @@ impl Reader {
         (self.buffer, self.wanted, self.read) = (bytes, self.wanted.saturating_sub(self.read), 0);
     }
 
-    /// Visits the ordinary string keys that come next, without allocating: database, key, value and expiry time.
-    pub(crate) fn strings<E>(
+    /// Visits the ordinary string keys that come next, without allocating: database, key, value and expiry time. If it `trusts` the
+    /// file, it also visits packed collections without decoding them, and passes their type.
+    pub(crate) fn flat_records<E>(
         &mut self,
-        mut visit: impl FnMut(Db, &[u8], &[u8], Option<u64>) -> Result<(), E>,
+        trusts: bool,
+        mut visit: impl FnMut(Db, &[u8], &[u8], Option<u64>, Option<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
         let start = self.read;
         while self.parser.expects_opcode()
             && !self.parser.has_attributes()
             && let Some(mut head) = Head::parse(&self.buffer[self.read..])
-            && let Some((value, size)) = head.string()
         {
-            visit(self.parser.db(), &head.key, &value, head.attributes.expiry)?;
+            let (kind, value, size) = match (head.string(), trusts.then(|| head.packed()).flatten()) {
+                (Some((value, size)), _) => (None, value, size),
+                (_, Some((kind, value, size))) => (Some(kind), value, size),
+                _ => break,
+            };
+            visit(self.parser.db(), &head.key, &value, head.attributes.expiry, kind)?;
             self.read += size;
         }
         self.checksum.update(&self.buffer[start..self.read]);

@@ -94,9 +94,7 @@ impl Aof {
         }
         match stop.before_flush.map(|number| (number, search.flushes.get(number - 1))) {
             None => {}
-            Some((_, None)) if search.flush_count == 0 => {
-                print(last.explain("warning: it has no flush, so all of it is used"))
-            }
+            Some((_, None)) if search.flush_count == 0 => {}
             Some((_, None)) => return Err(last.explain(format!("use --before-flush={} or less", search.flush_count))),
             Some((number, Some((position, flush)))) => {
                 print(last.explain(format!("stopping before the {flush}")));

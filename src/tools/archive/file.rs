@@ -28,13 +28,15 @@ pub struct Key<'a> {
     pub name: &'a [u8],
     pub value: Value<'a>,
     pub expiry: Option<u64>,
+    /// The RDB type, if `value` is the listpack or intset of a collection.
+    pub packed: Option<u8>,
 }
 
 impl Key<'_> {
     /// Estimates its bytes on a node, with the table entry and the allocator's rounding.
     pub fn memory(&self) -> u64 {
         let value = match self.value {
-            Value::Bytes(bytes) => bytes.len() + bytes.len() / 12,
+            Value::Bytes(bytes) => bytes.len() + bytes.len() / 12 + self.packed.map_or(0, |_| 48),
             other => other.heap_bytes() + 32,
         };
         (self.name.len() + value + if self.expiry.is_some() { 36 } else { 20 }) as u64
@@ -100,8 +102,9 @@ impl DataFile {
         self.file.read_exact_at(&mut start, 0).is_ok() && start == prefix
     }
 
+    /// Returns whether it starts with a snapshot, or should.
     pub fn starts_with_snapshot(&self) -> bool {
-        self.starts_with(b"REDIS") || self.starts_with(b"VALKE")
+        self.name.ends_with(".rdb") || self.starts_with(b"REDIS") || self.starts_with(b"VALKE")
     }
 
     /// Returns whether it is an AOF, judging by its name or its first byte.
@@ -135,9 +138,28 @@ impl DataFile {
     }
 
     /// Decodes and verifies the snapshot at the start of the file. Returns its size.
-    pub fn entries(&self, activity: &str, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
-        let packed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
-        if packed.iter().any(|magic| self.starts_with(magic)) {
+    pub fn entries(&self, activity: &str, visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
+        self.read(activity, false, visit)
+    }
+
+    /// Reads a file that is only a snapshot. If it has a checksum, small collections stay [packed](Key::packed).
+    pub fn packed_entries(&self, activity: &str, visit: impl FnMut(Entry<'_>) -> Result) -> Result {
+        let mut last = [0; 9];
+        let is_read = self.file.read_exact_at(&mut last, self.size.saturating_sub(9)).is_ok();
+        self.check_end(self.read(activity, is_read && last[0] == 0xff && last[1..] != [0; 8], visit)?)
+    }
+
+    /// Fails if data follows a snapshot. Older versions of redis-cli leave the 40-byte end mark of a diskless transfer.
+    pub fn check_end(&self, end: u64) -> Result {
+        match self.size - end {
+            0 | 40 => Ok(()),
+            more => Err(format!("{more} bytes follow the snapshot. If it is an AOF, give it the extension .aof")),
+        }
+    }
+
+    fn read(&self, activity: &str, trusts: bool, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
+        let compressed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
+        if compressed.iter().any(|magic| self.starts_with(magic)) {
             return Err("it is compressed: unpack it first".into());
         }
         let leniency = Leniency { skips: true, any_version: false };
@@ -145,14 +167,20 @@ impl DataFile {
         self.blocks(activity, |block| {
             reader.push(block);
             loop {
-                reader.strings(|db, name, value, expiry| {
-                    visit(Entry::Key(Key { db: db.0, name, value: Value::Bytes(value), expiry }))
+                reader.flat_records(trusts, |db, name, value, expiry, packed| {
+                    visit(Entry::Key(Key { db: db.0, name, value: Value::Bytes(value), expiry, packed }))
                 })?;
                 match reader.item().map_err(|error| format!("{error} (about byte {})", reader.position()))? {
                     None => return Ok(ControlFlow::Continue(())),
                     Some(Item::End) => return Ok(ControlFlow::Break(())),
                     Some(Item::Record(Record { db, key, value: Built::Value(object), deadline, .. })) => {
-                        visit(Entry::Key(Key { db: db.0, name: &key, value: object.value(), expiry: deadline }))?
+                        visit(Entry::Key(Key {
+                            db: db.0,
+                            name: &key,
+                            value: object.value(),
+                            expiry: deadline,
+                            packed: None,
+                        }))?
                     }
                     Some(item) => visit(Entry::Other(item))?,
                 }

@@ -32,7 +32,8 @@ pub fn part_name(number: usize) -> String {
     format!("backup-{number:04}.rdb")
 }
 
-pub fn is_part_name(name: &str) -> bool {
+pub fn is_part(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let number = name.strip_prefix("backup-").and_then(|rest| rest.strip_suffix(".rdb")?.parse().ok());
     number.is_some_and(|number| number < 100_000 && part_name(number) == name)
 }

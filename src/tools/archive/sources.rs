@@ -15,8 +15,11 @@ pub enum Source {
     Aof(Vec<DataFile>),
 }
 
+/// Also matches a compressed file, so that it is reported instead of ignored.
 pub fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
+    let has = |path: &Path, extension| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension));
+    let is_compressed = ["gz", "zst", "xz", "bz2", "zip", "lz4"].into_iter().any(|suffix| has(path, suffix));
+    has(path, extension) || is_compressed && has(&path.with_extension(""), extension)
 }
 
 /// Lists a directory by name, without hidden files and the temporary files of a server.
@@ -31,10 +34,10 @@ pub fn list(directory: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns the folder of the backup that `path` names, even if its manifest is missing.
 pub fn backup_folder(path: &Path) -> Option<&Path> {
-    let has = |name: &str| path.join(name).exists();
+    let is_of_backup = |file: &PathBuf| file.ends_with(manifest::NAME) || manifest::is_part(file);
     match path.ends_with(manifest::NAME) {
         true => path.parent(),
-        false => (has(manifest::NAME) || has(&manifest::part_name(1))).then_some(path),
+        false => list(path).ok()?.iter().any(is_of_backup).then_some(path),
     }
 }
 

@@ -88,7 +88,7 @@ fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
             folder.display()
         ));
     }
-    paths.retain(|path| path.file_name().is_some_and(|name| manifest::is_part_name(&name.to_string_lossy())));
+    paths.retain(|path| manifest::is_part(path));
     Ok(paths)
 }
 

@@ -1,11 +1,31 @@
 //! Whether data fits on a node, and whether the node has kept it.
 
 use super::Result;
-use super::member::{Info, Member};
-use crate::tools::progress::{print, size};
+use super::member::{Info, Member, keyed};
+use crate::base::limits::SLOTS;
+use crate::node::simple_client::Reply;
+use crate::slot::Slot;
+use crate::tools::progress::{Progress, print, size};
 use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The bytes that are requested from a node at once. Its output buffer counts toward `maxmemory`, and can cause evictions.
+const READ_BYTES: i64 = 256 << 10;
+
+/// Divides keys into groups to read at once, given their replies to MEMORY USAGE, which a node may forbid.
+pub fn read_groups<T>(keys: &[T], sizes: Vec<Reply>) -> impl Iterator<Item = &[T]> {
+    let mut sizes = sizes.into_iter().map(|size| match size {
+        Reply::Number(bytes) => bytes,
+        Reply::Error(_) => READ_BYTES / 8,
+        _ => 0,
+    });
+    let mut sum = 0;
+    keys.split_inclusive(move |_| {
+        sum = sizes.next().unwrap_or(0) + if sum < READ_BYTES { sum } else { 0 };
+        sum >= READ_BYTES
+    })
+}
 
 /// Returns the bytes that count toward `maxmemory`.
 fn used(info: &Info) -> u64 {
@@ -16,6 +36,27 @@ fn used(info: &Info) -> u64 {
 pub fn data_size(info: &Info) -> u64 {
     let backlog = if info.is_coreslot() { 0 } else { info.number("mem_replication_backlog") };
     used(info).saturating_sub(info.number("used_memory_startup") + info.number("mem_clients_normal") + backlog)
+}
+
+/// Returns the bytes of each slot, by asking for the size of every key.
+pub fn slot_sizes(node: &Member) -> Result<Vec<f64>> {
+    let (mut sizes, mut count, mut progress) = (vec![0.0; SLOTS], 0, Progress::start());
+    for (db, _) in node.info()?.databases() {
+        node.scan(db, |keys| {
+            let queries = Vec::from_iter(keys.iter().map(|key| keyed("MEMORY USAGE", key, "")));
+            for (key, reply) in keys.iter().zip(node.pipeline_in(db, &queries)?) {
+                match reply {
+                    Reply::Number(bytes) => sizes[Slot::of_key(key).index()] += bytes as f64,
+                    Reply::Error(error) => return Err(format!("MEMORY USAGE failed on {node}: {error}")),
+                    _ => {}
+                }
+            }
+            count += keys.len();
+            progress.report(&format!("measured {count} keys on {node}"));
+            Ok(())
+        })?;
+    }
+    Ok(sizes)
 }
 
 /// Returns the problem, if a node has no room for `more` bytes.
@@ -70,13 +111,15 @@ impl Watch {
         let count = |(node, before): &(Member, Info)| {
             let now = node.info().map_err(|error| format!("{error}. It may have lost keys: run the command again"))?;
             if now.text("run_id") != before.text("run_id") || now.text("role") != "master" {
-                return Err(format!("{node} has restarted or failed over, which can lose keys: run the command again"));
+                return Err(format!(
+                    "{node} has restarted or is no longer a primary, which can lose keys: run the command again"
+                ));
             }
             match now.number("evicted_keys").saturating_sub(before.number("evicted_keys")) {
                 count if count == 0 || self.allows_eviction => Ok(count),
-                count => {
-                    Err(format!("{node} is full, and has evicted {count} keys: raise its maxmemory, or use --force"))
-                }
+                count => Err(format!(
+                    "{node} is full, and has evicted at least {count} keys: raise its maxmemory, or use --force"
+                )),
             }
         };
         self.nodes.iter().map(count).sum()

@@ -75,7 +75,7 @@ impl Selection {
         mut visit: impl FnMut(Key<'_>, Slot) -> Result,
     ) -> Result<Rest> {
         let (mut rest, mut importing, now) = (Rest::default(), SlotSet::default(), unix_ms());
-        let end = file.entries(activity, |entry| {
+        let result = file.packed_entries(activity, |entry| {
             let [expired, unselected, unsupported, incomplete] = &mut rest.omitted;
             match entry {
                 Entry::Key(key) => {
@@ -99,14 +99,7 @@ impl Selection {
             }
             Ok(())
         });
-        // Older versions of redis-cli leave the 40-byte end mark of a diskless transfer.
-        match file.size() - end.map_err(|error| file.explain(error))? {
-            0 | 40 => Ok(rest),
-            more => {
-                Err(file
-                    .explain(format!("{more} bytes follow the snapshot. If it is an AOF, give it the extension .aof")))
-            }
-        }
+        result.map(|()| rest).map_err(|error| file.explain(error))
     }
 }
 
@@ -177,12 +170,22 @@ impl Census {
         lack_of_memory(target, are_erased, |slots| slots.iter().map(|slot| self.bytes[slot.index()]).sum())
     }
 
-    /// Stops counting the memory of keys that the target already has, as after an interrupted run.
-    pub fn discount_existing(&mut self, files: &[DataFile], selection: &Selection, target: &mut Router) -> Result {
+    /// Stops counting the memory of keys that the target already has, as after an interrupted run. If it `replaces` them,
+    /// their growth still counts.
+    pub fn discount_existing(
+        &mut self,
+        files: &[DataFile],
+        selection: &Selection,
+        target: &mut Router,
+        replaces: bool,
+    ) -> Result {
         let (mut batch, mut sizes, mut db) = (Batch::default(), Vec::new(), 0);
         let mut flush = |db, batch: &mut Batch, sizes: &mut Vec<(usize, u64)>| {
             for (reply, (slot, size)) in target.execute(db, &std::mem::take(batch))?.into_iter().zip(sizes.drain(..)) {
-                self.bytes[slot] = self.bytes[slot].saturating_sub(if reply == Reply::Number(1) { size } else { 0 });
+                if let Reply::Number(old) = reply {
+                    self.bytes[slot] =
+                        self.bytes[slot].saturating_sub(if replaces { size.min(old as u64) } else { size });
+                }
             }
             Result::Ok(())
         };
@@ -191,7 +194,7 @@ impl Census {
                 if key.db != db || batch.is_full() {
                     flush(std::mem::replace(&mut db, key.db), &mut batch, &mut sizes)?;
                 }
-                batch.push(key.name, &[b"EXISTS", key.name]);
+                batch.push(key.name, &[&b"MEMORY"[..], b"USAGE", key.name]);
                 sizes.push((slot.index(), key.memory()));
                 Ok(())
             })?;

@@ -4,6 +4,7 @@
 //! element is kept. A key that differs is read again until it matches, or has clearly stopped changing.
 
 use super::Result;
+use super::capacity::read_groups;
 use super::census::Selection;
 use super::compatibility::is_supported;
 use super::member::{Member, Request, keyed};
@@ -185,12 +186,18 @@ impl Comparison {
 
     /// Returns the keys that differ now, each with a hash of the original.
     pub fn differences<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<Vec<(&'k [u8], u64)>> {
-        let digests =
-            self.read(0, db, keys)?.into_iter().zip(self.read(1, self.selection.db.map_or(db, |_| 0), keys)?);
-        let is_skipped = |digest: &Digest| self.selection.skips_unsupported && !is_supported(&digest.kind);
-        let differing =
-            keys.iter().zip(digests).filter(|(_, (expected, found))| !expected.matches(found) && !is_skipped(expected));
-        Ok(differing.map(|(key, (expected, _))| (*key, hash((expected.elements, expected.expiry)))).collect())
+        let (mut sizes, mut digests) = (Batch::default(), Vec::new());
+        keys.iter().for_each(|key| sizes.push(key, &keyed("MEMORY USAGE", key, "")));
+        for keys in read_groups(keys, self.sides[0].execute(db, &sizes)?) {
+            let pairs =
+                self.read(0, db, keys)?.into_iter().zip(self.read(1, self.selection.db.map_or(db, |_| 0), keys)?);
+            digests.extend(pairs.map(|(expected, found)| {
+                (expected.matches(&found), hash((expected.elements, expected.expiry)), expected.kind)
+            }));
+        }
+        let is_skipped = |kind: &str| self.selection.skips_unsupported && !is_supported(kind);
+        let differing = keys.iter().zip(digests).filter(|(_, (matches, _, kind))| !matches && !is_skipped(kind));
+        Ok(differing.map(|(key, (_, version, _))| (*key, version)).collect())
     }
 
     /// Names the keys that differ for longer than a copy may lag, and says whether the original changed meanwhile.

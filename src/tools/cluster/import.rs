@@ -1,5 +1,6 @@
 //! `coreslot cluster import`: copies a live server or cluster. It sends the source no write command.
 
+mod checks;
 mod copier;
 mod feed;
 mod follower;
@@ -16,7 +17,7 @@ use super::upload::upload;
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
 use crate::base::limits::SLOTS;
 use crate::tools::archive::file::DataFile;
-use crate::tools::progress::{Progress, in_parallel, print};
+use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print};
 use clap::{ArgMatches, Command};
 use copier::{Copier, KEYS_AT_ONCE, Origin};
 use feed::Feed;
@@ -57,6 +58,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let import = Import { options, source, target: Router::new(&entry)?, selection: Selection::from_options(options) };
     let (keys, bytes) = import.check_source()?;
     let erases = import.check_target()?;
+    refuse(
+        options,
+        Vec::from_iter((erases && keys == 0).then(|| "the source has no keys to copy: check --from and --db".into())),
+    )?;
     let replicas = if options.get_flag("scan") || options.get_flag("dry-run") { None } else { import.replicate()? };
     let problems = match &replicas {
         Some(replicas) => replicas.census.problems(&import.target, true)?,
@@ -71,9 +76,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("would {first}copy {keys} keys to {shards} shards"));
         return Ok(());
     }
+    if erases && checks::is_alias(&import.source, &import.target)? {
+        return Err("the source is a proxy of the target: name another server after --from".into());
+    }
     let remedy = "The copy is incomplete: do not switch, and run the command again with --erase-target";
     import.copy(replicas, erases).map_err(|error| format!("{error}. {remedy}"))?;
-    let keys = import.target.primaries().iter().map(|node| Ok(node.info()?.keys())).sum::<Result<u64>>()?;
+    let keys = checks::keys(&Router::new(&entry)?)?;
     print(format!("the import is complete, with {keys} keys. Switch the clients to {entry} now"));
     Ok(())
 }
@@ -112,7 +120,7 @@ impl Import<'_> {
 
     /// Returns whether the target has keys to erase.
     fn check_target(&self) -> Result<bool> {
-        let keys = self.target.primaries().iter().map(|node| Ok(node.info()?.keys())).sum::<Result<u64>>()?;
+        let keys = checks::keys(&self.target)?;
         if keys > 0 && !self.options.get_flag("erase-target") {
             return Err(format!(
                 "the target has {keys} keys: delete them with --erase-target, or merge a snapshot with restore"
@@ -151,6 +159,7 @@ impl Import<'_> {
 
     fn copy(&self, replicas: Option<Replicas>, erases: bool) -> Result {
         let Import { options, source, target, selection } = self;
+        let (evicted, writes) = (checks::evictions(source)?, checks::write_calls(source)?);
         let sides = (!options.get_flag("no-compare")).then(|| [source.clone(), target.clone()]);
         let mut comparison = sides.map(|sides| Comparison::new(sides, selection.clone())).transpose()?;
         target.primaries().iter().filter(|_| erases).try_for_each(erase)?;
@@ -166,14 +175,42 @@ impl Import<'_> {
         };
         let mut live = Live::new(followers, &mut copier, &mut watch);
         live.catch_up()?;
+        let check_idle = || match is_live || options.get_flag("force") || checks::write_calls(source)? == writes {
+            true => Ok(()),
+            false => Err("the source was written to during the copy: stop its writers".to_owned()),
+        };
+        check_idle()?;
         let suspects = comparison.as_mut().map(|comparison| live.compare_all(comparison)).transpose()?;
         if is_live {
             live.catch_up()?;
             live.wait_for_idle(options.get_one("until-idle").copied())?;
         }
         comparison.as_mut().zip(suspects).map_or(Ok(()), |(comparison, keys)| live.compare_again(comparison, keys))?;
+        self.compare_counts(&mut live).and_then(|()| check_idle())?;
+        if let count @ 1.. = checks::evictions(source)?.saturating_sub(evicted) {
+            print(format!("warning: the source is full, and has evicted {count} keys meanwhile"));
+        }
         copier.copy_libraries(source)?;
         watch.finish()
+    }
+
+    fn compare_counts(&self, live: &mut Live<'_>) -> Result {
+        // A hash disappears when its last field has expired, which each side notices at its own pace.
+        const ATTEMPTS: usize = 60;
+        let mut problem = String::new();
+        for _ in 0..ATTEMPTS {
+            live.catch_up()?;
+            let (expected, found) = (
+                checks::permanent_keys(&self.source, self.selection.db)?,
+                checks::permanent_keys(&Router::new(&self.target.primaries()[0])?, None)?,
+            );
+            if found == expected || found < expected && self.selection.skips_unsupported {
+                return Ok(());
+            }
+            problem = format!("the source has {expected} keys without a TTL, but the target has {found}");
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        refuse(self.options, vec![problem])
     }
 
     fn scan(&self, copier: &mut Copier, watch: &mut Watch) -> Result {

@@ -2,6 +2,7 @@
 
 use super::Result;
 use crate::node::simple_client::{Reply, SimpleClient};
+use crate::tools::access::describe;
 use crate::tools::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
 
 use crate::base::lock::lock;
@@ -96,6 +97,14 @@ impl Info {
             let (db, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
             db.parse().ok().zip(rest.split(',').next()?.parse().ok().filter(|keys| *keys > 0))
         })
+    }
+
+    /// Returns the number of keys without a TTL in a database.
+    pub fn permanent_keys(&self, db: u32) -> u64 {
+        let count = |name| {
+            self.text(&format!("db{db}")).split(',').find_map(|it| it.strip_prefix(name)?.parse().ok()).unwrap_or(0)
+        };
+        u64::saturating_sub(count("keys="), count("expires="))
     }
 
     pub fn keys(&self) -> u64 {
@@ -230,7 +239,7 @@ impl Member {
 
     /// Uses the connection with a database selected. An error closes it.
     pub fn with_client<T>(&self, db: u32, work: impl FnOnce(&mut SimpleClient) -> std::io::Result<T>) -> Result<T> {
-        let (mut kept, explain) = (lock(&self.connection), |error| format!("{self}: {error}"));
+        let (mut kept, explain) = (lock(&self.connection), |error| format!("{self}: {}", describe(error)));
         let Connection { mut client, db: selected } = match kept.take() {
             Some(connection) => connection,
             None => Connection { client: self.connect()?, db: 0 },

@@ -33,9 +33,9 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Duration;
 
-type Run = fn(&ArgMatches, &Access) -> Result;
+type Subcommand = (fn() -> Command, fn(&ArgMatches, &Access) -> Result);
 
-const SUBCOMMANDS: &[(fn() -> Command, Run)] = &[
+const SUBCOMMANDS: &[Subcommand] = &[
     (create::command, create::run),
     (check::command, check::run),
     (add::command, add::run),

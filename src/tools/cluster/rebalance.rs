@@ -1,6 +1,6 @@
 //! `coreslot cluster rebalance`.
 
-use super::capacity::{Watch, data_size, lack_of_room};
+use super::capacity::{Watch, data_size, lack_of_room, slot_sizes};
 use super::compatibility::serving_problems;
 use super::member::{Access, Member};
 use super::survey::{Node, Survey};
@@ -108,12 +108,28 @@ impl<'a> Rebalance<'a> {
         if moves.is_empty() {
             print("nothing is to be moved");
         }
-        let keys = weights(&primaries, if moves.is_empty() { "slots" } else { "keys" });
-        let keys = keys.map_err(|error| format!("{error}. Before Valkey 9, move slots with redis-cli --cluster"))?;
-        let (mut bytes, mut outcome) = (vec![0.0; SLOTS], cluster.clone());
-        for (primary, own) in primaries.iter().zip(&owned) {
-            let per_key = data_size(&primary.info()?) as f64 / own.iter().map(|slot| keys[slot.index()]).sum::<f64>();
-            own.iter().for_each(|slot| bytes[slot.index()] = per_key * keys[slot.index()]);
+        for node in moves.keys().flat_map(|(source, target)| [&primaries[*source], &primaries[*target]]) {
+            let remedy = "Without coreslot or Valkey 9, move slots with redis-cli --cluster";
+            node.call("CLUSTER GETSLOTMIGRATIONS").map_err(|error| format!("{error}. {remedy}"))?;
+        }
+        let sources = (0..primaries.len()).filter(|node| moves.keys().any(|route| route.0 == *node));
+        let keys = weights(&Vec::from_iter(sources.map(|node| primaries[node].clone())), "keys")?;
+        let (infos, mut bytes, mut outcome) =
+            (primaries.iter().map(Member::info).collect::<Result<Vec<_>>>()?, vec![0.0; SLOTS], cluster.clone());
+        // Sizes matter only if a target could not take all data of its sources.
+        let is_tight = |target: usize| {
+            let most =
+                moves.keys().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
+            !options.get_flag("force") && lack_of_room(&primaries[target], &infos[target], most as i64).is_some()
+        };
+        for (index, own) in owned.iter().enumerate() {
+            let measured =
+                moves.keys().any(|route| route.0 == index && is_tight(route.1)).then(|| slot_sizes(&primaries[index]));
+            let measured = measured.transpose().map_err(|error| format!("{error}. Allow that, or use --force"))?;
+            let shares = measured.as_ref().unwrap_or(&keys);
+            let scale =
+                data_size(&infos[index]) as f64 / own.iter().map(|slot| shares[slot.index()]).sum::<f64>().max(1.0);
+            own.iter().for_each(|slot| bytes[slot.index()] = scale * shares[slot.index()]);
         }
         nodes.into_iter().zip(slots).for_each(|(node, slots)| outcome.plan(node.clone(), None, slots));
         Ok(Rebalance { options, primaries, moves, keys, bytes, outcome })
@@ -129,6 +145,12 @@ impl<'a> Rebalance<'a> {
         let (mut problems, mut gains) = (Vec::new(), IndexMap::<usize, i64>::new());
         for (&(source, target), slots) in &self.moves {
             problems.extend(serving_problems(&self.primaries[source], &self.primaries[target])?);
+            let [own, other] = [source, target].map(|node| self.primaries[node].libraries().unwrap_or_default());
+            for (name, _) in own.iter().filter(|(name, code)| other.get(*name).is_some_and(|other| other != *code)) {
+                let (source, target) = (&self.primaries[source], &self.primaries[target]);
+                problems
+                    .push(format!("library {name} differs between {source} and {target}: use FUNCTION LOAD REPLACE"));
+            }
             *gains.entry(target).or_default() += self.size(slots.iter().copied());
         }
         for (target, more) in gains.into_iter().map(|(target, more)| (&self.primaries[target], more)) {
@@ -153,7 +175,7 @@ impl<'a> Rebalance<'a> {
                 Ok(libraries) => libraries.values().try_for_each(|code| target.load_library(code, false))?,
                 Err(error) => print(format!("warning: function libraries were not copied: {error}")),
             }
-            let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
+
             while !slots.is_empty() {
                 let (mut batch, mut count) = (SlotSet::default(), 0.0);
                 while let Some(slot) = slots
@@ -166,14 +188,15 @@ impl<'a> Rebalance<'a> {
                 let lack = lack_of_room(target, &target.info()?, self.size(batch.iter()));
                 refuse(self.options, Vec::from_iter(lack.filter(|_| !is_forced)))?;
                 let start = Instant::now();
-                migrate(source, target, &batch, &mut watch)?;
+                let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
+                let result = migrate(source, target, &batch, &mut watch);
+                watch.finish().and(result)?;
                 done += batch.len();
                 let seconds = start.elapsed().as_secs_f64();
                 print(format!("{done} of {total} slots moved, the last {} in {seconds:.2} s", batch.len()));
                 let budget = Duration::try_from_secs_f64(count / rate).unwrap_or(Duration::MAX);
                 pause = budget.saturating_sub(start.elapsed()).max(value(self.options, "rest"));
             }
-            watch.finish()?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `coreslot cluster recover`.
 
-use super::member::{Access, Member, forget, wait_for_ownership};
+use super::member::{Access, Member, forget, request, wait_for_ownership};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, switch, value};
 use crate::slot::Slot;
@@ -20,9 +20,11 @@ pub fn command() -> Command {
 #[derive(Default, PartialEq)]
 struct Plan {
     promoted: Vec<String>,
+    /// Replicas that have never had the data.
+    empty: Vec<String>,
     /// Dead primaries without a live replica.
     abandoned: Vec<String>,
-    /// Their slots, and those without an owner.
+    /// The slots of both, and those without an owner.
     lost: SlotSet,
 }
 
@@ -34,7 +36,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("every slot has a live primary: there is nothing to recover");
         return Ok(());
     }
-    if plan.lost.len() == Slot::all().count() {
+    if plan.lost.len() == Slot::all().count() && plan.empty.is_empty() {
         return Err("no slot has a live copy: create a new cluster, and restore a backup".into());
     }
     consequences.iter().for_each(print);
@@ -57,7 +59,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         }
     }
     let members = cluster.members();
-    for replica in members.iter().filter(|member| plan.promoted.contains(&member.id)) {
+    for replica in members
+        .iter()
+        .filter(|member| plan.promoted.contains(&member.id) || discards && plan.empty.contains(&member.id))
+    {
         // An earlier promotion may have restored the majority, which then elects a replica itself.
         if let Err(error) = take_over_if_orphaned(replica, &cluster)
             && replica.myself()?.primary.is_some()
@@ -71,7 +76,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             return Err(format!("the replicas were promoted, but {still_lost}"));
         }
         plan.abandoned.iter().try_for_each(|id| forget(id, &members))?;
-        reassign(&Survey::take(&entry)?, &plan.lost)?;
+        reassign(&Survey::take(&entry)?)?;
         print(format!(
             "to refill the lost slots: coreslot cluster restore {entry} BACKUP --slots {}",
             plan.lost.to_string().replace(' ', ",")
@@ -82,11 +87,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
+fn unassigned(cluster: &Survey) -> SlotSet {
+    cluster.primaries().fold(Slot::all().collect(), |rest, node| rest.without(&node.row.slots))
+}
+
 /// Returns the plan, and a description of what it can lose.
 fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
-    let unassigned =
-        cluster.primaries().fold(Slot::all().collect(), |rest: SlotSet, node| rest.without(&node.row.slots));
-    let (mut plan, mut lines) = (Plan { lost: unassigned, ..Plan::default() }, Vec::new());
+    let (mut plan, mut lines) = (Plan { lost: unassigned(cluster), ..Plan::default() }, Vec::new());
     for dead in cluster.primaries().filter(|primary| primary.member.is_none()) {
         check_dead(cluster, dead)?;
         let replicas = cluster.replicas(&dead.row.id).into_iter().map(|node| Ok((node, node.live()?.info()?)));
@@ -98,9 +105,17 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
             plan.lost.extend(dead.row.slots.iter());
             continue;
         };
+        if info.keys() == 0 && info.number("slave_repl_offset") <= 1 && info.text("master_link_status") != "up" {
+            lines.push(format!("{replica} has no data of {dead}."));
+            plan.empty.push(replica.row.id.clone());
+            plan.lost.extend(dead.row.slots.iter());
+            continue;
+        }
         let state = match info.text("master_link_down_since_seconds").parse::<u64>() {
             _ if info.number("replica_diverged") > 0 => "It has diverged, so older writes are missing too".into(),
-            Ok(seconds) => format!("Its link has been down for {seconds} s"),
+            Ok(seconds) if seconds + 1 < info.number("uptime_in_seconds") => {
+                format!("Its link has been down for {seconds} s")
+            }
             _ if info.text("master_link_status") == "up" => {
                 format!("It last received data {} s ago", info.number("master_last_io_seconds_ago"))
             }
@@ -152,11 +167,11 @@ fn take_over_if_orphaned(replica: &Member, cluster: &Survey) -> Result {
 }
 
 /// Divides slots without an owner among the primaries. A slot goes to one that still has keys of it.
-fn reassign(cluster: &Survey, lost: &SlotSet) -> Result {
+fn reassign(cluster: &Survey) -> Result {
+    let lost = unassigned(cluster);
     let primaries = cluster.primaries().map(Node::live).collect::<Result<Vec<_>>>()?;
-    let queries = Vec::from_iter(
-        lost.iter().map(|slot| super::member::request(&format!("CLUSTER COUNTKEYSINSLOT {}", slot.number()))),
-    );
+    let queries =
+        Vec::from_iter(lost.iter().map(|slot| request(&format!("CLUSTER COUNTKEYSINSLOT {}", slot.number()))));
     // The most keys of each slot, and their node.
     let mut owners = Vec::from_iter((0..queries.len()).map(|index| (0, index * primaries.len() / queries.len())));
     for (index, primary) in primaries.iter().enumerate() {

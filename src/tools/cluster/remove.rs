@@ -33,7 +33,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (mut plan, mut successors, mut problems) = (cluster.clone(), Vec::new(), Vec::new());
     for primary in cluster.primaries().filter(|node| is_leaving(node)) {
         let staying = cluster.replicas(&primary.row.id).into_iter().filter(|node| !is_leaving(node));
-        if let Some(successor) = staying.min_by_key(|node| plan.with_promoted(&node.row.id).risks().len()) {
+        if let Some(successor) =
+            staying.min_by_key(|node| (!node.has_data, plan.with_promoted(&node.row.id).risks().len()))
+        {
+            primary.row.check()?;
+            if !successor.has_data {
+                return Err(format!("{successor} cannot take over from {primary} until it is in sync: check its log"));
+            }
             print(format!("{successor} takes over from {primary}"));
             problems.extend(replica_problems(primary.live()?, successor.live()?)?);
             plan = plan.with_promoted(&successor.row.id);
@@ -60,7 +66,6 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     for successor in successors {
-        successor.wait_for_sync()?;
         take_over(successor, &cluster.members())?;
     }
     if let Some(rebalance) = rebalance {

@@ -31,8 +31,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let old = find_old(&cluster, &value::<String>(options, "OLD"), &entry, &new)?;
     let mut plan = cluster.clone();
     let primary = match (former_primary(&cluster, &old, &entry), cluster.primary_of(&node)) {
-        (Some(one), Some(other)) if one.row.id != other.row.id && old.member.is_some() => {
-            return Err(format!("{new} belongs to another shard: remove it first"));
+        (former, Some(own))
+            if former.is_none_or(|it| it.row.id != own.row.id)
+                && cluster.get(&old.row.id).is_some()
+                && (old.member.is_some() || own.row.id == new.id) =>
+        {
+            return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
         }
         (_, Some(primary)) => primary,
         // Replica migration may have refilled the shard of a dead node from another.
@@ -52,6 +56,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let restores_quorum = as_primary.quorum_excess() < as_replica.quorum_excess();
     let takes_over = primary.row.id == old.row.id || restores_quorum;
     if takes_over {
+        primary.row.check()?;
         let reason = if primary.row.id == old.row.id { "" } else { ", to spread the primaries" };
         print(format!("{new} then takes over from {primary}{reason}"));
     }
@@ -71,6 +76,20 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             .filter(|node| node.shard() == primary.row.id)
             .flat_map(|node| &node.member)
             .try_for_each(Member::wait_for_sync)?;
+    }
+    let slot = primary.row.slots.iter().next().expect("a primary has slots");
+    let count = |cluster: &Survey| {
+        let owner = cluster.primaries().find(|node| node.row.slots.has(slot)).map(Node::shard);
+        cluster
+            .nodes()
+            .iter()
+            .filter(|it| it.member.is_some() && Some(it.shard()) == owner && it.row.id != old.row.id)
+            .count()
+    };
+    if old.member.is_some() && count(&Survey::take(&new)?) < count(&plan) {
+        return Err(format!(
+            "a replica has migrated to a shard that had none, so {old} was kept: replace it with another node"
+        ));
     }
     expel(&new, from_ref(&old))?;
     print(format!("{new} has replaced {old}"));

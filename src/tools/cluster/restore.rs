@@ -74,7 +74,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         ..Selection::from_options(options)
     };
     let is_partial = selection.slots.is_some() || !selection.patterns.is_empty() || selection.db.is_some();
-    let files = open(options)?;
+    let (files, replaces) = (open(options)?, options.get_flag("replace"));
     let mut census = Census::take(&files, &selection)?;
     if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
         return Err("there are no keys to restore: check the source and the options".into());
@@ -83,10 +83,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("warning: several files have keys in the same slots. If a key repeats, the first file wins");
     }
     if !census.problems(&target, false)?.is_empty() {
-        census.discount_existing(&files, &selection, &mut target)?;
+        census.discount_existing(&files, &selection, &mut target, replaces)?;
         refuse(options, census.problems(&target, false)?)?;
     }
-    let replaces = options.get_flag("replace");
+
     if options.get_flag("dry-run") {
         let (shards, existing) = (target.primaries().len(), if replaces { "overwrite" } else { "keep" });
         print(format!("would restore {} keys to {shards} shards, and {existing} existing keys", census.keys()));
@@ -95,6 +95,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
     for node in target.primaries() {
         census.libraries().try_for_each(|code| node.load_library(code, replaces && !is_partial))?;
+        if node.libraries().is_ok_and(|own| census.libraries().any(|code| own.values().all(|other| other != code))) {
+            print(format!("warning: {node} keeps its own version of a function library"));
+        }
     }
     let (written, kept) = upload(&files, &census, &selection, &target, replaces, &mut watch)?;
     watch.finish()?;
@@ -124,6 +127,10 @@ fn open(options: &ArgMatches) -> Result<Vec<DataFile>> {
     if before_flush.is_some() && !aofs.iter().any(|aof| aof.stops_at_flush) {
         return Err("no FLUSHALL or FLUSHDB was found. If the AOF was rewritten since, try a replica's".into());
     }
+    let unflushed = aofs.iter().filter(|aof| before_flush.is_some() && !aof.stops_at_flush);
+    let problem =
+        "its AOF has no flush. If it was rewritten since, use a replica's. If its shard was not flushed, omit it";
+    refuse(options, unflushed.map(|aof| aof.files[0].explain(problem)).collect())?;
     if !aofs.is_empty() {
         snapshots.splice(..0, replay(aofs, u64::from(value::<u32>(options, "replay-memory")) << 20)?);
     }

@@ -20,6 +20,8 @@ pub struct Node {
     /// `None` if it is dead.
     pub member: Option<Member>,
     pub place: Place,
+    /// False for a replica whose link is down.
+    pub has_data: bool,
 }
 
 impl Node {
@@ -27,7 +29,8 @@ impl Node {
     pub fn of(member: &Member) -> Result<Node> {
         let mut row = member.myself()?;
         row.address = member.to_string();
-        Ok(Node { row, member: Some(member.clone()), place: member.place()? })
+        let has_data = member.field("INFO replication", "master_link_status")? != "down";
+        Ok(Node { row, member: Some(member.clone()), place: member.place()?, has_data })
     }
 
     /// Returns its connection, or an error with a remedy.
@@ -63,7 +66,7 @@ impl Survey {
         let mut nodes = in_parallel(&rows, |row| {
             let answers = || !row.is("noaddr") && probe.member(&row.address).is_ok_and(|found| found.id == row.id);
             if !row.is_connected() && !answers() {
-                return Ok(Node { row: row.clone(), member: None, place: Place::default() });
+                return Ok(Node { row: row.clone(), member: None, place: Place::default(), has_data: false });
             }
             match entry.access().member(&row.address) {
                 Ok(member) if member.id == row.id => Node::of(&member),
@@ -123,6 +126,11 @@ impl Survey {
     /// Returns the live replicas of a node.
     pub fn replicas(&self, id: &str) -> Vec<&Node> {
         self.nodes.iter().filter(|node| node.member.is_some() && node.row.primary.as_deref() == Some(id)).collect()
+    }
+
+    /// Returns those that are in sync, or planned to be.
+    pub fn copies(&self, id: &str) -> Vec<&Node> {
+        self.replicas(id).into_iter().filter(|node| node.has_data).collect()
     }
 
     pub fn get(&self, id: &str) -> Option<&Node> {
@@ -190,7 +198,7 @@ impl Survey {
 
     /// Adds or replaces a node in the plan.
     pub fn plan(&mut self, mut node: Node, primary: Option<&str>, slots: SlotSet) {
-        (node.row.primary, node.row.slots) = (primary.map(Into::into), slots);
+        (node.row.primary, node.row.slots, node.has_data) = (primary.map(Into::into), slots, true);
         self.remove(&node.row.id);
         self.nodes.push(node);
     }
@@ -213,7 +221,7 @@ impl Survey {
 
     pub fn risks(&self) -> Vec<Risk> {
         let places = |primary: &Node| {
-            [primary].into_iter().chain(self.replicas(&primary.row.id)).map(|node| node.place.clone()).collect()
+            [primary].into_iter().chain(self.copies(&primary.row.id)).map(|node| node.place.clone()).collect()
         };
         risks(&Vec::from_iter(self.primaries().map(places)))
     }
@@ -230,7 +238,7 @@ impl Survey {
         let counts = Vec::from_iter(before.primaries().map(|primary| before.replicas(&primary.row.id).len()));
         let usual = counts.iter().copied().filter(|count| *count > 0).min().unwrap_or(0);
         for primary in self.primaries() {
-            match self.replicas(&primary.row.id).len() {
+            match self.copies(&primary.row.id).len() {
                 count if count >= usual => {}
                 0 => print(format!("warning: {primary} will have no replica")),
                 count => print(format!("warning: {primary} will have {count} replicas instead of {usual}")),
@@ -246,8 +254,8 @@ impl Survey {
     pub fn missing_acknowledgers(&self, before: &Survey) -> Vec<String> {
         let mut problems = Vec::new();
         for primary in self.primaries() {
-            let (id, count) = (&primary.row.id, self.replicas(&primary.row.id).len());
-            let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.replicas(id).len() <= count;
+            let (id, count) = (&primary.row.id, self.copies(&primary.row.id).len());
+            let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.copies(id).len() <= count;
             for name in ["min-replicas-to-write", "ack-policy"].into_iter().filter(|_| !is_unchanged) {
                 let value = primary.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
                 if value.split(' ').any(|word| word.parse().is_ok_and(|needed: usize| needed > count)) {

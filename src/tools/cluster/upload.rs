@@ -6,7 +6,7 @@ use super::census::{Census, Selection};
 use super::router::{Batch, Router};
 use crate::base::lock::lock;
 use crate::data::rdb::commands::put_value;
-use crate::data::rdb::dump::dump;
+use crate::data::rdb::dump::{dump, dump_packed};
 use crate::data::rdb::write::Style;
 use crate::data::types::value::Value;
 use crate::node::simple_client::{Reply, write_command};
@@ -82,7 +82,12 @@ impl Writer<'_> {
         (self.db, self.keys) = (key.db, self.keys + 1);
         let mut digits = itoa::Buffer::new();
         let expiry = digits.format(key.expiry.unwrap_or(0)).as_bytes();
+        let mut restore = |payload: Vec<u8>| {
+            let args = [b"RESTORE", key.name, expiry, &payload, b"ABSTTL", b"REPLACE"];
+            self.batch.push_with(slot, |bytes| write_command(bytes, &args[..5 + usize::from(self.replaces)]));
+        };
         match key.value {
+            Value::Bytes(bytes) if let Some(kind) = key.packed => restore(dump_packed(kind, bytes)),
             Value::Bytes(value) if key.expiry.is_none() => {
                 if self.group.slot != Some(slot) || self.group.arguments.len() + value.len() > GROUP_BYTES {
                     self.end_group();
@@ -99,10 +104,7 @@ impl Writer<'_> {
             value if value.heap_bytes() > if let Value::Stream(_) = value { LARGE_STREAM } else { LARGE } => {
                 self.add_in_steps(key, slot)?
             }
-            value => {
-                let args = [b"RESTORE", key.name, expiry, &dump(value, self.style), b"ABSTTL", b"REPLACE"];
-                self.batch.push_with(slot, |bytes| write_command(bytes, &args[..5 + usize::from(self.replaces)]));
-            }
+            value => restore(dump(value, self.style)),
         }
         Ok(())
     }
@@ -125,25 +127,32 @@ impl Writer<'_> {
     fn flush(&mut self) -> Result {
         self.end_group();
         let mut singles = Batch::default();
-        for (index, reply) in self.router.execute(self.db, &self.batch)?.into_iter().enumerate() {
-            match reply {
-                // At least one key of the group exists.
-                Reply::Number(0) => {
-                    commands::for_each(self.batch.command(index), |command| {
-                        command.args[1..]
-                            .chunks(2)
-                            .for_each(|pair| singles.push(pair[0], &[b"SETNX", pair[0], pair[1]]));
-                        Ok(())
-                    })?;
+        let exists = |reply: &Reply| match reply {
+            Reply::Error(error) => error.starts_with("BUSYKEY"),
+            Reply::Text(nil) => nil.is_empty(),
+            other => *other == Reply::Number(0),
+        };
+        for (index, reply) in self
+            .router
+            .attempt(self.db, &self.batch)
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| exists(it) || matches!(it, Reply::Error(_)))
+        {
+            commands::for_each(self.batch.command(index), |command| {
+                match command.name() {
+                    // Some of the keys exist, or their slot is being migrated.
+                    "mset" | "msetnx" => command.args[1..]
+                        .chunks(2)
+                        .for_each(|pair| singles.push(pair[0], &[&command.args[0][1..], pair[0], pair[1]])),
+                    _ if exists(reply) => self.kept += 1,
+                    _ => singles.push(command.args[1], &command.args),
                 }
-                Reply::Error(error) if error.starts_with("BUSYKEY") => self.kept += 1,
-                Reply::Text(nil) if nil.is_empty() => self.kept += 1,
-                reply => self.router.check(&self.batch, index, &reply)?,
-            }
+                Ok(())
+            })?;
         }
-        for (index, reply) in self.router.execute(self.db, &singles)?.into_iter().enumerate() {
-            self.router.check(&singles, index, &reply)?;
-            self.kept += u64::from(reply == Reply::Number(0));
+        for (index, reply) in self.router.execute(self.db, &singles)?.iter().enumerate() {
+            if exists(reply) { self.kept += 1 } else { self.router.check(&singles, index, reply)? }
         }
         self.batch.clear();
         (self.poll)()

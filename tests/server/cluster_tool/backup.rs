@@ -33,6 +33,9 @@ fn a_backup_of_four_shards_during_a_rebalance_restores_into_three() {
 
     let new = fleet.cluster(3, 0, &[]);
     let restore = |options: &str| fleet.run(&format!("restore {} {path} {options}", at(&new[1])));
+    let slot = new[0].connect().run("CLUSTER KEYSLOT 7").int();
+    assert_eq!(admin(&new[1]).run(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", new[0].id())), "+OK\r\n");
+    assert_eq!(admin(&new[0]).run(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", new[1].id())), "+OK\r\n");
     prints(restore("--dry-run"), "would restore 6500 keys to 3 shards");
     prints(restore("--match old:{7}* --match old:h1"), "restored 21 keys");
     prints(restore("--slots 0-99,5000"), "restored");
@@ -108,10 +111,17 @@ fn a_damaged_backup_is_reported_and_changes_nothing() {
     assert_eq!((client.run("HINCRBY a field 0").int(), client.run("PEXPIRETIME b").int()), (1, 4_000_000_000_000));
 
     names.iter().for_each(|name| fs::remove_file(folder.path().join(name)).unwrap());
-    write("redis-node-1.RDB", &sample(names[1])[..50]);
-    [check(&folder), check(folder.path().join("redis-node-1.RDB")), restore()]
-        .into_iter()
-        .for_each(|it| fails(it, "truncated"));
+    for (name, bytes, cause) in [
+        ("redis-node-1.RDB", sample(names[1])[..50].to_vec(), "truncated"),
+        ("a.rdb.gz", vec![0x1f, 0x8b], "unpack it"),
+        ("two.rdb", sample(names[1]).repeat(2), "follow the snapshot"),
+        (names[2], sample(names[2]), "backup.json"),
+    ] {
+        write(name, &bytes);
+        fails(check(&folder), cause);
+        fails(restore(), cause);
+        fs::remove_file(folder.path().join(name)).unwrap();
+    }
     prints(check(Path::new(SAMPLE).join(names[1])), ": 1 keys");
     prints(check("--help"), "Usage: coreslot check");
 }
@@ -128,6 +138,9 @@ fn a_file_of_redis_restores_only_where_its_databases_and_keys_fit() {
         |options: &str| fleet.run(&format!("restore {} {} {options}", at(&nodes[0]), redis[0].folder().display()));
     fails(restore(""), "cluster-databases 3");
     fails(restore("--db 0"), "so it would evict keys");
+    nodes[0].connect().run("SET large small");
+    fails(restore("--db 0 --replace --dry-run"), "so it would evict keys");
+    nodes[0].connect().run("DEL large");
     fails(restore("--db 1"), "no keys to restore");
     fails(restore("--before-flush"), "need an AOF");
     fails(restore("--slots 9-1"), "not a slot or a range");

@@ -115,3 +115,25 @@ fn no_database_or_type_is_dropped_silently_with_or_without_psync() {
         prints(fleet.run(&format!("{command} --db 1 --erase-target")), "complete, with 1 keys");
     }
 }
+
+#[test]
+fn large_values_do_not_make_the_source_evict() {
+    let (fleet, redis) = (Fleet::new(), Node::redis(&[&SOURCE[..], &["--rdbcompression", "no"]].concat()));
+    run_all(&redis, "DEBUG POPULATE 50 key 200000,CONFIG SET maxmemory 16mb maxmemory-policy allkeys-lru");
+    let nodes = fleet.cluster(1, 0, &[]);
+    prints(fleet.run(&format!("import {} --from {} --scan", at(&nodes[0]), plain(&redis))), "complete, with 50 keys");
+    assert_eq!(redis.connect().run("DBSIZE").int(), 50);
+}
+
+#[test]
+fn an_incomplete_copy_is_never_called_complete() {
+    let (fleet, redis, proxy) = (Fleet::new(), Node::redis(&SOURCE), crate::common::Ports::reserve());
+    let nodes = fleet.cluster(1, 0, &["--proxy-port", &proxy.base().to_string()]);
+    let (arguments, writer) =
+        (format!("{} --erase-target --from {}", at(&nodes[0]), plain(&redis)), Counting::start(&redis));
+    fails(fleet.run(&format!("import {arguments} --scan --no-compare")), "was written to during the copy");
+    writer.finish(&redis);
+    fails(import(&fleet, &arguments, |_| run_all(&nodes[0], "DEL counter:1")), "the target has 499");
+    fails(fleet.run(&format!("import {arguments} --from 127.0.0.1:{}", proxy.base())), "a proxy of the target");
+    assert_eq!(nodes[0].connect().run("DBSIZE").int(), 499);
+}

@@ -31,7 +31,7 @@ fn a_cluster_survives_the_loss_of_each_zone_and_is_repaired() {
         for node in (0..6).filter(|node| !lost.contains(node)) {
             await_dead(&nodes[node], 2);
             let is_served =
-                |line: &str| !line.contains("disconnected ") && !(line.contains("fail") && line.contains("connected "));
+                |line: &str| !(line.contains("disconnected ") || line.contains("fail") && line.contains("connected "));
             eventually("the failover", || admin(&nodes[node]).run("CLUSTER NODES").text().lines().all(is_served));
             eventually("it serves", || admin(&nodes[node]).run("CLUSTER INFO").contains("cluster_state:ok"));
         }
@@ -104,4 +104,24 @@ fn a_cluster_recovers_from_a_lost_majority_and_a_lost_shard() {
     prints(fleet.run(&drain), "nothing is to be moved");
     prints(fleet.run(&format!("remove {entry} {}", all(&dead[..2]))), "2 nodes were removed");
     assert!(nodes[2].connect().run("CLUSTER INFO").contains("cluster_known_nodes:3\r"));
+}
+
+#[test]
+fn a_replica_without_the_data_is_not_promoted_unasked() {
+    let fleet = Fleet::new();
+    let (mut nodes, empty) = (fleet.cluster(2, 0, &[]), fleet.start(&["--masterauth wrong"]));
+    fill(&nodes, 10);
+    let (entry, primary) = (at(&nodes[0]), at(&nodes[1]));
+    admin(&empty).run(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].tls_port()));
+    eventually("it joins", || admin(&empty).run(&format!("CLUSTER REPLICATE {}", nodes[1].id())) == "+OK\r\n");
+    eventually("it is known", || admin(&nodes[0]).run("CLUSTER NODES").contains("slave"));
+    fails(fleet.run(&format!("remove {entry} {primary}")), "until it is in sync");
+    fails(fleet.run(&format!("replace {entry} {} {entry}", at(&empty))), "belongs to another shard");
+    admin(&nodes[1]).run(&format!("CLUSTER SETSLOT 7 IMPORTING {}", nodes[0].id()));
+    fails(fleet.run(&format!("replace {entry} {primary} {}", at(&empty))), "is migrating a slot");
+    kill(&mut nodes[1]);
+    [&nodes[0], &empty].into_iter().for_each(|node| await_dead(node, 1));
+    fails(fleet.run(&format!("recover {entry} --yes")), "have no live copy");
+    assert!(!is_primary(&empty));
+    prints(fleet.run(&format!("recover {entry} --yes --discard-lost-slots")), "--slots 8192-16383");
 }

@@ -54,6 +54,7 @@ fn move_in_locks_no_application_out_and_can_be_rolled_back() {
 fn a_dry_run_finds_an_unsupported_key() {
     let (old, new) = ([Node::newer("redis-server", &ARGS[..4])], [Node::start(&ARGS)]);
     tool("create", &old).unwrap();
+    fails(tool(&format!("add {} --dry-run --shard", plain(&old[0])), &new), "move slots with redis-cli");
     assert_eq!(old[0].connect().run("VADD vector VALUES 1 1 a").int(), 1);
     fails(tool(&format!("move-in {} --dry-run --to", plain(&old[0])), &new), "cannot load key \"vector\"");
 }
@@ -65,4 +66,27 @@ fn a_node_with_an_untrusted_certificate_is_rejected() {
     fails(other.run(&format!("create --dry-run {}", at(&node))), "certificate verify failed");
     fails(tool(&format!("create --dry-run --tls {}", at(&node)), &[]), "certificate verify failed");
     prints(other.run(&format!("create --dry-run --insecure {}", at(&node))), "primary for slots");
+}
+
+#[test]
+fn large_keys_in_few_slots_are_measured() {
+    let fleet = Fleet::new();
+    let (nodes, new) = (fleet.cluster(1, 0, &[]), fleet.start(&["--maxmemory 3mb", "--maxmemory-policy allkeys-lru"]));
+    fill(&nodes, 50);
+    // Its slot, 15495, is in the half that moves.
+    nodes[0].connect().run("SETRANGE a 4000000 x");
+    let add = format!("add {} --shard {} --dry-run", at(&nodes[0]), at(&new));
+    fails(fleet.run(&add), "so it would evict keys");
+    ["DEL a", "SETRANGE b 9000000 x"].iter().for_each(|line| _ = nodes[0].connect().run(line));
+    admin(&nodes[0]).call(&["CONFIG", "SET", "save", "9000 1"]);
+    prints(fleet.run(&add), "which guarantees less");
+    new.connect().call(&["FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('seven', function() end)"]);
+    fails(fleet.run(&add), "library library differs");
+}
+
+#[test]
+fn an_uninvolved_redis_primary_does_not_prevent_a_rebalance() {
+    let nodes = [Node::redis(&ARGS[..4]), Node::start(&ARGS), Node::start(&ARGS)];
+    Node::form_cluster(&nodes.each_ref(), 2);
+    prints(tool(&format!("rebalance {} --dry-run --without", plain(&nodes[0])), &nodes[1..2]), "8192 slots");
 }

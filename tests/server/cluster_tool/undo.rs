@@ -14,7 +14,9 @@ fn a_flushall_is_undone_while_clients_write() {
         String::from_iter(nodes[..2].iter().map(|node| format!(" {}/appendonlydir", node.folder().display())));
     let (expected, restore) = (contents(&nodes, "*"), format!("restore {}{folders} --before-flush", at(&nodes[0])));
     fails(fleet.run(&restore), "no FLUSHALL or FLUSHDB was found");
-    nodes[..2].iter().for_each(|node| assert_eq!(node.connect().run("FLUSHALL"), "+OK\r\n"));
+    nodes[0].connect().run("FLUSHALL");
+    fails(fleet.run(&restore), "its AOF has no flush");
+    nodes[1].connect().run("FLUSHALL");
     let writer = Counting::paced(&nodes[0]);
     prints(fleet.run(&restore), "restored 600 keys");
     writer.finish(&nodes[0]);
@@ -44,6 +46,8 @@ fn a_standalone_aof_is_replayed_in_parts() {
     prints(outcome(fleet.command(&restore).env("TMPDIR", scratch.path())), "restored 1001 keys");
     assert!(contents(&nodes, "*") == contents(&redis, "*"));
     assert_eq!(scratch.path().read_dir().unwrap().count(), 0);
+    std::fs::write(redis[0].folder().join("appendonlydir/appendonly.aof.2.base.rdb"), "").unwrap();
+    fails(fleet.run(&restore), "truncated at byte 0");
 }
 
 #[test]

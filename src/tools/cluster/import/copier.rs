@@ -2,16 +2,20 @@
 
 use crate::node::simple_client::{Reply, SimpleClient, write_command};
 use crate::tools::Result;
+use crate::tools::cluster::capacity::read_groups;
 use crate::tools::cluster::census::{Selection, check_database};
 use crate::tools::cluster::compatibility::is_supported;
-use crate::tools::cluster::member::{Info, Member};
+use crate::tools::cluster::member::{Info, Member, keyed};
 use crate::tools::cluster::router::{Batch, Router};
 use crate::tools::progress::{print, unix_ms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::time::Instant;
 
-/// The most keys for one call of [`Copier::copy`]. It bounds the source's output buffer.
+/// The most keys for one call of [`Copier::copy`].
 pub const KEYS_AT_ONCE: usize = 64;
+/// Serializing a larger value blocks the source, so such copies get at most a quarter of the time.
+const LARGE: usize = 1 << 20;
 
 /// A primary to copy from.
 pub struct Origin {
@@ -72,6 +76,16 @@ impl Copier {
 
     /// Makes keys on the target equal to the source's. Returns the source's replication offsets before and after it was read.
     pub fn copy(&mut self, origin: &Origin, db: u32, keys: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
+        let queries = Vec::from_iter(keys.iter().map(|key| keyed("MEMORY USAGE", key.as_ref(), "")));
+        let mut offsets = None;
+        for keys in read_groups(keys, origin.node.pipeline_in(db, &queries)?) {
+            let Range { start, end } = self.copy_group(origin, db, keys)?;
+            offsets.get_or_insert(start..end).end = end;
+        }
+        Ok(offsets.unwrap_or_default())
+    }
+
+    fn copy_group(&mut self, origin: &Origin, db: u32, keys: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
         let Some(target_db) = self.target_db(db)? else { return Ok(0..0) };
         let (node, mut commands, mut batch) = (&origin.node, Vec::new(), Batch::default());
         write_command(&mut commands, &["INFO", "replication"]);
@@ -85,6 +99,7 @@ impl Copier {
             Reply::Error(error) => Err(format!("cannot read a key of {node}: {error}")),
             reply => Ok(reply),
         };
+        let (started, mut largest) = (Instant::now(), 0);
         // The server may have closed an idle connection.
         let start = || node.with_client(db, |client| client.send(&commands).and_then(|()| client.receive()));
         let receive = || node.with_client(db, SimpleClient::receive).and_then(check);
@@ -92,6 +107,7 @@ impl Copier {
         let base = if origin.has_expiry_times { 0 } else { unix_ms() };
         for key in keys.iter().map(AsRef::as_ref) {
             let (kind, value, expiry) = (receive()?.text(), receive()?, receive()?.text());
+            largest = value.bytes().len().max(largest);
             if !is_supported(&kind) && !self.may_skip(&format!("keys of type {kind}")) {
                 self.selection.skip(db, key, &format!("of type {kind}"))?;
             }
@@ -108,6 +124,9 @@ impl Copier {
         let after = Info::from(receive()?).number("master_repl_offset");
         // On coreslot, the writes that a read has seen are sure to have offsets only once its reply is sent.
         let after = if origin.is_coreslot { origin.offset()? } else { after };
+        if largest > LARGE {
+            std::thread::sleep(3 * started.elapsed());
+        }
         self.router.write(target_db, &mut batch).map(|()| before..after)
     }
 
@@ -129,6 +148,7 @@ impl Copier {
 
     /// Copies the function libraries, and deletes earlier copies of those that are gone.
     pub fn copy_libraries(&mut self, source: &Router) -> Result {
+        self.router.refresh()?;
         let mut libraries = BTreeMap::new();
         source.primaries().iter().try_for_each(|node| node.libraries().map(|own| libraries.extend(own)))?;
         for node in self.router.primaries() {

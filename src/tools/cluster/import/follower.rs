@@ -46,6 +46,15 @@ const TIMED: [&str; 14] = [
 /// A database of the source, and a key.
 type Name = (u32, Vec<u8>);
 
+/// Why a command is preceded by PTTL.
+#[derive(Clone, Copy, PartialEq)]
+enum Check {
+    /// It needs the old value.
+    Value,
+    /// It deletes the key, either for a client or because the key has expired.
+    Deletion,
+}
+
 pub struct Follower {
     origin: Origin,
     slots: SlotSet,
@@ -56,8 +65,8 @@ pub struct Follower {
     offset: u64,
     db: u32,
     batch: Batch,
-    /// The key of each command in the batch, and whether the command checks its TTL.
-    batch_keys: Vec<(Vec<u8>, bool)>,
+    /// The key of each command in the batch, and the purpose of a PTTL.
+    batch_keys: Vec<(Vec<u8>, Option<Check>)>,
     stale: BTreeSet<Name>,
     /// The offsets between which each key was copied.
     copied: HashMap<Name, Range<u64>>,
@@ -92,7 +101,7 @@ impl Follower {
         self.offset
     }
 
-    /// Returns when the last write arrived, other than a deletion, which expiry also causes.
+    /// Returns when the last write arrived, other than a deletion that expiry may have caused.
     pub fn last_write(&self) -> Instant {
         self.last_write
     }
@@ -162,8 +171,14 @@ impl Follower {
             "" => self.take_unknown(command, copier)?,
             _ if keys.is_empty() => return Err(self.cannot_follow(command)),
             _ => match command.independent_keys() {
-                Some(parts) => parts.for_each(|args| self.replay(args[0], &[&command.args[..1], args].concat(), false)),
-                None if is_replayable(command, &keys) => self.replay(keys[0], &command.args, true),
+                Some(parts) => parts.for_each(|args| {
+                    self.replay(
+                        args[0],
+                        &[&command.args[..1], args].concat(),
+                        (args.len() == 1).then_some(Check::Deletion),
+                    )
+                }),
+                None if is_replayable(command, &keys) => self.replay(keys[0], &command.args, Some(Check::Value)),
                 None => keys.iter().for_each(|key| self.mark_stale(self.db, key)),
             },
         }
@@ -194,17 +209,17 @@ impl Follower {
         }
     }
 
-    fn replay(&mut self, key: &[u8], args: &[&[u8]], needs_value: bool) {
+    fn replay(&mut self, key: &[u8], args: &[&[u8]], check: Option<Check>) {
         let name = (self.db, key.to_vec());
         if self.offset <= self.copied.get(&name).map_or(self.forgotten_until, |offsets| offsets.end) {
             self.mark_stale(self.db, key);
         } else if !self.stale.contains(&name) {
-            if needs_value {
+            if check.is_some() {
                 self.batch.push(key, &[b"PTTL", key]);
-                self.batch_keys.push((key.to_vec(), true));
+                self.batch_keys.push((key.to_vec(), check));
             }
             self.batch.push(key, args);
-            self.batch_keys.push((name.1, false));
+            self.batch_keys.push((name.1, None));
         }
     }
 
@@ -213,10 +228,13 @@ impl Follower {
             return Ok(());
         }
         let db = copier.target_db(self.db)?.expect("other databases are skipped");
-        for (reply, (key, is_check)) in
-            copier.router().attempt(db, &self.batch).into_iter().zip(self.batch_keys.drain(..))
+        for (reply, (key, check)) in copier.router().attempt(db, &self.batch).into_iter().zip(self.batch_keys.drain(..))
         {
-            if matches!(reply, Reply::Error(_)) || is_check && !matches!(reply, Reply::Number(-1 | SAFE_TTL_MS..)) {
+            let is_alive = matches!(reply, Reply::Number(-1 | SAFE_TTL_MS..));
+            if check == Some(Check::Deletion) && is_alive {
+                self.last_write = Instant::now();
+            }
+            if matches!(reply, Reply::Error(_)) || check == Some(Check::Value) && !is_alive {
                 self.stale.insert((self.db, key));
             }
         }
