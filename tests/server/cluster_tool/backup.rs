@@ -38,6 +38,9 @@ fn a_backup_of_four_shards_during_a_rebalance_restores_into_three() {
     assert_eq!(admin(&new[0]).run(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", new[1].id())), "+OK\r\n");
     prints(restore("--dry-run"), "would restore 6500 keys to 3 shards");
     prints(restore("--match old:{7}* --match old:h1"), "restored 21 keys");
+    for node in [1, 0, 2] {
+        admin(&new[node]).run(&format!("CLUSTER SETSLOT {slot} NODE {}", new[1].id()));
+    }
     prints(restore("--slots 0-99,5000"), "restored");
     assert!(contents(&new[1..], "*").len() <= 21);
     let mut client = Writer::new(&new[0]);
