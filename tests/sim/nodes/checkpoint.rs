@@ -223,7 +223,7 @@ impl Checkpoints {
     }
 }
 
-/// Repairs a source that has restarted from files that predate its handover, as `docs/cluster.md` says.
+/// Repairs a source that has restarted from files that predate its handover, as `docs/resharding.md` says.
 fn delete_outdated_keys(fleet: &Fleet, node: Node) -> Result<(), String> {
     require_zero(node, &info(fleet, node)?, &["loading"])?;
     let view = fleet.run(node, "CLUSTER NODES")?;
