@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 /// The seeds of a run without `SIM_FIRST` and `SIM_MINUTES`. They were picked to reach every rare path.
-const FIXED_SEEDS: &[u64] = &[770_104, 770_024, 770_075, 770_052, 770_141, 770_117, 770_015, 760_064];
+const FIXED_SEEDS: &[u64] = &[780_006, 780_065, 780_004, 780_056, 780_124, 780_021, 780_142];
 /// Code changes alter what a seed reaches, so up to this many more run until every path was reached.
 const EXTRA_SEEDS: u64 = 100;
 /// Short ones, because each runs three times.
-const DETERMINISM_SEEDS: [u64; 2] = [770_015, 770_020];
+const DETERMINISM_SEEDS: [u64; 2] = [780_004, 780_181];
 /// A seed that needs more CPU time is in a livelock.
 const CPU_SECONDS: u64 = 300;
 /// A run stops after so many failures.
