@@ -418,6 +418,10 @@ impl Bus {
 
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
         self.backlog.extend(messages);
+        if self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_))) {
+            // Every core must see these writes and a client's round of reads in the same order.
+            self.port.order_next_flush();
+        }
         self.port.push_all(&mut self.backlog);
         self.port.flush(|peer| {
             if let Some(waker) = self.wakers.get(usize::from(ThreadId::at(peer).0)) {

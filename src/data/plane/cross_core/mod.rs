@@ -89,6 +89,8 @@ impl CrossCore {
             self.lock.deferred().iter().any(|deferred| match &deferred.message {
                 Message::Hop(batch) => batch.round.is_some() || slots.iter().any(|slot| batch.has_slot(*slot)),
                 Message::Ask(_, query) => query.is_for_store(),
+                // Other cores may have applied later writes of the primary.
+                Message::Apply(_) => true,
                 _ => false,
             })
         }
@@ -103,5 +105,19 @@ impl CrossCore {
     /// Returns whether a query is in flight or this core's shard is locked.
     pub fn awaits_more_than_hops(&self) -> bool {
         !self.queries.is_empty() || self.lock.is_locked()
+    }
+}
+
+#[cfg(test)]
+mod apply_tests {
+    use super::*;
+    use crate::data::command::spec;
+
+    #[test]
+    fn a_read_does_not_overtake_deferred_writes_of_the_primary() {
+        let (mut state, get) = (CrossCore::default(), spec::find(b"get").unwrap());
+        assert!(!state.blocks(get, &[b"get", b"k"]));
+        state.stall(ThreadId::BUS, Message::Apply(Box::default()));
+        assert!(state.blocks(get, &[b"get", b"k"]));
     }
 }
