@@ -114,13 +114,16 @@ impl View {
     }
 }
 
-/// Lists the slots in a few lines. One line per slot would overflow the log's queue.
+/// Lists the slots in at most 128 lines. One line per slot would overflow the log's queue.
 fn name_ranges(slots: &SlotSet) -> Vec<String> {
     let name = |(first, last): &(Slot, Slot)| match first == last {
         true => first.number().to_string(),
         false => format!("{}-{}", first.number(), last.number()),
     };
-    slots.ranges().chunks(64).map(|ranges| Vec::from_iter(ranges.iter().map(name)).join(", ")).collect()
+    let all = slots.ranges();
+    all.chunks(all.len().div_ceil(128).max(1))
+        .map(|ranges| Vec::from_iter(ranges.iter().map(name)).join(", "))
+        .collect()
 }
 
 /// Loads all listed or referenced nodes. Forward references are allowed.
@@ -219,7 +222,7 @@ mod tests {
 
     #[test]
     fn adopted_slots_take_few_log_lines() {
-        assert_eq!(name_ranges(&Slot::all().filter(|slot| slot.number() != 1).collect()), ["0, 2-16383"]);
+        assert_eq!(name_ranges(&Slot::all().filter(|slot| slot.number() != 1).collect()), ["0", "2-16383"]);
         assert_eq!(name_ranges(&Slot::all().step_by(2).collect()).len(), 128);
     }
 }
