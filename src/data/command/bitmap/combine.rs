@@ -35,7 +35,7 @@ impl Operation {
         }
     }
 
-    /// Refuses a number of strings that it cannot combine.
+    /// Checks that the number of source keys is valid for this operation.
     fn check_count(self, strings: usize) -> Result<(), Error> {
         let wanted = match self {
             Operation::Not if strings != 1 => "ERR BITOP NOT must be called with a single source key.",
@@ -47,17 +47,17 @@ impl Operation {
         Err(Error::new(wanted))
     }
 
-    /// Returns whether servers before Redis 8.2 do not know it.
+    /// Returns whether the operation was added in Redis 8.2.
     fn is_new(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One)
     }
 }
 
-/// Strings combined so far.
+/// The intermediate result of a BITOP.
 #[derive(Default)]
 struct Combined {
     result: Vec<u8>,
-    /// DIFF1 and ANDOR: the first string; ONE: the bits that are set in more than one.
+    /// For DIFF1 and ANDOR, the first source string. For ONE, the bits that are set in more than one source.
     aside: Vec<u8>,
 }
 
@@ -83,14 +83,14 @@ impl Combined {
         }
     }
 
-    /// Combines the result with another string; the shorter one goes on with zeroes.
+    /// Combines the result with another string. The shorter of the two is padded with zeros.
     fn apply(&mut self, other: &[u8], combine: impl Fn(u8, u8) -> u8) {
         if self.result.len() < other.len() {
             self.result.resize(other.len(), 0);
         }
         let (common, beyond) = self.result.split_at_mut(other.len());
         common.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
-        // Most operations leave what they combine with zeroes as it is.
+        // For most operations, the zero padding leaves the remaining bytes unchanged.
         if combine(u8::MAX, 0) == 0 {
             beyond.fill(0);
         }

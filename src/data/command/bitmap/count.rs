@@ -20,7 +20,7 @@ pub fn bitcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         [start, end, ref unit @ ..] if unit.len() <= 1 => {
             let (start, end) = (number(start)?, number(end)?);
             if start < 0 && end < 0 && start > end {
-                // Redis does not get to the unit then.
+                // Redis returns here without validating the unit.
                 None
             } else {
                 range(start, end, by_bit(unit)?, value.len())
@@ -56,7 +56,7 @@ pub fn bitpos(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         _ => return Err(Error::Syntax),
     };
     let position = bits.and_then(|bits| {
-        // Behind a string whose end was not given there are zeroes without end.
+        // Without an explicit end, the string is treated as padded with zeros on the right.
         let behind = (!wanted && !has_end).then_some(8 * value.len() as u64);
         find(value, bits, wanted).or(behind)
     });
@@ -68,7 +68,7 @@ fn number(text: &[u8]) -> Result<i64, Error> {
     parse_i64(text).ok_or_else(|| Error::NotAnInteger)
 }
 
-/// Returns whether a range is told in bits, by the word behind it.
+/// Parses the optional `BYTE | BIT` argument. Returns true for BIT.
 fn by_bit(unit: &[&[u8]]) -> Result<bool, Error> {
     match unit {
         [] => Ok(false),
@@ -78,8 +78,8 @@ fn by_bit(unit: &[&[u8]]) -> Result<bool, Error> {
     }
 }
 
-/// The bits from `start` to `end`, both included; negative ones count from the end of a string of `length` bytes.
-/// `None`: there are none.
+/// Converts the inclusive range `start..=end` to bit offsets in a string of `length` bytes. Negative indexes count from
+/// the end. Returns `None` if the range is empty.
 fn range(start: i64, end: i64, by_bit: bool, length: usize) -> Option<RangeInclusive<u64>> {
     let total = if by_bit { 8 * length as i64 } else { length as i64 };
     let from_front = |index: i64| if index < 0 { (total + index).max(0) } else { index };
@@ -98,26 +98,26 @@ fn count(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
     let mut words = whole.chunks_exact(8);
     let mut count: u64 = words.by_ref().map(|word| u64::from(ones(word))).sum();
     count += u64::from(ones(words.remainder()));
-    // Bits of the first and the last byte that are not of the range.
+    // Subtract the bits of the first and last bytes that are outside the range.
     let before = whole[0] & !(0xFF >> (start & 7));
     let behind = whole[whole.len() - 1] & !(0xFFu16 << (7 - (end & 7))) as u8;
     count - u64::from(before.count_ones()) - u64::from(behind.count_ones())
 }
 
-/// Returns how many bits of up to eight bytes are set.
+/// Counts the set bits in up to eight bytes.
 fn ones(bytes: &[u8]) -> u32 {
     let mut word = [0; 8];
     word[..bytes.len()].copy_from_slice(bytes);
     u64::from_ne_bytes(word).count_ones()
 }
 
-/// The first bit of a range that is as wanted.
+/// Returns the offset of the first bit in the range that equals `wanted`.
 fn find(bytes: &[u8], bits: RangeInclusive<u64>, wanted: bool) -> Option<u64> {
     const STRIDE: usize = 64;
     let (start, end) = (*bits.start(), *bits.end());
     let passed = if wanted { 0 } else { 0xFF };
     let is = |bit: &u64| (bytes[(bit >> 3) as usize] & mask(*bit) != 0) == wanted;
-    // Bit by bit to the next byte, then in strides over what has none.
+    // Check single bits up to a byte boundary, then skip whole blocks that cannot match.
     let border = (start.next_multiple_of(8)).min(end + 1);
     if let Some(bit) = (start..border).find(is) {
         return Some(bit);
@@ -139,7 +139,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bits_are_counted_and_found_as_one_by_one(
+        fn count_and_find_match_naive_scan(
             mut bytes in prop::collection::vec(prop_oneof![Just(0u8), Just(255), any::<u8>()], 1..300),
             same in prop::bool::weighted(0.3),
             from: u64,

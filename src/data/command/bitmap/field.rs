@@ -1,4 +1,4 @@
-//! BITFIELD: integers of any width at any bit.
+//! BITFIELD: integers of arbitrary width at arbitrary bit offsets.
 
 use super::parse_offset;
 use crate::base::bytes::to_lower;
@@ -9,8 +9,7 @@ use crate::data::exec::Exec;
 use crate::resp::{Error, Reply};
 use smallvec::SmallVec;
 
-/// `BITFIELD key [GET type offset | OVERFLOW WRAP | SAT | FAIL | SET type offset value | INCRBY type offset increment]`
-/// as often as wanted.
+/// `BITFIELD key [GET type offset | OVERFLOW WRAP | SAT | FAIL | SET type offset value | INCRBY type offset increment] ...`
 pub fn bitfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let steps = parse(exec, &args[2..])?;
     if steps.iter().all(|step| step.action == Action::Get) {
@@ -20,7 +19,7 @@ pub fn bitfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
 }
 
-/// `BITFIELD_RO key [GET type offset]` as often as wanted.
+/// `BITFIELD_RO key [GET type offset] ...`
 pub fn bitfield_ro(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let steps = parse(exec, &args[2..])?;
     if steps.iter().any(|step| step.action != Action::Get) {
@@ -32,9 +31,9 @@ pub fn bitfield_ro(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// What happens to a value that does not fit.
 #[derive(Clone, Copy, PartialEq)]
 enum Overflow {
-    /// Its higher bits are lost.
+    /// The high bits are discarded.
     Wrap,
-    /// It becomes the nearest one that fits.
+    /// The value is clamped to the field's range.
     Saturate,
     /// Nothing is changed.
     Fail,
@@ -47,7 +46,7 @@ enum Action {
     Increment(i64),
 }
 
-/// A place and kind of integer.
+/// The position and integer type of a bit field.
 #[derive(Clone, Copy)]
 struct Field {
     offset: u64,
@@ -130,7 +129,7 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
 }
 
 impl Step {
-    /// Does what it says and replies; whether that counts as a change.
+    /// Executes the operation and writes its reply. Returns whether it counts as a change.
     fn perform(&self, bytes: &mut [u8], grown: bool, reply: &mut Reply<'_>) -> bool {
         let old = self.field.get(bytes);
         let wanted = match self.action {
@@ -169,41 +168,41 @@ impl Field {
         Ok(Field { offset: parse_offset(exec, offset, Some(width))?, width, signed })
     }
 
-    /// Bytes a string needs to have all of it.
+    /// Returns the minimum string length that contains the whole field.
     fn bytes(self) -> usize {
         ((self.offset + u64::from(self.width) - 1) >> 3) as usize + 1
     }
 
-    /// Its value; behind the end of the string there are zeroes.
+    /// Reads the field. Bits past the end of the string are zero.
     fn get(self, bytes: &[u8]) -> i128 {
         let mut value = 0;
         for byte in self.offset >> 3..self.bytes() as u64 {
             value = value << 8 | u128::from(bytes.get(byte as usize).copied().unwrap_or(0));
         }
-        self.wrap((value >> self.bits_behind()) as i128)
+        self.wrap((value >> self.trailing_bits()) as i128)
     }
 
     fn set(self, bytes: &mut [u8], value: i128) {
-        let mut mask = ((1_u128 << self.width) - 1) << self.bits_behind();
-        let mut value = (value as u128) << self.bits_behind();
+        let mut mask = ((1_u128 << self.width) - 1) << self.trailing_bits();
+        let mut value = (value as u128) << self.trailing_bits();
         for byte in bytes[(self.offset >> 3) as usize..self.bytes()].iter_mut().rev() {
             *byte = *byte & !(mask as u8) | (value & mask) as u8;
             (mask, value) = (mask >> 8, value >> 8);
         }
     }
 
-    /// Returns how many bits of its last byte are not its own.
-    fn bits_behind(self) -> u32 {
+    /// Returns the number of bits that follow the field in its last byte.
+    fn trailing_bits(self) -> u32 {
         (8 * self.bytes() as u64 - self.offset) as u32 - self.width
     }
 
-    /// Returns whether a value that is to be set may be negative: not to an unsigned field, and not so far below a signed one
-    /// that Redis's arithmetic takes it for one above.
+    /// Returns whether SET treats `value` as signed. It does not for an unsigned field, or if the value is so negative
+    /// that Redis's overflow check wraps and treats it as too large.
     fn reads_as_negative(self, value: i64) -> bool {
         self.signed && (self.width == 64 || i128::from(value) >= (1i128 << (self.width - 1)) - 1 - i128::from(i64::MAX))
     }
 
-    /// The value as it is to be stored; `None`: it does not fit, and nothing is to be.
+    /// Applies the overflow policy to `value`. Returns `None` if it does not fit and the policy is FAIL.
     fn fit(self, value: i128, overflow: Overflow) -> Option<i128> {
         let (min, max) = if self.signed {
             (-(1i128 << (self.width - 1)), (1i128 << (self.width - 1)) - 1)
@@ -218,7 +217,7 @@ impl Field {
         }
     }
 
-    /// Returns what its lowest bits mean.
+    /// Truncates `value` to the field's width, sign-extending it if the field is signed.
     fn wrap(self, value: i128) -> i128 {
         let above = i128::BITS - self.width;
         if self.signed { value << above >> above } else { ((value as u128) << above >> above) as i128 }

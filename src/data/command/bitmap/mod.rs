@@ -1,5 +1,5 @@
-//! The bitmap commands: strings as rows of bits, the first one the highest of the first byte. Run on the core that owns
-//! the key's slot.
+//! The bitmap commands, which treat a string as an array of bits. Bit 0 is the most significant bit of the first byte.
+//! They run on the core that owns the key's slot.
 
 pub mod bits;
 pub mod combine;
@@ -24,7 +24,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("setbit", bits::setbit),
 ];
 
-/// Reads a bit's number; `#3` is that of the third field of `width` bits, if there are fields.
+/// Parses a bit offset. If `width` is given, also accepts `#n`, which means `n * width`.
 fn parse_offset(exec: &Exec<'_>, text: &[u8], width: Option<u32>) -> Result<u64, Error> {
     let offset = match (text, width) {
         ([b'#', number @ ..], Some(width)) => parse_i64(number).and_then(|number| number.checked_mul(i64::from(width))),

@@ -8,7 +8,7 @@ use crate::data::command::testing::{Bench, run};
 use crate::data::command::{generic, list, string};
 
 #[test]
-fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
+fn matches_redis_recording() {
     let mut bench = Bench::new(&[HANDLERS, generic::HANDLERS, list::HANDLERS, string::HANDLERS]);
     replay(&mut bench, include_str!("recorded.txt"));
 }
@@ -16,7 +16,7 @@ fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
 #[test]
 fn bitop_combines_as_redis_8_2_does() {
     let mut bench = Bench::new(&[HANDLERS, string::HANDLERS]);
-    // Bits of 12, 10 and 6, and a string that goes on.
+    // The bit patterns 1100, 1010 and 0110, and one longer string.
     run(&mut bench, r#"MSET x "\x0c" y "\x0a" z "\x06" long "\x01\xff""#);
     for (operation, expected) in [
         ("DIFF d x y z", "\x00"),
