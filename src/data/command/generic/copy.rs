@@ -1,4 +1,4 @@
-//! COPY: a second key with the same value and deadline, in this database or another.
+//! COPY: duplicates a key with its TTL, in the same or another database.
 
 use super::{database, notify_in, read};
 use crate::base::ids::Db;
@@ -30,7 +30,7 @@ pub fn copy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// False when there is nothing to copy, or something in the way that may not be replaced.
+/// Copies the value. Returns false if the source is missing, or if the destination exists and `replace` is false.
 fn copy_value(exec: &mut Exec<'_>, from: &Key<'_>, to: &Key<'_>, target: Db, replace: bool) -> bool {
     let now = exec.now;
     let Some(source) = read(exec, from) else { return false };
@@ -65,7 +65,7 @@ impl Options {
                     rest
                 }
                 [word, index, rest @ ..] if word.eq_ignore_ascii_case(b"DB") => {
-                    // A cluster node with one database refuses the others for what they are.
+                    // With a single cluster database, skip the range check so that the caller reports the cluster mode error.
                     let is_single = exec.is_kept_to_one_database();
                     let databases = if is_single { usize::MAX } else { exec.settings.databases };
                     options.target = database(index, databases)?;

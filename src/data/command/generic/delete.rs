@@ -1,4 +1,4 @@
-//! DEL, UNLINK, EXISTS, TOUCH: over any number of keys, each answered with how many it hit.
+//! DEL, UNLINK, EXISTS and TOUCH. Each replies with the number of its keys that it found.
 
 use super::{glance, read};
 use crate::base::notify::Class;
@@ -13,7 +13,7 @@ pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `UNLINK key [key ...]`: as DEL, which here never frees a big value on the spot either.
+/// `UNLINK key [key ...]`: identical to DEL, which also frees large values in the background.
 pub fn unlink(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     del(exec, args)
 }
@@ -30,7 +30,7 @@ pub fn touch(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Answers with the number of `keys` for which `hit` says yes, and returns it.
+/// Replies with the number of `keys` for which `hit` returns true, and returns that number.
 fn count(exec: &mut Exec<'_>, keys: &[&[u8]], hit: impl Fn(&mut Exec<'_>, &Key<'_>) -> bool) -> u64 {
     let hits = keys.iter().filter(|name| hit(exec, &exec.key(name))).count();
     exec.reply.int(hits as i64);

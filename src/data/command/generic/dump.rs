@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: a value as bytes, and a key made of them.
+//! DUMP and RESTORE: serialize and deserialize a value.
 
 use super::{peek, read};
 use crate::base::notify::Class;
@@ -31,8 +31,8 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(&args[4..])?;
     let (key, payload) = (exec.key(args[1]), args[3]);
     let old = peek(exec, &key).map(|handle| exec.store(key.slot).kind(handle));
-    let is_there = old.is_some();
-    if is_there && !options.replace {
+    let exists = old.is_some();
+    if exists && !options.replace {
         return Err(Error::new("BUSYKEY Target key name already exists."));
     }
     let ttl = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
@@ -41,7 +41,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let deadline = match ttl {
         0 => None,
         at if options.absolute => Some(at),
-        // A deadline is a number of 63 bits wherever it is kept.
+        // Expiry times must fit in 63 bits wherever they are stored.
         ttl => {
             let at = now.checked_add(ttl).filter(|at| i64::try_from(*at).is_ok());
             Some(at.ok_or_else(|| Error::InvalidExpire("restore".into()))?)
@@ -58,12 +58,12 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Error::new("ERR Bad data format")
     })?;
 
-    if is_there {
+    if exists {
         exec.store(key.slot).remove(db, &key, now);
     }
     exec.reply.ok();
     if deadline.is_some_and(|at| exec.expires_at_once(at)) {
-        if is_there {
+        if exists {
             exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, key.bytes]);
             exec.notify(Class::GENERIC, "del", &key);
             exec.changed(1);
@@ -82,7 +82,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         _ => {}
     }
     if let Some(deadline) = deadline.filter(|_| !options.absolute) {
-        // A replica gets it later, and must let the key die at the same time.
+        // Replicate the absolute time, so that replication lag does not extend the TTL.
         let deadline = deadline.to_string();
         let sent = [&[args[0], args[1], deadline.as_bytes()], &args[3..], &[b"ABSTTL"]].concat();
         exec.replicate_as(&sent);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_goes_and_comes_back() {
+    fn dump_restore_round_trip() {
         let mut bench = bench();
         assert_eq!(run(&mut bench, "DUMP a"), b"$-1\r\n");
         run(&mut bench, "SET a hello");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_there_is_replaced_only_on_demand() {
+    fn existing_key_requires_replace() {
         let mut bench = bench();
         run(&mut bench, "SET a 1");
         let busy = b"-BUSYKEY Target key name already exists.\r\n";
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_are_replicated_as_points_in_time() {
+    fn ttl_replicates_as_absolute_time() {
         let mut bench = bench();
         run(&mut bench, &format!("RESTORE a 5000 {HELLO} REPLACE"));
         let sent = bench.effects.rewritten.iter().next().expect("a command").to_vec();
@@ -181,7 +181,7 @@ mod tests {
         run(&mut bench, &format!("RESTORE b {} {HELLO} ABSTTL", START + 70));
         assert_eq!(bench.replicated().len(), 0);
         assert_eq!(run(&mut bench, "PTTL b"), b":70\r\n");
-        // What is past already only removes what is there.
+        // An expiry time in the past only deletes the existing key.
         assert_eq!(run(&mut bench, &format!("RESTORE a 1 {HELLO} ABSTTL REPLACE")), b"+OK\r\n");
         assert_eq!((bench.events(), bench.replicated()), (vec!["del:a".into()], vec!["DEL a".into()]));
         assert_eq!(run(&mut bench, &format!("RESTORE a 1 {HELLO} ABSTTL")), b"+OK\r\n");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_no_clock_can_name_is_refused_and_nothing_is_touched() {
+    fn overflowing_ttl_leaves_key_unchanged() {
         let mut bench = bench();
         run(&mut bench, "SET a 1");
         let most = i64::MAX as u64 - START;
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_told_by_the_clock_that_the_policy_keeps() {
+    fn restores_idletime_and_freq() {
         let mut bench = bench();
         run(&mut bench, &format!("RESTORE a 0 {HELLO} IDLETIME 1000"));
         assert_eq!(run(&mut bench, "OBJECT IDLETIME a"), b":1000\r\n");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_come_in_the_order_of_redis() {
+    fn error_precedence_matches_redis() {
         let mut bench = bench();
         for (line, refusal) in [
             ("RESTORE a 0 x FREQ 256", "ERR Invalid FREQ value, must be >= 0 and <= 255"),

@@ -1,7 +1,6 @@
-//! EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT: giving a key a deadline.
+//! EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT: set a key's expiry time.
 //!
-//! Replicated by effect, so that a replica needs no clock: a new deadline as PEXPIREAT with its Unix time,
-//! one that has passed as DEL.
+//! They are replicated as PEXPIREAT, or as DEL if the time has passed, so that the result does not depend on a replica's clock.
 
 use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
@@ -74,7 +73,7 @@ fn remove(exec: &mut Exec<'_>, key: &Key<'_>) {
     exec.replicate_as(&[if exec.settings.lazyfree_expire { b"UNLINK" } else { b"DEL" }, key.bytes]);
 }
 
-/// The Unix time in milliseconds that `number` names; may lie in the past, even before 1970. `None`: beyond 63 bits.
+/// Converts `number` to Unix milliseconds, which may be in the past or negative. Returns `None` on overflow.
 fn deadline(number: i64, unit: Unit, base: Base, now: u64) -> Option<i64> {
     let scaled = match unit {
         Unit::Seconds => number.checked_mul(1000)?,
@@ -86,7 +85,7 @@ fn deadline(number: i64, unit: Unit, base: Base, now: u64) -> Option<i64> {
     }
 }
 
-/// When a deadline may be set: `NX`, or any of `XX`, `GT`, `LT`.
+/// The condition for setting an expiry time: `NX`, or any of `XX`, `GT`, `LT`.
 #[derive(Default)]
 struct Condition {
     absent: bool,
@@ -116,7 +115,7 @@ impl Condition {
         Ok(condition)
     }
 
-    /// A key without a deadline counts as one that never dies: LT holds, GT does not.
+    /// Returns whether the condition holds. A key without a TTL counts as having an infinite one: LT holds, GT does not.
     fn allows(&self, deadline: i64, current: Option<u64>) -> bool {
         match current.map(|current| current as i64) {
             None => !self.present && !self.later,

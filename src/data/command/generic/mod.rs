@@ -1,7 +1,7 @@
-//! Commands on keys of any type: whether they are there, for how long, under which name.
+//! Commands on keys of any type, such as EXISTS, EXPIRE and RENAME.
 //!
-//! Handlers run on the core that owns the key's slot. A command with several keys reaches each key's
-//! store through its slot, so that on a node that is not in a cluster the keys may lie on different cores.
+//! Handlers run on the core that owns the key's slot. Multi-key commands look up each key's store by slot, because on a
+//! standalone node the keys may belong to different cores.
 
 pub mod copy;
 pub mod delete;
@@ -19,7 +19,7 @@ use crate::data::key::Key;
 use crate::data::store::Handle;
 use crate::resp::Error;
 
-/// The handlers by lower-case name; a subcommand's follows its container's and a `|`.
+/// The handlers by lower-case name. Subcommands are named `container|subcommand`.
 pub const HANDLERS: &[(&str, Handler)] = &[
     ("copy", copy::copy),
     ("del", delete::del),
@@ -49,7 +49,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("unlink", delete::unlink),
 ];
 
-/// Looks `key` up to read it, and says so when it is missing.
+/// Looks up `key` for reading, and emits `keymiss` if it is missing.
 fn read(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let found = exec.find(key);
     if found.is_none() {
@@ -58,7 +58,7 @@ fn read(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     found
 }
 
-/// Looks at `key` without using it: its access clock stays, but it counts as a hit or a miss.
+/// Looks up `key` without updating its access clock. Counts a hit or a miss, and emits `keymiss` if it is missing.
 fn glance(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let found = inspect(exec, key);
     if found.is_none() {
@@ -67,7 +67,7 @@ fn glance(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     found
 }
 
-/// As [`glance`], but nobody is told of a miss.
+/// Like [`glance`], but does not emit `keymiss`.
 fn inspect(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let found = peek(exec, key);
     let stats = &mut exec.store(key.slot).stats;
@@ -78,7 +78,7 @@ fn inspect(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     found
 }
 
-/// Looks `key` up to change it: neither a hit nor a miss.
+/// Looks up `key` for writing, without counting a hit or a miss.
 fn peek(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).peek(db, key, now)
@@ -91,12 +91,12 @@ fn notify_in(exec: &mut Exec<'_>, db: Db, class: Class, event: &'static str, key
     exec.db = selected;
 }
 
-/// The index of another database as MOVE and COPY name it.
+/// Parses and range-checks the destination database of MOVE or COPY.
 fn database(text: &[u8], databases: usize) -> Result<Db, Error> {
     Db::named(database_index(text)?, databases).ok_or_else(|| Error::NoSuchDatabase)
 }
 
-/// Parses the number of a database, which may not exist.
+/// Parses a database index without checking that the database exists.
 pub fn database_index(text: &[u8]) -> Result<i64, Error> {
     let index = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
     if i32::try_from(index).is_err() {

@@ -1,4 +1,4 @@
-//! TYPE and OBJECT: what a key holds, and how. None of them marks the key as used.
+//! TYPE and OBJECT: inspect a key's type, encoding and access statistics, without updating its access clock.
 
 use super::{glance, inspect};
 use crate::base::number::parse_i64;
@@ -28,7 +28,7 @@ pub fn encoding(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `OBJECT FREQ key`
 pub fn freq(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some((key, handle)) = object(exec, args) else { return Ok(()) };
-    if !counts_uses(exec.settings.maxmemory_policy) {
+    if !is_lfu(exec.settings.maxmemory_policy) {
         return Err(Error::new(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -43,7 +43,7 @@ pub fn freq(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `OBJECT IDLETIME key`
 pub fn idletime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some((key, handle)) = object(exec, args) else { return Ok(()) };
-    if counts_uses(exec.settings.maxmemory_policy) {
+    if is_lfu(exec.settings.maxmemory_policy) {
         return Err(Error::new(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
              between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -55,8 +55,8 @@ pub fn idletime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `OBJECT REFCOUNT key`: no value is shared here; where Redis would share a small integer we say so too,
-/// since that is all a client can see of it.
+/// `OBJECT REFCOUNT key`. Values are not shared between keys, but for compatibility, small integers report the same count
+/// as Redis's shared integers.
 pub fn refcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;
     const SHARED: i64 = i32::MAX as i64;
@@ -90,7 +90,7 @@ const HELP: &[&str] = &[
     "    <key>.",
 ];
 
-/// The key an OBJECT subcommand asks about; answers null when there is none.
+/// Looks up the key of an OBJECT subcommand. Replies with null if it is missing.
 fn object<'a>(exec: &mut Exec<'_>, args: &[&'a [u8]]) -> Option<(Key<'a>, Handle)> {
     let key = exec.key(args[2]);
     let found = inspect(exec, &key);
@@ -100,12 +100,12 @@ fn object<'a>(exec: &mut Exec<'_>, args: &[&'a [u8]]) -> Option<(Key<'a>, Handle
     found.map(|handle| (key, handle))
 }
 
-/// Returns whether the access clocks count uses (LFU) rather than tell the last one (LRU).
-fn counts_uses(policy: EvictionPolicy) -> bool {
+/// Returns whether the policy tracks access frequency (LFU) rather than the last access time (LRU).
+fn is_lfu(policy: EvictionPolicy) -> bool {
     matches!(policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu)
 }
 
 /// Returns whether eviction looks at each value's own access clock, so that values cannot be shared.
 fn needs_own_clock(policy: EvictionPolicy) -> bool {
-    counts_uses(policy) || matches!(policy, EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru)
+    is_lfu(policy) || matches!(policy, EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru)
 }

@@ -1,4 +1,4 @@
-//! RENAME, RENAMENX, MOVE: a value keeps its type, deadline and access clock and gets another name or database.
+//! RENAME, RENAMENX and MOVE. The value keeps its type, TTL and access clock.
 
 use super::{database, notify_in, peek};
 use crate::base::notify::Class;
@@ -19,7 +19,7 @@ pub fn renamenx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns whether the key was renamed; not when both names are the same, nor when `keep_target` and the target exists.
+/// Renames a key. Returns false if the two names are equal, or if `keep_target` is set and the target exists.
 fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Result<bool, Error> {
     let (from, to) = (exec.key(args[1]), exec.key(args[2]));
     let (db, now) = (exec.db, exec.now);

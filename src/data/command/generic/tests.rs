@@ -1,4 +1,4 @@
-//! The generic commands against a recording of redis-server, and what a recording cannot show.
+//! Tests of the generic commands: a recording of redis-server, and cases that a recording cannot cover.
 
 use super::HANDLERS;
 use crate::base::ids::CoreId;
@@ -16,12 +16,12 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
+fn matches_redis_recording() {
     replay(&mut bench(), include_str!("recorded.txt"));
 }
 
 #[test]
-fn a_cluster_node_refuses_what_leaves_its_database() {
+fn cluster_rejects_cross_database_commands() {
     let mut bench = bench();
     bench.settings.cluster_enabled = true;
     bench.settings.databases = 1;
@@ -32,7 +32,7 @@ fn a_cluster_node_refuses_what_leaves_its_database() {
 }
 
 #[test]
-fn object_asks_for_the_clock_that_the_policy_keeps() {
+fn object_follows_eviction_policy() {
     let mut bench = bench();
     bench.settings.maxmemory_policy = EvictionPolicy::AllKeysLfu;
     run(&mut bench, "SET a 1");
@@ -43,7 +43,7 @@ fn object_asks_for_the_clock_that_the_policy_keeps() {
 }
 
 #[test]
-fn looking_at_a_key_counts_a_hit_or_a_miss_and_changing_it_does_not() {
+fn only_reads_count_hits_and_misses() {
     let mut bench = bench();
     run(&mut bench, "SET a 1");
     for line in ["EXISTS a b", "TTL a", "TYPE b", "OBJECT ENCODING a", "TOUCH a b", "EXPIRE a 10", "PERSIST b", "DEL b"]
@@ -55,7 +55,7 @@ fn looking_at_a_key_counts_a_hit_or_a_miss_and_changing_it_does_not() {
 }
 
 #[test]
-fn a_key_with_a_deadline_dies_at_it() {
+fn key_expires_after_ttl() {
     let mut bench = bench();
     run(&mut bench, "SET a 1");
     run(&mut bench, "PEXPIRE a 1500");
@@ -68,7 +68,7 @@ fn a_key_with_a_deadline_dies_at_it() {
 }
 
 #[test]
-fn memory_usage_tells_of_a_key_that_is_there() {
+fn memory_usage_of_existing_key() {
     let mut bench = bench();
     run(&mut bench, "SET a hello");
     let usage = String::from_utf8(run(&mut bench, "MEMORY USAGE a SAMPLES 0")).unwrap();
@@ -76,7 +76,7 @@ fn memory_usage_tells_of_a_key_that_is_there() {
 }
 
 #[test]
-fn a_value_moves_between_the_stores_of_two_cores() {
+fn copy_and_rename_across_cores() {
     let mut bench = bench();
     let second = Store::new(StoreOptions { databases: 16, ..StoreOptions::default() });
     let first = bench.stores.take(CoreId(0)).unwrap();
@@ -95,7 +95,7 @@ fn a_value_moves_between_the_stores_of_two_cores() {
 }
 
 #[test]
-fn no_arguments_the_command_table_lets_through_make_a_handler_panic_or_answer_twice() {
+fn any_arguments_get_exactly_one_reply() {
     const WORDS: [&[u8]; 9] =
         [b"", b"a", b"-1", b"9223372036854775807", b"DB", b"REPLACE", b"NX", b"samples", b"\xff\0"];
     let mut bench = bench();

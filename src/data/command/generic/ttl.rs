@@ -1,4 +1,4 @@
-//! TTL, PTTL, EXPIRETIME, PEXPIRETIME: asking for a key's deadline; PERSIST: taking it away.
+//! TTL, PTTL, EXPIRETIME and PEXPIRETIME read a key's expiry time. PERSIST removes it.
 
 use super::{glance, peek};
 use crate::base::notify::Class;
@@ -8,22 +8,22 @@ use crate::resp::Error;
 
 /// `TTL key`
 pub fn ttl(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    tell(exec, args, Unit::Seconds, Base::Now)
+    reply_expiry(exec, args, Unit::Seconds, Base::Now)
 }
 
 /// `PTTL key`
 pub fn pttl(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    tell(exec, args, Unit::Milliseconds, Base::Now)
+    reply_expiry(exec, args, Unit::Milliseconds, Base::Now)
 }
 
 /// `EXPIRETIME key`
 pub fn expiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    tell(exec, args, Unit::Seconds, Base::Epoch)
+    reply_expiry(exec, args, Unit::Seconds, Base::Epoch)
 }
 
 /// `PEXPIRETIME key`
 pub fn pexpiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    tell(exec, args, Unit::Milliseconds, Base::Epoch)
+    reply_expiry(exec, args, Unit::Milliseconds, Base::Epoch)
 }
 
 /// `PERSIST key`
@@ -40,22 +40,22 @@ pub fn persist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Seconds are rounded to the nearest, Unix times too.
-fn tell(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base) -> Result<(), Error> {
+/// Replies with a key's TTL or expiry time. Results in seconds are rounded to the nearest second.
+fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base) -> Result<(), Error> {
     const NO_KEY: i64 = -2;
-    const NO_DEADLINE: i64 = -1;
+    const NO_TTL: i64 = -1;
     let key = exec.key(args[1]);
     let now = exec.now;
     let answer = match glance(exec, &key).map(|handle| exec.store(key.slot).deadline(handle)) {
         None => NO_KEY,
-        Some(None) => NO_DEADLINE,
+        Some(None) => NO_TTL,
         Some(Some(deadline)) => {
             let milliseconds = match base {
                 Base::Now => deadline.saturating_sub(now),
                 Base::Epoch => deadline,
             };
             match unit {
-                // The sum may take the 64th bit.
+                // Add before casting, because the sum may exceed `i64::MAX`.
                 Unit::Seconds => ((milliseconds + 500) / 1000) as i64,
                 Unit::Milliseconds => milliseconds as i64,
             }
