@@ -1,15 +1,15 @@
-//! The geohash: a cell of the map, halved as often in either direction as it has steps, numbered along a Z curve.
+//! Geohash cells. Each *step* of precision halves a cell in both dimensions, and cells are numbered along a Z-order curve.
 
 use super::Point;
 
-/// Steps of a point: 52 bits, which a double holds exactly.
+/// The precision of a stored point: 26 steps give 52 bits, which a double holds exactly.
 pub const POINT_STEPS: u32 = 26;
 
-/// Where the map ends. Source: EPSG:900913; the poles are not on it.
+/// The valid longitudes. Source: EPSG:900913.
 pub const LONGITUDES: Span = Span { min: -180.0, max: 180.0 };
-/// See [`LONGITUDES`].
+/// The valid latitudes, which exclude the poles. Source: EPSG:900913.
 pub const LATITUDES: Span = Span { min: -85.05112878, max: 85.05112878 };
-/// The latitudes of the geohashes that others use.
+/// The latitude range of standard geohashes.
 pub const COMMON_LATITUDES: Span = Span { min: -90.0, max: 90.0 };
 
 /// Bits of the latitude.
@@ -17,7 +17,7 @@ const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
 /// Bits of the longitude.
 const LONGITUDE_BITS: u64 = 0xAAAA_AAAA_AAAA_AAAA;
 
-/// From one degree to another.
+/// An interval in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Span {
     /// The lower end.
@@ -27,17 +27,17 @@ pub struct Span {
 }
 
 impl Span {
-    /// Returns whether `degrees` is in it, ends included.
+    /// Returns whether the closed interval contains `degrees`.
     pub fn contains(self, degrees: f64) -> bool {
         self.min <= degrees && degrees <= self.max
     }
 
-    /// The number of the part `degrees` is in, of `2^steps`.
+    /// Divides the interval into `2^steps` parts, and returns the index of the part that contains `degrees`.
     fn part_of(self, degrees: f64, steps: u32) -> u32 {
         ((degrees - self.min) / (self.max - self.min) * (1u64 << steps) as f64) as u32
     }
 
-    /// The part with this number, of `2^steps`.
+    /// Divides the interval into `2^steps` parts, and returns the part at index `number`.
     fn part(self, number: u32, steps: u32) -> Span {
         let (scale, parts) = (self.max - self.min, (1u64 << steps) as f64);
         let border = |number: u32| self.min + f64::from(number) / parts * scale;
@@ -52,35 +52,35 @@ impl Span {
 /// A cell of the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cell {
-    /// Bits of the longitude and the latitude by turns.
+    /// The interleaved longitude and latitude bits.
     pub bits: u64,
-    /// Bits of each.
+    /// The number of bits per coordinate.
     pub steps: u32,
 }
 
 impl Cell {
-    /// The cell `point` is in.
+    /// Returns the cell that contains `point`.
     pub fn of(point: Point, steps: u32) -> Cell {
         Cell::on(point, steps, LATITUDES)
     }
 
-    /// The same on a map that has these latitudes.
+    /// Returns the cell that contains `point`, on a map with the given latitude range.
     pub fn on(point: Point, steps: u32, latitudes: Span) -> Cell {
         let (x, y) = (LONGITUDES.part_of(point.longitude, steps), latitudes.part_of(point.latitude, steps));
         Cell { bits: spread(y) | spread(x) << 1, steps }
     }
 
-    /// The cell of a point's score. Scores that are none give some cell too.
+    /// Decodes a sorted set score. A score that is not a valid geohash yields an arbitrary cell.
     pub fn of_score(score: f64) -> Cell {
         Cell { bits: score as i64 as u64, steps: POINT_STEPS }
     }
 
-    /// Its longitudes and latitudes.
+    /// Returns the cell's longitude and latitude ranges.
     pub fn area(self) -> (Span, Span) {
         (LONGITUDES.part(gather(self.bits >> 1), self.steps), LATITUDES.part(gather(self.bits), self.steps))
     }
 
-    /// The point in its middle.
+    /// Returns the cell's center.
     pub fn middle(self) -> Point {
         let (longitudes, latitudes) = self.area();
         Point {
@@ -89,22 +89,22 @@ impl Cell {
         }
     }
 
-    /// The scores of the points in it: from the first to below the second.
+    /// Returns the half-open score range of the points in the cell.
     pub fn scores(self) -> (f64, f64) {
         let shift = 52 - 2 * self.steps;
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
     }
 
-    /// The cell `east` and `north` steps away, of one at most; the map goes round in both directions.
+    /// Returns an adjacent cell. `east` and `north` are -1, 0 or 1. The map wraps around in both dimensions.
     pub fn neighbor(self, east: i32, north: i32) -> Cell {
         let moved = self.moved(LONGITUDE_BITS, LATITUDE_BITS, east);
         moved.moved(LATITUDE_BITS, LONGITUDE_BITS, north)
     }
 
-    /// Moves along the direction that has the bits `own`.
+    /// Moves by one cell along the axis with the bit mask `own`.
     fn moved(self, own: u64, other: u64, by: i32) -> Cell {
         let unused = 64 - 2 * self.steps;
-        // With all bits of the other direction set a carry passes through them.
+        // Setting all bits of the other axis lets a carry propagate through them.
         let (mine, through) = (self.bits & own, other >> unused);
         let moved = match by {
             0 => return self,

@@ -1,8 +1,8 @@
-//! The geo commands: points of the earth as scores of a sorted set, geohashes of 52 bits. Run on the core that owns the
-//! key's slot.
+//! The geo commands, which store points as 52-bit geohashes in the scores of a sorted set. They run on the core that owns
+//! the key's slot.
 //!
-//! `cell` is the geohash, `shape` what is searched and how far points are from each other. All arithmetic is Redis's,
-//! step by step, so that every digit is the same.
+//! `cell` implements geohashes, and `shape` search areas and distances. The arithmetic follows Redis operation by
+//! operation, so that results match to the last digit.
 
 pub mod cell;
 pub mod point;
@@ -54,7 +54,7 @@ impl Point {
     }
 }
 
-/// Returns how many meters a unit is.
+/// Parses a distance unit and returns its length in meters.
 fn unit(word: &[u8]) -> Result<f64, Error> {
     match to_lower(word).as_slice() {
         b"m" => Ok(1.0),
@@ -65,7 +65,7 @@ fn unit(word: &[u8]) -> Result<f64, Error> {
     }
 }
 
-/// Writes a distance, with four digits behind the point.
+/// Writes a distance with four decimal places.
 fn write_distance(reply: &mut Reply<'_>, distance: f64) {
     let units = (distance * 10_000.0).round_ties_even() as u64;
     reply.bulk(format!("{}.{:04}", units / 10_000, units % 10_000).as_bytes());

@@ -18,7 +18,7 @@ pub fn geoadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if !points.len().is_multiple_of(3) || has(b"nx") && has(b"xx") {
         return Err(Error::Syntax);
     }
-    // Points are the scores of a sorted set: the rest is ZADD's.
+    // Encode the points as scores and delegate to ZADD.
     let mut command = vec![&b"zadd"[..]];
     command.extend(&args[1..first]);
     for point in points.chunks(3) {
@@ -67,7 +67,8 @@ pub fn geohash(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })
 }
 
-/// The geohash as others write it, on a map that has the poles. The last of its digits has no bits left.
+/// Returns the standard geohash string, whose latitude range includes the poles. The 11th character is always `0`,
+/// because 52 bits fill only ten.
 fn common_geohash(point: Point) -> [u8; 11] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = Cell::on(point, POINT_STEPS, COMMON_LATITUDES).bits;

@@ -1,15 +1,15 @@
-//! BYPOLYGON of GEOSEARCH: its sides are straight in longitudes and latitudes.
+//! The BYPOLYGON search area of GEOSEARCH. Its edges are straight lines in the longitude-latitude plane.
 
 use super::Point;
 use super::shape::{Shape, distance};
 use crate::base::number::parse_i64;
 use crate::resp::Error;
 
-/// Three corners or more.
+/// A polygon with at least three vertices.
 pub struct Polygon(Vec<Point>);
 
 impl Polygon {
-    /// Reads so many corners; returns what follows them, too.
+    /// Parses `count` vertices. Returns the polygon and the remaining arguments.
     pub fn parse<'a, 'b>(count: &[u8], words: &'a [&'b [u8]]) -> Result<(Polygon, &'a [&'b [u8]]), Error> {
         let count = parse_i64(count).ok_or_else(|| Error::new("ERR invalid number of vertices"))?;
         let split = (count >= 3).then(|| words.split_at_checked(2 * count as usize)).flatten();
@@ -19,7 +19,7 @@ impl Polygon {
         Ok((Polygon(corners.collect::<Result<_, _>>()?), rest))
     }
 
-    /// Returns the mean of the corners on the globe: distances count from there.
+    /// Returns the spherical mean of the vertices, from which distances are measured.
     pub fn center(&self) -> Point {
         let [x, y, z] = self.0.iter().fold([0.0; 3], |[x, y, z], corner| {
             let (longitude, latitude) = (corner.longitude.to_radians(), corner.latitude.to_radians());
@@ -28,7 +28,8 @@ impl Polygon {
         Point { longitude: y.atan2(x).to_degrees(), latitude: z.atan2(x.hypot(y)).to_degrees() }
     }
 
-    /// Returns a circle around the center that covers it: no point is further than along a meridian and the equator.
+    /// Returns a bounding circle around the center. The sum of the latitude and longitude differences is an upper bound
+    /// on the angular distance to a vertex.
     pub fn cover(&self) -> Shape {
         let center = self.center();
         let degrees =
@@ -37,7 +38,7 @@ impl Polygon {
         Shape::Circle(distance(on_meridian(0.0), on_meridian(self.0.iter().map(degrees).fold(0.0, f64::max))))
     }
 
-    /// Returns whether a point is inside: the way from it to the east crosses an odd number of sides.
+    /// Returns whether `point` is inside the polygon: a ray cast east from it crosses an odd number of edges.
     pub fn has(&self, point: Point) -> bool {
         let is_crossed = |(from, to): &(&Point, &Point)| {
             let share = (point.latitude - from.latitude) / (to.latitude - from.latitude);

@@ -1,4 +1,4 @@
-//! Points around a place: GEOSEARCH, GEOSEARCHSTORE, and their older names GEORADIUS and GEORADIUSBYMEMBER.
+//! Area searches: GEOSEARCH, GEOSEARCHSTORE, and the older GEORADIUS and GEORADIUSBYMEMBER.
 
 use super::cell::Cell;
 use super::polygon::Polygon;
@@ -41,28 +41,28 @@ pub fn geosearch(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(exec, args, Form::Search { stores: false })
 }
 
-/// `GEOSEARCHSTORE destination source` and as GEOSEARCH `[STOREDIST]`
+/// `GEOSEARCHSTORE destination source ... [STOREDIST]`, with the search options of GEOSEARCH.
 pub fn geosearchstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(exec, args, Form::Search { stores: true })
 }
 
-/// How a command is written.
+/// The syntax variant of a search command.
 #[derive(Clone, Copy, PartialEq)]
 enum Form {
     Radius { of_member: bool, stores: bool },
     Search { stores: bool },
 }
 
-/// What a command wants.
+/// The parsed arguments of a search.
 #[derive(Default)]
-struct Asked<'a> {
+struct Query<'a> {
     center: Option<Point>,
     from_member: bool,
     from_place: bool,
     shape: Option<Shape>,
-    /// What of the shape counts, if not all.
+    /// The BYPOLYGON area. If set, `shape` is its bounding circle.
     polygon: Option<Polygon>,
-    /// Meters of the unit distances are told in.
+    /// The length of the distance unit in meters.
     unit: f64,
     descending: Option<bool>,
     count: Option<usize>,
@@ -90,71 +90,71 @@ fn search(exec: &mut Exec<'_>, args: &[&[u8]], form: Form) -> Result<(), Error> 
         missed(exec, &source);
     }
     let zset = current(exec.stores, exec.db, &source, exec.now)?;
-    let asked = Asked::parse(args, form, zset)?;
+    let query = Query::parse(args, form, zset)?;
 
     let mut found = Vec::new();
-    if let (Some(zset), Some(center), Some(shape)) = (zset, asked.center, asked.shape) {
-        found = asked.find(zset, center, shape);
+    if let (Some(zset), Some(center), Some(shape)) = (zset, query.center, query.shape) {
+        found = query.find(zset, center, shape);
     }
-    let Some(destination) = asked.store else {
+    let Some(destination) = query.store else {
         exec.reply.array(found.len());
-        found.iter().for_each(|found| asked.write(&mut exec.reply, found));
+        found.iter().for_each(|found| query.write(&mut exec.reply, found));
         return Ok(());
     };
 
     let mut result = Zset::default();
     for found in &found {
-        let score = if asked.store_distances { found.distance / asked.unit } else { found.score };
+        let score = if query.store_distances { found.distance / query.unit } else { found.score };
         result.set(found.member.text(&mut itoa::Buffer::new()), score, &exec.settings.encodings);
     }
     let count = found.len();
     exec.reply.int(count as i64);
     let destination = exec.key(destination);
     let event = if is_search_store { "geosearchstore" } else { "georadiusstore" };
-    if asked.polygon.is_some() {
+    if query.polygon.is_some() {
         replicate_result(exec, &destination, &result);
     }
     store_result(exec, &destination, result, event);
-    // Redis counts each point.
+    // Redis counts one change per point. `store_result` has counted the first.
     exec.changed(count.saturating_sub(1) as u64);
     Ok(())
 }
 
-impl<'a> Asked<'a> {
-    fn parse(args: &[&'a [u8]], form: Form, zset: Option<&Zset>) -> Result<Asked<'a>, Error> {
-        let mut asked = Asked { unit: 1.0, ..Asked::default() };
+impl<'a> Query<'a> {
+    fn parse(args: &[&'a [u8]], form: Form, zset: Option<&Zset>) -> Result<Query<'a>, Error> {
+        let mut query = Query { unit: 1.0, ..Query::default() };
         let options = match form {
             Form::Radius { of_member: false, .. } => {
-                asked.center = Some(Point::parse(args[2], args[3])?);
-                asked.set_circle(args[4], args[5])?;
+                query.center = Some(Point::parse(args[2], args[3])?);
+                query.set_circle(args[4], args[5])?;
                 &args[6..]
             }
             Form::Radius { of_member: true, .. } => {
-                // Without a source what is written there is not looked at.
+                // If the source key is missing, the member, radius and unit are not validated.
                 if let Some(zset) = zset {
-                    asked.center = Some(point_of(zset, args[2])?);
-                    asked.set_circle(args[3], args[4])?;
+                    query.center = Some(point_of(zset, args[2])?);
+                    query.set_circle(args[3], args[4])?;
                 }
                 &args[5..]
             }
             Form::Search { stores: false } => &args[2..],
             Form::Search { stores: true } => {
-                asked.store = Some(args[1]);
+                query.store = Some(args[1]);
                 &args[3..]
             }
         };
-        asked.parse_options(options, form, zset)?;
+        query.parse_options(options, form, zset)?;
         if matches!(form, Form::Radius { stores: true, .. }) {
-            asked.store = georadius_destination(args, args.len() - options.len()).map(|index| args[index]);
+            query.store = georadius_destination(args, args.len() - options.len()).map(|index| args[index]);
         }
-        if let Some(polygon) = &asked.polygon {
-            if asked.from_member || asked.from_place || asked.shape.is_some() {
+        if let Some(polygon) = &query.polygon {
+            if query.from_member || query.from_place || query.shape.is_some() {
                 return Err(Error::Syntax);
             }
-            (asked.center, asked.shape, asked.from_place) = (Some(polygon.center()), Some(polygon.cover()), true);
+            (query.center, query.shape, query.from_place) = (Some(polygon.center()), Some(polygon.cover()), true);
         }
-        asked.check(args[0], form)?;
-        Ok(asked)
+        query.check(args[0], form)?;
+        Ok(query)
     }
 
     fn parse_options(&mut self, mut options: &[&'a [u8]], form: Form, zset: Option<&Zset>) -> Result<(), Error> {
@@ -256,7 +256,7 @@ impl<'a> Asked<'a> {
         Ok(())
     }
 
-    /// Refuses what does not go together.
+    /// Rejects invalid combinations of options.
     fn check(&self, name: &[u8], form: Form) -> Result<(), Error> {
         let is_search = matches!(form, Form::Search { .. });
         if self.store.is_some() && (self.with_distance || self.with_hash || self.with_point) {
@@ -279,7 +279,7 @@ impl<'a> Asked<'a> {
         Ok(())
     }
 
-    /// The points wanted, in the order wanted.
+    /// Returns the matching points, sorted and limited as requested.
     fn find<'z>(&self, zset: &'z Zset, center: Point, shape: Shape) -> Vec<Found<'z>> {
         let enough = if self.any { self.count.unwrap_or(usize::MAX) } else { usize::MAX };
         let mut found = Vec::new();
@@ -298,7 +298,7 @@ impl<'a> Asked<'a> {
             });
             found.extend(within.take(enough - found.len()));
         }
-        // The nearest ones are wanted if only some are, unless any will do.
+        // COUNT without ANY defaults to ascending order, so that it returns the nearest points.
         let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));
         match descending {
             Some(false) => found.sort_by(|one, other| one.distance.total_cmp(&other.distance)),
@@ -327,7 +327,7 @@ impl<'a> Asked<'a> {
     }
 }
 
-/// Returns where a member is.
+/// Returns the position of a member.
 fn point_of(zset: &Zset, member: &[u8]) -> Result<Point, Error> {
     let score = zset.score(member).ok_or_else(|| Error::new("ERR could not decode requested zset member"))?;
     Ok(Cell::of_score(score).middle())

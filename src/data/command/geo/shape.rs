@@ -1,5 +1,4 @@
-//! What is searched: a circle or a box around a point; how far points are from each other, and which cells of the map
-//! cover a shape.
+//! Search areas (a circle or a box), the geohash cells that cover them, and distances between points.
 
 use super::Point;
 use super::cell::{Cell, POINT_STEPS, Span};
@@ -11,12 +10,12 @@ const EARTH_RADIUS: f64 = 6_372_797.560856;
 const HALF_MAP: f64 = 20_037_726.37;
 const RADIANS: f64 = PI / 180.0;
 
-/// What is searched around a point; lengths in meters.
+/// A search area around a center point. Lengths are in meters.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Shape {
-    /// All within a radius.
+    /// A circle with this radius.
     Circle(f64),
-    /// All within half a width and half a height.
+    /// An axis-aligned box.
     Box {
         /// From west to east.
         width: f64,
@@ -42,7 +41,7 @@ fn latitude_distance(one: Point, other: Point) -> f64 {
 }
 
 impl Shape {
-    /// Returns how far `point` is from `center`, if it is within the shape around it.
+    /// Returns the distance from `center` to `point`, or `None` if the point is outside the shape.
     pub fn reaches(self, center: Point, point: Point) -> Option<f64> {
         match self {
             Shape::Circle(radius) => Some(distance(center, point)).filter(|&distance| distance <= radius),
@@ -55,7 +54,7 @@ impl Shape {
         }
     }
 
-    /// The cells that cover the shape around `center`, in the order in which Redis looks at them.
+    /// Returns the cells that cover the shape around `center`, in Redis's search order.
     pub fn cells(self, center: Point) -> Vec<Cell> {
         let (longitudes, latitudes) = self.bounds(center);
         let mut steps = self.steps(center.latitude);
@@ -65,7 +64,7 @@ impl Shape {
             cell = Cell::of(center, steps);
         }
 
-        // Where the cell itself reaches beyond the shape its neighbours have nothing.
+        // Skip the neighbors on each side where the center cell already extends past the shape.
         let (own_longitudes, own_latitudes) = cell.area();
         let leaves = |yes: bool| steps >= 2 && yes;
         let no_south = leaves(own_latitudes.min < latitudes.min);
@@ -78,7 +77,7 @@ impl Shape {
         });
         let mut cells: Vec<Cell> = Vec::new();
         for next in wanted.map(|(east, north)| cell.neighbor(east, north)) {
-            // With a huge shape neighbours can be the same. (The first one is not compared, as in Redis.)
+            // A huge shape can yield duplicate neighbors. As in Redis, duplicates of the center cell are not removed.
             if cells.len() < 2 || cells.last() != Some(&next) {
                 cells.push(next);
             }
@@ -86,21 +85,21 @@ impl Shape {
         cells
     }
 
-    /// The longitudes and latitudes the shape may reach.
+    /// Returns the shape's bounding box as longitude and latitude ranges.
     fn bounds(self, center: Point) -> (Span, Span) {
         let (half_width, half_height) = match self {
             Shape::Circle(radius) => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
         let north = half_height / EARTH_RADIUS / RADIANS;
-        // Meridians are closer to each other away from the equator, so the side that is nearer to it is the wider one.
+        // Meridians converge towards the poles, so the edge nearer the pole spans more degrees of longitude.
         let at = if center.latitude < 0.0 { center.latitude - north } else { center.latitude + north };
         let east = half_width / EARTH_RADIUS / (at * RADIANS).cos() / RADIANS;
         let around = |degrees: f64, delta: f64| Span { min: degrees - delta, max: degrees + delta };
         (around(center.longitude, east), around(center.latitude, north))
     }
 
-    /// Returns how small cells may be for nine to cover the shape.
+    /// Estimates the highest precision at which a 3x3 block of cells covers the shape.
     fn steps(self, latitude: f64) -> u32 {
         let mut meters = match self {
             Shape::Circle(radius) => radius,
@@ -119,7 +118,7 @@ impl Shape {
     }
 }
 
-/// Returns whether a cell's four neighbours reach as far as a shape does.
+/// Returns whether a cell's four neighbors extend to the edges of the bounding box.
 fn surrounded(cell: Cell, longitudes: Span, latitudes: Span) -> bool {
     let area = |east, north| cell.neighbor(east, north).area();
     let short = area(0, 1).1.max < latitudes.max

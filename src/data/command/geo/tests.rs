@@ -10,12 +10,12 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
+fn matches_redis_recording() {
     replay(&mut bench(), include_str!("recorded.txt"));
 }
 
 #[test]
-fn large_sets_answer_as_recorded_from_redis() {
+fn skiplist_matches_redis_recording() {
     let mut bench = bench();
     bench.settings.encodings.zset_entries = 0;
     replay(&mut bench, include_str!("recorded.txt"));
