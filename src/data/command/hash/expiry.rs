@@ -1,4 +1,4 @@
-//! Deadlines of fields: HEXPIRE, HTTL and their kin, and HPERSIST. Refusals are those of Redis 8.
+//! Hash field expiration: the HEXPIRE and HTTL families, and HPERSIST. The errors match Redis 8.
 
 use crate::base::number::parse_i64;
 use crate::data::command::collection::{missed, read, remove_emptied};
@@ -8,17 +8,17 @@ use crate::data::types::hash::Hash;
 use crate::resp::Error;
 use std::borrow::Cow;
 
-/// No deadline is later, in Unix milliseconds: Redis takes none.
+/// The latest expiry time that Redis accepts, in Unix milliseconds.
 const LATEST: u64 = (1 << 46) - 1;
-/// What is replied for a field that is not there, and for one without a deadline.
+/// The reply codes for a missing field and for a field without a TTL.
 const MISSING: i64 = -2;
-const LASTING: i64 = -1;
+const NO_TTL: i64 = -1;
 
-/// In what a command tells time.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy)]
 pub struct Unit {
     milliseconds: u64,
-    /// From now on, not since 1970.
+    /// Whether the time is relative to now instead of the Unix epoch.
     relative: bool,
 }
 
@@ -32,7 +32,7 @@ impl Unit {
     /// Milliseconds since 1970 (`PXAT`).
     pub const PXAT: Unit = Unit { milliseconds: 1, relative: false };
 
-    /// Returns the unit that an option of this name has.
+    /// Parses `EX`, `PX`, `EXAT` or `PXAT`.
     pub fn of(word: &[u8]) -> Option<Unit> {
         match word.to_ascii_uppercase().as_slice() {
             b"EX" => Some(Unit::EX),
@@ -43,7 +43,7 @@ impl Unit {
         }
     }
 
-    /// Reads a deadline of the command `name`.
+    /// Parses a time argument into Unix milliseconds. `name` is the command name for the error message.
     pub fn deadline(self, text: &[u8], now: u64, name: &[u8]) -> Result<u64, Error> {
         let number = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
         let number = u64::try_from(number).map_err(|_| Error::new("ERR invalid expire time, must be >= 0"))?;
@@ -54,7 +54,7 @@ impl Unit {
     }
 }
 
-/// Returns the fields behind `FIELDS count`; `wrong`: what to say of a count that is none.
+/// Parses `FIELDS count field ...` and returns the fields. `wrong` is the error for a count that is not a positive integer.
 pub fn fields<'a, 'b>(words: &'a [&'b [u8]], wrong: &'static str) -> Result<&'a [&'b [u8]], Error> {
     let [word, count, fields @ ..] = words else { return Err(Error::Syntax) };
     if !word.eq_ignore_ascii_case(b"FIELDS") {
@@ -67,8 +67,7 @@ pub fn fields<'a, 'b>(words: &'a [&'b [u8]], wrong: &'static str) -> Result<&'a 
     }
 }
 
-/// Returns a command with the options that follow its fields, as Redis allows since 8.4, in front of these. Each field takes
-/// `width` words.
+/// Moves trailing options, which Redis allows since 8.4, in front of the FIELDS block. Each field takes `width` arguments.
 pub fn options_first<'a, 'b>(args: &'a [&'b [u8]], width: usize) -> Cow<'a, [&'b [u8]]> {
     const OPTIONS: [&str; 8] = ["NX", "XX", "GT", "LT", "FNX", "FXX", "KEEPTTL", "PERSIST"];
     let reordered = || {
@@ -83,10 +82,10 @@ pub fn options_first<'a, 'b>(args: &'a [&'b [u8]], width: usize) -> Cow<'a, [&'b
     reordered().map_or(Cow::Borrowed(args), Cow::Owned)
 }
 
-/// What is said of a count of fields that is none, by all but HEXPIRE.
+/// The error for an invalid field count. The HEXPIRE family uses a different message.
 pub const NO_COUNT: &str = "ERR Number of fields must be a positive integer";
 
-/// Replicates `words`, a count and the fields; nothing if there are none.
+/// Replicates `words` followed by `FIELDS count field ...`, unless `fields` is empty.
 pub fn replicate(exec: &mut Exec<'_>, words: &[&[u8]], fields: &[&[u8]]) {
     if !fields.is_empty() {
         let count = fields.len().to_string();
@@ -94,14 +93,14 @@ pub fn replicate(exec: &mut Exec<'_>, words: &[&[u8]], fields: &[&[u8]]) {
     }
 }
 
-/// Deletes those of `fields` that are past their deadline; with none named, some that are.
+/// Deletes the expired fields among `fields`. If `fields` is empty, deletes a batch of any expired fields.
 #[cold]
 pub fn expire_lazily(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).expire_lazily(db, key, fields, now);
 }
 
-/// Counts and announces expired fields that a command has overwritten or deleted.
+/// Counts expired fields that a command has overwritten or deleted, and emits `hexpired`.
 #[inline]
 pub fn report_expired(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if !fields.is_empty() {
@@ -110,7 +109,7 @@ pub fn report_expired(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     }
 }
 
-/// Which fields get the deadline.
+/// The NX, XX, GT or LT condition for setting a field's expiry time.
 #[derive(Clone, Copy)]
 enum Condition {
     Always,
@@ -131,7 +130,7 @@ impl Condition {
         }
     }
 
-    /// No deadline counts as later than any.
+    /// Returns whether the condition holds. A field without a TTL counts as having an infinite one.
     fn allows(self, old: Option<u64>, new: u64) -> bool {
         match self {
             Condition::Always => true,
@@ -184,8 +183,8 @@ fn expire(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit) -> Result<(), Error> 
     Ok(())
 }
 
-/// Gives fields a deadline, or deletes them if it is past: for each 1 or 2 then, 0 if the condition says no, or that it
-/// is missing.
+/// Sets the expiry time of `fields`, or deletes them if it has passed. Returns a reply code per field: 1 (set), 2
+/// (deleted), 0 (condition not met) or `MISSING`.
 fn set_deadlines(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -220,7 +219,8 @@ fn set_deadlines(
     Ok(replies)
 }
 
-/// Tells that fields got a deadline, and that others were deleted because it was past.
+/// Emits events for and replicates an expiry change: the `set` fields got a TTL, and the `deleted` fields expired
+/// immediately. Deletes the key if the hash is now empty.
 pub fn tell(exec: &mut Exec<'_>, key: &Key<'_>, set: &[&[u8]], deadline: u64, deleted: &[&[u8]], is_empty: bool) {
     let db = exec.db;
     if !set.is_empty() {
@@ -266,7 +266,7 @@ fn show(exec: &mut Exec<'_>, args: &[&[u8]], form: fn(u64, u64) -> u64) -> Resul
     for field in fields {
         exec.reply.int(match hash.filter(|hash| hash.at(now).contains(field)) {
             None => MISSING,
-            Some(hash) => hash.deadline(field).map_or(LASTING, |deadline| form(deadline, now) as i64),
+            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| form(deadline, now) as i64),
         });
     }
     if hash.is_none() {
@@ -283,7 +283,7 @@ pub fn hpersist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let mut persist = |field: &[u8]| match hash.at(now).contains(field) {
             false => MISSING,
             true if hash.clear_deadline(field) => 1,
-            true => LASTING,
+            true => NO_TTL,
         };
         let replies: Vec<i64> = fields.iter().map(|field| persist(field)).collect();
         let changed = replies.contains(&1);
@@ -298,7 +298,7 @@ pub fn hpersist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Tells that fields lost their deadlines.
+/// Emits `hpersist` and replicates the removal of the fields' TTLs.
 pub fn tell_persisted(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if !fields.is_empty() {
         exec.notify_fields("hpersist", key, fields);

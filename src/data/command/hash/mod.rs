@@ -1,4 +1,4 @@
-//! The hash commands, by family. Run on the core that owns the key's slot.
+//! The hash commands. They run on the core that owns the key's slot.
 
 pub mod expiry;
 pub mod read;

@@ -98,7 +98,7 @@ fn one_of_each_pair(
 
 /// `HLEN key`
 pub fn hlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    // With those past their deadline that are still there, as Redis and Valkey count.
+    // As in Redis and Valkey, the count includes expired fields that are not yet deleted.
     number_of(exec, args, Hash::len)
 }
 
@@ -114,7 +114,7 @@ pub fn hexists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     number_of(exec, args, |hash| usize::from(hash.at(now).contains(args[2])))
 }
 
-/// Replies a number that a hash has, 0 for none.
+/// Replies with `number(hash)`, or 0 if the key is missing.
 fn number_of(exec: &mut Exec<'_>, args: &[&[u8]], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;

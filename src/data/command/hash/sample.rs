@@ -27,7 +27,8 @@ pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies what is wanted of `source`: how many, and whether with values; none: one field. Stops at `end` of the reply.
+/// Writes random fields of `source`. `wanted` holds the count and the WITHVALUES flag, or is `None` for a single field.
+/// Stops when the reply reaches the offset `end`.
 fn draw<'s, S: Source<Item<'s> = Pair<'s>>>(
     reply: &mut Reply<'_>,
     source: &'s S,
@@ -59,7 +60,7 @@ fn draw<'s, S: Source<Item<'s> = Pair<'s>>>(
     });
 }
 
-/// What is left of a hash of which some fields are past their deadline.
+/// The unexpired fields of a hash that also has expired ones.
 struct Living<'h>(Vec<Pair<'h>>);
 
 impl Source for Living<'_> {

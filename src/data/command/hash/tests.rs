@@ -1,4 +1,4 @@
-//! Tests of the hash commands: replies, events and what replicates.
+//! Tests of the hash commands: replies, events and replication.
 
 use super::HANDLERS;
 use crate::data::command::generic;
@@ -15,7 +15,7 @@ fn reply(bench: &mut Bench, line: &str) -> String {
     String::from_utf8(run(bench, line)).unwrap().replace("\r\n", " ").trim_end().into()
 }
 
-/// Runs lines and compares each reply, line ends as spaces.
+/// Runs each command and checks its reply, with CRLF replaced by a space.
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         assert_eq!(reply(bench, line), *expected, "{line}");
@@ -23,15 +23,15 @@ fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
 }
 
 #[test]
-fn commands_on_deadlines_answer_announce_and_replicate_as_recorded_from_redis_8() {
+fn field_expiry_matches_redis_8_recording() {
     replay(&mut bench(), include_str!("recorded.txt"));
 }
 
 #[test]
-fn a_field_past_its_deadline_is_gone_for_clients_and_new_for_writes() {
+fn expired_field_is_treated_as_missing() {
     for fields in [3, 200] {
         let bench = &mut bench();
-        // So that the reads leave them for the writes.
+        // Disable lazy expiry, so that the writes still find the expired fields after the reads.
         bench.stores.home_mut().policy.keep_expired = true;
         (0..fields).for_each(|field| _ = run(bench, &format!("HSET h {field} {field}")));
         check(bench, &[("HPEXPIRE h 100 FIELDS 3 0 1 2", "*3 :1 :1 :1"), ("HSTRLEN h 0", ":1")]);
@@ -65,7 +65,7 @@ fn a_field_past_its_deadline_is_gone_for_clients_and_new_for_writes() {
 }
 
 #[test]
-fn deadlines_stay_with_their_fields_where_the_hash_goes() {
+fn field_ttls_survive_copy_and_rename() {
     let bench = &mut bench();
     check(
         bench,
@@ -125,7 +125,7 @@ fn fields_are_set_read_and_deleted() {
 }
 
 #[test]
-fn writes_tell_what_they_did() {
+fn writes_report_effects() {
     let bench = &mut bench();
     run(bench, "HSET h a 1 b 2");
     assert_eq!((bench.events(), bench.effects.changed), (vec!["new:h".into(), "hset:h".into()], 2));
@@ -142,7 +142,7 @@ fn writes_tell_what_they_did() {
 }
 
 #[test]
-fn counters_refuse_what_is_no_number_and_then_leave_no_key() {
+fn invalid_increment_creates_no_key() {
     let bench = &mut bench();
     check(
         bench,
@@ -167,7 +167,7 @@ fn counters_refuse_what_is_no_number_and_then_leave_no_key() {
 }
 
 #[test]
-fn random_fields_are_as_many_as_asked_for() {
+fn hrandfield_respects_count() {
     for size in [10, 600] {
         let bench = &mut bench();
         (0..size).for_each(|number| _ = run(bench, &format!("HSET h f{number} v{number}")));
@@ -205,7 +205,7 @@ fn random_fields_are_as_many_as_asked_for() {
 }
 
 #[test]
-fn a_scan_finds_all_fields_and_filters_them() {
+fn hscan_iterates_and_filters() {
     for size in [10, 2000] {
         let bench = &mut bench();
         (0..size).for_each(|number| _ = run(bench, &format!("HSET h f{number} v{number}")));
@@ -241,7 +241,7 @@ fn a_scan_finds_all_fields_and_filters_them() {
 }
 
 #[test]
-fn a_copy_is_a_hash_of_its_own() {
+fn copy_is_independent() {
     let bench = &mut bench();
     check(
         bench,

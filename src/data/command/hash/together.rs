@@ -1,4 +1,4 @@
-//! Values and deadlines of fields in one command: HGETEX, HSETEX and HGETDEL. Refusals are those of Redis 8.
+//! HGETEX, HSETEX and HGETDEL: access fields and change their TTLs or delete them in one command. The errors match Redis 8.
 
 use super::expiry::{self, NO_COUNT, Unit, fields};
 use super::write::delete_fields;
@@ -10,7 +10,7 @@ use crate::data::types::hash::Hash;
 use crate::data::types::listpack::Entry;
 use crate::resp::Error;
 
-/// What becomes of the deadlines.
+/// The change to apply to the fields' TTLs.
 #[derive(Clone, Copy)]
 enum Change {
     Keep,
@@ -89,12 +89,12 @@ pub fn hgetdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// What HSETEX is to do.
+/// The parsed arguments of HSETEX.
 struct Options<'a, 'b> {
-    /// Only if all fields are there, or none.
-    all_there: Option<bool>,
-    /// Only if the key is there, or is not.
-    key_there: Option<bool>,
+    /// True for FXX (all fields must exist), false for FNX (none may exist).
+    fields_exist: Option<bool>,
+    /// True for XX (the key must exist), false for NX (it must not).
+    key_exists: Option<bool>,
     change: Change,
     /// Fields and values.
     pairs: &'a [&'b [u8]],
@@ -104,7 +104,7 @@ impl<'a, 'b> Options<'a, 'b> {
     fn parse(args: &'a [&'b [u8]], exec: &Exec<'_>) -> Result<Self, Error> {
         const CONDITIONS: &str = "ERR Only one of FXX or FNX arguments can be specified";
         const TIMES: &str = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
-        let (mut all_there, mut key_there, mut change, mut words) = (None, None, None, &args[2..]);
+        let (mut fields_exist, mut key_exists, mut change, mut words) = (None, None, None, &args[2..]);
         loop {
             words = match words {
                 [word, count, pairs @ ..] if word.eq_ignore_ascii_case(b"FIELDS") => {
@@ -114,16 +114,16 @@ impl<'a, 'b> Options<'a, 'b> {
                     if count.checked_mul(2) != Some(pairs.len()) {
                         return Err(Error::Arity("hsetex".into()));
                     }
-                    return Ok(Options { all_there, key_there, change: change.unwrap_or(Change::Clear), pairs });
+                    return Ok(Options { fields_exist, key_exists, change: change.unwrap_or(Change::Clear), pairs });
                 }
                 [word, rest @ ..] if word.eq_ignore_ascii_case(b"FNX") || word.eq_ignore_ascii_case(b"FXX") => {
-                    if all_there.replace(word.eq_ignore_ascii_case(b"FXX")).is_some() {
+                    if fields_exist.replace(word.eq_ignore_ascii_case(b"FXX")).is_some() {
                         return Err(Error::new(CONDITIONS));
                     }
                     rest
                 }
                 [word, rest @ ..] if word.eq_ignore_ascii_case(b"NX") || word.eq_ignore_ascii_case(b"XX") => {
-                    if key_there.replace(word.eq_ignore_ascii_case(b"XX")).is_some() {
+                    if key_exists.replace(word.eq_ignore_ascii_case(b"XX")).is_some() {
                         return Err(Error::Syntax);
                     }
                     rest
@@ -152,8 +152,8 @@ impl<'a, 'b> Options<'a, 'b> {
     /// Returns whether the condition holds.
     fn allow(&self, hash: &Hash, now: u64) -> bool {
         let mut fields = self.pairs.iter().step_by(2);
-        self.key_there != Some(hash.is_empty())
-            && self.all_there.is_none_or(|there| fields.all(|field| hash.at(now).contains(field) == there))
+        self.key_exists != Some(hash.is_empty())
+            && self.fields_exist.is_none_or(|exists| fields.all(|field| hash.at(now).contains(field) == exists))
     }
 }
 
@@ -163,7 +163,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let args = &*expiry::options_first(args, 2);
     let options = Options::parse(args, exec)?;
     let Options { change, pairs, .. } = options;
-    // Fields that were past their deadline are new: they have none to keep.
+    // Expired fields count as new, so KEEPTTL does not apply to them.
     let (mut new, mut old): (Vec<&[u8]>, Vec<&[u8]>) = (Vec::new(), Vec::new());
     let (is_set, is_emptied) = edit_or_create(exec, &key, |hash: &mut Hash| {
         let was_empty = hash.is_empty();
@@ -192,7 +192,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             exec.notify_fields("hdel", &key, &fields);
         }
         Change::Set(deadline) => {
-            set_as(exec, &[b"HSETEX", key.bytes, b"PXAT", deadline.to_string().as_bytes()], pairs);
+            replicate_pairs(exec, &[b"HSETEX", key.bytes, b"PXAT", deadline.to_string().as_bytes()], pairs);
             let db = exec.db;
             exec.store(key.slot).note_expiring(db, key.bytes);
             exec.notify_fields("hexpire", &key, pairs.iter().step_by(2));
@@ -204,7 +204,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             if !new.is_empty() {
                 exec.replicate_as(&[&[&b"HSET"[..], key.bytes], &new[..]].concat());
             }
-            set_as(exec, &[b"HSETEX", key.bytes, b"KEEPTTL"], &old);
+            replicate_pairs(exec, &[b"HSETEX", key.bytes, b"KEEPTTL"], &old);
         }
     }
     if is_emptied {
@@ -219,7 +219,7 @@ impl Change {
         if exec.expires_at_once(time) { Change::Delete } else { Change::Set(time.max(1)) }
     }
 
-    /// Sets a field, and does this to its deadline.
+    /// Sets a field and applies this change to its TTL.
     fn set(self, hash: &mut Hash, pair: &[&[u8]], encoding: EncodingConfig<'_>) {
         match self {
             Change::Delete => _ = hash.remove(pair[0]),
@@ -233,8 +233,8 @@ impl Change {
     }
 }
 
-/// Replicates `words` with these fields and values; nothing if there are none.
-fn set_as(exec: &mut Exec<'_>, words: &[&[u8]], pairs: &[&[u8]]) {
+/// Replicates `words` followed by `FIELDS count field value ...`, unless `pairs` is empty.
+fn replicate_pairs(exec: &mut Exec<'_>, words: &[&[u8]], pairs: &[&[u8]]) {
     if !pairs.is_empty() {
         let count = (pairs.len() / 2).to_string();
         exec.replicate_as(&[words, &[b"FIELDS", count.as_bytes()], pairs].concat());

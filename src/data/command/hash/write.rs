@@ -49,18 +49,18 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
 /// `HSETNX key field value`
 pub fn hsetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
-    let mut was_dead = false;
+    let mut was_expired = false;
     let is_new = edit_or_create(exec, &key, |hash: &mut Hash| {
-        was_dead = hash.drop_dead(args[2], now);
+        was_expired = hash.drop_dead(args[2], now);
         let is_new = !hash.contains(args[2]);
         if is_new {
             hash.set(args[2], args[3], encoding);
         }
         (is_new, is_new)
     })?;
-    if was_dead {
+    if was_expired {
         report_expired(exec, &key, &args[2..3]);
-        // For a replica the field is still there.
+        // The expired field still exists on replicas, where HSETNX would do nothing.
         exec.replicate_as(&[b"HSET", args[1], args[2], args[3]]);
     }
     if is_new {
@@ -113,9 +113,9 @@ pub(super) fn delete_fields(
 pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let increment = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
-    let mut was_dead = false;
+    let mut was_expired = false;
     let sum = edit_or_create(exec, &key, |hash: &mut Hash| {
-        was_dead = hash.drop_dead(args[2], now);
+        was_expired = hash.drop_dead(args[2], now);
         let old = match hash.get(args[2]) {
             Some(value) => value.as_int().ok_or_else(|| Error::new("ERR hash value is not an integer")),
             None => Ok(0),
@@ -127,9 +127,9 @@ pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let changed = sum.is_ok();
         (sum, changed)
     })??;
-    if was_dead {
+    if was_expired {
         report_expired(exec, &key, &args[2..3]);
-        // For a replica the field is still there, with its old value and deadline.
+        // The expired field still exists on replicas, with its old value and TTL.
         exec.replicate_as(&[b"HSET", args[1], args[2], itoa::Buffer::new().format(sum).as_bytes()]);
     }
     exec.notify_fields("hincrby", &key, &args[2..3]);
@@ -145,9 +145,9 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
-    let (mut keeps, mut was_dead) = (false, false);
+    let (mut keeps, mut was_expired) = (false, false);
     let text = edit_or_create(exec, &key, |hash: &mut Hash| {
-        was_dead = hash.drop_dead(args[2], now);
+        was_expired = hash.drop_dead(args[2], now);
         keeps = hash.deadline(args[2]).is_some();
         let sum = sum_with(hash, args[2], increment);
         if let Ok(text) = &sum {
@@ -156,12 +156,12 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let changed = sum.is_ok();
         (sum, changed)
     })??;
-    if was_dead {
+    if was_expired {
         report_expired(exec, &key, &args[2..3]);
     }
     exec.notify_fields("hincrbyfloat", &key, &args[2..3]);
     exec.changed(1);
-    // By its result, so that no difference in arithmetic can part a replica from us.
+    // Replicate the result, so that floating-point differences cannot make a replica diverge.
     match keeps {
         true => exec.replicate_as(&[b"HSETEX", args[1], b"KEEPTTL", b"FIELDS", b"1", args[2], &text]),
         false => exec.replicate_as(&[b"HSET", args[1], args[2], &text]),
@@ -170,7 +170,7 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The text of a field's value and `increment` together.
+/// Returns the sum of a field's value and `increment`, as a string.
 fn sum_with(hash: &Hash, field: &[u8], increment: LongDouble) -> Result<Vec<u8>, Error> {
     let old = match hash.get(field) {
         Some(value) => LongDouble::parse(value.text(&mut itoa::Buffer::new()))
