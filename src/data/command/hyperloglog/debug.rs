@@ -1,4 +1,4 @@
-//! PFDEBUG and PFSELFTEST: what those use who look into HyperLogLogs.
+//! The HyperLogLog debugging commands: PFDEBUG and PFSELFTEST.
 
 use super::{current, encoding_of};
 use crate::data::exec::Exec;
@@ -6,7 +6,7 @@ use crate::data::store::Deadline;
 use crate::data::types::hyperloglog::{self as hll, Encoding, REGISTERS, dense, sparse};
 use crate::resp::Error;
 
-/// Elements that PFSELFTEST adds: few enough that no client waits for it.
+/// The number of elements that PFSELFTEST adds. It is small so that the test does not stall other clients.
 const TESTED: u64 = 10_000;
 
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
@@ -51,7 +51,8 @@ pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `PFSELFTEST`: whether both encodings count the same, and near the truth. (Redis's own adds ten million elements.)
+/// `PFSELFTEST`: checks that both encodings give the same estimate, within the error bound. Redis's version adds ten
+/// million elements.
 pub fn pfselftest(exec: &mut Exec<'_>, _args: &[&[u8]]) -> Result<(), Error> {
     let failed = |what: &'static str| Error::new(format!("ERR TESTFAILED {what}"));
     let (mut one, mut wide) = (hll::new(), hll::new());
@@ -68,7 +69,7 @@ pub fn pfselftest(exec: &mut Exec<'_>, _args: &[&[u8]]) -> Result<(), Error> {
         if count != hll::count(&wide)? {
             return Err(failed("dense/sparse disagree"));
         }
-        // Six times the standard error of 1.04 / sqrt(16384), and one for the few.
+        // Allow six times the standard error of 1.04 / sqrt(16384), rounded up so that small counts may be off by one.
         if count.abs_diff(number) as f64 > (number as f64 * 0.04875).ceil() {
             return Err(failed("Too big error."));
         }

@@ -1,4 +1,4 @@
-//! The HyperLogLog commands: they keep their data in a string. Run on the core that owns the key's slot.
+//! The HyperLogLog commands: they keep their data in a string. They run on the core that owns the key's slot.
 
 pub mod debug;
 
@@ -28,7 +28,7 @@ impl From<Corrupt> for Error {
     }
 }
 
-/// Returns what encoding a string has that should be a HyperLogLog.
+/// Returns the HyperLogLog encoding of `value`, or an error if it is not a HyperLogLog.
 fn encoding_of(value: &[u8]) -> Result<Encoding, Error> {
     hll::encoding(value).ok_or_else(|| Error::new("WRONGTYPE Key is not a valid HyperLogLog string value."))
 }
@@ -42,12 +42,12 @@ pub fn pfadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let value = entry.map(|entry| store.string(entry).ok_or_else(|| Error::WrongType)).transpose()?;
     let existing = value.map(|value| encoding_of(value).map(|encoding| (encoding, value))).transpose()?;
     let changed = match existing {
-        // Few elements change a large one.
+        // Fast path: most additions leave a large HyperLogLog unchanged.
         Some((Encoding::Dense, value)) if elements.iter().all(|element| hll::is_in_dense(value, element)) => {
             entry.into_iter().for_each(|entry| store.touch(entry, now));
             0
         }
-        // Dense registers are changed where they are.
+        // Dense registers are updated in place.
         Some((Encoding::Dense, value)) => {
             let length = value.len();
             exec.store(key.slot).edit_string_if(db, &key, length, now, |bytes| {
@@ -84,8 +84,8 @@ pub fn pfadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `PFCOUNT key [key ...]`
 pub fn pfcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let [_, bytes] = args else {
-        let most = most_of(exec, &args[1..])?.most;
-        exec.reply.int(hll::count_registers(&most) as i64);
+        let registers = merge_keys(exec, &args[1..])?.registers;
+        exec.reply.int(hll::count_registers(&registers) as i64);
         return Ok(());
     };
     let key = exec.key(bytes);
@@ -98,7 +98,7 @@ pub fn pfcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = match hll::cached_count(value) {
         Some(count) => count,
         None => {
-            // Remembering the count changes the string, which replicas are to know.
+            // Caching the count modifies the string, so the command must be replicated.
             let (count, length) = (hll::count(value)?, value.len());
             let (db, now) = (exec.db, exec.now);
             let remember = |bytes: &mut [u8]| hll::set_cached_count(bytes, count);
@@ -113,14 +113,14 @@ pub fn pfcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `PFMERGE destination [source ...]`
 pub fn pfmerge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let merged = most_of(exec, &args[1..])?;
+    let merged = merge_keys(exec, &args[1..])?;
     let key = exec.key(args[1]);
     let (db, now, sparse_max) = (exec.db, exec.now, exec.settings.encodings.hll_sparse_bytes);
     let mut bytes = current(exec.stores, db, &key, now)?.map_or_else(hll::new, <[u8]>::to_vec);
     if merged.any_dense {
         hll::make_dense(&mut bytes)?;
     }
-    for (index, &value) in merged.most.iter().enumerate().filter(|(_, value)| **value > 0) {
+    for (index, &value) in merged.registers.iter().enumerate().filter(|(_, value)| **value > 0) {
         hll::raise(&mut bytes, index, value, sparse_max)?;
     }
     hll::forget_cached_count(&mut bytes);
@@ -132,20 +132,20 @@ pub fn pfmerge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Several HyperLogLogs in one.
+/// The union of several HyperLogLogs: the maximum of each register.
 struct Merged {
-    most: Box<[u8; REGISTERS]>,
+    registers: Box<[u8; REGISTERS]>,
     any_dense: bool,
 }
 
-fn most_of(exec: &mut Exec<'_>, keys: &[&[u8]]) -> Result<Merged, Error> {
-    let mut merged = Merged { most: Box::new([0; REGISTERS]), any_dense: false };
+fn merge_keys(exec: &mut Exec<'_>, keys: &[&[u8]]) -> Result<Merged, Error> {
+    let mut merged = Merged { registers: Box::new([0; REGISTERS]), any_dense: false };
     for bytes in keys {
         let key: Key<'_> = exec.key(bytes);
         match read(exec.stores, exec.db, &key, exec.now)? {
             Some(value) => {
                 merged.any_dense |= encoding_of(value)? == Encoding::Dense;
-                hll::merge_into(&mut merged.most, value)?;
+                hll::merge_into(&mut merged.registers, value)?;
             }
             None => missed(exec, &key),
         }

@@ -6,13 +6,13 @@ use crate::data::command::testing::{Bench, run};
 use crate::data::command::{generic, list, string};
 
 #[test]
-fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
+fn matches_redis_recording() {
     let mut bench = Bench::new(&[HANDLERS, generic::HANDLERS, list::HANDLERS, string::HANDLERS]);
     replay(&mut bench, include_str!("recorded.txt"));
 }
 
 #[test]
-fn pfadd_that_changes_nothing_marks_its_key_as_used() {
+fn noop_pfadd_touches_key() {
     let mut bench = Bench::new(&[HANDLERS, generic::HANDLERS]);
     run(&mut bench, "PFADD counted one");
     run(&mut bench, "PFDEBUG TODENSE counted");
@@ -22,12 +22,12 @@ fn pfadd_that_changes_nothing_marks_its_key_as_used() {
     assert_eq!(run(&mut bench, "OBJECT IDLETIME counted"), b":0\r\n");
 }
 
-/// Replicas hear nothing of a command that fails.
+/// A failed command is not replicated, so it must not change the value.
 #[test]
-fn pfadd_that_fails_at_a_later_element_adds_none() {
+fn failed_pfadd_changes_nothing() {
     let mut bench = Bench::new(&[HANDLERS, string::HANDLERS]);
     run(&mut bench, "PFADD damaged");
-    // The damage shows when the value outgrows 3000 bytes, and is to become dense.
+    // The corruption is detected when the value exceeds 3000 bytes and is converted to the dense encoding.
     run(&mut bench, "SETRANGE damaged 2990 x");
     let before = run(&mut bench, "GET damaged");
     assert_eq!(run(&mut bench, "PFADD damaged a b c d e f"), b"-INVALIDOBJ Corrupted HLL object detected\r\n");
