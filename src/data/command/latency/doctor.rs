@@ -1,5 +1,5 @@
-//! LATENCY DOCTOR: the events in words, with advice. The first lines and the lines of the events are Redis's,
-//! as people search for them; the advice is about this program.
+//! LATENCY DOCTOR: a readable report of latency events, with advice. The introduction and the event lines match Redis,
+//! because users search for them. The advice is specific to coreslot.
 
 use super::{Monitor, Series};
 use crate::contract::settings::Settings;
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_events_the_report_says_whether_the_monitor_is_on() {
+    fn empty_report_shows_monitor_state() {
         let mut settings = Settings::default();
         assert!(report(&Monitor::default(), &settings, 0).starts_with("I'm sorry, Dave"));
         settings.latency_monitor_threshold = 5;
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_is_summed_up_and_advised_on() {
+    fn report_has_summary_and_advice() {
         let mut monitor = Monitor::default();
         monitor.record("command", 100, 1, 10_000);
         monitor.record("command", 300, 1, 20_000);

@@ -12,7 +12,7 @@
 //! sssss
 //! ```
 //!
-//! Each column is a sample, oldest first; beneath it, read downwards, how long ago it was.
+//! Each column is a sample, oldest first. Its age is printed vertically below it.
 
 use super::{Sample, Series};
 use std::fmt::Write;
@@ -20,11 +20,11 @@ use std::fmt::Write;
 const COLUMNS: usize = 80;
 const ROWS: usize = 4;
 
-/// Three heights a character can have, lowest first; a column's lower characters are [`FULL`].
+/// The characters for the top of a column, lowest first. The rest of the column is drawn with [`FULL`].
 const HEIGHTS: [char; 3] = ['_', 'o', '#'];
 const FULL: char = '|';
 
-/// The graph of `series`, the samples of `event`, at `now` (Unix milliseconds).
+/// Renders the graph of `event` from its `series`. `now` is in Unix milliseconds.
 pub fn render(event: &str, series: &Series, now: u64) -> String {
     let times = series.samples().map(|sample| sample.milliseconds);
     let (low, high) = (times.clone().min().unwrap_or(0), times.max().unwrap_or(0));
@@ -58,14 +58,14 @@ fn push_line(text: &mut String, characters: impl Iterator<Item = char>) {
     text.push('\n');
 }
 
-/// Returns how high a time reaches between `low` and `high`: 0 to the last step of the top row.
+/// Scales a latency between `low` and `high` to a column height, in thirds of a row.
 fn height(time: u64, low: u64, high: u64) -> usize {
     const STEPS: u64 = (ROWS * HEIGHTS.len()) as u64;
     let step = (time - low).saturating_mul(STEPS) / (high - low).max(1);
     step.min(STEPS - 1) as usize
 }
 
-/// Returns what a column of this height shows in `row`, counted from the bottom.
+/// Returns the character for a column of this height in `row`, counted from the bottom.
 fn character(height: usize, row: usize) -> char {
     match height.checked_sub(row * HEIGHTS.len()) {
         None => ' ',
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn one_sample_is_the_lowest_step() {
+    fn single_sample_has_minimum_height() {
         let lines: Vec<String> = graph(&[(100, 1)], 100).lines().map(str::to_string).collect();
         assert_eq!(lines[0], "command - high 1 ms, low 1 ms (all time high 1 ms)");
         assert_eq!(lines[1], "-".repeat(80));
@@ -103,8 +103,8 @@ mod tests {
     }
 
     #[test]
-    fn columns_rise_with_the_time_and_carry_their_age() {
-        // As redis-server drew it.
+    fn columns_show_latency_and_age() {
+        // The expected output was recorded from redis-server.
         let text = graph(&[(40, 100), (41, 200), (42, 150), (44, 500), (45, 304)], 46);
         let lines: Vec<&str> = text.lines().skip(2).collect();
         assert_eq!(lines, ["   # ", "   |_", " _ ||", "_|o||", "     ", "65421", "sssss"]);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn more_samples_than_columns_go_on_below() {
+    fn long_series_wraps() {
         let samples: Vec<(u64, u64)> = (0..81).map(|second| (second, 5)).collect();
         let text = graph(&samples, 81);
         assert_eq!(text.lines().filter(|line| line.is_empty()).count(), 1);

@@ -1,7 +1,7 @@
-//! LATENCY: when something of the node took longer than `latency-monitor-threshold`, and how long.
+//! LATENCY: records events whose duration reaches `latency-monitor-threshold`.
 //!
-//! Each core keeps a [`Monitor`] of its own; whoever is asked merges them. A series holds at most one
-//! sample a second, the worst, and at most 160 samples.
+//! Each core has its own [`Monitor`], and they are merged on request. A series keeps the highest latency of each second,
+//! up to 160 samples.
 
 pub mod doctor;
 pub mod graph;
@@ -13,12 +13,12 @@ use std::collections::{BTreeMap, VecDeque};
 /// The most samples a series keeps. Source: Redis 7.0 `LATENCY_TS_LEN`.
 pub const MAX_SAMPLES: usize = 160;
 
-/// The worst time of one second.
+/// The highest latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     /// Unix seconds.
     pub at: u64,
-    /// How long it took.
+    /// The latency.
     pub milliseconds: u64,
 }
 
@@ -35,7 +35,7 @@ impl Series {
         self.samples.iter().copied()
     }
 
-    /// The worst time since the series began, in milliseconds.
+    /// Returns the highest latency since the series began, in milliseconds.
     pub fn worst(&self) -> u64 {
         self.worst
     }
@@ -68,7 +68,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Notes that `event` took so long, if the monitor is on and that is long; `threshold` is the setting.
+    /// Records a sample of `event` if it reaches `threshold` (`latency-monitor-threshold`). A threshold of 0 disables monitoring.
     pub fn record(&mut self, event: &'static str, milliseconds: u64, threshold: u64, now: u64) {
         if threshold > 0 && milliseconds >= threshold {
             self.events.entry(event).or_default().add(Sample { at: now / 1000, milliseconds });
@@ -87,8 +87,8 @@ impl Monitor {
         self.events.iter().map(|(event, series)| (*event, series))
     }
 
-    /// LATENCY RESET of the events named, or of all. Case does not matter here. Returns the names of those
-    /// forgotten: with several cores the reply is how many different ones there are.
+    /// Resets the named events, ignoring case, or all events if `names` is empty. Returns the names removed, because
+    /// LATENCY RESET replies with the number of distinct events across all cores.
     pub fn reset(&mut self, names: &[&[u8]]) -> Vec<&'static str> {
         let wanted =
             |event: &str| names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(event.as_bytes()));
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use crate::resp::Proto;
 
-    fn told(write: impl FnOnce(&mut Reply<'_>)) -> String {
+    fn reply_text(write: impl FnOnce(&mut Reply<'_>)) -> String {
         let mut out = Vec::new();
         write(&mut Reply::new(&mut out, Proto::Resp2));
         String::from_utf8(out).unwrap().replace("\r\n", " ")
@@ -175,44 +175,44 @@ mod tests {
     }
 
     #[test]
-    fn only_what_reaches_the_threshold_is_recorded() {
+    fn ignores_samples_below_threshold() {
         let mut monitor = Monitor::default();
         monitor.record("command", 9, 10, 1000);
         monitor.record("command", 9, 0, 1000);
         assert_eq!(monitor, Monitor::default());
         monitor.record("command", 10, 10, 1000);
-        assert_eq!(told(|reply| monitor.write_history(b"command", reply)), "*1 *2 :1 :10 ");
+        assert_eq!(reply_text(|reply| monitor.write_history(b"command", reply)), "*1 *2 :1 :10 ");
     }
 
     #[test]
-    fn a_second_keeps_its_worst_and_a_series_its_latest_160() {
+    fn keeps_latest_160_per_second_maxima() {
         let mut monitor = monitor(&[("command", 1, 5), ("command", 1, 9), ("command", 1, 7)]);
-        assert_eq!(told(|reply| monitor.write_latest(reply)), "*1 *4 $7 command :1 :9 :9 ");
+        assert_eq!(reply_text(|reply| monitor.write_latest(reply)), "*1 *4 $7 command :1 :9 :9 ");
         (2..=200).for_each(|second| monitor.record("command", 3, 1, second * 1000));
         let (_, series) = monitor.events().next().unwrap();
         assert_eq!((series.samples().len(), series.samples().next().unwrap().at, series.worst()), (160, 41, 9));
     }
 
     #[test]
-    fn the_series_of_several_cores_merge_by_time() {
+    fn series_merge_by_time() {
         let mut one = monitor(&[("command", 1, 5), ("command", 3, 50)]);
         one.merge(&monitor(&[("command", 1, 6), ("command", 2, 7), ("expire-cycle", 9, 2)]));
-        assert_eq!(told(|reply| one.write_history(b"command", reply)), "*3 *2 :1 :6 *2 :2 :7 *2 :3 :50 ");
+        assert_eq!(reply_text(|reply| one.write_history(b"command", reply)), "*3 *2 :1 :6 *2 :2 :7 *2 :3 :50 ");
         let latest = "*2 *4 $7 command :3 :50 :50 *4 $12 expire-cycle :9 :2 :2 ";
-        assert_eq!(told(|reply| one.write_latest(reply)), latest);
-        assert_eq!(told(|reply| one.write_history(b"COMMAND", reply)), "*0 ");
+        assert_eq!(reply_text(|reply| one.write_latest(reply)), latest);
+        assert_eq!(reply_text(|reply| one.write_history(b"COMMAND", reply)), "*0 ");
     }
 
     #[test]
-    fn reset_forgets_the_events_named_or_all() {
+    fn reset_named_or_all_events() {
         let mut monitor = monitor(&[("command", 1, 5), ("expire-cycle", 1, 5), ("fork", 1, 5)]);
         assert_eq!(monitor.reset(&[b"Command", b"nothing", b"command"]), ["command"]);
         assert_eq!(monitor.reset(&[]), ["expire-cycle", "fork"]);
-        assert_eq!(told(|reply| monitor.write_latest(reply)), "*0 ");
+        assert_eq!(reply_text(|reply| monitor.write_latest(reply)), "*0 ");
     }
 
     #[test]
-    fn a_graph_of_an_unknown_event_is_an_error() {
+    fn graph_rejects_unknown_event() {
         let mut out = Vec::new();
         let graph = Monitor::default().write_graph(b"foo", 0, &mut Reply::new(&mut out, Proto::Resp2));
         assert_eq!(graph, Err(Error::new("ERR No samples available for event 'foo'")));
