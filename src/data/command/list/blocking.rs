@@ -1,7 +1,7 @@
-//! BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH: as the commands without B if there is something; otherwise they wait.
+//! The blocking list commands: BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 //!
-//! A command that waited is run again for one key. That may hold another type by then, which is no error of its: it
-//! goes on waiting, as in Redis.
+//! A blocked command is retried for the key that became ready. If that key holds another type by then, the command stays
+//! blocked instead of failing, as in Redis.
 
 use super::pop::{ManyPop, take_one};
 use super::transfer::{Ends, transfer};
@@ -50,19 +50,19 @@ pub fn blmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// The first of the keys this run is for that holds a list.
+/// Returns the first key that holds a list. After a wake-up, only the ready key is considered.
 fn first_list<'k>(exec: &mut Exec<'_>, keys: &[&'k [u8]]) -> Result<Option<Key<'k>>, Error> {
     for bytes in keys {
         let key = exec.key(bytes);
-        if exec.looks_at(bytes) && is_there(exec, &key)? {
+        if exec.looks_at(bytes) && holds_list(exec, &key)? {
             return Ok(Some(key));
         }
     }
     Ok(None)
 }
 
-/// Returns whether there is a list at `key`. That it holds something else is an error only for a command that did not wait.
-fn is_there(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
+/// Returns whether `key` holds a list. Another type is an error, unless the command is being retried after blocking.
+fn holds_list(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
     match exists(exec, key) {
         Err(Error::WrongType) if exec.woken.is_some() => Ok(false),
         found => found,
@@ -83,7 +83,7 @@ pub fn brpoplpush(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 fn wait_and_transfer(exec: &mut Exec<'_>, args: &[&[u8]], ends: Ends, replicated: &[&[u8]]) -> Done {
     let deadline = timeout::in_seconds(args[args.len() - 1], exec.now)?;
     let (source, target) = (exec.key(args[1]), exec.key(args[2]));
-    if is_there(exec, &source)? {
+    if holds_list(exec, &source)? {
         transfer(exec, &source, &target, ends)?;
         exec.replicate_as(replicated);
     } else if exec.may_block {

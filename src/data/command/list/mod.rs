@@ -1,6 +1,6 @@
-//! The list commands. Run on the core that owns the key's slot.
+//! The list commands. They run on the core that owns the key's slot.
 //!
-//! A handler judges its arguments in Redis's order, since a client can see which error comes first.
+//! A handler validates its arguments in Redis's order, since a client can see which error comes first.
 
 mod blocking;
 mod modify;
@@ -47,7 +47,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 type Done = Result<(), Error>;
 
-/// Returns whether there is a list at `key`, for a command that writes: neither a hit nor a miss.
+/// Returns whether `key` holds a list, without counting a hit or a miss.
 fn exists(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
     let (db, now) = (exec.db, exec.now);
     let store = exec.store(key.slot);
@@ -56,8 +56,8 @@ fn exists(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Changes the list at `key`, and may write a reply meanwhile; none: there is none. `change` also tells whether it
-/// changed anything.
+/// Applies `change` to the list at `key`, or returns `None` if the key is missing. `change` may write a reply, and
+/// returns its result and whether it modified the list.
 fn edit<R>(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -67,14 +67,14 @@ fn edit<R>(
     Ok(exec.stores.of(key.slot).edit(db, key, now, |list| change(list, reply))?)
 }
 
-/// Returns what nodes may hold by the settings.
+/// Returns the configured limits for list nodes.
 pub fn limits(exec: &mut Exec<'_>, key: &Key<'_>) -> Limits {
     let encodings = &exec.settings.encodings;
     let (fill, depth) = (encodings.list_size, encodings.list_compress_depth);
     Limits { fill, large: exec.store(key.slot).policy.large_element, depth }
 }
 
-/// Adds elements at an end of the list at `key`, which comes into being if there is none. Returns its length.
+/// Pushes elements onto the list at `key`, creating it if needed. Returns the new length.
 fn push(exec: &mut Exec<'_>, key: &Key<'_>, end: End, elements: &[&[u8]]) -> Result<usize, Error> {
     let limits = limits(exec, key);
     let length = edit_or_create(exec, key, |list: &mut List| {
@@ -85,7 +85,7 @@ fn push(exec: &mut Exec<'_>, key: &Key<'_>, end: End, elements: &[&[u8]]) -> Res
     Ok(length)
 }
 
-/// Tells that elements were taken from an end of `key`, and deletes it if none is left.
+/// Emits the pop event for `key`, and deletes the key if the list is now empty.
 fn popped(exec: &mut Exec<'_>, key: &Key<'_>, end: End, left: usize) {
     exec.notify(Class::LIST, if end == End::Head { "lpop" } else { "rpop" }, key);
     if left == 0 {
@@ -93,7 +93,7 @@ fn popped(exec: &mut Exec<'_>, key: &Key<'_>, end: End, left: usize) {
     }
 }
 
-/// `LEFT` or `RIGHT`.
+/// Parses `LEFT` or `RIGHT`.
 fn parse_end(word: &[u8]) -> Result<End, Error> {
     if word.eq_ignore_ascii_case(b"left") {
         Ok(End::Head)
@@ -104,7 +104,7 @@ fn parse_end(word: &[u8]) -> Result<End, Error> {
     }
 }
 
-/// Returns what LPOP and RPOP are called on the wire to replicas.
+/// Returns the command name with which a pop from `end` is replicated.
 fn pop_name(end: End) -> &'static [u8] {
     if end == End::Head { b"LPOP" } else { b"RPOP" }
 }

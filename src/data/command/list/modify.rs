@@ -52,7 +52,7 @@ pub fn linsert(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// `LREM key count element`: from the tail if `count` is below zero, all if it is zero.
+/// `LREM key count element`. A negative `count` removes from the tail, and 0 removes all matches.
 pub fn lrem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let count = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
     let key = exec.key(args[1]);

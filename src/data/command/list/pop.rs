@@ -36,7 +36,7 @@ fn pop(exec: &mut Exec<'_>, args: &[&[u8]], end: End, name: &'static str) -> Don
     Ok(())
 }
 
-/// Pops one element and writes it; false: there is none.
+/// Pops one element and writes it to the reply. Returns false if the key is missing.
 pub(super) fn take_one(exec: &mut Exec<'_>, key: &Key<'_>, end: End) -> Result<bool, Error> {
     let left = edit(exec, key, |list, reply| {
         list.pop(end, |element| write(reply, element));
@@ -49,7 +49,7 @@ pub(super) fn take_one(exec: &mut Exec<'_>, key: &Key<'_>, end: End) -> Result<b
     Ok(left.is_some())
 }
 
-/// Pops up to `count` elements and writes them as an array; returns how many they were. None: there are none.
+/// Pops up to `count` elements and writes them as an array. Returns the number popped, or `None` if the key is missing.
 pub(super) fn take_some(exec: &mut Exec<'_>, key: &Key<'_>, end: End, count: u64) -> Result<Option<usize>, Error> {
     let taken = edit(exec, key, |list, reply| {
         let length = list.len();
@@ -74,7 +74,7 @@ pub(super) fn take_some(exec: &mut Exec<'_>, key: &Key<'_>, end: End, count: u64
     Ok(Some(taken))
 }
 
-/// What LMPOP and BLMPOP are asked for.
+/// The parsed arguments of LMPOP and BLMPOP.
 pub(super) struct ManyPop<'a> {
     pub keys: &'a [&'a [u8]],
     pub end: End,
@@ -104,7 +104,7 @@ impl<'a> ManyPop<'a> {
         if options.is_empty() { Ok(ManyPop { keys, end, count: count.unwrap_or(1) }) } else { Err(Error::Syntax) }
     }
 
-    /// Pops from `key`, and writes it and the elements; false: there are none.
+    /// Pops from `key`, and replies with the key and the elements. Returns false if the key is missing.
     pub fn take(&self, exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
         let start = exec.reply.position();
         exec.reply.array(2);

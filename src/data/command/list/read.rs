@@ -18,7 +18,7 @@ pub(super) fn write(reply: &mut Reply<'_>, element: Entry<'_>) {
     }
 }
 
-/// Answers from the list at `key`, or if there is none in its own way.
+/// Replies by calling `answer` on the list at `key`, or `absent` if the key is missing.
 fn answer(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -104,7 +104,7 @@ pub fn lpos(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     })
 }
 
-/// The indexes from `start` to `stop`, both included, of a list of `length`: the first, and how many.
+/// Resolves the inclusive range `start..=stop` in a list of `length` elements. Returns the first index and the count.
 pub(super) fn range(start: i64, stop: i64, length: usize) -> (usize, usize) {
     let length = length as i64;
     let from_end = |index: i64| if index < 0 { index.saturating_add(length) } else { index };
@@ -112,20 +112,20 @@ pub(super) fn range(start: i64, stop: i64, length: usize) -> (usize, usize) {
     if start > stop { (0, 0) } else { (start as usize, (stop - start + 1) as usize) }
 }
 
-/// What LPOS looks for.
+/// The options of LPOS.
 struct Search {
-    /// How many matches to pass; from the end if `backwards`.
-    pass: u64,
+    /// RANK: the number of matches to skip, from the tail if `backwards`.
+    skip: u64,
     backwards: bool,
-    /// How many to tell of; 0: all.
+    /// COUNT: the maximum number of matches to return, or 0 for all.
     count: Option<u64>,
-    /// How many elements to look at; 0: all.
+    /// MAXLEN: the maximum number of elements to compare, or 0 for all.
     elements: u64,
 }
 
 impl Search {
     fn parse(mut options: &[&[u8]]) -> Result<Search, Error> {
-        let mut search = Search { pass: 0, backwards: false, count: None, elements: 0 };
+        let mut search = Search { skip: 0, backwards: false, count: None, elements: 0 };
         while let [option, value, rest @ ..] = options {
             if option.eq_ignore_ascii_case(b"rank") {
                 let rank = parse_i64(value).ok_or_else(|| Error::NotAnInteger)?;
@@ -140,7 +140,7 @@ impl Search {
                     ));
                 }
                 search.backwards = rank < 0;
-                search.pass = rank.unsigned_abs() - 1;
+                search.skip = rank.unsigned_abs() - 1;
             } else if option.eq_ignore_ascii_case(b"count") {
                 search.count = Some(not_negative(value, "ERR COUNT can't be negative")?);
             } else if option.eq_ignore_ascii_case(b"maxlen") {
@@ -156,33 +156,33 @@ impl Search {
     /// The indexes of the matches, in the order in which they are found.
     fn run(&self, list: &List, text: &[u8]) -> Vec<usize> {
         let look_at = if self.elements == 0 { usize::MAX } else { self.elements as usize };
-        let tell = match self.count {
+        let limit = match self.count {
             None => 1,
             Some(0) => usize::MAX,
             Some(count) => count as usize,
         };
-        // Reading the text as a number once spares doing so for each element that is one.
+        // Parse the target once, instead of once per integer-encoded element.
         let number = parse_i64(text);
         let matches = |element: Entry<'_>| match element {
             Entry::Int(value) => number == Some(value),
             Entry::Bytes(bytes) => bytes == text,
         };
         let from = if self.backwards { End::Tail } else { End::Head };
-        let (mut looked_at, mut pass, mut found) = (0, self.pass, Vec::new());
+        let (mut looked_at, mut skip, mut found) = (0, self.skip, Vec::new());
         list.each_until(from, 0, |element| {
-            if matches(element) && pass > 0 {
-                pass -= 1;
+            if matches(element) && skip > 0 {
+                skip -= 1;
             } else if matches(element) {
                 found.push(if self.backwards { list.len() - 1 - looked_at } else { looked_at });
             }
             looked_at += 1;
-            if looked_at < look_at && found.len() < tell { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if looked_at < look_at && found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         found
     }
 }
 
-/// A number that is not below zero, or this error.
+/// Parses a non-negative integer, or fails with `error`.
 pub(super) fn not_negative(text: &[u8], error: &'static str) -> Result<u64, Error> {
     parse_i64(text).and_then(|number| u64::try_from(number).ok()).ok_or_else(|| Error::new(error))
 }

@@ -8,14 +8,14 @@ fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, crate::data::command::string::HANDLERS])
 }
 
-fn told(bench: &mut Bench, line: &str) -> String {
+fn reply_to(bench: &mut Bench, line: &str) -> String {
     String::from_utf8_lossy(&run(bench, line)).replace("\r\n", " ").trim_end().to_owned()
 }
 
 fn check(lines: &[(&str, &str)]) -> Bench {
     let mut bench = bench();
     for (line, reply) in lines {
-        assert_eq!(told(&mut bench, line), *reply, "{line}");
+        assert_eq!(reply_to(&mut bench, line), *reply, "{line}");
     }
     bench
 }
@@ -103,13 +103,13 @@ fn elements_move_from_list_to_list() {
         ("LMOVE a s LEFT LEFT", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ("LLEN a", ":1"),
     ]);
-    assert_eq!(told(&mut bench, "LMOVE a c LEFT LEFT"), "$1 2");
+    assert_eq!(reply_to(&mut bench, "LMOVE a c LEFT LEFT"), "$1 2");
     assert_eq!(bench.events(), ["new:c", "lpush:c", "lpop:a", "del:a"]);
     assert_eq!(bench.effects.changed, 1);
 }
 
 #[test]
-fn lmpop_takes_from_the_first_list_there_is() {
+fn lmpop_uses_first_existing_list() {
     let mut bench = check(&[
         ("RPUSH l 1 2 3", ":3"),
         ("LMPOP 2 none l RIGHT COUNT 2", "*2 $1 l *2 $1 3 $1 2"),
@@ -119,12 +119,12 @@ fn lmpop_takes_from_the_first_list_there_is() {
         ("LMPOP 1 l LEFT COUNT 0", "-ERR count should be greater than 0"),
         ("LMPOP 1 l LEFT COUNT 1 COUNT 2", "-ERR syntax error"),
     ]);
-    assert_eq!(told(&mut bench, "LMPOP 1 l LEFT COUNT 9"), "*2 $1 l *1 $1 1");
+    assert_eq!(reply_to(&mut bench, "LMPOP 1 l LEFT COUNT 9"), "*2 $1 l *1 $1 1");
     assert_eq!((bench.replicated(), bench.events()), (vec!["LPOP l 1".into()], vec!["lpop:l".into(), "del:l".into()]));
 }
 
 #[test]
-fn a_blocking_command_that_may_not_wait_is_answered_at_once() {
+fn replies_immediately_when_blocking_is_disallowed() {
     let mut bench = check(&[
         ("BLPOP none also 0", "*-1"),
         ("BLMPOP 0 1 none LEFT", "*-1"),
@@ -134,20 +134,20 @@ fn a_blocking_command_that_may_not_wait_is_answered_at_once() {
         ("BLPOP none x", "-ERR timeout is not a float or out of range"),
         ("RPUSH l 1 2 3 4", ":4"),
     ]);
-    assert_eq!(told(&mut bench, "BRPOP none l 0"), "*2 $1 l $1 4");
+    assert_eq!(reply_to(&mut bench, "BRPOP none l 0"), "*2 $1 l $1 4");
     assert_eq!(bench.replicated(), ["RPOP l"]);
-    assert_eq!(told(&mut bench, "BLMOVE l m LEFT RIGHT 0"), "$1 1");
+    assert_eq!(reply_to(&mut bench, "BLMOVE l m LEFT RIGHT 0"), "$1 1");
     assert_eq!(bench.replicated(), ["LMOVE l m LEFT RIGHT"]);
-    assert_eq!(told(&mut bench, "BRPOPLPUSH l m 0"), "$1 3");
+    assert_eq!(reply_to(&mut bench, "BRPOPLPUSH l m 0"), "$1 3");
     assert_eq!(bench.replicated(), ["RPOPLPUSH l m"]);
-    assert_eq!(told(&mut bench, "BLMPOP 0 2 none m RIGHT COUNT 5"), "*2 $1 m *2 $1 1 $1 3");
+    assert_eq!(reply_to(&mut bench, "BLMPOP 0 2 none m RIGHT COUNT 5"), "*2 $1 m *2 $1 1 $1 3");
     assert_eq!(bench.replicated(), ["RPOP m 2"]);
 }
 
 #[test]
-fn nothing_is_changed_where_nothing_is_found() {
+fn noop_writes_count_no_changes() {
     let mut bench = check(&[("RPUSH l 1", ":1"), ("LREM l 0 x", ":0")]);
     assert!(bench.effects.changed == 0 && bench.events().is_empty());
-    assert_eq!(told(&mut bench, "LTRIM l 0 -1"), "+OK");
+    assert_eq!(reply_to(&mut bench, "LTRIM l 0 -1"), "+OK");
     assert_eq!((bench.effects.changed, bench.events()), (0, vec!["ltrim:l".to_owned()]));
 }

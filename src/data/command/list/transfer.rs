@@ -1,4 +1,4 @@
-//! LMOVE, RPOPLPUSH: an element from one list to another, or to the other end of the same.
+//! LMOVE and RPOPLPUSH: move an element between two lists, or within one list.
 
 use super::{Done, edit, exists, parse_end, popped, push};
 use crate::base::notify::Class;
@@ -7,7 +7,7 @@ use crate::data::key::Key;
 use crate::data::types::list::End;
 use crate::resp::Error;
 
-/// From where to where.
+/// The end to pop from and the end to push to.
 #[derive(Clone, Copy)]
 pub(super) struct Ends {
     pub from: End,
@@ -15,7 +15,7 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// Those of RPOPLPUSH.
+    /// Tail to head, as in RPOPLPUSH.
     pub const RPOPLPUSH: Ends = Ends { from: End::Tail, to: End::Head };
 
     /// `LEFT|RIGHT LEFT|RIGHT`
@@ -27,22 +27,22 @@ impl Ends {
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 pub fn lmove(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let ends = Ends::parse(args[3], args[4])?;
-    transfer_if_there(exec, args, ends)
+    transfer_or_null(exec, args, ends)
 }
 
 /// `RPOPLPUSH source destination`
 pub fn rpoplpush(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    transfer_if_there(exec, args, Ends::RPOPLPUSH)
+    transfer_or_null(exec, args, Ends::RPOPLPUSH)
 }
 
-fn transfer_if_there(exec: &mut Exec<'_>, args: &[&[u8]], ends: Ends) -> Done {
+fn transfer_or_null(exec: &mut Exec<'_>, args: &[&[u8]], ends: Ends) -> Done {
     if !transfer(exec, &exec.key(args[1]), &exec.key(args[2]), ends)? {
         exec.reply.null();
     }
     Ok(())
 }
 
-/// Moves an element of the list at `source`, and writes it; false: there is none.
+/// Moves an element from `source` to `target` and replies with it. Returns false if `source` is missing.
 pub(super) fn transfer(exec: &mut Exec<'_>, source: &Key<'_>, target: &Key<'_>, ends: Ends) -> Result<bool, Error> {
     if !exists(exec, source)? {
         return Ok(false);
