@@ -1,4 +1,4 @@
-//! Several sets: SINTER, SUNION, SDIFF, each also with STORE, and SINTERCARD.
+//! Set operations: SINTER, SUNION, SDIFF, their STORE variants, and SINTERCARD.
 
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
@@ -96,13 +96,13 @@ pub fn sdiffstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Where a command's sets are.
+/// The slot and handle of each input key, or `None` for a missing key.
 struct Sets(Vec<Option<Found>>);
 
 type Found = (crate::slot::Slot, crate::data::store::Handle);
 
 impl Sets {
-    /// Looks all keys up, and sees that they are sets or absent.
+    /// Looks up all keys, and checks that each is a set or missing.
     fn find(exec: &mut Exec<'_>, keys: &[&[u8]]) -> Result<Sets, Error> {
         for bytes in keys {
             let key = exec.key(bytes);
@@ -111,7 +111,7 @@ impl Sets {
                 None => missed(exec, &key),
             }
         }
-        // Nothing expires any more: from here on the stores stay as they are.
+        // The first pass deleted any expired keys, so the stores no longer change and these handles stay valid.
         let (db, now) = (exec.db, exec.now);
         let found = keys.iter().map(|bytes| {
             let key = exec.key(bytes);
@@ -127,17 +127,17 @@ impl Sets {
     }
 }
 
-/// Visits the members that all sets have, until `visit` says no.
+/// Visits the members of the intersection until `visit` returns false.
 fn intersection(sets: &[Option<&Set>], mut visit: impl FnMut(Entry<'_>) -> bool) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
-    // The smallest one decides how long it takes.
+    // Iterate over the smallest set, to minimize lookups.
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
     let is_in_all = |member| others.iter().all(|other| std::ptr::eq(*other, *smallest) || other.has(member));
     smallest.iter().all(|member| !is_in_all(member) || visit(member));
 }
 
-/// The members that any set has.
+/// Returns the union of the sets.
 fn union(sets: &[Option<&Set>], encoding: EncodingConfig<'_>) -> Set {
     let mut result = Set::new();
     for member in sets.iter().flatten().flat_map(|set| set.iter()) {
@@ -146,7 +146,7 @@ fn union(sets: &[Option<&Set>], encoding: EncodingConfig<'_>) -> Set {
     result
 }
 
-/// The members of the first set that no other has.
+/// Returns the members of the first set that are in none of the others.
 fn difference(sets: &[Option<&Set>], encoding: EncodingConfig<'_>) -> Set {
     let mut result = Set::new();
     let Some((Some(first), others)) = sets.split_first() else { return result };
@@ -154,8 +154,8 @@ fn difference(sets: &[Option<&Set>], encoding: EncodingConfig<'_>) -> Set {
     if others.iter().any(|other| std::ptr::eq(*other, *first)) {
         return result;
     }
-    // Either each member is looked for in the other sets, or each of theirs is taken out. The first is quicker
-    // when there is something in common, so it may be up to twice as much work.
+    // Either look up each member in the other sets, or copy the first set and remove their members. Lookups are faster
+    // when the sets overlap, so their estimated cost is halved.
     let one_by_one = first.len() * (others.len() + 1) / 2;
     let all = first.len() + others.iter().map(|other| other.len()).sum::<usize>();
     if one_by_one <= all {
@@ -177,7 +177,7 @@ fn reply_members(exec: &mut Exec<'_>, set: &Set) {
     set.iter().for_each(|member| write_entry(&mut exec.reply, member));
 }
 
-/// Makes `key` hold the result and replies its size; an empty one deletes it.
+/// Stores the result at `key` and replies with its size. An empty result deletes the key.
 fn store(exec: &mut Exec<'_>, key: &[u8], result: Set, event: &'static str) {
     let key = exec.key(key);
     let (db, now, count) = (exec.db, exec.now, result.len());

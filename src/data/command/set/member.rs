@@ -16,7 +16,7 @@ pub fn sadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Puts members in; returns how many were not in.
+/// Adds members and returns how many were new.
 fn insert(exec: &mut Exec<'_>, key: &Key<'_>, members: &[&[u8]]) -> Result<u64, Error> {
     let encoding = exec.encoding();
     let added = edit_or_create(exec, key, |set: &mut Set| {
@@ -38,7 +38,7 @@ pub fn srem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes members out, and deletes the set if none are left; returns how many were in.
+/// Removes members and returns how many existed. Deletes the key if the set becomes empty.
 fn remove(exec: &mut Exec<'_>, key: &Key<'_>, members: &[&[u8]]) -> Result<u64, Error> {
     let (db, now) = (exec.db, exec.now);
     let removed = exec.store(key.slot).edit(db, key, now, |set: &mut Set| {
@@ -72,7 +72,7 @@ pub fn smove(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Looks at the set at `key` for a command that writes: neither a hit nor a miss.
+/// Inspects the set at `key` for a write command, without counting a hit or a miss.
 fn look<R>(exec: &mut Exec<'_>, key: &Key<'_>, look: impl FnOnce(&Set) -> R) -> Result<Option<R>, Error> {
     let (db, now) = (exec.db, exec.now);
     Ok(exec.store(key.slot).edit(db, key, now, |set: &mut Set| (look(set), false))?)
@@ -88,7 +88,7 @@ pub fn scard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     number_of(exec, args[1], Set::len)
 }
 
-/// Replies a number that a set has, 0 for none.
+/// Replies with `number(set)`, or 0 if the key is missing.
 fn number_of(exec: &mut Exec<'_>, key: &[u8], number: impl FnOnce(&Set) -> usize) -> Result<(), Error> {
     let key = exec.key(key);
     let set = read::<Set>(exec.stores, exec.db, &key, exec.now)?;

@@ -1,4 +1,4 @@
-//! The set commands, by family. Run on the core that owns the key's slot, or on one that holds the stores of all keys.
+//! The set commands. They run on the core that owns the key's slot, or on a core that has locked the shards of all keys.
 
 pub mod combine;
 pub mod member;

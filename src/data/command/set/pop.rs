@@ -10,8 +10,8 @@ use crate::data::types::EncodingConfig;
 use crate::data::types::set::Set;
 use crate::resp::Error;
 
-/// How many times as many members as stay are taken before it is quicker to draw those that stay.
-const MOST_GO: usize = 5;
+/// If SPOP removes at least this many times as many members as it keeps, it is faster to pick the members to keep.
+const REBUILD_RATIO: usize = 5;
 
 /// `SPOP key [count]`
 pub fn spop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -43,7 +43,7 @@ pub fn spop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     exec.changed(members.len() as u64);
     exec.notify(Class::SET, "spop", &key);
-    // By its result: another draw would take others.
+    // Replicate the effect, because a replica would pick different members.
     if is_empty && count.is_some() {
         exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, args[1]]);
     } else {
@@ -60,14 +60,14 @@ fn parse_count(text: &[u8]) -> Result<usize, Error> {
     count.ok_or_else(|| Error::new("ERR value is out of range, must be positive"))
 }
 
-/// Takes `count` random members out, or all there are.
+/// Removes and returns up to `count` random members.
 fn pop(set: &mut Set, count: usize, random: &mut Random, encoding: EncodingConfig<'_>) -> Vec<Vec<u8>> {
     let size = set.len();
     if count >= size {
         return std::mem::take(set).iter().map(|member| member.to_vec()).collect();
     }
     let left = size - count;
-    if left.saturating_mul(MOST_GO) > count {
+    if left.saturating_mul(REBUILD_RATIO) > count {
         return draw(set, count, random);
     }
     let mut rest = Set::new();
@@ -75,7 +75,7 @@ fn pop(set: &mut Set, count: usize, random: &mut Random, encoding: EncodingConfi
     std::mem::replace(set, rest).iter().map(|member| member.to_vec()).collect()
 }
 
-/// Takes `count` members out one after the other.
+/// Removes `count` random members, one at a time.
 fn draw(set: &mut Set, count: usize, random: &mut Random) -> Vec<Vec<u8>> {
     let one = |_| {
         let member = set.random(random)?.to_vec();

@@ -1,4 +1,4 @@
-//! Tests of the set commands: replies, events and what replicates.
+//! Tests of the set commands: replies, events and replication.
 
 use super::HANDLERS;
 use crate::data::command::testing::{Bench, run};
@@ -14,14 +14,14 @@ fn reply(bench: &mut Bench, line: &str) -> String {
     String::from_utf8(run(bench, line)).unwrap().replace("\r\n", " ").trim_end().into()
 }
 
-/// Runs lines and compares each reply, line ends as spaces.
+/// Runs each command and checks its reply, with CRLF replaced by a space.
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         assert_eq!(reply(bench, line), *expected, "{line}");
     }
 }
 
-/// The words of an array of strings.
+/// Extracts the strings from an array reply.
 fn members(reply: &str) -> Vec<String> {
     reply.split(' ').skip(1).filter(|word| !word.starts_with('$')).map(String::from).collect()
 }
@@ -29,7 +29,7 @@ fn members(reply: &str) -> Vec<String> {
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[test]
-fn members_are_added_asked_for_moved_and_removed() {
+fn basic_member_commands() {
     let bench = &mut bench();
     check(
         bench,
@@ -66,14 +66,14 @@ fn members_are_added_asked_for_moved_and_removed() {
 }
 
 #[test]
-fn writes_tell_what_they_did() {
+fn writes_report_effects() {
     let bench = &mut bench();
-    let told = |bench: &mut Bench, line: &str| {
+    let effects_of = |bench: &mut Bench, line: &str| {
         run(bench, line);
         (bench.events().join(" "), bench.effects.changed, bench.replicated().join(";"))
     };
     let mut expect = |line: &str, events: &str, changed: u64, replicated: &str| {
-        assert_eq!(told(bench, line), (events.into(), changed, replicated.into()), "{line}");
+        assert_eq!(effects_of(bench, line), (events.into(), changed, replicated.into()), "{line}");
     };
     expect("SADD s a b", "new:s sadd:s", 2, "");
     expect("SADD s a", "", 0, "");
@@ -91,7 +91,7 @@ fn writes_tell_what_they_did() {
     expect("SADD one m", "new:one sadd:one", 1, "");
     expect("SPOP one", "spop:one del:one", 1, "SREM one m");
     expect("SPOP t 0", "", 0, "");
-    let (events, changed, replicated) = told(bench, "SPOP t 1");
+    let (events, changed, replicated) = effects_of(bench, "SPOP t 1");
     assert_eq!((events.as_str(), changed), ("spop:t", 1));
     assert!(replicated.starts_with("SREM t "));
 }
@@ -136,7 +136,7 @@ fn sets_are_combined() {
 }
 
 #[test]
-fn random_members_are_as_many_as_asked_for() {
+fn spop_and_srandmember_respect_count() {
     for (size, prefix) in [(20, ""), (20, "m"), (2000, "m")] {
         for (count, expected) in [(0, 0), (1, 1), (7, 7), (19, 19), (20, 20), (3000, size), (-50, 50)] {
             let bench = &mut bench();
@@ -173,7 +173,7 @@ fn random_members_are_as_many_as_asked_for() {
 }
 
 #[test]
-fn a_scan_finds_the_members() {
+fn sscan_returns_members() {
     check(
         &mut bench(),
         &[
