@@ -1,7 +1,7 @@
-//! SORT and SORT_RO: the elements of a list, set or sorted set, by their own text or by what other keys hold.
+//! SORT and SORT_RO: sort the elements of a list, set or sorted set, by value or by external keys.
 //!
-//! On a standalone node with several cores, a pattern makes [`crate::data::route`] borrow every store, since which keys
-//! it leads to is known only here.
+//! On a standalone node with several cores, [`crate::data::route`] locks every shard for a command with a pattern,
+//! because the keys it expands to are known only during execution.
 
 mod options;
 mod pattern;
@@ -36,7 +36,7 @@ pub fn sort(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     run(exec, args[1], options)
 }
 
-/// `SORT_RO key`, and as SORT but for STORE
+/// `SORT_RO key ...`, with all options of SORT except STORE.
 pub fn sort_ro(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(args, false, exec.settings.cluster_enabled)?;
     run(exec, args[1], options)
@@ -54,12 +54,12 @@ fn run(exec: &mut Exec<'_>, key: &[u8], mut options: Options<'_>) -> Result<(), 
         return Err(Error::WrongType);
     }
     if options.by == By::Nothing && kind == Kind::Set && (options.store.is_some() || !exec.may_block) {
-        // What is written, or comes out of a script, must not depend on the order in which a set lies in memory.
+        // Stored results and script results must not depend on the set's internal order.
         (options.by, options.alpha) = (By::Element, true);
     }
     let store = exec.store(key.slot);
     let chosen = if options.by == By::Nothing && kind != Kind::Set {
-        in_their_order(store, handle, kind, &options)?
+        unsorted_range(store, handle, kind, &options)?
     } else {
         let mut all = elements(store, handle, kind)?;
         sort_elements(exec, &mut all, &options)?;
@@ -71,7 +71,7 @@ fn run(exec: &mut Exec<'_>, key: &[u8], mut options: Options<'_>) -> Result<(), 
     finish(exec, &options, chosen)
 }
 
-/// All elements, in the order in which they lie.
+/// Returns all elements in storage order.
 fn elements(store: &Store, handle: Handle, kind: Kind) -> Result<Vec<Vec<u8>>, Error> {
     Ok(match kind {
         Kind::List => store.collection::<List>(handle)?.to_vec(),
@@ -80,8 +80,8 @@ fn elements(store: &Store, handle: Handle, kind: Kind) -> Result<Vec<Vec<u8>>, E
     })
 }
 
-/// The wanted part of a list or sorted set that is not to be sorted.
-fn in_their_order(store: &Store, handle: Handle, kind: Kind, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Error> {
+/// Returns the LIMIT range of a list or sorted set, without sorting.
+fn unsorted_range(store: &Store, handle: Handle, kind: Kind, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Error> {
     if kind == Kind::Zset {
         let zset = store.collection::<Zset>(handle)?;
         let Range { start, end } = options.range(zset.len());
@@ -93,7 +93,7 @@ fn in_their_order(store: &Store, handle: Handle, kind: Kind, options: &Options<'
     Ok(list.texts(from, options.range(list.len())))
 }
 
-/// Sorts by what the options say, and what is equal then by the elements: the order is the same on every replica.
+/// Sorts the elements. Ties are broken by the elements themselves, so that the order is the same on every replica.
 fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Options<'_>) -> Result<(), Error> {
     let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
     match (options.by, options.alpha) {
@@ -116,7 +116,7 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
                     weight.ok_or_else(|| Error::new("ERR One or more scores can't be converted into double"))?;
                 weighed.push((weight, element));
             }
-            // There is no NaN among them.
+            // No weight is NaN.
             let order = |one: &f64, other: &f64| one.partial_cmp(other).unwrap_or(Ordering::Equal);
             weighed.sort_by(|one, other| directed(order(&one.0, &other.0).then_with(|| one.1.cmp(&other.1))));
             elements.extend(weighed.into_iter().map(|(_, element)| element));
@@ -125,18 +125,18 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
     Ok(())
 }
 
-/// `text` as C's `strtod` reads it, all of it: spaces may come before it, and nothing at all is 0.
+/// Parses all of `text` like C's `strtod`: leading whitespace is allowed, and an empty string is 0.
 fn number(text: &[u8]) -> Option<f64> {
     // C's strings end at the first zero byte.
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     if text.is_empty() { Some(0.0) } else { double::parse(text.trim_ascii_start()) }
 }
 
-/// Replies the elements, or what GET asks for in place of each; or stores that.
+/// Applies the GET patterns, if any, then replies with the result or stores it.
 fn finish(exec: &mut Exec<'_>, options: &Options<'_>, elements: Vec<Vec<u8>>) -> Result<(), Error> {
     let count = elements.len() * options.get.len().max(1);
     if let Some(destination) = options.store {
-        let texts = if options.get.is_empty() { elements } else { got(exec, options, &elements) };
+        let texts = if options.get.is_empty() { elements } else { get_values(exec, options, &elements) };
         if exec.settings.cluster_enabled && (matches!(options.by, By::Pattern(_)) || !options.get.is_empty()) {
             // Redis 7.0 replicas and slot imports reject patterns.
             exec.replicate_as(&[b"DEL", destination]);
@@ -163,8 +163,8 @@ fn finish(exec: &mut Exec<'_>, options: &Options<'_>, elements: Vec<Vec<u8>>) ->
     Ok(())
 }
 
-/// Returns what GET asks for in place of each element; what there is not is empty.
-fn got(exec: &mut Exec<'_>, options: &Options<'_>, elements: &[Vec<u8>]) -> Vec<Vec<u8>> {
+/// Returns the values of the GET patterns for each element. Missing values become empty strings.
+fn get_values(exec: &mut Exec<'_>, options: &Options<'_>, elements: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let mut texts = Vec::with_capacity(elements.len() * options.get.len());
     for element in elements {
         texts.extend(options.get.iter().map(|pattern| look_up(exec, pattern, element).unwrap_or_default()));
@@ -172,7 +172,7 @@ fn got(exec: &mut Exec<'_>, options: &Options<'_>, elements: &[Vec<u8>]) -> Vec<
     texts
 }
 
-/// Makes `key` the list of `texts`, or deletes it if there are none.
+/// Stores `texts` as a list at `key`, or deletes the key if `texts` is empty.
 fn store_list(exec: &mut Exec<'_>, key: &Key<'_>, texts: &[Vec<u8>]) {
     let (db, now, limits) = (exec.db, exec.now, list::limits(exec, key));
     let store = exec.store(key.slot);

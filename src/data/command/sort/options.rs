@@ -1,4 +1,4 @@
-//! What SORT is asked for.
+//! Option parsing for SORT.
 
 use crate::base::number::parse_i64;
 use crate::data::command::keyspace::slot_of_pattern;
@@ -7,29 +7,29 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use std::ops::Range;
 
-/// What elements are sorted by.
+/// The sort key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum By<'a> {
-    /// Their own text.
+    /// The element itself.
     Element,
-    /// What this pattern leads to.
+    /// The value that this pattern refers to.
     Pattern(&'a [u8]),
-    /// Nothing: they stay in their order.
+    /// No sorting: the elements keep their order.
     Nothing,
 }
 
-/// See the module's description.
+/// The parsed options of SORT or SORT_RO.
 #[derive(Debug)]
 pub struct Options<'a> {
-    /// BY.
+    /// BY: the sort key.
     pub by: By<'a>,
-    /// DESC.
+    /// DESC: sort in descending order.
     pub descending: bool,
-    /// ALPHA: as texts, not as numbers.
+    /// ALPHA: sort lexicographically instead of numerically.
     pub alpha: bool,
     /// The patterns of GET.
     pub get: Vec<&'a [u8]>,
-    /// STORE.
+    /// STORE: the destination key.
     pub store: Option<&'a [u8]>,
     start: i64,
     count: i64,
@@ -74,7 +74,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// Returns which of `length` elements LIMIT leaves.
+    /// Returns the range that LIMIT selects from `length` elements.
     pub fn range(&self, length: usize) -> Range<usize> {
         let start = usize::try_from(self.start.max(0)).map_or(length, |start| start.min(length));
         let count = usize::try_from(self.count).unwrap_or(length);

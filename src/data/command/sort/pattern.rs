@@ -1,12 +1,12 @@
-//! Patterns of SORT: `weight_*` is the string at the key with the element in place of the star, `object_*->name` a
-//! field of the hash there, `#` the element itself.
+//! The BY and GET patterns of SORT, in which `*` is replaced by the element. `weight_*` refers to a string key,
+//! `object_*->name` to a hash field, and `#` to the element itself.
 
 use crate::data::command::collection::missed;
 use crate::data::exec::Exec;
 use crate::data::types::hash::Hash;
 use crate::data::types::listpack::Entry;
 
-/// Returns what `pattern` leads to for `element`.
+/// Returns the value that `pattern` refers to for `element`.
 pub fn look_up(exec: &mut Exec<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {
     if pattern == b"#" {
         return Some(element.to_vec());

@@ -9,7 +9,7 @@ fn bench() -> Bench {
     Bench::new(&[HANDLERS, list::HANDLERS, set::HANDLERS, zset::HANDLERS, hash::HANDLERS, string::HANDLERS])
 }
 
-/// Runs lines and compares the words of each reply without lengths.
+/// Runs each command and checks its reply, ignoring RESP length headers.
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         let reply = String::from_utf8(run(bench, line)).unwrap();
@@ -19,7 +19,7 @@ fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
 }
 
 #[test]
-fn elements_are_sorted_by_number_by_text_and_not_at_all() {
+fn numeric_alpha_and_nosort_order() {
     check(
         &mut bench(),
         &[
@@ -54,7 +54,7 @@ fn elements_are_sorted_by_number_by_text_and_not_at_all() {
 }
 
 #[test]
-fn patterns_lead_to_strings_and_to_fields_of_hashes() {
+fn patterns_resolve_strings_and_hash_fields() {
     let bench = &mut bench();
     check(
         bench,
@@ -94,7 +94,7 @@ fn patterns_lead_to_strings_and_to_fields_of_hashes() {
 }
 
 #[test]
-fn a_stored_result_is_a_list_and_an_empty_one_deletes() {
+fn store_writes_list_or_deletes_key() {
     let bench = &mut bench();
     check(bench, &[("SADD s c b a", ":3"), ("SET namea A", "+OK")]);
     check(bench, &[("SORT s BY nosort GET # GET name* STORE d", ":6"), ("LRANGE d 0 -1", "a A b  c")]);
