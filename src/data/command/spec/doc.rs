@@ -1,18 +1,18 @@
-//! What COMMAND DOCS tells about a command: [`Doc`] and the grammar of its arguments, [`Arg`].
+//! The data for COMMAND DOCS: a command's documentation ([`Doc`]) and its argument grammar ([`Arg`]).
 
 /// The documentation of one command or subcommand.
 pub struct Doc {
     /// The command's full name, as in its row.
     pub name: &'static str,
-    /// The Redis version it came with.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// What it does, in one sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
-    /// What it costs; empty where nothing can be said.
+    /// The time complexity, or empty if unspecified.
     pub complexity: &'static str,
     /// Whether only servers send it.
     pub internal: bool,
-    /// Since when it is deprecated and what replaces it.
+    /// The version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
     /// What changed in which version.
     pub history: &'static [(&'static str, &'static str)],
@@ -38,27 +38,27 @@ pub const fn doc(name: &'static str, since: &'static str, summary: &'static str)
 }
 
 impl Doc {
-    /// Says what it costs.
+    /// Sets the time complexity.
     pub const fn complexity(self, complexity: &'static str) -> Doc {
         Doc { complexity, ..self }
     }
 
-    /// Only servers send it.
+    /// Marks the command as sent only by servers.
     pub const fn internal(self) -> Doc {
         Doc { internal: true, ..self }
     }
 
-    /// Says since when it is deprecated and what replaces it.
+    /// Sets the version that deprecated the command, and its replacement.
     pub const fn deprecated(self, since: &'static str, replaced_by: &'static str) -> Doc {
         Doc { deprecated: Some((since, replaced_by)), ..self }
     }
 
-    /// Says what changed in which version.
+    /// Sets the change history.
     pub const fn history(self, history: &'static [(&'static str, &'static str)]) -> Doc {
         Doc { history, ..self }
     }
 
-    /// Says which arguments it takes.
+    /// Sets the argument grammar.
     pub const fn args(self, args: &'static [Arg]) -> Doc {
         Doc { args, ..self }
     }
@@ -73,15 +73,15 @@ impl Doc {
 pub struct Arg {
     /// Its name.
     pub name: &'static str,
-    /// Its type, as replies name it.
+    /// The type name shown by COMMAND DOCS.
     pub kind: &'static str,
-    /// Which of the command's key specs finds it.
+    /// The index of the key spec that locates this argument.
     pub key_spec: Option<u8>,
-    /// The word that comes before it, or that it consists of.
+    /// The keyword that precedes the argument or, for a pure token, is the argument.
     pub token: Option<&'static str>,
-    /// The version it came with.
+    /// The version that introduced the argument.
     pub since: Option<&'static str>,
-    /// Since when it is deprecated.
+    /// The version that deprecated the argument.
     pub deprecated_since: Option<&'static str>,
     /// `OPTIONAL`, `MULTIPLE`, `MULTIPLE_TOKEN`.
     pub flags: u8,
@@ -104,12 +104,12 @@ const fn arg(name: &'static str, kind: &'static str) -> Arg {
     Arg { name, kind, key_spec: None, token: None, since: None, deprecated_since: None, flags: 0, members: &[] }
 }
 
-/// A key, found by the command's key spec of that number.
+/// A key, located by the key spec at index `key_spec`.
 pub const fn key(name: &'static str, key_spec: u8) -> Arg {
     Arg { key_spec: Some(key_spec), ..arg(name, "key") }
 }
 
-/// Any bytes.
+/// A binary-safe string.
 pub const fn string(name: &'static str) -> Arg {
     arg(name, "string")
 }
@@ -129,63 +129,63 @@ pub const fn pattern(name: &'static str) -> Arg {
     arg(name, "pattern")
 }
 
-/// A point in time.
+/// A Unix timestamp.
 pub const fn unix_time(name: &'static str) -> Arg {
     arg(name, "unix-time")
 }
 
-/// A word that stands for itself.
+/// A keyword without a value.
 pub const fn word(name: &'static str, token: &'static str) -> Arg {
     Arg { token: Some(token), ..arg(name, "pure-token") }
 }
 
-/// One [`of`](Arg::of) several.
+/// A choice between the arguments passed to [`of`](Arg::of).
 pub const fn one_of(name: &'static str) -> Arg {
     arg(name, "oneof")
 }
 
-/// A row [`of`](Arg::of) several.
+/// A sequence of the arguments passed to [`of`](Arg::of).
 pub const fn block(name: &'static str) -> Arg {
     arg(name, "block")
 }
 
 impl Arg {
-    /// It may be left out.
+    /// Marks the argument as optional.
     pub const fn optional(self) -> Arg {
         Arg { flags: self.flags | OPTIONAL, ..self }
     }
 
-    /// It may be repeated.
+    /// Marks the argument as repeatable.
     pub const fn multiple(self) -> Arg {
         Arg { flags: self.flags | MULTIPLE, ..self }
     }
 
-    /// It may be repeated, each time with its token.
+    /// Marks the argument as repeatable, each time with its token.
     pub const fn multiple_token(self) -> Arg {
         Arg { flags: self.flags | MULTIPLE | MULTIPLE_TOKEN, ..self }
     }
 
-    /// A word comes before it.
+    /// Sets the keyword that precedes the argument.
     pub const fn token(self, token: &'static str) -> Arg {
         Arg { token: Some(token), ..self }
     }
 
-    /// The members of a group.
+    /// Sets the members of a group.
     pub const fn of(self, members: &'static [Arg]) -> Arg {
         Arg { members, ..self }
     }
 
-    /// It came with this version.
+    /// Sets the version that introduced the argument.
     pub const fn since(self, version: &'static str) -> Arg {
         Arg { since: Some(version), ..self }
     }
 
-    /// It is deprecated since this version.
+    /// Sets the version that deprecated the argument.
     pub const fn deprecated_since(self, version: &'static str) -> Arg {
         Arg { deprecated_since: Some(version), ..self }
     }
 
-    /// The key spec that this pattern makes keys of.
+    /// Sets the key spec for the keys that this pattern expands to.
     pub const fn key_spec(self, key_spec: u8) -> Arg {
         Arg { key_spec: Some(key_spec), ..self }
     }

@@ -1,14 +1,14 @@
-//! The bits of the command table, with the names replies give them.
+//! The bit flags of the command table, and their names in replies.
 //!
-//! Plain integers, so that a row can join them with `|` in a constant.
+//! They are plain integers, so that they can be combined with `|` in constants.
 
-/// What a command is and when it may run.
+/// Command flags.
 pub mod flag {
     /// May change the data set.
     pub const WRITE: u32 = 1 << 0;
     /// Only reads the data set.
     pub const READONLY: u32 = 1 << 1;
-    /// Refused when memory is used up.
+    /// Rejected when memory use exceeds `maxmemory`.
     pub const DENYOOM: u32 = 1 << 2;
     /// For administrators.
     pub const ADMIN: u32 = 1 << 3;
@@ -32,19 +32,19 @@ pub mod flag {
     pub const FAST: u32 = 1 << 12;
     /// Allowed before authentication.
     pub const NO_AUTH: u32 = 1 << 13;
-    /// May replicate though it is no write (PUBLISH, EVAL, PFCOUNT). Not shown in replies.
+    /// May be replicated although it is not a write command (PUBLISH, EVAL, PFCOUNT). Not shown in replies.
     pub const MAY_REPLICATE: u32 = 1 << 14;
-    /// Having no key at all is fine (EVAL).
+    /// May be called without keys (EVAL).
     pub const NO_MANDATORY_KEYS: u32 = 1 << 15;
     /// Off unless a setting allows it (DEBUG, MODULE). Not shown in replies.
     pub const PROTECTED: u32 = 1 << 16;
-    /// Refused while a replica loads beside serving.
+    /// Rejected while a replica loads a new data set and still serves the old one.
     pub const NO_ASYNC_LOADING: u32 = 1 << 17;
     /// Refused inside MULTI.
     pub const NO_MULTI: u32 = 1 << 18;
     /// Its keys are not all in one fixed range; computed from the key specs.
     pub const MOVABLE_KEYS: u32 = 1 << 19;
-    /// Allowed while a script has run too long.
+    /// Allowed while a script is running past its time limit.
     pub const ALLOW_BUSY: u32 = 1 << 20;
     /// Touches keys that are not arguments (SCAN, RANDOMKEY). Not shown in replies.
     pub const TOUCHES_ARBITRARY_KEYS: u32 = 1 << 21;
@@ -123,12 +123,12 @@ pub mod acl {
         (SCRIPTING, "scripting"),
     ];
 
-    /// The category called `name` (without `@`), in any case.
+    /// Looks up a category by name (without `@`), ignoring case.
     pub fn by_name(name: &[u8]) -> Option<u32> {
         NAMES.iter().find(|(_, known)| known.as_bytes().eq_ignore_ascii_case(name)).map(|&(bit, _)| bit)
     }
 
-    /// The categories that follow from a command's flags, and those the row names.
+    /// Returns the `named` categories plus those that `flags` imply.
     pub(in super::super) const fn implied(named: u32, flags: u32) -> u32 {
         use super::flag;
         let mut all = named;
@@ -161,19 +161,19 @@ pub mod access {
     pub const OW: u16 = 1 << 2;
     /// Deletes the key.
     pub const RM: u16 = 1 << 3;
-    /// Tells, copies or uses the data in the value.
+    /// Returns, copies or uses the data in the value.
     pub const ACCESS: u16 = 1 << 4;
     /// Changes data in the value.
     pub const UPDATE: u16 = 1 << 5;
     /// Adds data without changing what is there.
     pub const INSERT: u16 = 1 << 6;
-    /// Deletes data from the value on purpose.
+    /// Explicitly deletes data from the value.
     pub const DELETE: u16 = 1 << 7;
-    /// No key, but routed like one (a shard channel).
+    /// Not a key, but routed like one (a shard channel).
     pub const NOT_KEY: u16 = 1 << 8;
     /// The key spec may miss keys.
     pub const INCOMPLETE: u16 = 1 << 9;
-    /// What is done depends on other arguments.
+    /// The access flags depend on other arguments.
     pub const VARIABLE_FLAGS: u16 = 1 << 10;
 
     /// Every access bit, in the order of replies.

@@ -1,6 +1,6 @@
 //! The replies of COMMAND and its subcommands.
 //!
-//! A node shows only the commands it has: each function takes a predicate for that.
+//! The `visible` predicate limits them to the commands available on this node.
 
 use super::doc::{ARG_FLAG_NAMES, Arg};
 use super::keys::key_positions;
@@ -9,7 +9,7 @@ use crate::base::glob;
 use crate::data::command::spec::KeyUse;
 use crate::resp::{Error, Reply};
 
-/// Answers COMMAND or the subcommand in `args[1]`, which [`resolve`](super::resolve) has let through.
+/// Executes COMMAND or its subcommand `args[1]`. [`resolve`](super::resolve) must have validated `args`.
 pub fn command(args: &[&[u8]], reply: &mut Reply<'_>, visible: impl Fn(&Spec) -> bool) -> Result<(), Error> {
     let visible: Visible<'_> = &visible;
     let Some((name, args)) = args.get(1).zip(args.get(2..)) else {
@@ -51,7 +51,7 @@ const HELP: &[&str] = &[
     "    Tell which arguments of a command are keys and what it does with them.",
 ];
 
-/// The reply of a container's HELP: how its subcommands are called, then `lines`, then HELP itself.
+/// Writes a container command's HELP reply: the usage line, `lines`, and the entry for HELP itself.
 pub fn help(container: &str, lines: &[&str], reply: &mut Reply<'_>) {
     reply.array(lines.len() + 3);
     reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
@@ -154,7 +154,7 @@ fn key_spec(spec: &KeySpec, reply: &mut Reply<'_>) {
     }
 }
 
-/// A part of a key spec: its type and the numbers that belong to it.
+/// Writes the `begin_search` or `find_keys` part of a key spec: its type and numeric parameters.
 fn typed(kind: &str, numbers: &[(&str, i64)], reply: &mut Reply<'_>) {
     typed_head(kind, numbers.len(), reply);
     for (name, number) in numbers {
@@ -267,23 +267,23 @@ fn argument(arg: &Arg, reply: &mut Reply<'_>) {
 fn list(options: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) -> Result<(), Error> {
     let filter = Filter::parse(options)?;
     let with_subcommands = |spec| std::iter::once(spec).chain(shown_below(spec, visible));
-    let listed = || shown(visible).flat_map(with_subcommands).filter(|spec| filter.lets_through(spec));
+    let listed = || shown(visible).flat_map(with_subcommands).filter(|spec| filter.accepts(spec));
     reply.array(listed().count());
     listed().for_each(|spec| text(spec.full_name(), reply));
     Ok(())
 }
 
-/// What COMMAND LIST is narrowed to.
+/// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     All,
-    /// Commands of a module, of which there are none.
+    /// Matches nothing, because modules are not supported.
     Module,
     Category(Option<u32>),
     Pattern(&'a [u8]),
 }
 
 impl<'a> Filter<'a> {
-    /// Reads `FILTERBY kind value`, or nothing.
+    /// Parses the optional `FILTERBY kind value`.
     fn parse(options: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
         let [word, kind, value] = options else {
             return if options.is_empty() { Ok(Filter::All) } else { Err(Error::Syntax) };
@@ -299,7 +299,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    fn lets_through(&self, spec: &Spec) -> bool {
+    fn accepts(&self, spec: &Spec) -> bool {
         match *self {
             Filter::All => true,
             Filter::Module => false,
@@ -335,7 +335,7 @@ fn keys(
     Ok(())
 }
 
-/// The set of the names of those bits that are set.
+/// Writes the names of the flags in `bits` as a RESP set.
 fn names<B: Into<u32> + Copy>(bits: B, known: &[(B, &str)], reply: &mut Reply<'_>) {
     let set = known.iter().filter(|(bit, _)| bits.into() & (*bit).into() != 0);
     reply.set(set.clone().count());
@@ -367,7 +367,7 @@ mod tests {
         String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ")
     }
 
-    fn told(line: &str) -> String {
+    fn reply_to(line: &str) -> String {
         ask(Proto::Resp2, line, |_| true)
     }
 
@@ -376,7 +376,7 @@ mod tests {
         let keys2 = "*6 $5 flags *2 +RO +access $12 begin_search *4 $4 type $5 index $4 spec *2 $5 index :1 \
                      $9 find_keys *4 $4 type $5 range $4 spec *6 $7 lastkey :0 $7 keystep :1 $5 limit :0";
         assert_eq!(
-            told("COMMAND INFO get nope"),
+            reply_to("COMMAND INFO get nope"),
             format!("*2 *10 $3 get :2 *2 +readonly +fast :1 :1 :1 *3 +@read +@string +@fast *0 *1 {keys2} *0 $-1")
         );
         let keys3 = "%3 $5 flags ~2 +RO +access $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 \
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn docs_leave_out_what_is_not_known() {
+    fn docs_omits_unknown_commands() {
         let summary = "Discards the queued commands of a transaction.";
         assert_eq!(
             ask(Proto::Resp3, "COMMAND DOCS discard nope", |_| true),
@@ -402,33 +402,33 @@ mod tests {
 
     #[test]
     fn subcommands_are_named_with_their_container() {
-        assert!(told("COMMAND INFO config|get").starts_with("*1 *10 $10 config|get :-3"));
-        assert_eq!(told("COMMAND INFO get|x"), "*1 $-1");
-        assert_eq!(told("COMMAND INFO a|b|c"), "*1 $-1");
+        assert!(reply_to("COMMAND INFO config|get").starts_with("*1 *10 $10 config|get :-3"));
+        assert_eq!(reply_to("COMMAND INFO get|x"), "*1 $-1");
+        assert_eq!(reply_to("COMMAND INFO a|b|c"), "*1 $-1");
     }
 
     #[test]
-    fn a_list_can_be_filtered() {
-        assert_eq!(told("COMMAND LIST FILTERBY PATTERN CONFIG|[g-h]*"), "*2 $10 config|get $11 config|help");
-        assert_eq!(told("COMMAND LIST filterby aclcat nope"), "*0");
-        assert_eq!(told("COMMAND LIST filterby module x"), "*0");
-        assert_eq!(told("COMMAND LIST filterby pattern"), "-ERR syntax error");
-        assert_eq!(told("COMMAND LIST filterby age 3"), "-ERR syntax error");
+    fn list_filters() {
+        assert_eq!(reply_to("COMMAND LIST FILTERBY PATTERN CONFIG|[g-h]*"), "*2 $10 config|get $11 config|help");
+        assert_eq!(reply_to("COMMAND LIST filterby aclcat nope"), "*0");
+        assert_eq!(reply_to("COMMAND LIST filterby module x"), "*0");
+        assert_eq!(reply_to("COMMAND LIST filterby pattern"), "-ERR syntax error");
+        assert_eq!(reply_to("COMMAND LIST filterby age 3"), "-ERR syntax error");
     }
 
     #[test]
-    fn keys_are_told_or_refused_with_a_reason() {
-        assert_eq!(told("COMMAND GETKEYS mset a 1 b 2"), "*2 $1 a $1 b");
-        assert_eq!(told("COMMAND GETKEYSANDFLAGS get a"), "*1 *2 $1 a *2 +RO +access");
-        assert_eq!(told("COMMAND GETKEYS eval s 0"), "*0");
-        assert_eq!(told("COMMAND GETKEYS xread x a 0"), "-ERR Invalid arguments specified for command");
-        assert_eq!(told("COMMAND GETKEYS get"), "-ERR Invalid number of arguments specified for command");
-        assert_eq!(told("COMMAND GETKEYS ping"), "-ERR The command has no key arguments");
-        assert_eq!(told("COMMAND GETKEYS nope"), "-ERR Invalid command specified");
+    fn getkeys_replies_and_errors() {
+        assert_eq!(reply_to("COMMAND GETKEYS mset a 1 b 2"), "*2 $1 a $1 b");
+        assert_eq!(reply_to("COMMAND GETKEYSANDFLAGS get a"), "*1 *2 $1 a *2 +RO +access");
+        assert_eq!(reply_to("COMMAND GETKEYS eval s 0"), "*0");
+        assert_eq!(reply_to("COMMAND GETKEYS xread x a 0"), "-ERR Invalid arguments specified for command");
+        assert_eq!(reply_to("COMMAND GETKEYS get"), "-ERR Invalid number of arguments specified for command");
+        assert_eq!(reply_to("COMMAND GETKEYS ping"), "-ERR The command has no key arguments");
+        assert_eq!(reply_to("COMMAND GETKEYS nope"), "-ERR Invalid command specified");
     }
 
     #[test]
-    fn only_what_the_node_has_is_shown() {
+    fn hidden_commands_are_omitted() {
         let visible = |spec: &Spec| ["get", "config", "config|get"].contains(&spec.full_name());
         let ask = |line| ask(Proto::Resp2, line, visible);
         assert_eq!(ask("COMMAND COUNT"), ":2");
@@ -439,8 +439,8 @@ mod tests {
     }
 
     #[test]
-    fn help_tells_how_to_call_each_subcommand() {
-        let help = told("COMMAND HELP");
+    fn help_lists_subcommands() {
+        let help = reply_to("COMMAND HELP");
         assert!(help.starts_with("*17 +COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"), "{help}");
         assert!(help.ends_with("+HELP +    Prints this help."));
     }

@@ -10,7 +10,7 @@ use super::options::{MigrateOption, SortOption, XreadOption, georadius_destinati
 use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
 use crate::base::number::parse_i64;
 
-/// The first key of a command by which it can be routed.
+/// Returns the argument index of the first key, for routing.
 #[inline]
 pub fn first_key(spec: &Spec, args: &[&[u8]]) -> Option<usize> {
     if !spec.has_movable_keys() {
@@ -55,7 +55,7 @@ fn positions(spec: &KeySpec, args: &[&[u8]]) -> Option<impl Iterator<Item = usiz
     (end <= args.len()).then(|| (first..end).step_by(step.into()))
 }
 
-/// The integer `text` starts with, or 0: C's `atoi`, by which Redis counts keys here.
+/// Parses the integer prefix of `text`, or returns 0. Matches C's `atoi`, which Redis uses for the key count.
 fn leading_integer(text: &[u8]) -> i64 {
     let text = text.trim_ascii_start();
     let (negative, digits) = match text {
@@ -70,12 +70,12 @@ fn leading_integer(text: &[u8]) -> i64 {
     if negative { -value } else { value }
 }
 
-/// SORT_RO: what BY and GET reach cannot be told from the arguments.
+/// SORT_RO: only the source key. The keys that BY and GET read cannot be determined from the arguments.
 pub(super) fn sort_ro(_: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: RO | ACCESS });
 }
 
-/// SORT: as [`sort_ro`], and the last STORE.
+/// SORT: the source key as in [`sort_ro`], and the destination of the last STORE.
 pub(super) fn sort(args: &[&[u8]], out: &mut KeyUses) {
     sort_ro(args, out);
     let store = SortOption::scan(args).flatten().filter(|parsed| parsed.option == SortOption::Store).last();
@@ -109,7 +109,7 @@ pub(super) fn migrate(args: &[&[u8]], out: &mut KeyUses) {
     let keys = match MigrateOption::scan(args).flatten().find(|parsed| parsed.option == MigrateOption::Keys) {
         None => 3..4,
         Some(keys) if args[3].is_empty() => keys.index..args.len(),
-        // A key and KEYS at once is an error that the command will report.
+        // Passing both a key and KEYS is an error, which the handler reports.
         Some(_) => return,
     };
     out.extend(keys.map(|position| KeyUse { position, access: RW | ACCESS | DELETE }));
@@ -130,7 +130,7 @@ pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
     }
 }
 
-/// SET: with GET it reads too.
+/// SET: the GET option adds read access.
 pub(super) fn set(args: &[&[u8]], out: &mut KeyUses) {
     let reads = args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
     out.push(KeyUse { position: 1, access: if reads { RW | ACCESS | UPDATE } else { OW | UPDATE } });
@@ -141,7 +141,7 @@ pub(super) fn delex(args: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: if args.len() > 2 { RW | DELETE } else { RM | DELETE } });
 }
 
-/// BITFIELD: with nothing but GETs it only reads.
+/// BITFIELD: read-only if every operation is a GET.
 pub(super) fn bitfield(args: &[&[u8]], out: &mut KeyUses) {
     let mut at = 2;
     let only_reads = loop {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_those_that_the_handler_uses() {
+    fn key_positions_match_handlers() {
         let cases: &[(&str, &[usize])] = &[
             ("GET a", &[1]),
             ("MGET a b c", &[1, 2, 3]),
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_done_with_a_key_can_depend_on_options() {
+    fn access_flags_depend_on_options() {
         assert_eq!(found("SET a b"), [(1, OW | UPDATE)]);
         assert_eq!(found("SET a b EX 10 get"), [(1, RW | ACCESS | UPDATE)]);
         assert_eq!(found("BITFIELD a GET u8 0"), [(1, RO | ACCESS)]);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn routing_takes_shard_channels_for_keys() {
+    fn shard_channels_route_like_keys() {
         assert_eq!(found("SPUBLISH a b"), [(1, NOT_KEY)]);
         assert_eq!(found("SSUBSCRIBE a b"), [(1, NOT_KEY), (2, NOT_KEY)]);
         assert_eq!(found("PUBLISH a b"), []);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_key_is_found_without_the_others() {
+    fn first_key_position() {
         let first = |line| first_key(lookup(&words(line)).expect(line), &words(line));
         assert_eq!(first("GET a"), Some(1));
         assert_eq!(first("OBJECT ENCODING a"), Some(2));
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn shortcuts_agree_with_the_definition(
+        fn fast_paths_match_key_positions(
             id in 0..all().len(),
             rest in proptest::collection::vec(
                 proptest::sample::select(&["a", "", "0", "1", "3", "-1", "keys", "store", "streams", "by", "get", "auth"]),

@@ -1,11 +1,11 @@
-//! The command table: everything known about each command but its code.
+//! The command table: the metadata of every command.
 //!
-//! One file a group declares the commands (`row.rs`), `docs/` what COMMAND DOCS tells about them. `table.rs` puts them
-//! together when the program is compiled and finds a command by its name; [`keys`] finds the keys among a command's
-//! arguments; [`introspect`] answers COMMAND. Constant data and pure functions, owned by no thread.
+//! `groups/` declares the commands with the builders in `row.rs`, and `docs/` holds the data for COMMAND DOCS. `table.rs`
+//! combines them at compile time and looks up commands by name. [`keys`] finds the keys among a command's arguments, and
+//! [`introspect`] implements COMMAND. All of it is constant data and pure functions, usable from any thread.
 //!
-//! The facts are those of Redis 7.0.15, which tells them by COMMAND INFO and COMMAND DOCS.
-//! Routing tips are those of current Redis and Valkey, because clients act on them.
+//! The metadata matches COMMAND INFO and COMMAND DOCS of Redis 7.0.15. Routing tips match current Redis and Valkey,
+//! because clients act on them.
 
 pub mod doc;
 mod docs;
@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 use std::fmt;
 use table::Folded;
 
-/// A command or subcommand. Two references are to the same one if their [`id`](Spec::id)s are equal.
+/// A command or subcommand, uniquely identified by its [`id`](Spec::id).
 #[derive(Clone, Copy)]
 pub struct Spec {
     folded: Folded,
@@ -47,7 +47,7 @@ pub struct Spec {
 
 impl Spec {
     const fn new(row: &'static Row, doc: &'static Doc, group: &'static str, id: usize) -> Spec {
-        assert!(same(row.name, doc.name), "a group's docs come in the order of its rows");
+        assert!(same(row.name, doc.name), "a group's docs must be in the same order as its rows");
         let name = after_bar(row.name);
         let (range, movable) = KeyRange::of(row.keys);
         Spec {
@@ -66,17 +66,17 @@ impl Spec {
         }
     }
 
-    /// Its subcommands have the ids from `first` on.
+    /// Sets the ID of the first subcommand. The others follow consecutively.
     const fn with_subcommands(self, first: usize) -> Spec {
         Spec { first_subcommand: first as u16, ..self }
     }
 
-    /// It is a subcommand of `container`.
+    /// Marks this as a subcommand of `container`.
     const fn below(self, container: &Spec) -> Spec {
         Spec { container: Some(container.id), ..self }
     }
 
-    /// Returns the index of its only key, when it has exactly one at a fixed place; 0 otherwise.
+    /// Returns the key's argument index if the command has exactly one key at a fixed position, or 0 otherwise.
     #[inline]
     pub fn single_key(&self) -> u8 {
         let KeyRange { first, last, .. } = self.range;
@@ -88,7 +88,7 @@ impl Spec {
         keys::key_positions(self, args).iter().map(|key| key.position).collect()
     }
 
-    /// Returns these keys.
+    /// Returns the keys in `args`.
     #[inline]
     pub fn keys_in<'a>(&self, args: &[&'a [u8]]) -> Keys<'a> {
         match usize::from(self.single_key()) {
@@ -97,23 +97,23 @@ impl Spec {
         }
     }
 
-    /// Returns whether the keys it reads depend on what others hold: SORT with a pattern.
+    /// Returns whether the command may read keys that are not in `args`, as SORT does with a pattern.
     pub fn reaches_any_key(&self, args: &[&[u8]]) -> bool {
         matches!(self.full_name(), "sort" | "sort_ro") && keys::has_sort_pattern(args)
     }
 
-    /// Its number: less than [`COUNT`], and less than [`TOP_LEVEL`] if it is no subcommand. For use as an array index.
+    /// Returns a dense ID for indexing arrays: less than [`COUNT`], and less than [`TOP_LEVEL`] for a top-level command.
     #[inline]
     pub fn id(&self) -> usize {
         self.id.into()
     }
 
-    /// Its full name as error texts and replies show it, lower case: `get`, `config|get`.
+    /// Returns the full lower-case name used in errors and replies: `get`, `config|get`.
     pub fn full_name(&self) -> &'static str {
         self.row.name
     }
 
-    /// Its own name, lower case: `get` for both GET and CONFIG GET.
+    /// Returns the lower-case name without the container: `get` for both GET and CONFIG GET.
     pub fn name(&self) -> &'static str {
         self.name
     }
@@ -123,7 +123,7 @@ impl Spec {
         self.arity
     }
 
-    /// Its [`flag`] bits.
+    /// Returns the [`flag`] bits.
     #[inline]
     pub fn flags(&self) -> u32 {
         self.flags
@@ -135,33 +135,33 @@ impl Spec {
         self.flags & flags != 0
     }
 
-    /// Its [`acl`] categories.
+    /// Returns the [`acl`] categories.
     pub fn categories(&self) -> u32 {
         self.categories
     }
 
-    /// The fixed range its keys, or the first of them, are in.
+    /// Returns the range of the keys at fixed positions. A command with movable keys may have others.
     pub fn key_range(&self) -> KeyRange {
         self.range
     }
 
-    /// Returns where its keys are, and what is done with them.
+    /// Returns the key specs, which give the positions and access flags of the keys.
     pub fn key_specs(&self) -> &'static [KeySpec] {
         self.row.keys
     }
 
-    /// Returns whether its keys are not all in the fixed range.
+    /// Returns whether some keys may be outside the fixed range.
     #[inline]
     pub fn has_movable_keys(&self) -> bool {
         self.is(flag::MOVABLE_KEYS)
     }
 
-    /// Returns whether it can have keys; shard channels are none.
+    /// Returns whether the command can have keys. Shard channels do not count.
     pub fn has_keys(&self) -> bool {
         self.row.get_keys.is_some() || self.row.keys.iter().any(|keys| keys.access & access::NOT_KEY == 0)
     }
 
-    /// The function that finds its keys where the key specs cannot.
+    /// Returns the key extraction function, for a command whose key specs are insufficient.
     fn get_keys(&self) -> Option<row::GetKeys> {
         self.row.get_keys
     }
@@ -176,35 +176,35 @@ impl Spec {
         self.group
     }
 
-    /// Its documentation.
+    /// Returns the documentation.
     pub fn doc(&self) -> &'static Doc {
         self.doc
     }
 
-    /// Its subcommands.
+    /// Returns the subcommands.
     pub fn subcommands(&self) -> &'static [Spec] {
         let first = usize::from(self.first_subcommand);
         &all()[first..first + self.row.subcommands.len()]
     }
 
-    /// Its subcommand called `name`, in any case.
+    /// Looks up a subcommand by name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
         let folded = Folded::of(name)?;
         self.subcommands().iter().find(|sub| sub.folded == folded)
     }
 
-    /// The command it is a subcommand of.
+    /// Returns the parent command of a subcommand.
     pub fn container(&self) -> Option<&'static Spec> {
         self.container.map(|id| &all()[usize::from(id)])
     }
 
-    /// Returns whether it takes `argc` arguments, name (and container's name) included.
+    /// Returns whether `argc` is a valid argument count. It includes the command and subcommand names.
     #[inline]
     pub fn arity_fits(&self, argc: usize) -> bool {
         argc as isize == isize::from(self.arity) || self.arity < 0 && argc >= usize::from(self.arity.unsigned_abs())
     }
 
-    /// Refuses a wrong number of arguments.
+    /// Returns an error if the argument count is invalid.
     #[inline]
     pub fn check_arity(&self, argc: usize) -> Result<(), Error> {
         if self.arity_fits(argc) { Ok(()) } else { Err(Error::Arity(self.full_name().into())) }
@@ -217,8 +217,7 @@ impl fmt::Debug for Spec {
     }
 }
 
-/// The command or subcommand that `args` call, with the right number of arguments; otherwise what the client is told.
-/// `visible` says which commands this node has.
+/// Looks up the command or subcommand in `args` and checks its arity. `visible` selects the commands available on this node.
 #[inline]
 pub fn resolve(args: &[&[u8]], visible: impl Fn(&Spec) -> bool) -> Result<&'static Spec, Error> {
     let spec = lookup(args).filter(|spec| visible(spec)).ok_or_else(|| unknown(args, &visible))?;
@@ -226,7 +225,7 @@ pub fn resolve(args: &[&[u8]], visible: impl Fn(&Spec) -> bool) -> Result<&'stat
     Ok(spec)
 }
 
-/// The command or subcommand that `args` begin with. A container's name alone is the container itself.
+/// Looks up the command or subcommand in `args`. A container command without arguments resolves to the container itself.
 #[inline]
 pub fn lookup(args: &[&[u8]]) -> Option<&'static Spec> {
     let spec = find(args.first()?)?;
@@ -255,7 +254,7 @@ const fn after_bar(full_name: &str) -> &str {
     full_name.split_at(start).1
 }
 
-/// Returns whether two names are the same, in a constant.
+/// Compares two strings in a const context.
 const fn same(a: &str, b: &str) -> bool {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut i = 0;
@@ -275,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_resolves_to_a_command_or_a_subcommand() {
+    fn resolves_commands_and_subcommands() {
         let full_name = |args: &[&[u8]]| resolve(args, |_| true).map(Spec::full_name);
         assert_eq!(full_name(&[b"Get", b"key"]), Ok("get"));
         assert_eq!(full_name(&[b"CONFIG", b"GET", b"*"]), Ok("config|get"));
@@ -283,20 +282,20 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_number_of_arguments_names_the_full_command() {
+    fn arity_error_uses_full_name() {
         assert_eq!(refusal("GET"), "ERR wrong number of arguments for 'get' command");
         assert_eq!(refusal("CONFIG GET"), "ERR wrong number of arguments for 'config|get' command");
         assert_eq!(refusal("CONFIG"), "ERR wrong number of arguments for 'config' command");
     }
 
     #[test]
-    fn an_unknown_name_is_told_apart_from_an_unknown_subcommand() {
+    fn unknown_command_and_subcommand_errors() {
         assert_eq!(refusal("foo a"), "ERR unknown command 'foo', with args beginning with: 'a' ");
         assert_eq!(refusal("config foo"), "ERR unknown subcommand 'foo'. Try CONFIG HELP.");
     }
 
     #[test]
-    fn what_the_node_does_not_have_is_unknown() {
+    fn hidden_commands_are_unknown() {
         let hidden = |name| move |spec: &Spec| spec.full_name() != name;
         let text = |args: &[&[u8]], name| resolve(args, hidden(name)).err().map(|error| error.to_string());
         let unknown = |text: &str| Some(text.to_string());
@@ -312,12 +311,12 @@ mod tests {
         let categories = |name: &[u8]| find(name).map(Spec::categories);
         assert_eq!(categories(b"get"), Some(acl::STRING | acl::READ | acl::FAST));
         assert_eq!(categories(b"blpop"), Some(acl::LIST | acl::WRITE | acl::BLOCKING | acl::SLOW));
-        assert_eq!(categories(b"eval_ro"), Some(acl::SCRIPTING | acl::SLOW), "scripts are not for readers");
+        assert_eq!(categories(b"eval_ro"), Some(acl::SCRIPTING | acl::SLOW), "scripts are not in @read");
         assert_eq!(categories(b"monitor"), Some(acl::ADMIN | acl::DANGEROUS | acl::SLOW));
     }
 
     #[test]
-    fn the_fixed_range_covers_what_it_can_of_the_key_specs() {
+    fn legacy_range_from_key_specs() {
         let range = |name: &[u8]| {
             let spec = find(name).expect("a command");
             let KeyRange { first, last, step } = spec.key_range();

@@ -48,7 +48,7 @@ macro_rules! grammar {
         pub enum $name { $($option),* }
 
         impl $name {
-            /// Splits the options off a whole command.
+            /// Parses the options. `args` is the whole command.
             pub fn scan<'s, 'a>(args: &'s [&'a [u8]]) -> impl Iterator<Item = Result<Parsed<'s, 'a, $name>, Error>> {
                 scan(&[$((stringify!($option), $name::$option, $values)),*], args, $first)
             }

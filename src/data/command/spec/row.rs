@@ -1,22 +1,22 @@
-//! How a command is declared: one [`Row`] in its group's file, built by constant functions.
+//! Const builders for declaring commands. Each command is one [`Row`] in its group's file.
 
 use smallvec::SmallVec;
 
-/// Keys of a command for which nothing is allocated.
+/// The number of keys that a key list holds without allocating.
 pub const FEW_KEYS: usize = 10;
 
 /// The keys of a command.
 pub type Keys<'a> = SmallVec<[&'a [u8]; FEW_KEYS]>;
 
-/// Where they are, and what is done with them.
+/// The positions and access flags of a command's keys.
 pub type KeyUses = SmallVec<[KeyUse; FEW_KEYS]>;
 
 /// One argument that is a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyUse {
-    /// Which argument; the command's name is 0.
+    /// The argument index. The command name is at index 0.
     pub position: usize,
-    /// What is done with it: [`access`](super::access) bits.
+    /// The key's [`access`](super::access) bits.
     pub access: u16,
 }
 
@@ -33,9 +33,9 @@ pub struct Row {
     pub flags: u32,
     /// [`acl`](super::acl) bits beyond those the flags imply.
     pub categories: u32,
-    /// Where its keys are.
+    /// The key specs.
     pub keys: &'static [KeySpec],
-    /// Finds its keys where the key specs cannot.
+    /// The key extraction function, if the key specs are insufficient.
     pub get_keys: Option<GetKeys>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
@@ -48,7 +48,7 @@ pub const fn row(name: &'static str, arity: i8, flags: u32) -> Row {
     Row { name, arity, flags, categories: 0, keys: &[], get_keys: None, tips: &[], subcommands: &[] }
 }
 
-/// A command whose only use is through its subcommands.
+/// Declares a command that requires a subcommand.
 pub const fn container(name: &'static str) -> Row {
     row(name, -2, 0)
 }
@@ -59,12 +59,12 @@ impl Row {
         Row { categories, ..self }
     }
 
-    /// Says where the keys are.
+    /// Sets the key specs.
     pub const fn keys(self, keys: &'static [KeySpec]) -> Row {
         Row { keys, ..self }
     }
 
-    /// Names the function that finds the keys where the key specs cannot.
+    /// Sets the key extraction function, for a command whose key specs are insufficient.
     pub const fn get_keys(self, get_keys: GetKeys) -> Row {
         Row { get_keys: Some(get_keys), ..self }
     }
@@ -80,7 +80,7 @@ impl Row {
     }
 }
 
-/// Where some of a command's keys are and what is done with them.
+/// The positions and access flags of a group of key arguments.
 pub struct KeySpec {
     /// [`access`](super::access) bits.
     pub access: u16,
@@ -88,41 +88,41 @@ pub struct KeySpec {
     pub begin: Begin,
     /// Which arguments from there are keys.
     pub find: Find,
-    /// A remark for people; empty means none.
+    /// A human-readable note, or empty.
     pub note: &'static str,
 }
 
 /// Where the search for keys begins.
 pub enum Begin {
-    /// At an argument.
+    /// At a fixed argument index.
     Index(i8),
-    /// After a keyword, looked for from an argument on; backwards from the end when that is negative.
+    /// After a keyword. The search for it starts at the given index, and runs backwards from the end if that is negative.
     Keyword(&'static str, i8),
-    /// The table cannot say.
+    /// Cannot be expressed as a key spec.
     Unknown,
 }
 
-/// Which arguments are keys, from where the search began.
+/// Selects the keys, relative to the position where the search begins.
 pub enum Find {
     /// A range of arguments.
     Range {
-        /// The last key, relative to the first; counted from the end of all when negative.
+        /// The index of the last key, relative to the first. A negative value counts from the end of the command.
         last: i8,
-        /// From key to key.
+        /// The distance between consecutive keys.
         step: u8,
-        /// Beyond 1: keys are only the first 1/limit of the arguments left.
+        /// If greater than 1, only the first `1 / limit` of the remaining arguments are keys.
         limit: u8,
     },
-    /// As many as an argument says.
+    /// An argument gives the number of keys.
     Counted {
-        /// Where the count is.
+        /// The relative index of the key count.
         count: i8,
-        /// Where the first key is.
+        /// The relative index of the first key.
         first: i8,
-        /// From key to key.
+        /// The distance between consecutive keys.
         step: u8,
     },
-    /// The table cannot say.
+    /// Cannot be expressed as a key spec.
     Unknown,
 }
 
@@ -141,13 +141,13 @@ pub const fn range(index: i8, last: i8, step: u8, access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, note: "" }
 }
 
-/// As many keys as argument `index` says, following it.
+/// A key count at `index`, followed by that many keys.
 pub const fn counted(index: i8, access: u16) -> KeySpec {
     let find = Find::Counted { count: 0, first: 1, step: 1 };
     KeySpec { access, begin: Begin::Index(index), find, note: "" }
 }
 
-/// `last` + 1 keys after `keyword`, which is looked for from argument `start` on.
+/// `last + 1` keys after `keyword`. The search for the keyword begins at index `start`.
 pub const fn after(keyword: &'static str, start: i8, last: i8, access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Keyword(keyword, start), find: Find::Range { last, step: 1, limit: 0 }, note: "" }
 }
@@ -158,37 +158,37 @@ pub const fn unknown(access: u16) -> KeySpec {
 }
 
 impl KeySpec {
-    /// Only the first half of what follows are keys.
+    /// Limits the keys to the first half of the remaining arguments.
     pub const fn first_half(self) -> KeySpec {
         KeySpec { find: Find::Range { last: -1, step: 1, limit: 2 }, ..self }
     }
 
-    /// The keys that are counted have `step` - 1 other arguments between them.
+    /// Sets the distance between the keys that follow a key count.
     pub const fn every(self, step: u8) -> KeySpec {
         KeySpec { find: Find::Counted { count: 0, first: 1, step }, ..self }
     }
 
-    /// Adds a remark for people.
+    /// Adds a human-readable note.
     pub const fn note(self, note: &'static str) -> KeySpec {
         KeySpec { note, ..self }
     }
 }
 
-/// The range of keys that replies of old name: first and last argument (negative: from the end) and step.
+/// The legacy key range of COMMAND INFO: first key, last key and step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRange {
-    /// The first key; 0 means that there is none at a fixed place.
+    /// The index of the first key, or 0 if no key has a fixed position.
     pub first: i8,
-    /// The last key.
+    /// The index of the last key. A negative value counts from the end.
     pub last: i8,
-    /// From key to key.
+    /// The distance between consecutive keys.
     pub step: i8,
 }
 
 impl KeyRange {
-    /// The range that stands for `specs`, and whether it misses some keys (the `movablekeys` flag).
+    /// Returns the legacy range for `specs`, and whether it misses some keys (the `movablekeys` flag).
     ///
-    /// Adjoining ranges of step one count as one range. Whatever else there is cannot be told in this form.
+    /// Adjacent ranges with step 1 are merged. Other combinations cannot be expressed as a single range.
     pub const fn of(specs: &[KeySpec]) -> (KeyRange, bool) {
         if let [KeySpec { begin: Begin::Index(first), find: Find::Range { last, step, .. }, access, .. }] = specs {
             let range = KeyRange { first: *first, last: absolute(*first, *last), step: *step as i8 };
@@ -213,7 +213,7 @@ impl KeyRange {
     }
 }
 
-/// A range's last key as an argument's index, from the end when negative.
+/// Converts a relative `last` to an argument index. A negative value counts from the end and is unchanged.
 const fn absolute(first: i8, last: i8) -> i8 {
     if last >= 0 { first + last } else { last }
 }

@@ -1,4 +1,4 @@
-//! The whole command table, put together from the groups' files when the program is compiled.
+//! The command table, assembled from the group files at compile time.
 
 use super::doc::Doc;
 use super::groups::{
@@ -34,9 +34,9 @@ const GROUPS: &[Group] = &[
     Group { name: "cluster", rows: cluster::ROWS, docs: docs::cluster::DOCS },
 ];
 
-/// How many commands there are, subcommands not counted. Their ids come first.
+/// The number of top-level commands. Their IDs precede those of subcommands.
 pub const TOP_LEVEL: usize = count(false);
-/// How many commands and subcommands there are: every [`Spec::id`] is less.
+/// The number of commands and subcommands, and the exclusive upper bound of [`Spec::id`].
 pub const COUNT: usize = count(true);
 
 const fn count(with_subcommands: bool) -> usize {
@@ -90,7 +90,7 @@ pub fn all() -> &'static [Spec] {
     &TABLE
 }
 
-/// The command called `name`, in any case. Subcommands are found by [`Spec::subcommand`].
+/// Looks up a top-level command, ignoring case. For subcommands, use [`Spec::subcommand`].
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     let folded = Folded::of(name)?;
@@ -104,7 +104,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The command or subcommand with this full name (`get`, `config|get`), in any case.
+/// Looks up a command or subcommand by its full name (`get`, `config|get`), ignoring case.
 pub fn find_full(name: &[u8]) -> Option<&'static Spec> {
     match memchr::memchr(b'|', name) {
         Some(bar) => find(&name[..bar])?.subcommand(&name[bar + 1..]),
@@ -112,7 +112,7 @@ pub fn find_full(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// A name of up to 24 bytes, folded to lower case: three words and the length, compared and hashed as such.
+/// A lower-cased name of up to 24 bytes, packed into three `u64`s for fast comparison and hashing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Folded {
     words: [u64; 3],
@@ -120,11 +120,11 @@ pub(super) struct Folded {
 }
 
 impl Folded {
-    /// `None` when the name is longer than any command's.
+    /// Folds `name`, or returns `None` if it is too long to be a command name.
     #[inline]
     pub(super) const fn of(name: &[u8]) -> Option<Folded> {
         let length = name.len() as u8;
-        // Most calls end here.
+        // Fast path: most names fit in one `u64`.
         if name.len() <= 8 {
             return Some(Folded { words: [lower(word(name)), 0, 0], length });
         }
@@ -144,7 +144,7 @@ impl Folded {
     }
 }
 
-/// Up to 8 bytes as a little-endian word. Reads that overlap set the same bits twice.
+/// Loads up to 8 bytes as a little-endian `u64`. The two 4-byte loads may overlap, which is harmless with OR.
 #[inline]
 const fn word(bytes: &[u8]) -> u64 {
     if let (Some(first), Some(last)) = (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
@@ -159,13 +159,13 @@ const fn word(bytes: &[u8]) -> u64 {
     }
 }
 
-/// ASCII capitals to small letters, eight at a time.
+/// Converts eight ASCII bytes to lower case at once.
 #[inline]
 const fn lower(word: u64) -> u64 {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH: u64 = ONES * 0x80;
-    // Seven bits of each byte, so that no addition carries into the next byte; then each sum's
-    // high bit says whether the byte is at least 'A', or beyond 'Z'.
+    // Clear each byte's high bit, so that additions cannot carry into the next byte. The high bits of the two sums then
+    // mark the bytes that are at least 'A', and those greater than 'Z'.
     let low = word & !HIGH;
     let from_a = low + ONES * (0x80 - b'A' as u64);
     let beyond_z = low + ONES * (0x7f - b'Z' as u64);
@@ -173,13 +173,13 @@ const fn lower(word: u64) -> u64 {
     word | capitals >> 2
 }
 
-/// Four times as many buckets as commands, so that most lookups end at the first.
+/// At least four buckets per command, so that most lookups need one probe.
 const BUCKETS: usize = 2048;
 const _: () = assert!(BUCKETS.is_power_of_two() && BUCKETS >= 4 * TOP_LEVEL);
 
 const EMPTY: u16 = u16::MAX;
 
-/// Ids of the commands by the hash of their name; a collision takes the next free bucket.
+/// A hash table from command name to ID, with linear probing.
 static INDEX: [u16; BUCKETS] = index();
 
 const fn index() -> [u16; BUCKETS] {
@@ -203,16 +203,16 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn there_are_the_commands_of_redis_7_0_and_those_of_newer_versions() {
-        // On deadlines of fields, on strings, on streams, CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS, WAITAOF.
+    fn command_count() {
+        // Newer hash, string and stream commands, then CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS and WAITAOF.
         let newer = 12 + 5 + 5 + 5;
-        // Of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
+        // Newer subcommands of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
         let subcommands = 6 + 8 + 4 + 5 + 1;
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 
     #[test]
-    fn every_command_is_found_by_its_name_in_any_case() {
+    fn lookup_ignores_case() {
         for spec in all() {
             assert_eq!(find_full(spec.full_name().as_bytes()).map(|found| found.id), Some(spec.id));
         }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_nearly_commands_are_not_found() {
+    fn similar_names_are_not_found() {
         for name in [&b"get\0"[..], b"", b"ge", b"gett", b"config|get", b"\xe7et", b"georadiusbymember_ro_and_more"] {
             assert!(find(name).is_none(), "{name:?}");
         }

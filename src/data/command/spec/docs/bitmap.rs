@@ -1,4 +1,4 @@
-//! Documentation of the commands on strings seen as bits.
+//! Documentation of the bitmap commands.
 
 use super::super::doc::{Doc, block, doc, integer, key, one_of, string, word};
 

@@ -1,4 +1,4 @@
-//! Documentation of the commands on the connection itself.
+//! Documentation of the connection commands.
 
 use super::super::doc::{Arg, Doc, block, doc, integer, one_of, string, word};
 

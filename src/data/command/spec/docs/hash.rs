@@ -3,7 +3,7 @@
 use super::super::doc::{Arg, Doc, block, doc, double, integer, key, one_of, pattern, string, unix_time, word};
 use super::EXPIRE_IF;
 
-/// How the newer commands name their fields.
+/// The `FIELDS numfields field ...` block of the newer hash commands.
 const FIELDS: Arg = block("fields").token("FIELDS").of(&[integer("numfields"), string("field").multiple()]);
 
 pub(in super::super) const DOCS: &[Doc] = &[

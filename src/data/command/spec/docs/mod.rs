@@ -1,7 +1,7 @@
-//! What COMMAND DOCS tells, one file a group, in the order of the group's rows.
+//! The data for COMMAND DOCS: one file per command group, in the same order as the group's rows.
 //!
-//! The summaries are our own. Complexity, history and remarks are what Redis 7.0.15 answers, to the letter, so that
-//! whoever makes a reference from these replies gets the same one.
+//! The summaries are our own. Complexity, history and notes are verbatim from Redis 7.0.15's replies, so that a reference
+//! generated from either server is the same.
 
 pub(super) mod bitmap;
 pub(super) mod cluster;
@@ -22,6 +22,6 @@ pub(super) mod transactions;
 
 use super::doc::{Arg, one_of, word};
 
-/// On which condition EXPIRE and its kin set a new time.
+/// The condition argument of the EXPIRE family.
 const EXPIRE_IF: Arg =
     one_of("condition").optional().of(&[word("nx", "NX"), word("xx", "XX"), word("gt", "GT"), word("lt", "LT")]);

@@ -1,4 +1,4 @@
-//! Documentation of the commands on publish/subscribe.
+//! Documentation of the pub/sub commands.
 
 use super::super::doc::{Doc, block, doc, pattern, string};
 

@@ -1,4 +1,4 @@
-//! Documentation of the commands on scripts and functions.
+//! Documentation of the scripting and function commands.
 
 use super::super::doc::{Doc, doc, integer, key, one_of, string, word};
 

@@ -1,4 +1,4 @@
-//! Documentation of the commands on the server.
+//! Documentation of the server management commands.
 
 use super::super::doc::{Arg, Doc, block, doc, integer, key, one_of, pattern, string, word};
 

@@ -2,7 +2,7 @@
 
 use super::super::doc::{Doc, block, doc, double, integer, key, one_of, pattern, string, word};
 
-/// What the commands take that go by a range of scores or members.
+/// The time complexity of the commands that take a score or lexicographic range.
 const BY_RANGE: &str = "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements \
     being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can \
     consider it O(log(N)).";

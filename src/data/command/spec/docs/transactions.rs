@@ -1,4 +1,4 @@
-//! Documentation of the commands on transactions.
+//! Documentation of the transaction commands.
 
 use super::super::doc::{Doc, doc, key};
 

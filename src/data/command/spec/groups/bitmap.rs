@@ -1,4 +1,4 @@
-//! Commands on strings seen as bits.
+//! Bitmap commands.
 
 use crate::data::command::spec::flags::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
 use crate::data::command::spec::flags::acl;

@@ -1,4 +1,4 @@
-//! Commands on the cluster.
+//! Cluster commands.
 
 use crate::data::command::spec::flags::access::NOT_KEY;
 use crate::data::command::spec::flags::acl;

@@ -1,4 +1,4 @@
-//! Commands on the connection itself.
+//! Connection commands.
 
 use crate::data::command::spec::flags::acl;
 use crate::data::command::spec::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NO_MULTI, NOSCRIPT, STALE};

@@ -1,4 +1,4 @@
-//! Commands on publish/subscribe.
+//! Pub/sub commands.
 
 use crate::data::command::spec::flags::access::NOT_KEY;
 use crate::data::command::spec::flags::flag::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};

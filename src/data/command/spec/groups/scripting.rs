@@ -1,4 +1,4 @@
-//! Commands on scripts and functions.
+//! Scripting and function commands.
 
 use crate::data::command::spec::flags::access::{ACCESS, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;

@@ -1,4 +1,4 @@
-//! Commands on the server.
+//! Server management commands.
 
 use crate::data::command::spec::flags::access::{OW, RO, UPDATE};
 use crate::data::command::spec::flags::acl;

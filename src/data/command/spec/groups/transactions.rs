@@ -1,4 +1,4 @@
-//! Commands on transactions.
+//! Transaction commands.
 
 use crate::data::command::spec::flags::access::RO;
 use crate::data::command::spec::flags::acl;
