@@ -11,7 +11,7 @@ use crate::data::types::stream::{Id, NodeLimits, Stream};
 use crate::resp::Error;
 use smallvec::SmallVec;
 
-/// Expired idempotent IDs that one XADD frees.
+/// The maximum number of expired idempotent IDs that one XADD frees.
 const EXPIRED_PER_ADD: usize = 8;
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]
@@ -77,7 +77,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let mut digits = itoa::Buffer::new();
     let mut command = SmallVec::<[&[u8]; 16]>::new();
     if options.trim.is_some_and(|trim| trim.about) {
-        // Another node may split the stream into nodes differently, so an approximate trim replicates as an exact one.
+        // A replica may split the stream into nodes differently, so an approximate trim replicates as an exact one.
         command.extend([args[0], key.bytes, b"MAXLEN", b"=", digits.format(length).as_bytes()]);
     } else {
         command.extend_from_slice(&args[..place]);
@@ -88,7 +88,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// Returns when a node is full.
+/// Returns the configured size limits of a stream node.
 pub fn limits(exec: &Exec<'_>) -> NodeLimits {
     let limits = &exec.settings.encodings;
     NodeLimits { bytes: limits.stream_node_bytes, entries: limits.stream_node_entries }

@@ -1,4 +1,4 @@
-//! The arguments of stream commands: ids, intervals, and how much to keep.
+//! Argument parsing for the stream commands: IDs, intervals and trimming options.
 
 use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
@@ -13,7 +13,7 @@ fn parse_u64(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0, add).filter(|_| !text.is_empty())
 }
 
-/// `ms-seq`, or `ms` with `missing` as the second number.
+/// Parses `ms-seq` or `ms`. The sequence number defaults to `missing`.
 pub fn id(text: &[u8], missing: u64) -> Result<Id, Error> {
     let parsed = match memchr::memchr(b'-', text) {
         Some(at) => parse_u64(&text[..at]).zip(parse_u64(&text[at + 1..])),
@@ -22,7 +22,7 @@ pub fn id(text: &[u8], missing: u64) -> Result<Id, Error> {
     parsed.filter(|_| text.len() < 128).map(|(ms, seq)| Id { ms, seq }).ok_or_else(|| BAD_ID)
 }
 
-/// An id that may be `-` or `+`, the least and the greatest.
+/// Parses an ID, also accepting `-` for the minimum and `+` for the maximum.
 pub fn id_or_end(text: &[u8], missing: u64) -> Result<Id, Error> {
     match text {
         b"-" => Ok(Id::ZERO),
@@ -31,7 +31,7 @@ pub fn id_or_end(text: &[u8], missing: u64) -> Result<Id, Error> {
     }
 }
 
-/// The beginning of an interval; `(` leaves the id itself out.
+/// Parses the start of an interval. A `(` prefix makes it exclusive.
 pub fn start(text: &[u8]) -> Result<Id, Error> {
     match text.strip_prefix(b"(") {
         Some(text) => id(text, 0)?.next().ok_or_else(|| Error::new("ERR invalid start ID for the interval")),
@@ -39,7 +39,7 @@ pub fn start(text: &[u8]) -> Result<Id, Error> {
     }
 }
 
-/// The end of an interval.
+/// Parses the end of an interval. A `(` prefix makes it exclusive.
 pub fn end(text: &[u8]) -> Result<Id, Error> {
     match text.strip_prefix(b"(") {
         Some(text) => id(text, u64::MAX)?.previous().ok_or_else(|| Error::new("ERR invalid end ID for the interval")),
@@ -47,42 +47,42 @@ pub fn end(text: &[u8]) -> Result<Id, Error> {
     }
 }
 
-/// The id of XADD.
+/// The ID argument of XADD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewId {
-    /// `*`.
+    /// `*`: generate the whole ID.
     Auto,
-    /// `ms-*`.
+    /// `ms-*`: generate the sequence number.
     InMillisecond(u64),
-    /// As it is.
+    /// An explicit ID.
     Given(Id),
 }
 
-/// How much of a stream to keep, as XADD and XTRIM say it.
+/// The trimming options of XADD and XTRIM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trim {
-    /// What.
+    /// The MAXLEN or MINID threshold.
     pub keep: Keep,
-    /// `~`: what shares a node with others may stay.
+    /// `~`: trim approximately, removing only whole stream nodes.
     pub about: bool,
-    /// At most so many at once; 0: any number.
+    /// The maximum number of entries to remove, or 0 for no limit.
     pub limit: u64,
 }
 
 /// The options of XADD, up to its id, and of XTRIM.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options<'a> {
-    /// How much to keep.
+    /// The trimming options.
     pub trim: Option<Trim>,
     /// NOMKSTREAM.
     pub no_new: bool,
-    /// KEEPREF, DELREF, ACKED, if one is said.
+    /// KEEPREF, DELREF or ACKED, if given.
     pub references: Option<References>,
     /// The producer of IDMP or IDMPAUTO.
     pub producer: Option<&'a [u8]>,
     /// The idempotent ID of IDMP.
     pub iid: Option<&'a [u8]>,
-    /// XADD's id and its place.
+    /// XADD's ID and its argument index.
     pub id: Option<(NewId, usize)>,
 }
 
@@ -99,7 +99,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Reads what becomes of references to deleted entries; `None`: the word says nothing of that.
+/// Parses KEEPREF, DELREF or ACKED. Returns `None` for any other argument.
 pub fn references(word: &[u8]) -> Option<References> {
     match to_lower(word).as_slice() {
         b"keepref" => Some(References::Keep),
@@ -109,7 +109,8 @@ pub fn references(word: &[u8]) -> Option<References> {
     }
 }
 
-/// Reads them. `node_entries`: entries of a node, by which the default limit goes.
+/// Parses the options of XADD (if `adds`) or XTRIM. The default LIMIT is derived from `node_entries`, the capacity of a
+/// stream node.
 pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result<Options<'a>, Error> {
     let mut options = Options::default();
     let mut limit = None;
@@ -188,7 +189,7 @@ fn finish(mut options: Options<'_>, limit: Option<u64>, adds: bool, node_entries
                     return Err(Error::new("ERR syntax error, LIMIT cannot be used without the special ~ option"));
                 }
                 Some(limit) => trim.limit = limit,
-                // What may take long is bounded: a hundred nodes.
+                // By default, limit the work to 100 stream nodes.
                 None if trim.about => {
                     trim.limit = match node_entries as u64 * 100 {
                         0 => 10_000,
@@ -207,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_one_number_or_two() {
+    fn id_parsing() {
         assert_eq!(id(b"5", 7).unwrap(), Id { ms: 5, seq: 7 });
         assert_eq!(id(b"5-1", 7).unwrap(), Id { ms: 5, seq: 1 });
         for bad in [&b""[..], b"-", b"5-", b"-5", b"a", b"1-2-3", b"+1", b"18446744073709551616"] {

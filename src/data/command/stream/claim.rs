@@ -1,4 +1,4 @@
-//! XCLAIM and XAUTOCLAIM: giving to one consumer what another has had for too long.
+//! XCLAIM and XAUTOCLAIM: transfer idle pending entries to another consumer.
 
 use super::pending::group_of;
 use super::{
@@ -10,7 +10,7 @@ use crate::data::key::Key;
 use crate::data::types::stream::{Id, Pending, Stream};
 use crate::resp::{Error, Reply};
 
-/// How to claim.
+/// The parameters of a claim.
 struct Claim<'a> {
     consumer: &'a [u8],
     min_idle: u64,
@@ -22,36 +22,36 @@ struct Claim<'a> {
     just_id: bool,
 }
 
-/// What came of one id.
-enum Result1 {
-    /// It is the consumer's now, and was replied.
+/// The outcome of claiming one ID.
+enum Outcome {
+    /// The entry was claimed and written to the reply.
     Claimed(Claimed),
-    /// The stream has no such entry any more; it was pending as this says.
-    Gone(Claimed),
-    /// Nothing.
-    Left,
+    /// The entry was deleted from the stream. Holds its former pending state.
+    Deleted(Claimed),
+    /// The entry was not claimed.
+    Skipped,
 }
 
 impl Claim<'_> {
-    /// Claims `id`; replies it if it could.
-    fn take(&self, stream: &mut Stream, name: &[u8], id: Id, now: u64, reply: &mut Reply<'_>) -> Result1 {
-        let there = stream.has(id);
-        let Some(group) = stream.groups.get_mut(name) else { return Result1::Left };
+    /// Tries to claim `id`, and writes it to the reply on success.
+    fn take(&self, stream: &mut Stream, name: &[u8], id: Id, now: u64, reply: &mut Reply<'_>) -> Outcome {
+        let exists = stream.has(id);
+        let Some(group) = stream.groups.get_mut(name) else { return Outcome::Skipped };
         let old = group.pending().get(&id).copied();
-        if !there {
+        if !exists {
             let claimed = Claimed::of(group, id);
             group.acknowledge(id);
-            return claimed.map_or(Result1::Left, Result1::Gone);
+            return claimed.map_or(Outcome::Skipped, Outcome::Deleted);
         }
         let idle = old.map_or(u64::MAX, |old| now.saturating_sub(old.delivered));
         if old.is_none() && !self.force || self.min_idle > 0 && idle < self.min_idle {
-            return Result1::Left;
+            return Outcome::Skipped;
         }
         let (consumer, _) = group.consumer_named(self.consumer, self.seen);
         group.set_active(consumer, Some(self.seen));
         let before = old.map_or(0, |old| old.count);
         let count = self.retries.unwrap_or(if self.just_id { before } else { Pending::once_more(before) });
-        // What XCLAIM makes by FORCE counts as given once, as in Redis.
+        // As in Redis, a pending entry created by FORCE starts with a delivery count of 1.
         let count = if old.is_none() && self.retries.is_none() { count + 1 } else { count };
         group.give(id, Pending { consumer, delivered: self.delivered, count });
         let claimed = Claimed::of(group, id);
@@ -60,7 +60,7 @@ impl Claim<'_> {
         } else {
             write_entries(reply, stream, (id, id), 1, false);
         }
-        claimed.map_or(Result1::Left, Result1::Claimed)
+        claimed.map_or(Outcome::Skipped, Outcome::Claimed)
     }
 }
 
@@ -100,7 +100,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             _ => return Err(Error::Bytes([b"ERR Unrecognized XCLAIM option '", *word, b"'"].concat())),
         }
     }
-    // On a replica, which has no time of its own, every time is right.
+    // Replicated commands run with `now == 0`, and skip the check for a time in the future.
     let in_time = |time: &i64| *time >= 0 && (now == 0 || *time as u64 <= now);
     claim.delivered = time.filter(in_time).map_or(now, |time| time as u64);
     ensure_consumer(exec, &key, args)?;
@@ -131,7 +131,7 @@ fn next<'a>(words: &mut std::slice::Iter<'_, &'a [u8]>) -> &'a [u8] {
     words.next().copied().unwrap_or_default()
 }
 
-/// What was changed, to replicate; the replies and how many; and the group's last id if that was raised.
+/// The changes to replicate; the encoded reply items and their count; and the group's new position, if it advanced.
 type AllClaimed = (Vec<Claimed>, (Vec<u8>, usize), Option<(Id, Option<u64>)>);
 
 fn claim_all(
@@ -142,7 +142,7 @@ fn claim_all(
     last_id: Option<Id>,
 ) -> Result<AllClaimed, Error> {
     let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    // So XREADGROUP is replicated: one entry, which is the last that the group has read.
+    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID.
     let is_read = now == 0;
     let all = edit(exec, &key, |stream, _| {
         let mut moved = None;
@@ -162,12 +162,12 @@ fn claim_all(
         let mut reply = Reply::new(&mut bytes, proto);
         for id in ids {
             match claim.take(stream, args[2], *id, now, &mut reply) {
-                Result1::Claimed(one) => {
+                Outcome::Claimed(one) => {
                     claimed.push(one);
                     count += 1;
                 }
-                Result1::Gone(one) => claimed.push(one),
-                Result1::Left => {}
+                Outcome::Deleted(one) => claimed.push(one),
+                Outcome::Skipped => {}
             }
         }
         let changed = !claimed.is_empty() || moved.is_some();
@@ -178,7 +178,7 @@ fn claim_all(
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    /// Pending entries looked at for each that may be claimed.
+    /// At most COUNT times this many pending entries are examined.
     const ATTEMPTS: usize = 10;
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?.max(0) as u64;
     let start = args::start(args[5])?;
@@ -215,15 +215,15 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             let id = pending[looked];
             looked += 1;
             match claim.take(stream, args[2], id, now, &mut reply) {
-                Result1::Claimed(one) => {
+                Outcome::Claimed(one) => {
                     claimed.push(one);
                     taken += 1;
                 }
-                Result1::Gone(one) => {
+                Outcome::Deleted(one) => {
                     claimed.push(one);
                     gone.push(id);
                 }
-                Result1::Left => {}
+                Outcome::Skipped => {}
             }
         }
         let cursor = pending.get(looked).copied().unwrap_or(Id::ZERO);

@@ -17,7 +17,7 @@ fn no_group(group: &[u8], key: &[u8]) -> Error {
     Error::Bytes([b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"].concat())
 }
 
-/// MKSTREAM, and ENTRIESREAD; `create`: the first is allowed.
+/// Parses MKSTREAM and ENTRIESREAD. MKSTREAM is allowed only if `create` is set.
 fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
     let (mut make, mut read) = (false, None);
     let mut words = args[5..].iter();
@@ -38,7 +38,7 @@ fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
     Ok((make, read))
 }
 
-/// An id, or `$` for the last one.
+/// Parses an ID. Returns `None` for `$`, the stream's last ID.
 fn id_or_last(text: &[u8]) -> Result<Option<Id>, Error> {
     if text == b"$" { Ok(None) } else { args::id_or_end(text, 0).map(Some) }
 }
@@ -47,8 +47,8 @@ fn id_or_last(text: &[u8]) -> Result<Option<Id>, Error> {
 pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (make, read) = options(args, true)?;
     let key = exec.key(args[2]);
-    let there = edit(exec, &key, |_, _| ((), false))?.is_some();
-    if !there && !make {
+    let exists = edit(exec, &key, |_, _| ((), false))?.is_some();
+    if !exists && !make {
         return Err(Error::new(NO_KEY));
     }
     let id = if args[4] == b"$" { None } else { Some(args::id(args[4], 0)?) };
@@ -106,7 +106,7 @@ pub fn destroy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if destroyed {
         exec.changed(1);
         exec.notify(Class::STREAM, "xgroup-destroy", &key);
-        // Who waits for entries of the group learns that it is gone.
+        // Wake the clients blocked on this group, so that they get an error.
         exec.signal_ready(&key);
     }
     Ok(())

@@ -22,7 +22,7 @@ pub(super) struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// Without an `iid`, derives one from the entry's fields and values.
+    /// Creates a token. If `iid` (the idempotent ID) is `None`, derives it from the entry's fields and values.
     pub fn new(producer: &'a [u8], iid: Option<&'a [u8]>, pairs: &[&[u8]]) -> Self {
         Token { producer, iid: iid.map_or_else(|| Idempotency::iid_of(pairs).to_vec().into(), Cow::Borrowed) }
     }

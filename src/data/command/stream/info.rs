@@ -1,4 +1,4 @@
-//! XINFO: what there is to know of a stream, its groups and their consumers.
+//! XINFO: introspection of streams, groups and consumers.
 
 use super::{Done, write_array, write_entries, write_id};
 use crate::base::number::parse_i64;
@@ -16,7 +16,7 @@ fn read<'s>(exec: &'s mut Exec<'_>, args: &[&[u8]]) -> Result<(&'s Stream, u64),
     stream.map(|stream| (stream, now)).ok_or_else(|| Error::NoSuchKey)
 }
 
-/// Writes into a buffer what needs the stream, which the store has, and then replies it.
+/// Builds the reply with `write` in a temporary buffer, because the stream borrows `exec`.
 fn reply_of(exec: &mut Exec<'_>, args: &[&[u8]], write: impl FnOnce(&Stream, u64, &mut Reply<'_>) -> Done) -> Done {
     let mut bytes = Vec::new();
     let proto = exec.reply.proto();
@@ -138,7 +138,7 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
     }
 }
 
-/// Replies how far a group has come.
+/// Writes a group's `last-delivered-id`, `entries-read` and `lag`.
 fn progress(stream: &Stream, group: &Group, reply: &mut Reply<'_>) {
     reply.bulk(b"last-delivered-id");
     write_id(reply, group.last_id);

@@ -1,4 +1,4 @@
-//! The stream commands. Run on the core that owns the key's slot.
+//! The stream commands. They run on the core that owns the key's slot.
 
 pub mod add;
 pub mod args;
@@ -58,7 +58,8 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 type Done = Result<(), Error>;
 
-/// Lets `edit` change the stream at `key`; it also tells whether it changed anything. None: there is no such key.
+/// Applies `edit` to the stream at `key`, or returns `None` if the key is missing. `edit` returns its result and whether
+/// it modified the stream.
 fn edit<R>(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -68,12 +69,12 @@ fn edit<R>(
     Ok(exec.stores.of(key.slot).edit(db, key, now, |stream: &mut Stream| edit(stream, reply))?)
 }
 
-/// Replies an id.
+/// Writes an ID as a bulk string.
 fn write_id(reply: &mut Reply<'_>, id: Id) {
     reply.bulk(id.text().as_bytes());
 }
 
-/// Replies an entry: its id, and names and values in turn.
+/// Writes an entry: its ID and an array of alternating fields and values.
 fn write_entry(reply: &mut Reply<'_>, view: &View<'_>) {
     reply.array(2);
     write_contents(reply, view);
@@ -86,7 +87,7 @@ fn write_contents(reply: &mut Reply<'_>, view: &View<'_>) {
     view.texts().for_each(|text| reply.bulk(text.text(&mut buffer)));
 }
 
-/// Replies at most `count` entries (0: all) from `start` to `end`, without a header; how many.
+/// Writes up to `count` entries (0 for all) from `start` to `end`, without an array header. Returns the number written.
 fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id), count: usize, back: bool) -> usize {
     let mut written = 0;
     stream.each(start, end, back, |view| {
@@ -97,19 +98,19 @@ fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id),
     written
 }
 
-/// The same with a header.
+/// Like `write_entries`, but with an array header.
 fn write_array(reply: &mut Reply<'_>, stream: &Stream, range: (Id, Id), count: usize, back: bool) {
     let start = reply.position();
     let written = write_entries(reply, stream, range, count, back);
     reply.insert_at(start, |reply| reply.array(written));
 }
 
-/// There is no such key, or no such group of it.
+/// Returns the NOGROUP error for a missing key or group.
 fn no_group(key: &[u8], group: &[u8]) -> Error {
     Error::Bytes([b"NOGROUP No such key '", key, b"' or consumer group '", group, b"'"].concat())
 }
 
-/// Announces and replicates a consumer that a command has created implicitly.
+/// Emits the event for an implicitly created consumer, and replicates its creation.
 fn consumer_created(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: &[u8]) {
     exec.notify(Class::STREAM, "xgroup-createconsumer", key);
     exec.changed(1);
@@ -119,13 +120,13 @@ fn consumer_created(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: 
 /// Replicates changed pending entries, and wakes the readers that wait for an entry to become idle.
 fn pending_changed(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], claims: &[Claimed]) {
     claims.iter().for_each(|claim| replicate_claim(exec, key.bytes, group, claim));
-    // While a key's queue is being served, the readers after this one run anyway.
+    // After a wake-up, no signal is needed: the remaining clients blocked on this key are retried anyway.
     if !claims.is_empty() && exec.woken.is_none() {
         exec.stores.of(key.slot).mark_ready_if_timed(exec.db, key);
     }
 }
 
-/// Replicates that `id` is now pending as the group says.
+/// Replicates the state of a pending entry as XCLAIM.
 fn replicate_claim(exec: &mut Exec<'_>, key: &[u8], name: &[u8], claim: &Claimed) {
     exec.changed(1);
     let (id, last) = (claim.id.text(), claim.last_id.text());
@@ -149,7 +150,7 @@ fn replicate_claim(exec: &mut Exec<'_>, key: &[u8], name: &[u8], claim: &Claimed
     ]);
 }
 
-/// Replicates how far a group has come.
+/// Replicates a group's last delivered ID and read counter as XGROUP SETID.
 fn replicate_group(exec: &mut Exec<'_>, key: &[u8], name: &[u8], last_id: Id, read: Option<u64>) {
     exec.changed(1);
     let read = read.map_or("-1".to_owned(), |read| read.to_string());
@@ -157,7 +158,7 @@ fn replicate_group(exec: &mut Exec<'_>, key: &[u8], name: &[u8], last_id: Id, re
     exec.replicate_as(&[b"XGROUP", b"SETID", key, name, last.as_bytes(), b"ENTRIESREAD", read.as_bytes()]);
 }
 
-/// What is to be replicated of an entry that was given to a consumer.
+/// The state of a pending entry, captured for replication.
 struct Claimed {
     id: Id,
     consumer: SmallVec<[u8; 24]>,
@@ -167,7 +168,7 @@ struct Claimed {
 }
 
 impl Claimed {
-    /// Of the pending entry `id`.
+    /// Captures the state of `id`, or returns `None` if it is not pending.
     fn of(group: &Group, id: Id) -> Option<Claimed> {
         let pending = group.pending().get(&id)?;
         let consumer = SmallVec::from_slice(&group.consumer(pending.consumer).name);

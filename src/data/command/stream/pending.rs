@@ -1,4 +1,4 @@
-//! XPENDING and XACK: what consumers have been given.
+//! XPENDING and XACK: list and acknowledge pending entries.
 
 use super::{Done, args, edit, no_group, write_id};
 use crate::base::number::parse_i64;
@@ -13,7 +13,7 @@ pub fn xack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
     let ids: Result<SmallVec<[Id; 8]>, Error> = args[3..].iter().map(|text| args::id(text, 0)).collect();
     let done = edit(exec, &key, |stream, _| {
-        // Without the group, a wrong id is no error.
+        // If the group is missing, invalid IDs are not reported.
         let Some(group) = stream.groups.get_mut(args[2]) else { return (Ok(0), false) };
         let done = ids.map(|ids| ids.iter().filter(|id| group.acknowledge(**id)).count());
         let is_changed = done.as_ref().is_ok_and(|done| *done > 0);
@@ -25,7 +25,7 @@ pub fn xack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// Which pending entries XPENDING is to show.
+/// The filter arguments of XPENDING's extended form.
 struct Shown<'a> {
     idle: u64,
     range: (Id, Id),
@@ -123,7 +123,7 @@ fn show(group: &Group, shown: &Shown<'_>, now: u64, reply: &mut Reply<'_>) {
     }
 }
 
-/// The group of a command that needs one.
+/// Returns the group named by `args[2]`, or a NOGROUP error.
 pub fn group_of<'s>(stream: &'s mut Stream, args: &[&[u8]]) -> Result<&'s mut Group, Error> {
     stream.groups.get_mut(args[2]).ok_or_else(|| no_group(args[1], args[2]))
 }

@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP: what is new in streams, now or once there is something.
+//! XREAD and XREADGROUP: read new stream entries, optionally blocking until they arrive.
 
 use super::{
     Claimed, Done, args, consumer_created, edit, pending_changed, replicate_group, write_array, write_contents,
@@ -13,29 +13,28 @@ use crate::resp::{Error, Proto, Reply};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// Entries of each stream that a command gets which has waited and named no COUNT. Source: Redis 7.0
-/// `XREAD_BLOCKED_DEFAULT_COUNT`.
+/// The default COUNT per stream for a command that has blocked. Source: Redis 7.0 `XREAD_BLOCKED_DEFAULT_COUNT`.
 const COUNT_AFTER_WAIT: usize = 1000;
 
-/// From where a stream is read.
+/// The position at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum From {
-    /// After this id; of a group: what its consumer has already, after this id.
+    /// The entries after this ID. XREADGROUP reads only the consumer's pending entries.
     After(Id),
-    /// `>`: what the group has given to nobody yet.
+    /// `>`: the entries not yet delivered to any consumer in the group.
     New,
 }
 
 struct Options<'a> {
-    /// BLOCK, and until when.
+    /// The deadline of BLOCK. `Some(None)` blocks forever.
     block: Option<Option<u64>>,
-    /// 0: all.
+    /// COUNT, or 0 for no limit.
     count: usize,
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
-    /// CLAIM: what others have had for so many milliseconds comes first.
+    /// CLAIM: first deliver the pending entries that have been idle for this many milliseconds.
     claim: Option<u64>,
-    /// Where the keys begin; as many ids follow as there are keys.
+    /// The argument index of the first key. The keys are followed by one ID each.
     first_key: usize,
 }
 
@@ -122,7 +121,7 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
     }
     match options.block {
         Some(deadline) if exec.may_block => {
-            // `$` and `+` mean the last entry of now, not of when it runs again.
+            // Replace `$` and `+` with concrete IDs, so that the retry sees the entries added while blocked.
             let mut again: Vec<Box<[u8]>> = args.iter().map(|arg| Box::from(*arg)).collect();
             let first_id = options.first_key + keys.len();
             for (place, start) in starts.iter().enumerate() {
@@ -140,12 +139,12 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
     Ok(())
 }
 
-/// From where to read one stream.
+/// Resolves the ID argument of one stream to a start position.
 fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) -> Result<From, Error> {
     let key = exec.key(bytes);
     let woken = exec.woken.is_some();
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
-        // A command that waits does not mind what else comes to lie there.
+        // After a wake-up, a key of another type is treated as missing.
         Err(Error::WrongType) if woken => None,
         stream => stream?,
     };
@@ -178,7 +177,7 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
              by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty \
              result set.",
         )),
-        // The last entry; of a stream that has none, the next.
+        // Start at the last entry or, if the stream is empty, at the next entry added.
         b"+" => {
             let before = stream.map(|stream| stream.last_entry_id().and_then(Id::previous).unwrap_or(stream.last_id));
             Ok(From::After(before.unwrap_or(Id::ZERO)))
@@ -191,7 +190,7 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
     }
 }
 
-/// Writes the name of a stream, which its entries follow.
+/// Writes the stream name that precedes its entries.
 fn write_header(reply: &mut Reply<'_>, key: &[u8]) {
     if reply.proto() == Proto::Resp2 {
         reply.array(2);
@@ -199,7 +198,7 @@ fn write_header(reply: &mut Reply<'_>, key: &[u8]) {
     reply.bulk(key);
 }
 
-/// Replies XREAD's entries of one stream. Returns whether there are any.
+/// Writes XREAD's entries for one stream. Returns whether there were any.
 fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) -> Result<bool, Error> {
     let key = exec.key(bytes);
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
@@ -218,14 +217,14 @@ fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) 
 
 /// What XREADGROUP found in one stream.
 enum GroupRead {
-    Served(Given),
-    /// Nothing. CLAIM will find an entry at this time; `u64::MAX`: never.
+    Served(Delivery),
+    /// No entries. `claimable_at` is the time at which CLAIM will find one, or `u64::MAX` for never.
     Empty {
         claimable_at: u64,
     },
 }
 
-/// Replies XREADGROUP's entries of one stream.
+/// Writes XREADGROUP's entries for one stream.
 fn serve_group(
     exec: &mut Exec<'_>,
     options: &Options<'_>,
@@ -235,7 +234,7 @@ fn serve_group(
 ) -> Result<GroupRead, Error> {
     let (key, now, woken) = (exec.key(bytes), exec.now, exec.woken.is_some());
     let read = edit(exec, &key, |stream, reply| {
-        // The group is changed while the entries are read.
+        // Move the groups out, so that one can be modified while the stream is borrowed.
         let mut groups = std::mem::take(&mut stream.groups);
         let read = groups.get_mut(name).map(|group| {
             let claimable_at =
@@ -249,11 +248,11 @@ fn serve_group(
             }
             let (consumer, created) = group.consumer_named(consumer, now);
             write_header(reply, bytes);
-            let given = match start {
-                From::New => give(stream, group, consumer, options, now, reply),
+            let delivery = match start {
+                From::New => deliver(stream, group, consumer, options, now, reply),
                 From::After(id) => history(stream, group, consumer, id, options.count, now, reply),
             };
-            (GroupRead::Served(given), created)
+            (GroupRead::Served(delivery), created)
         });
         stream.groups = groups;
         let changed = matches!(read, Some((GroupRead::Served(_), _) | (_, true)));
@@ -263,24 +262,24 @@ fn serve_group(
     if created {
         consumer_created(exec, &key, name, consumer);
     }
-    if let GroupRead::Served(given) = &read {
-        pending_changed(exec, &key, name, &given.claimed);
-        if let Some((last, read)) = given.moved {
+    if let GroupRead::Served(delivery) = &read {
+        pending_changed(exec, &key, name, &delivery.claimed);
+        if let Some((last, read)) = delivery.moved {
             replicate_group(exec, bytes, name, last, read);
         }
     }
     Ok(read)
 }
 
-/// What a consumer was given.
+/// The effects of a delivery that must be replicated.
 #[derive(Default)]
-struct Given {
+struct Delivery {
     claimed: Vec<Claimed>,
-    /// How far the group has come, if nothing else tells it.
+    /// The group's new position after a NOACK read, which has no XCLAIM to replicate it.
     moved: Option<(Id, Option<u64>)>,
 }
 
-/// Returns the pending entries that are still in the stream, in the order and with the time at which they reach `min_idle`.
+/// Returns the pending entries that are still in the stream, each with the time at which it reaches `min_idle`, earliest first.
 fn claimable(stream: &Stream, group: &mut Group, min_idle: u64) -> impl Iterator<Item = (u64, Id)> {
     group
         .by_delivery()
@@ -288,55 +287,56 @@ fn claimable(stream: &Stream, group: &mut Group, min_idle: u64) -> impl Iterator
         .map(move |(delivered, id)| (delivered.saturating_add(min_idle), id))
 }
 
-/// Replies an entry as CLAIM wants it: with how long ago, and how often, it was given before.
-fn write_given(reply: &mut Reply<'_>, view: &View<'_>, idle: u64, count: u64) {
+/// Writes an entry in the CLAIM format, which adds its idle time and previous delivery count.
+fn write_claimed(reply: &mut Reply<'_>, view: &View<'_>, idle: u64, count: u64) {
     reply.array(4);
     write_contents(reply, view);
     reply.int(idle as i64);
     reply.int(count as i64);
 }
 
-/// Gives at most `most` entries that are idle, the longest idle one first. Returns how many it gave.
-fn give_idle(
+/// Delivers up to `most` entries that have been idle for at least `least` ms, longest idle first. Returns the number delivered.
+fn deliver_idle(
     stream: &Stream,
     group: &mut Group,
     consumer: ConsumerNumber,
     (least, most): (u64, usize),
     now: u64,
-    (given, reply): (&mut Given, &mut Reply<'_>),
+    (delivery, reply): (&mut Delivery, &mut Reply<'_>),
 ) -> usize {
     let entries: Vec<_> = claimable(stream, group, least).take_while(|(time, _)| *time <= now).take(most).collect();
     for &(_, id) in &entries {
         let Pending { delivered, count, .. } = group.pending()[&id];
         stream.each(id, id, false, |view| {
-            write_given(reply, &view, now.saturating_sub(delivered), count);
+            write_claimed(reply, &view, now.saturating_sub(delivered), count);
             ControlFlow::Break(())
         });
         group.give(id, Pending { consumer, delivered: now, count: Pending::once_more(count) });
-        given.claimed.extend(Claimed::of(group, id));
+        delivery.claimed.extend(Claimed::of(group, id));
     }
     entries.len()
 }
 
-/// Gives what nobody has had yet, behind what CLAIM asks for.
-fn give(
+/// Delivers idle pending entries if CLAIM is given, then new entries.
+fn deliver(
     stream: &Stream,
     group: &mut Group,
     consumer: ConsumerNumber,
     options: &Options<'_>,
     now: u64,
     reply: &mut Reply<'_>,
-) -> Given {
-    let mut given = Given::default();
+) -> Delivery {
+    let mut delivery = Delivery::default();
     let most = if options.count == 0 { usize::MAX } else { options.count };
     let position = reply.position();
-    let old =
-        options.claim.map_or(0, |least| give_idle(stream, group, consumer, (least, most), now, (&mut given, reply)));
+    let old = options
+        .claim
+        .map_or(0, |least| deliver_idle(stream, group, consumer, (least, most), now, (&mut delivery, reply)));
     let mut ids = SmallVec::<[Id; 8]>::new();
     if let Some(from) = group.last_id.next().filter(|_| old < most) {
         stream.each(from, Id::MAX, false, |view| {
             match options.claim {
-                Some(_) => write_given(reply, &view, 0, 0),
+                Some(_) => write_claimed(reply, &view, 0, 0),
                 None => write_entry(reply, &view),
             }
             ids.push(view.id);
@@ -350,20 +350,20 @@ fn give(
         group.last_id = id;
         if !options.no_ack {
             group.give(id, Pending { consumer, delivered: now, count: 1 });
-            given.claimed.extend(Claimed::of(group, id));
+            delivery.claimed.extend(Claimed::of(group, id));
         }
     }
-    if !given.claimed.is_empty() {
+    if !delivery.claimed.is_empty() {
         group.set_active(consumer, Some(now));
     }
     if options.no_ack && moves {
-        given.moved = Some((group.last_id, group.entries_read));
+        delivery.moved = Some((group.last_id, group.entries_read));
     }
     reply.insert_at(position, |reply| reply.array(written));
-    given
+    delivery
 }
 
-/// Replies what the consumer has already, after `id`.
+/// Redelivers the consumer's pending entries after `id`.
 fn history(
     stream: &Stream,
     group: &mut Group,
@@ -372,8 +372,8 @@ fn history(
     count: usize,
     now: u64,
     reply: &mut Reply<'_>,
-) -> Given {
-    let mut given = Given::default();
+) -> Delivery {
+    let mut delivery = Delivery::default();
     let most = if count == 0 { usize::MAX } else { count };
     let from = id.next().unwrap_or(Id::MAX);
     let ids: Vec<Id> = group.consumer(consumer).pending.range(from..).take(most).copied().collect();
@@ -393,8 +393,8 @@ fn history(
         } else {
             let count = Pending::once_more(group.pending()[&id].count);
             group.give(id, Pending { consumer, delivered: now, count });
-            given.claimed.extend(Claimed::of(group, id));
+            delivery.claimed.extend(Claimed::of(group, id));
         }
     }
-    given
+    delivery
 }

@@ -1,5 +1,5 @@
-//! Deleting entries with regard to the groups that refer to them: XDELEX, XACKDEL, and the trims of XADD and XTRIM with
-//! DELREF or ACKED. All of it replicates as XTRIM, XDEL and XACK, which every server knows.
+//! Deletion that takes consumer group references into account: XDELEX, XACKDEL, and trimming with DELREF or ACKED. These
+//! are replicated as XTRIM, XDEL and XACK, which older servers also support.
 
 use super::args::{self, Trim};
 use super::{Done, edit};
@@ -10,14 +10,14 @@ use crate::data::key::Key;
 use crate::data::types::stream::{Id, References, Stream};
 use crate::resp::Error;
 
-/// What was deleted, and what was taken off groups.
+/// The entries removed from a stream and from its groups' pending lists.
 #[derive(Default)]
 pub struct Deleted {
     /// Entries trimmed from the front.
     trimmed: u64,
-    /// Other entries.
+    /// Entries deleted individually.
     entries: Vec<Id>,
-    /// Pending entries of groups, by their names.
+    /// The removed pending entries, by group name.
     pending: Vec<(Vec<u8>, Vec<Id>)>,
 }
 
@@ -39,7 +39,7 @@ impl Deleted {
         self.trimmed + self.entries.len() as u64
     }
 
-    /// Takes an entry off a group; false: it was not pending there.
+    /// Removes an entry from a group's pending list. Returns false if it was not pending.
     fn acknowledge(&mut self, stream: &mut Stream, group: &[u8], id: Id) -> bool {
         let is_done = stream.groups.get_mut(group).is_some_and(|group| group.acknowledge(id));
         if is_done {
@@ -51,7 +51,7 @@ impl Deleted {
         is_done
     }
 
-    /// Deletes an entry as `references` say.
+    /// Deletes an entry according to the `references` policy.
     fn delete(&mut self, stream: &mut Stream, id: Id, references: References) -> Outcome {
         if references == References::Delete {
             let groups: Vec<Vec<u8>> = stream.groups.keys().cloned().collect();
@@ -67,7 +67,7 @@ impl Deleted {
         Outcome::Deleted
     }
 
-    /// Replicates it; `length` is what a trim has left.
+    /// Replicates the removals. `length` is the stream's length after trimming.
     pub fn replicate(&self, exec: &mut Exec<'_>, key: &Key<'_>, length: u64) {
         let texts = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<String>>();
         if self.trimmed > 0 {
@@ -91,7 +91,7 @@ impl Deleted {
     }
 }
 
-/// What became of an entry; the number is the reply.
+/// The outcome for one entry. The discriminant is the reply code.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Absent = -1,
@@ -99,13 +99,13 @@ enum Outcome {
     Needed = 2,
 }
 
-/// Reads `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, in any order.
+/// Parses `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, in any order.
 fn options(mut words: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
     let (mut references, mut ids) = (None, None);
     while let [word, rest @ ..] = words {
         words = rest;
-        if let Some(said) = args::references(word) {
-            if references.replace(said).is_some() {
+        if let Some(policy) = args::references(word) {
+            if references.replace(policy).is_some() {
                 return Err(Error::Syntax);
             }
             continue;
@@ -139,7 +139,7 @@ pub fn xackdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
         match deleted.delete(stream, id, references) {
             Outcome::Needed => Outcome::Needed,
-            // The entry may have gone before it was acknowledged.
+            // The entry may have been deleted before it was acknowledged.
             Outcome::Absent | Outcome::Deleted => Outcome::Deleted,
         }
     })

@@ -1,4 +1,4 @@
-//! XNACK: a consumer gives entries back, so that another can claim them at once.
+//! XNACK: releases pending entries, so that another consumer can claim them immediately.
 
 use super::pending::group_of;
 use super::{Claimed, Done, args, edit, no_group, pending_changed};
@@ -8,10 +8,10 @@ use crate::data::exec::Exec;
 use crate::data::types::stream::{Id, Pending, Stream};
 use crate::resp::Error;
 
-/// What XNACK is to do.
+/// The parsed arguments of XNACK.
 struct Release {
     ids: Vec<Id>,
-    /// Returns how often an entry counts as delivered from now on, by how often it did.
+    /// Maps the old delivery count to the new one.
     recount: fn(u64) -> u64,
     retries: Option<u64>,
     force: bool,
@@ -23,7 +23,7 @@ pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let released = edit(exec, &key, |stream, _| {
         let release = group_of(stream, args).and_then(|_| Release::parse(args[3], &args[4..]));
         let released: Result<Vec<Claimed>, Error> = release
-            .map(|release| release.ids.iter().filter_map(|id| release.give_back(stream, args[2], *id)).collect());
+            .map(|release| release.ids.iter().filter_map(|id| release.release_entry(stream, args[2], *id)).collect());
         let is_changed = released.as_ref().is_ok_and(|released| !released.is_empty());
         (released, is_changed)
     })?;
@@ -69,13 +69,13 @@ impl Release {
         if release.ids.is_empty() { Err(Error::new("ERR syntax error, expected IDS keyword")) } else { Ok(release) }
     }
 
-    /// Gives one entry back, if it is pending or is to be made so.
-    fn give_back(&self, stream: &mut Stream, name: &[u8], id: Id) -> Option<Claimed> {
-        let is_there = stream.has(id);
+    /// Releases one entry if it is pending, or if FORCE makes it pending.
+    fn release_entry(&self, stream: &mut Stream, name: &[u8], id: Id) -> Option<Claimed> {
+        let exists = stream.has(id);
         let group = stream.groups.get_mut(name)?;
-        let before = group.pending().get(&id).map(|pending| pending.count).or((self.force && is_there).then_some(0))?;
-        if !is_there {
-            // XCLAIM, by which replicas hear of it, forgets a deleted entry; so would whoever claims it next.
+        let before = group.pending().get(&id).map(|pending| pending.count).or((self.force && exists).then_some(0))?;
+        if !exists {
+            // Drop a deleted entry from the pending list, as the replicated XCLAIM does and any later claim would.
             return Claimed::of(group, id).inspect(|_| _ = group.acknowledge(id));
         }
         let count = self.retries.unwrap_or((self.recount)(before));

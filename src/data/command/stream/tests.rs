@@ -1,9 +1,9 @@
-//! What becomes of entries that groups still need.
+//! Tests of stream deletion, trimming and reads with consumer groups.
 
 use super::HANDLERS;
 use crate::data::command::testing::{Bench, run};
 
-/// Runs lines and compares each reply, line ends as spaces, and what replicates.
+/// Runs each command, and checks its reply (with CRLF replaced by a space) and the replicated commands.
 fn check(bench: &mut Bench, lines: &[(&str, &str, &[&str])]) {
     for (line, expected, replicated) in lines {
         let reply = String::from_utf8(run(bench, line)).unwrap().replace("\r\n", " ");
@@ -35,7 +35,7 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn xdelex_minds_the_groups() {
+fn xdelex_reference_policies() {
     check(
         &mut bench(),
         &[
@@ -54,7 +54,7 @@ fn xdelex_minds_the_groups() {
 }
 
 #[test]
-fn xackdel_acknowledges_and_then_deletes_what_is_not_needed() {
+fn xackdel_reference_policies() {
     check(
         &mut bench(),
         &[
@@ -68,7 +68,7 @@ fn xackdel_acknowledges_and_then_deletes_what_is_not_needed() {
 }
 
 #[test]
-fn trims_mind_the_groups() {
+fn trim_reference_policies() {
     let last = "XADD s 7-0 f v";
     check(
         &mut bench(),
@@ -93,7 +93,7 @@ fn trims_mind_the_groups() {
 }
 
 #[test]
-fn xread_tells_the_last_entry() {
+fn xread_plus_returns_last_entry() {
     let bench = &mut bench();
     check(
         bench,
@@ -108,7 +108,7 @@ fn xread_tells_the_last_entry() {
 }
 
 #[test]
-fn xreadgroup_claims_what_is_idle_before_it_reads_on() {
+fn xreadgroup_claims_idle_entries_first() {
     let bench = &mut bench();
     let entry = |id: u8, idle: u64, count: u8| format!("*4 $3 {id}-0 *2 $1 f $1 v :{idle} :{count}");
     let read = |bench: &mut Bench, line: &str, entries: &[String]| {
@@ -129,7 +129,7 @@ fn xreadgroup_claims_what_is_idle_before_it_reads_on() {
 }
 
 #[test]
-fn a_replica_knows_how_far_groups_have_read() {
+fn group_position_is_replicated() {
     let mut replica = bench();
     let primary = &mut bench();
     run(primary, "XREADGROUP GROUP a me STREAMS s >");

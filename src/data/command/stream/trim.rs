@@ -26,7 +26,7 @@ pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if entries > 0 {
         exec.notify(Class::STREAM, "xtrim", &key);
         exec.changed(entries);
-        // Another node may split the stream into nodes differently, so an approximate trim replicates as an exact one.
+        // A replica may split the stream into nodes differently, so an approximate trim replicates as an exact one.
         if trim.about || options.references.is_some() {
             deleted.replicate(exec, &key, length);
         }
