@@ -1,5 +1,5 @@
-//! Conditions on a string's present value: SET's IFEQ and its kin, DELEX, DELIFEQ, and DIGEST, by which a client can
-//! compare without sending the value. The digest is XXH3 with 64 bits, as Redis 8.4 tells it.
+//! Conditions on a string's current value: SET's IFEQ family, DELEX and DELIFEQ. DIGEST lets a client compare without
+//! sending the value. The digest is 64-bit XXH3, as in Redis 8.4.
 
 use super::{current, exists, missed, read, remove};
 use crate::base::bytes::to_lower;
@@ -8,28 +8,28 @@ use crate::data::key::Key;
 use crate::resp::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Hexadecimal digits of a digest.
+/// The length of a digest in hexadecimal digits.
 const DIGITS: usize = 16;
 
-/// What must be true of a key for a command to change it.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition<'a> {
-    /// Nothing.
+    /// No condition.
     #[default]
     None,
-    /// NX: it does not exist.
+    /// NX: the key must not exist.
     IfAbsent,
-    /// XX: it exists.
+    /// XX: the key must exist.
     IfPresent,
-    /// IFEQ and IFNE: whether its value is this one.
+    /// IFEQ (true) or IFNE (false): compares the value.
     Value(&'a [u8], bool),
-    /// IFDEQ and IFDNE: whether the digest of its value is this one.
+    /// IFDEQ (true) or IFDNE (false): compares the value's digest.
     Digest(u64, bool),
 }
 
 impl<'a> Condition<'a> {
-    /// Reads the option at the head of `options` if it is a condition, and returns how many arguments it took.
-    /// Two conditions are a syntax error, but for NX or XX said twice.
+    /// Parses a condition at the start of `options`. Returns the number of arguments consumed, or 0 if there is no
+    /// condition. A second condition is a syntax error, except for a repeated NX or XX.
     pub fn read(&mut self, options: &[&'a [u8]]) -> Result<usize, Error> {
         let (wanted, taken) = match options {
             [word, ..] if word.eq_ignore_ascii_case(b"NX") => (Condition::IfAbsent, 1),
@@ -46,7 +46,7 @@ impl<'a> Condition<'a> {
         Ok(taken)
     }
 
-    /// Reads a condition on the value; `None`: the first option is none.
+    /// Parses IFEQ, IFNE, IFDEQ or IFDNE. Returns `None` for any other option.
     fn on_value(options: &[&'a [u8]]) -> Result<Option<Condition<'a>>, Error> {
         let [word, rest @ ..] = options else { return Ok(None) };
         let (digest, equal) = match to_lower(word).as_slice() {
@@ -64,14 +64,14 @@ impl<'a> Condition<'a> {
         }))
     }
 
-    /// Returns whether it compares the value: servers before Redis 8.4 do not know such an option.
+    /// Returns whether the condition compares the value, which Redis does not support before 8.4.
     pub fn is_on_value(self) -> bool {
         matches!(self, Condition::Value(..) | Condition::Digest(..))
     }
 
-    /// Returns whether `key` is as it says. A value that is no string is an error where it is to be compared.
+    /// Returns whether `key` meets the condition. Comparing a non-string value is an error.
     pub fn holds(self, exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
-        // An absent key has another value than any.
+        // A missing key is unequal to every value.
         let mut is_value = |same: &dyn Fn(&[u8]) -> bool| {
             current(exec.stores, exec.db, key, exec.now).map(|value| value.is_some_and(same))
         };

@@ -57,7 +57,7 @@ pub fn incrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let sum = value.checked_add(increment);
     let text = sum.ok_or_else(|| Error::new("ERR increment would produce NaN or Infinity"))?.write();
     write(exec, &key, &text, Deadline::Keep, "incrbyfloat");
-    // By its result, so that no difference in arithmetic can part a replica from us.
+    // Replicate the result, so that floating-point differences cannot make a replica diverge.
     exec.replicate_as(&[b"SET", args[1], &text, b"KEEPTTL"]);
     exec.reply.bulk(&text);
     Ok(())

@@ -68,8 +68,8 @@ pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Some((until, Base::Epoch)) if exec.expires_at_once(until) => {
             remove(exec, &key, if exec.settings.lazyfree_expire { "UNLINK" } else { "DEL" });
         }
-        Some((until, _)) => live_until(exec, &key, until),
-        None if expiry == Expiry::Persist => live_forever(exec, &key),
+        Some((until, _)) => set_expiry(exec, &key, until),
+        None if expiry == Expiry::Persist => persist(exec, &key),
         None => {}
     }
     Ok(())
@@ -86,7 +86,7 @@ fn getex_options<'a>(mut options: &[&'a [u8]]) -> Result<Expiry<'a>, Error> {
     }
 }
 
-fn live_until(exec: &mut Exec<'_>, key: &Key<'_>, until: u64) {
+fn set_expiry(exec: &mut Exec<'_>, key: &Key<'_>, until: u64) {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).set_deadline(db, key, Some(until), now);
     exec.changed(1);
@@ -95,7 +95,7 @@ fn live_until(exec: &mut Exec<'_>, key: &Key<'_>, until: u64) {
     exec.replicate_as(&[b"PEXPIREAT", key.bytes, digits.format(until).as_bytes()]);
 }
 
-fn live_forever(exec: &mut Exec<'_>, key: &Key<'_>) {
+fn persist(exec: &mut Exec<'_>, key: &Key<'_>) {
     let (db, now) = (exec.db, exec.now);
     let store = exec.store(key.slot);
     if store.peek(db, key, now).is_none_or(|entry| store.deadline(entry).is_none()) {

@@ -1,4 +1,4 @@
-//! INCREX: a counter with bounds and an expiry, as limits on rates need it.
+//! INCREX: a counter with bounds and a TTL, for rate limiting.
 
 use super::{current, write};
 use crate::base::bytes::to_lower;
@@ -10,7 +10,7 @@ use crate::data::key::Key;
 use crate::data::store::Deadline;
 use crate::resp::{Error, Proto, Reply};
 
-/// What INCREX counts in.
+/// The numeric type of a counter: integer or floating point.
 trait Number: Copy {
     const ZERO: Self;
     const LEAST: Self;
@@ -18,9 +18,9 @@ trait Number: Copy {
     const EVENT: &'static str;
 
     fn parse(text: &[u8]) -> Result<Self, Error>;
-    /// Returns the sum; `None`: it is beyond what can be counted in.
+    /// Returns the sum, or `None` on overflow.
     fn plus(self, other: Self) -> Option<Self>;
-    /// Returns the difference; `None`: it is beyond what can be counted in.
+    /// Returns the difference, or `None` on overflow.
     fn minus(self, other: Self) -> Option<Self>;
     fn is_below(self, other: Self) -> bool;
     fn text(self) -> Vec<u8>;
@@ -95,7 +95,7 @@ impl Number for LongDouble {
     }
 }
 
-/// What INCREX's options ask for. Numbers are read when it is known what they count in.
+/// The options of INCREX. Numbers are parsed later, once the numeric type is known.
 #[derive(Default)]
 struct Options<'a> {
     integer: Option<&'a [u8]>,
@@ -104,7 +104,7 @@ struct Options<'a> {
     high: Option<&'a [u8]>,
     saturate: bool,
     expiry: Expiry<'a>,
-    /// ENX: only if the key has no deadline yet.
+    /// ENX: set the TTL only if the key has none.
     if_no_deadline: bool,
 }
 
@@ -199,7 +199,7 @@ fn reply<N: Number>(exec: &mut Exec<'_>, value: N, added: N) {
     added.write(&mut exec.reply);
 }
 
-/// Writes the number, and does to the deadline what the options say. Replicates the result, not the sum.
+/// Stores the value and applies the expiry options. Replicates the result as SET.
 fn store<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, value: N, options: &Options<'_>, until: Option<u64>) {
     let (db, now) = (exec.db, exec.now);
     let store = exec.store(key.slot);

@@ -1,8 +1,7 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The textbook table of all prefixes' answers, one cell for each pair of prefixes; proto-max-bulk-len bounds
-//! it, as in Redis. The way back through the table prefers what Redis prefers, so that of several longest
-//! subsequences the same one is found.
+//! Uses the standard dynamic programming table, with one cell per pair of prefixes. As in Redis, `proto-max-bulk-len`
+//! limits its size. Backtracking breaks ties as Redis does, so that both return the same subsequence.
 
 use super::missed;
 use crate::base::number::parse_i64;
@@ -29,8 +28,8 @@ pub fn lcs(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A copy of the string at `key`, empty when there is none; `None` for another type. The two keys may lie in
-/// different stores, and beside the table a copy costs nothing.
+/// Returns a copy of the string at `key`: empty if the key is missing, `None` if it has another type. Copying lets the
+/// two keys be in different stores, and is cheap compared with building the table.
 fn operand(exec: &mut Exec<'_>, key: &[u8]) -> Option<Vec<u8>> {
     let key = exec.key(key);
     let store = exec.stores.of(key.slot);
@@ -74,13 +73,13 @@ impl Options {
     }
 }
 
-/// Returns how many cells the table of two strings of these lengths has, if it is no bigger than `limit` bytes.
+/// Returns the number of table cells for two string lengths. Fails if the table would exceed `limit` bytes.
 fn cell_count(one: usize, two: usize, limit: u64) -> Result<usize, Error> {
     const LONGEST: usize = u32::MAX as usize - 1;
     if one >= LONGEST || two >= LONGEST {
         return Err(Error::new("ERR String too long for LCS"));
     }
-    let count = (one as u64 + 1) * (two as u64 + 1); // below 2^64, since neither is 2^32
+    let count = (one as u64 + 1) * (two as u64 + 1); // below 2^64, since both factors are below 2^32
     match count.checked_mul(size_of::<u32>() as u64) {
         Some(bytes) if bytes <= limit => Ok(count as usize),
         _ => Err(Error::new("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")),
@@ -120,7 +119,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The answer for the first `one` and `two` bytes.
+    /// Returns the LCS length for the prefixes of `one` and `two` bytes.
     fn at(&self, one: usize, two: usize) -> u32 {
         self.cells[one * (self.two.len() + 1) + two]
     }
@@ -157,7 +156,7 @@ impl<'a> Table<'a> {
         result
     }
 
-    /// The stretches that match, the last one first: where they are in either string.
+    /// Returns the position of each matching range in both strings, last match first.
     fn matches(&self) -> Vec<(RangeInclusive<usize>, RangeInclusive<usize>)> {
         let mut found = Vec::new();
         let mut open: Option<(RangeInclusive<usize>, RangeInclusive<usize>)> = None;
@@ -166,7 +165,7 @@ impl<'a> Table<'a> {
                 found.extend(open.take());
                 return;
             }
-            // Between two matches that are not neighbours lies a mismatch, so an open stretch goes on here.
+            // A mismatch closes the open range, so this match is adjacent to any range that is still open.
             open = Some(match open.take() {
                 Some((a, b)) => (one..=*a.end(), two..=*b.end()),
                 None => (one..=one, two..=two),
@@ -223,7 +222,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_answer_is_a_subsequence_of_both_and_the_matches_make_it_up(one in "[abc]{0,20}", two in "[abc]{0,20}") {
+        fn result_is_common_subsequence_of_matches(one in "[abc]{0,20}", two in "[abc]{0,20}") {
             let (one, two) = (one.as_bytes(), two.as_bytes());
             let table = Table::new(one, two, 1 << 20).unwrap();
             let found = table.subsequence();
@@ -236,7 +235,7 @@ mod tests {
         }
 
         #[test]
-        fn a_string_that_is_a_subsequence_is_the_answer(whole in "[a-d]{0,20}", kept: u32) {
+        fn lcs_with_own_subsequence(whole in "[a-d]{0,20}", kept: u32) {
             let bytes = whole.bytes().enumerate().filter(|(index, _)| kept >> index & 1 == 1);
             let part: Vec<u8> = bytes.map(|(_, byte)| byte).collect();
             prop_assert_eq!(Table::new(whole.as_bytes(), &part, 1 << 20).unwrap().subsequence(), part);

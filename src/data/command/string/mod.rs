@@ -1,7 +1,7 @@
-//! String commands, by family. Run on the core that owns the key's slot.
+//! String commands. They run on the core that owns the key's slot.
 //!
 //! The hot path is [`set::set`] with three arguments and [`get::get`]: one lookup, no allocation.
-//! A handler judges its arguments in Redis's order, since a client can see which error comes first.
+//! A handler validates its arguments in Redis's order, since a client can see which error comes first.
 
 pub mod condition;
 pub mod counter;
@@ -54,8 +54,8 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("substr", range::getrange),
 ];
 
-/// The string at `key` for a command that reads: counts a hit or a miss and marks the key used.
-/// The caller announces the miss ([`missed`]).
+/// Looks up a string for reading: counts a hit or a miss and updates the key's access clock. On a miss, the caller must
+/// call [`missed`].
 #[inline]
 pub fn read<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Result<Option<&'s [u8]>, Error> {
     let store = stores.of(key.slot);
@@ -65,7 +65,7 @@ pub fn read<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Resu
     }
 }
 
-/// The string at `key` for a command that writes: as Redis, neither a hit nor a miss.
+/// Looks up a string for writing. As in Redis, this does not count as a hit or a miss.
 #[inline]
 pub fn current<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Result<Option<&'s [u8]>, Error> {
     let store = stores.of(key.slot);
@@ -75,19 +75,19 @@ pub fn current<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> R
     }
 }
 
-/// Announces that a command that reads found no `key`.
+/// Emits the `keymiss` event for `key`.
 #[inline]
 pub fn missed(exec: &mut Exec<'_>, key: &Key<'_>) {
     exec.notify(Class::KEY_MISS, "keymiss", key);
 }
 
-/// Returns whether there is something at `key`, for a command that writes.
+/// Returns whether `key` exists, without counting a hit or a miss.
 fn exists(exec: &mut Exec<'_>, key: &Key<'_>) -> bool {
     let (db, now) = (exec.db, exec.now);
     exec.store(key.slot).peek(db, key, now).is_some()
 }
 
-/// Announces `key` as new when it is about to be and somebody wants to know: only then is it looked up twice.
+/// Emits the `new` event if `key` is about to be created. The extra lookup happens only if that event is enabled.
 #[inline]
 pub fn announce_new(exec: &mut Exec<'_>, key: &Key<'_>) {
     if exec.settings.notify.contains(Class::NEW) && !exists(exec, key) {
@@ -109,7 +109,7 @@ fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, e
     store(exec, key, value, deadline, event);
 }
 
-/// Gives `key` the string `value`, counts the change and announces it as `event`.
+/// Stores `value` at `key`, counts the change and emits `event`.
 #[inline]
 fn store(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
@@ -123,7 +123,7 @@ fn store(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, e
     exec.notify(Class::STRING, event, key);
 }
 
-/// Removes `key`, and returns whether it was there; replicates that as `command`.
+/// Removes `key` and replicates the removal as `command`. Returns whether the key existed.
 fn remove(exec: &mut Exec<'_>, key: &Key<'_>, command: &str) -> bool {
     let (db, now) = (exec.db, exec.now);
     let is_removed = exec.store(key.slot).remove(db, key, now);

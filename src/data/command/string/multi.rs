@@ -1,7 +1,6 @@
-//! Several keys at once: MGET, MSET, MSETNX, MSETEX.
+//! Multi-key string commands: MGET, MSET, MSETNX and MSETEX.
 //!
-//! Keys are worked on in batches: first where all of a batch lie is brought nearer, then one after the other is
-//! looked up. So the waits for memory overlap.
+//! Keys are prefetched in batches before they are looked up, so that their cache misses overlap.
 
 use super::condition::Condition;
 use super::set::write_until;
@@ -15,17 +14,17 @@ use crate::data::store::Deadline;
 use crate::resp::Error;
 use bumpalo::Bump;
 
-/// Keys in a batch: about as many cache misses as a CPU core can wait for at once.
+/// The number of keys per batch: roughly the number of outstanding cache misses that a CPU core supports.
 const BATCH: usize = 16;
 
 /// `MGET key [key ...]`
 pub fn mget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.reply.array(args.len() - 1);
     for batch in args[1..].chunks(BATCH) {
-        for key in bring_near(exec, batch.iter().copied()) {
+        for key in prefetch_keys(exec, batch.iter().copied()) {
             let store = exec.stores.of(key.slot);
             match store.find(exec.db, key, exec.now) {
-                // Another type is no error here, but null.
+                // A key of another type yields null instead of an error.
                 Some(entry) => exec.reply.bulk_or_null(store.string(entry)),
                 None => {
                     exec.reply.null();
@@ -45,7 +44,7 @@ pub fn mset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `MSETNX key value [key value ...]`: all of them, or none if any key exists.
+/// `MSETNX key value [key value ...]`: sets all keys, or none if any of them exists.
 pub fn msetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let pairs = pairs(args, "msetnx")?;
     let mut absent = true;
@@ -63,7 +62,7 @@ pub fn msetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `MSETEX count key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: all of them, or none.
+/// `MSETEX count key value [key value ...] [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`: sets all keys or none.
 pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = parse_i64(args[1]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| (1..=i32::MAX as usize / 2).contains(count));
@@ -123,15 +122,15 @@ fn pairs<'a, 'b>(args: &'a [&'b [u8]], command: &'static str) -> Result<&'a [[&'
 
 fn write_all(exec: &mut Exec<'_>, pairs: &[[&[u8]; 2]]) {
     for batch in pairs.chunks(BATCH) {
-        let keys = bring_near(exec, batch.iter().map(|pair| pair[0]));
+        let keys = prefetch_keys(exec, batch.iter().map(|pair| pair[0]));
         for (key, [_, value]) in keys.iter().zip(batch) {
             replace(exec, key, value, Deadline::Clear);
         }
     }
 }
 
-/// The keys of a batch, with the memory they will be looked for in on its way to the cache.
-fn bring_near<'k, 't: 'k>(exec: &mut Exec<'t>, batch: impl ExactSizeIterator<Item = &'k [u8]>) -> &'k [Key<'k>] {
+/// Hashes a batch of keys and prefetches the memory that their lookups will read.
+fn prefetch_keys<'k, 't: 'k>(exec: &mut Exec<'t>, batch: impl ExactSizeIterator<Item = &'k [u8]>) -> &'k [Key<'k>] {
     let (scratch, db): (&'k Bump, Db) = (exec.scratch, exec.db);
     let keys = scratch.alloc_slice_fill_iter(batch.map(|bytes| exec.key(bytes)));
     if keys.len() > 1 {

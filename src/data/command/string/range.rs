@@ -12,7 +12,7 @@ pub fn append(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let tail = args[2];
     let Some(length) = current(exec.stores, exec.db, &key, exec.now)?.map(<[u8]>::len) else {
-        // As SET: a number appended to nothing is stored as a number.
+        // On a missing key, APPEND acts like SET, so a number gets the integer encoding.
         write(exec, &key, tail, Deadline::Clear, "append");
         exec.reply.int(tail.len() as i64);
         return Ok(());
@@ -52,7 +52,7 @@ pub fn getrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The bytes from `start` to `end`, both included; below zero they count from the end. Out of range is cut off.
+/// Returns the bytes in `start..=end`. Negative indexes count from the end, and out-of-range indexes are clamped.
 fn slice(value: &[u8], start: i64, end: i64) -> &[u8] {
     let length = value.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -84,7 +84,7 @@ pub fn setrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a string of `length + more` bytes when no client could ever be sent it.
+/// Fails if `length + more` exceeds the maximum string length.
 fn check_length(exec: &Exec<'_>, length: usize, more: usize) -> Result<(), Error> {
     match (length as u64).checked_add(more as u64) {
         Some(total) if total <= exec.max_string_len() => Ok(()),
@@ -98,22 +98,22 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_borders_of_64_bits_are_cut_off() {
+    fn extreme_indexes_are_clamped() {
         assert_eq!(slice(b"abc", i64::MIN, i64::MAX), b"abc");
         assert_eq!(slice(b"abc", i64::MAX, i64::MIN), b"");
-        assert_eq!(slice(b"abc", i64::MIN, i64::MIN), b"a"); // as Redis: both are cut to the first byte
+        assert_eq!(slice(b"abc", i64::MIN, i64::MIN), b"a"); // as in Redis, both are clamped to the first byte
         assert_eq!(slice(b"abc", i64::MAX, i64::MAX), b"");
         assert_eq!(slice(b"", 0, -1), b"");
     }
 
     proptest! {
         #[test]
-        fn any_range_is_a_part(value: Vec<u8>, start: i64, end: i64) {
+        fn slice_never_exceeds_value(value: Vec<u8>, start: i64, end: i64) {
             prop_assert!(slice(&value, start, end).len() <= value.len());
         }
 
         #[test]
-        fn a_range_inside_is_what_it_says(value in prop::collection::vec(any::<u8>(), 1..50), at in 0usize..50, more in 0usize..50) {
+        fn in_bounds_range(value in prop::collection::vec(any::<u8>(), 1..50), at in 0usize..50, more in 0usize..50) {
             let start = at % value.len();
             let end = (start + more).min(value.len() - 1);
             let length = value.len() as i64;

@@ -1,4 +1,4 @@
-//! SET and its older relatives SETNX, SETEX and PSETEX.
+//! SET and its older variants SETNX, SETEX and PSETEX.
 
 use super::condition::Condition;
 use super::{exists, missed, read, replace};
@@ -34,15 +34,15 @@ pub fn setnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `SETEX key seconds value`
 pub fn setex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    set_for_a_while(exec, args, Unit::Seconds, "setex")
+    set_with_ttl(exec, args, Unit::Seconds, "setex")
 }
 
 /// `PSETEX key milliseconds value`
 pub fn psetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    set_for_a_while(exec, args, Unit::Milliseconds, "psetex")
+    set_with_ttl(exec, args, Unit::Milliseconds, "psetex")
 }
 
-fn set_for_a_while(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'static str) -> Result<(), Error> {
+fn set_with_ttl(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'static str) -> Result<(), Error> {
     let deadline = deadline(args[2], unit, Base::Now, exec.now, command)?;
     let key = exec.key(args[1]);
     write_until(exec, &key, args[3], deadline);
@@ -86,7 +86,7 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies what GET would.
+/// Replies with the current value, like GET.
 #[inline(always)]
 pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), Error> {
     match read(exec.stores, exec.db, key, exec.now)? {
@@ -99,8 +99,8 @@ pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Gives `key` the string `value` until the Unix time `until`, which may be past: then the next look at the key
-/// finds it expired. Replicates with the absolute time, since a relative one would start again at the replica.
+/// Sets `key` with the expiry time `until`. If that has passed, the key expires on its next lookup. Replicates the
+/// absolute time, so that replication lag does not extend the TTL.
 pub(super) fn write_until(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], until: u64) {
     replace(exec, key, value, Deadline::At(until));
     exec.notify(Class::GENERIC, "expire", key);
@@ -108,7 +108,7 @@ pub(super) fn write_until(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], unti
     exec.replicate_as(&[b"SET", key.bytes, value, b"PXAT", digits.format(until).as_bytes()]);
 }
 
-/// A replica has no use for the old value.
+/// Replicates SET without its GET option, because a replica does not need the old value.
 fn replicate_without_get(exec: &mut Exec<'_>, args: &[&[u8]]) {
     let (command, options) = args.split_at(3);
     let kept = options.iter().filter(|option| !option.eq_ignore_ascii_case(b"GET"));
@@ -116,7 +116,7 @@ fn replicate_without_get(exec: &mut Exec<'_>, args: &[&[u8]]) {
     exec.replicate_as(&rewritten);
 }
 
-/// What SET's options ask for.
+/// The options of SET.
 struct Options<'a> {
     condition: Condition<'a>,
     get: bool,

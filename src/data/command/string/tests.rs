@@ -1,4 +1,4 @@
-//! The string commands against what redis-server 7.0.15 did: replies, keyspace events, replication.
+//! Tests of the string commands against a recording of redis-server 7.0.15: replies, keyspace events and replication.
 
 use super::HANDLERS;
 use crate::base::ids::Db;
@@ -36,7 +36,7 @@ fn rows(text: &str) -> Vec<Row<'_>> {
     rows
 }
 
-/// Bytes as `replies.txt` shows them.
+/// Escapes bytes in the format of `replies.txt`.
 fn shown(bytes: &[u8]) -> String {
     let mut text = String::new();
     for &byte in bytes {
@@ -51,7 +51,7 @@ fn shown(bytes: &[u8]) -> String {
     relative_times(&text)
 }
 
-/// `text` with the times near the bench's start told as their distance from it.
+/// Rewrites the timestamps in `text` that are close to `START` as offsets from it.
 fn relative_times(text: &str) -> String {
     const NEAR: u64 = 1_000_000_000;
     let mut out = String::new();
@@ -67,7 +67,7 @@ fn relative_times(text: &str) -> String {
     out
 }
 
-/// PEXPIRETIME, which is not ours but shows what became of a deadline.
+/// Emulates PEXPIRETIME, which is not among the string handlers.
 fn deadline_of(bench: &mut Bench, key: &[u8]) -> Vec<u8> {
     let key = bench.key(key);
     let store = bench.stores.of(key.slot);
@@ -76,7 +76,7 @@ fn deadline_of(bench: &mut Bench, key: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn every_command_does_what_redis_did() {
+fn matches_redis_recording() {
     let mut bench = Bench::new(&[HANDLERS]);
     for row in rows(include_str!("replies.txt")) {
         let args = words(row.command);
@@ -119,11 +119,11 @@ fn every_command_does_what_redis_did() {
 }
 
 #[test]
-fn commands_of_newer_versions_do_what_valkey_9_did() {
+fn newer_commands_match_valkey_9_recording() {
     replay(&mut Bench::new(&[HANDLERS, generic::HANDLERS, set::HANDLERS]), include_str!("newer.txt"));
 }
 
-/// Runs lines and compares each reply, line ends as spaces.
+/// Runs each command and checks its reply, with CRLF replaced by a space.
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         assert_eq!(shown(&run(bench, line)).replace("\\r\\n", " ").trim_end(), *expected, "{line}");
@@ -132,7 +132,7 @@ fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
 
 /// The digests are those of Redis 8.4.
 #[test]
-fn a_digest_stands_for_a_value_in_conditions() {
+fn digest_and_value_conditions() {
     let bench = &mut Bench::new(&[HANDLERS, set::HANDLERS]);
     let zeroes = "v8lf0c11xh8ymlqztfd3eeq16kfn4sspw7fqmnuuq3k3t75em5wdizgcdw7uc26nnf961u2jkfzkjytls2kwlj7626sd";
     check(
@@ -169,7 +169,7 @@ fn a_digest_stands_for_a_value_in_conditions() {
 }
 
 #[test]
-fn increx_counts_within_bounds_and_minds_the_deadline() {
+fn increx_bounds_and_expiry() {
     let bench = &mut Bench::new(&[HANDLERS, generic::HANDLERS]);
     check(
         bench,
@@ -215,9 +215,9 @@ fn increx_counts_within_bounds_and_minds_the_deadline() {
     check(bench, &[("PTTL rate", ":-1"), ("INCREX f BYFLOAT -2.25", "*2 ,0.25 ,-2.25")]);
 }
 
-/// Redis lets a key live through the millisecond of its deadline.
+/// As in Redis, a key still exists during the millisecond of its expiry time.
 #[test]
-fn a_key_past_its_deadline_is_absent() {
+fn expired_key_is_missing() {
     let mut bench = Bench::new(&[HANDLERS]);
     run(&mut bench, "SET a 1 PX 10");
     bench.now += 10;
@@ -232,7 +232,7 @@ fn a_key_past_its_deadline_is_absent() {
 }
 
 #[test]
-fn keepttl_does_not_keep_the_deadline_of_an_expired_key() {
+fn keepttl_ignores_expired_key() {
     for command in ["SET a 2 KEEPTTL", "INCR a", "INCRBYFLOAT a 1", "SETRANGE a 3 x", "APPEND a x"] {
         let mut bench = Bench::new(&[HANDLERS]);
         run(&mut bench, "SET a 1 PX 10");
@@ -243,7 +243,7 @@ fn keepttl_does_not_keep_the_deadline_of_an_expired_key() {
 }
 
 #[test]
-fn events_are_kept_only_where_somebody_listens() {
+fn disabled_events_are_not_recorded() {
     let mut bench = Bench::new(&[HANDLERS]);
     bench.settings.notify = crate::base::notify::Class::default();
     run(&mut bench, "SET a 1 EX 1 GET");
@@ -252,14 +252,14 @@ fn events_are_kept_only_where_somebody_listens() {
 }
 
 #[test]
-fn the_same_key_in_another_database_is_another_key() {
+fn databases_are_isolated() {
     let mut bench = Bench::new(&[HANDLERS]);
     run(&mut bench, "SET a 1");
     bench.db = Db(1);
     assert_eq!(run(&mut bench, "GET a"), b"$-1\r\n");
 }
 
-/// Arguments that mean something to some command, or to none.
+/// Generates option keywords, boundary numbers and random bytes.
 fn argument() -> impl Strategy<Value = Vec<u8>> {
     const WORDS: [&str; 24] = [
         "a",
