@@ -31,7 +31,7 @@ struct Options {
 }
 
 impl Options {
-    /// Takes an option, if `word` is one.
+    /// Sets the flag that `word` names. Returns false if it is not an option.
     fn take(&mut self, word: &[u8]) -> bool {
         let flag = match word {
             [b'n' | b'N', b'x' | b'X'] => &mut self.only_new,
@@ -60,20 +60,20 @@ impl Options {
     }
 }
 
-/// What a sorted set that is full says.
+/// The error for a sorted set that has reached its maximum size.
 pub const TOO_MANY: &str = "ERR a sorted set can have at most 4294967295 members";
 
-/// What became of the pairs.
+/// The result of adding the score-member pairs.
 #[derive(Default)]
 struct Outcome {
     added: u64,
     updated: u64,
-    /// The last score that was set; `None`: the options forbade it.
+    /// The last score that was set, or `None` if the options prevented every update.
     score: Option<f64>,
 }
 
 fn add(exec: &mut Exec<'_>, args: &[&[u8]], mut options: Options) -> Result<(), Error> {
-    // ZINCRBY too takes options in place of its increment, and then lacks an argument.
+    // ZINCRBY shares this parser, so an option in place of its increment results in a syntax error.
     let first = 2 + args[2..].iter().take_while(|word| options.take(word)).count();
     let pairs = &args[first..];
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {

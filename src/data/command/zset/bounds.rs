@@ -6,23 +6,23 @@ use crate::data::types::zset::{Cut, Zset};
 use crate::resp::Error;
 use std::ops::Range;
 
-/// What a range is measured in, and from where to where.
+/// The bounds of a range.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bounds<'a> {
-    /// By rank, both ends included; negative ones count from the highest.
+    /// An inclusive range of ranks. Negative ranks count from the end.
     Ranks(i64, i64),
-    /// Between two places.
+    /// The range between two score or lexicographic boundaries.
     Cuts(Cut<'a>, Cut<'a>),
 }
 
 impl<'a> Bounds<'a> {
-    /// Ranks.
+    /// Parses a range of ranks.
     pub fn ranks(start: &[u8], end: &[u8]) -> Result<Bounds<'a>, Error> {
         let start = parse_i64(start).ok_or_else(|| Error::NotAnInteger)?;
         Ok(Bounds::Ranks(start, parse_i64(end).ok_or_else(|| Error::NotAnInteger)?))
     }
 
-    /// Scores.
+    /// Parses a range of scores.
     pub fn scores(min: &[u8], max: &[u8]) -> Result<Bounds<'a>, Error> {
         let end = |text: &[u8]| {
             let (text, excluded) = text.strip_prefix(b"(").map_or((text, false), |text| (text, true));
@@ -36,12 +36,12 @@ impl<'a> Bounds<'a> {
         ))
     }
 
-    /// Members.
+    /// Parses a lexicographic range.
     pub fn members(min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, Error> {
         Ok(Bounds::Cuts(member_end(min, false)?, member_end(max, true)?))
     }
 
-    /// The ranks in `zset` it stands for, counted from the lowest, or from the highest if `reverse`.
+    /// Resolves the bounds to ascending ranks in `zset`. If `reverse` is set, rank bounds count from the highest score.
     pub fn range(self, zset: &Zset, reverse: bool) -> Range<usize> {
         let length = zset.len();
         match self {
@@ -63,9 +63,9 @@ impl<'a> Bounds<'a> {
     }
 }
 
-/// One end of a range of members; `is_max`: the upper one.
+/// Parses one bound of a lexicographic range: the upper one if `is_max`.
 fn member_end(text: &[u8], is_max: bool) -> Result<Cut<'_>, Error> {
-    // As for a C string, what follows a zero byte does not count.
+    // Redis reads `-` and `+` as C strings, so anything after a NUL byte is ignored.
     match text {
         [b'-'] | [b'-', 0, ..] => Ok(Cut::Start),
         [b'+'] | [b'+', 0, ..] => Ok(Cut::End),
@@ -78,9 +78,9 @@ fn member_end(text: &[u8], is_max: bool) -> Result<Cut<'_>, Error> {
 /// `LIMIT offset count` of a range.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Limit {
-    /// How many to pass; a negative one passes all.
+    /// The number of elements to skip. A negative offset skips all.
     pub offset: i64,
-    /// How many to take; a negative one takes all.
+    /// The number of elements to return. A negative count returns all.
     pub count: i64,
 }
 
@@ -88,7 +88,7 @@ impl Limit {
     /// No limit.
     pub const NONE: Limit = Limit { offset: 0, count: -1 };
 
-    /// The part of `ranks` it leaves, seen from the lower end, or from the upper one if `reverse`.
+    /// Applies the limit to `ranks`, starting from the lower end, or from the upper end if `reverse`.
     pub fn apply(self, ranks: Range<usize>, reverse: bool) -> Range<usize> {
         let passed = usize::try_from(self.offset).map_or(ranks.len(), |offset| offset.min(ranks.len()));
         let left = ranks.len() - passed;

@@ -1,5 +1,4 @@
-//! Several sorted sets, or sets, whose members all have score 1: ZUNION, ZINTER, ZDIFF, each also with STORE, and
-//! ZINTERCARD.
+//! ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD. An input may also be a plain set, whose members have score 1.
 
 use super::add::TOO_MANY;
 use super::{Shape, store_result, write_pair};
@@ -82,7 +81,7 @@ enum Operation {
     Difference,
 }
 
-/// How scores of one member become one.
+/// The AGGREGATE function, which combines a member's scores.
 #[derive(Clone, Copy)]
 enum Aggregate {
     Sum,
@@ -118,7 +117,7 @@ impl Aggregate {
     }
 }
 
-/// Infinity less infinity, or times zero, is nothing.
+/// Maps NaN, which results from `inf - inf` or `inf * 0`, to 0.
 fn no_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
@@ -155,7 +154,7 @@ fn store_combined(exec: &mut Exec<'_>, args: &[&[u8]], operation: Operation, nam
     Ok(())
 }
 
-/// What follows the keys.
+/// The options after the keys.
 struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
@@ -195,11 +194,12 @@ impl Options {
     }
 }
 
-/// Where a command's inputs are.
+/// The slot and handle of each input key, or `None` for a missing key.
 struct Sources(Vec<Option<(Slot, Handle)>>);
 
 impl Sources {
-    /// Looks up the keys of `numkeys key [key ...]`, and sees that they hold what has members; also what follows them.
+    /// Looks up the keys of `numkeys key [key ...]`, and checks that each is a sorted set, a set or missing. Also returns
+    /// the remaining arguments.
     fn find<'a>(
         exec: &mut Exec<'_>,
         args: &'a [&'a [u8]],
@@ -218,7 +218,7 @@ impl Sources {
                 None => missed(exec, &key),
             }
         }
-        // Nothing expires any more: from here on the stores stay as they are.
+        // The first pass deleted any expired keys, so the stores no longer change and these handles stay valid.
         let (db, now) = (exec.db, exec.now);
         let found = keys.iter().map(|bytes| {
             let key = exec.key(bytes);
@@ -293,7 +293,7 @@ impl<'s> Source<'s> {
     }
 }
 
-/// A result in ascending order. Members that are integers in their set become text in `scratch`.
+/// Computes the result in ascending order. Integer-encoded members are formatted into `scratch`.
 fn combine<'s>(
     inputs: &[Input<'s>],
     operation: Operation,
@@ -326,7 +326,7 @@ fn combine<'s>(
             if others.iter().any(|other| other.source.is(first.source)) {
                 return result;
             }
-            // Each input costs the smaller of its size and the first input's.
+            // Hash the small inputs and probe the large ones, so that each costs O(min(its size, the first input's size)).
             let (small, large): (Vec<Source<'s>>, Vec<Source<'s>>) =
                 others.iter().map(|other| other.source).partition(|other| other.len() < first.source.len() / 4);
             let excluded: HashSet<&[u8]> =
@@ -343,7 +343,7 @@ fn combine<'s>(
     result
 }
 
-/// Visits the members that all inputs have, until `visit` says no.
+/// Visits the members of the intersection until `visit` returns false.
 fn intersect<'s>(inputs: &[Input<'s>], aggregate: Aggregate, mut visit: impl FnMut(Entry<'s>, f64) -> bool) {
     let inputs = smallest_first(inputs);
     let Some((first, others)) = inputs.split_first() else { return };
@@ -360,7 +360,7 @@ fn intersect<'s>(inputs: &[Input<'s>], aggregate: Aggregate, mut visit: impl FnM
     }
 }
 
-/// The order in which scores are added, and that is quickest.
+/// Sorts the inputs by size, which is the fastest order. Scores are also aggregated in this order.
 fn smallest_first<'s>(inputs: &[Input<'s>]) -> Vec<Input<'s>> {
     let mut inputs = inputs.to_vec();
     inputs.sort_by_key(|input| input.source.len());

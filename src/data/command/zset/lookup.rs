@@ -1,4 +1,4 @@
-//! Commands that ask for numbers: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT, ZLEXCOUNT.
+//! Score, rank and count queries: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT and ZLEXCOUNT.
 
 use super::bounds::Bounds;
 use crate::data::command::collection::{missed, read};
@@ -39,7 +39,7 @@ pub fn zmscore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })
 }
 
-/// Replies an array: what `write` makes of the score of each member from the third argument on.
+/// Replies with an array, calling `write` with the score of each member in `args[2..]`.
 pub fn each_score(
     exec: &mut Exec<'_>,
     args: &[&[u8]],

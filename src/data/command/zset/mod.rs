@@ -1,7 +1,7 @@
-//! The sorted set commands. Run on the core that owns the key's slot.
+//! The sorted set commands. They run on the core that owns the key's slot.
 //!
-//! A handler judges its arguments in Redis's order, since a client can see which error comes first. All ranges become
-//! ranges of ranks ([`bounds`]); what a command reads is written to the reply while it is read.
+//! Handlers validate arguments in Redis's order, since a client can see which error comes first. Every range is converted
+//! to a range of ranks ([`bounds`]), and its elements are written directly to the reply.
 
 pub mod add;
 pub mod bounds;
@@ -64,7 +64,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("zunionstore", combine::zunionstore),
 ];
 
-/// The sorted set at `key` for a command that writes: as Redis, neither a hit nor a miss.
+/// Looks up a sorted set for writing. As in Redis, this does not count as a hit or a miss.
 pub fn current<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> Result<Option<&'s Zset>, Error> {
     let store = stores.of(key.slot);
     match store.peek(db, key, now) {
@@ -73,7 +73,8 @@ pub fn current<'s>(stores: &'s mut Stores, db: Db, key: &Key<'_>, now: u64) -> R
     }
 }
 
-/// Changes the sorted set at `key`; `change` says besides whether it has changed anything. `None`: there is none.
+/// Applies `change` to the sorted set at `key`, or returns `None` if the key is missing. `change` returns its result and
+/// whether it modified the set.
 fn edit<R>(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -83,7 +84,7 @@ fn edit<R>(
     Ok(exec.store(key.slot).edit(db, key, now, change)?)
 }
 
-/// Replicates the result of a command that Redis 7.0 could not work out.
+/// Replicates a result as DEL and ZADD, for a command that a Redis 7.0 replica cannot execute.
 pub fn replicate_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: &Zset) {
     exec.replicate_as(&[b"DEL", key.bytes]);
     for (member, score) in zset.iter() {
@@ -92,7 +93,7 @@ pub fn replicate_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: &Zset) {
     }
 }
 
-/// Gives `key` the sorted set that is a command's result, or deletes it when that is empty.
+/// Stores a command's result at `key`. An empty result deletes the key.
 pub fn store_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: Zset, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
     if zset.is_empty() {
@@ -109,21 +110,21 @@ pub fn store_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: Zset, event: &'sta
     exec.changed(1);
 }
 
-/// How elements are written.
+/// The layout of elements in a reply.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Shape {
     /// An array of members.
     Members,
-    /// An array of members and scores by turns.
+    /// An array of alternating members and scores.
     Flat,
     /// An array of pairs.
     Nested,
-    /// Members and scores by turns, as part of an array that was begun.
+    /// Alternating members and scores, inside an array whose header the caller has written.
     Items,
 }
 
 impl Shape {
-    /// Returns what WITHSCORES means to this client.
+    /// Returns the layout for the WITHSCORES flag and the client's protocol version.
     pub fn of(with_scores: bool, reply: &Reply<'_>) -> Shape {
         match (with_scores, reply.proto()) {
             (false, _) => Shape::Members,
@@ -132,7 +133,7 @@ impl Shape {
         }
     }
 
-    /// Writes what comes before `count` elements.
+    /// Writes the array header for `count` elements, if the layout has one.
     pub fn begin(self, reply: &mut Reply<'_>, count: usize) {
         match self {
             Shape::Members | Shape::Nested => reply.array(count),

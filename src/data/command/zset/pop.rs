@@ -1,4 +1,4 @@
-//! Taking the lowest or highest members: ZPOPMIN, ZPOPMAX, ZMPOP and the forms of them that wait.
+//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use super::remove::remove_ranks;
 use super::{Shape, current, write_pairs};
@@ -64,8 +64,8 @@ fn pop_from_one(exec: &mut Exec<'_>, args: &[&[u8]], end: End) -> Result<(), Err
 
 /// `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
 pub fn zmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let asked = Asked::parse(&args[1..])?;
-    if !pop_from_first(exec, &asked)? {
+    let request = PopRequest::parse(&args[1..])?;
+    if !pop_from_first(exec, &request)? {
         exec.reply.null_array();
     }
     Ok(())
@@ -73,33 +73,33 @@ pub fn zmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]`
 pub fn bzmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let asked = Asked::parse(&args[2..])?;
-    pop_or_wait(exec, &asked, args[1])
+    let request = PopRequest::parse(&args[2..])?;
+    pop_or_wait(exec, &request, args[1])
 }
 
 /// `BZPOPMIN key [key ...] timeout`
 pub fn bzpopmin(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, timeout) = (&args[1..args.len() - 1], args[args.len() - 1]);
-    pop_or_wait(exec, &Asked { keys, end: End::Min, count: None }, timeout)
+    pop_or_wait(exec, &PopRequest { keys, end: End::Min, count: None }, timeout)
 }
 
 /// `BZPOPMAX key [key ...] timeout`
 pub fn bzpopmax(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, timeout) = (&args[1..args.len() - 1], args[args.len() - 1]);
-    pop_or_wait(exec, &Asked { keys, end: End::Max, count: None }, timeout)
+    pop_or_wait(exec, &PopRequest { keys, end: End::Max, count: None }, timeout)
 }
 
-/// What is to be popped from the first of several keys that has something.
-struct Asked<'a> {
+/// The arguments of a pop from the first non-empty key.
+struct PopRequest<'a> {
     keys: &'a [&'a [u8]],
     end: End,
-    /// `None`: one, and the reply is flat.
+    /// `None` pops one element and uses the flat reply format of BZPOPMIN and BZPOPMAX.
     count: Option<usize>,
 }
 
-impl<'a> Asked<'a> {
-    /// Reads `numkeys key [key ...] MIN | MAX [COUNT count]`.
-    fn parse(args: &'a [&'a [u8]]) -> Result<Asked<'a>, Error> {
+impl<'a> PopRequest<'a> {
+    /// Parses `numkeys key [key ...] MIN | MAX [COUNT count]`.
+    fn parse(args: &'a [&'a [u8]]) -> Result<PopRequest<'a>, Error> {
         let keys = positive(args[0], "ERR numkeys should be greater than 0")?;
         let rest = args[1..].get(keys..).unwrap_or_default();
         let [end, options @ ..] = rest else { return Err(Error::Syntax) };
@@ -119,7 +119,7 @@ impl<'a> Asked<'a> {
                 _ => return Err(Error::Syntax),
             }
         }
-        Ok(Asked { keys: &args[1..=keys], end, count: Some(count.unwrap_or(1)) })
+        Ok(PopRequest { keys: &args[1..=keys], end, count: Some(count.unwrap_or(1)) })
     }
 }
 
@@ -128,52 +128,52 @@ fn positive(text: &[u8], refusal: &'static str) -> Result<usize, Error> {
     number.ok_or_else(|| Error::new(refusal))
 }
 
-/// Pops, or leaves the client waiting until it can or time is up.
-fn pop_or_wait(exec: &mut Exec<'_>, asked: &Asked<'_>, timeout: &[u8]) -> Result<(), Error> {
+/// Pops, or blocks the client until a key is ready or the timeout expires.
+fn pop_or_wait(exec: &mut Exec<'_>, request: &PopRequest<'_>, timeout: &[u8]) -> Result<(), Error> {
     let deadline = timeout::in_seconds(timeout, exec.now)?;
-    if pop_from_first(exec, asked)? {
+    if pop_from_first(exec, request)? {
         return Ok(());
     }
     if exec.may_block {
-        exec.block(Block::on(asked.keys, deadline, TimeoutReply::NullArray));
+        exec.block(Block::on(request.keys, deadline, TimeoutReply::NullArray));
     } else {
         exec.reply.null_array();
     }
     Ok(())
 }
 
-/// Pops from the first key that has something; false: none has.
-fn pop_from_first(exec: &mut Exec<'_>, asked: &Asked<'_>) -> Result<bool, Error> {
-    for bytes in asked.keys.iter().filter(|key| exec.looks_at(key)).copied().collect::<Vec<_>>() {
+/// Pops from the first non-empty key. Returns false if all are empty.
+fn pop_from_first(exec: &mut Exec<'_>, request: &PopRequest<'_>) -> Result<bool, Error> {
+    for bytes in request.keys.iter().filter(|key| exec.looks_at(key)).copied().collect::<Vec<_>>() {
         let key = exec.key(bytes);
         let length = match current(exec.stores, exec.db, &key, exec.now) {
             Ok(zset) => zset.map_or(0, |zset| zset.len()),
-            // Who waits is not woken by another type.
+            // A blocked client stays blocked if the key now holds another type.
             Err(_) if exec.woken.is_some() => 0,
             Err(error) => return Err(error),
         };
         if length == 0 {
             continue;
         }
-        let wanted = asked.count.unwrap_or(1).min(length);
-        if asked.count.is_some() {
+        let wanted = request.count.unwrap_or(1).min(length);
+        if request.count.is_some() {
             exec.reply.array(2);
             exec.reply.bulk(bytes);
-            pop(exec, &key, asked.end, wanted, Shape::Nested)?;
+            pop(exec, &key, request.end, wanted, Shape::Nested)?;
             let mut digits = itoa::Buffer::new();
-            exec.replicate_as(&[asked.end.command(), bytes, digits.format(wanted).as_bytes()]);
+            exec.replicate_as(&[request.end.command(), bytes, digits.format(wanted).as_bytes()]);
         } else {
             exec.reply.array(3);
             exec.reply.bulk(bytes);
-            pop(exec, &key, asked.end, wanted, Shape::Items)?;
-            exec.replicate_as(&[asked.end.command(), bytes]);
+            pop(exec, &key, request.end, wanted, Shape::Items)?;
+            exec.replicate_as(&[request.end.command(), bytes]);
         }
         return Ok(true);
     }
     Ok(false)
 }
 
-/// Takes `count` elements, which are there, from one end of the sorted set at `key`, and replies with them.
+/// Pops `count` elements from one end and replies with them. The sorted set must have at least that many.
 fn pop(exec: &mut Exec<'_>, key: &Key<'_>, end: End, count: usize, shape: Shape) -> Result<(), Error> {
     let Some(zset) = current(exec.stores, exec.db, key, exec.now)? else { return Ok(()) };
     let ranks = match end {

@@ -67,7 +67,7 @@ pub fn zrangestore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Replies with a range. `by` and `reverse` are given by the command's name, else to be asked for.
+/// Replies with a range. `by` and `reverse` are `Some` if the command name implies them; otherwise the options decide.
 fn reply_range(exec: &mut Exec<'_>, args: &[&[u8]], by: Option<By>, reverse: Option<bool>) -> Result<(), Error> {
     let range = RangeArgs::parse(&args[1..], by, reverse, false)?;
     let key = exec.key(args[1]);
@@ -84,7 +84,7 @@ fn reply_range(exec: &mut Exec<'_>, args: &[&[u8]], by: Option<By>, reverse: Opt
     Ok(())
 }
 
-/// What of a sorted set a command wants.
+/// The parsed arguments of a range command.
 struct RangeArgs<'a> {
     bounds: Bounds<'a>,
     limit: Limit,
@@ -93,7 +93,7 @@ struct RangeArgs<'a> {
 }
 
 impl<'a> RangeArgs<'a> {
-    /// Reads `key min max [option ...]`.
+    /// Parses `key min max [option ...]`.
     fn parse(args: &[&'a [u8]], by: Option<By>, reverse: Option<bool>, stores: bool) -> Result<RangeArgs<'a>, Error> {
         let (mut asked_by, mut asked_reverse) = (by, reverse);
         let (mut limit, mut with_scores) = (Limit::NONE, false);
@@ -133,7 +133,7 @@ impl<'a> RangeArgs<'a> {
         Ok(RangeArgs { bounds, limit, reverse, with_scores })
     }
 
-    /// The ranks wanted, counted from the lowest.
+    /// Returns the selected ranks, counted from the lowest score.
     fn ranks(&self, zset: &Zset) -> std::ops::Range<usize> {
         self.limit.apply(self.bounds.range(zset, self.reverse), self.reverse)
     }

@@ -57,7 +57,7 @@ fn remove_range(exec: &mut Exec<'_>, args: &[&[u8]], bounds: Bounds<'_>, event: 
     Ok(())
 }
 
-/// Removes the elements at these ranks, of which there is one at least, and announces it.
+/// Removes a non-empty range of ranks and emits `event`.
 pub fn remove_ranks(exec: &mut Exec<'_>, key: &Key<'_>, ranks: Range<usize>, event: &'static str) -> Result<(), Error> {
     exec.notify(Class::ZSET, event, key);
     let all = edit(exec, key, |zset| {
@@ -67,7 +67,7 @@ pub fn remove_ranks(exec: &mut Exec<'_>, key: &Key<'_>, ranks: Range<usize>, eve
         }
         (all, true)
     })?;
-    // When nothing is left the key goes as it is, to be freed in small steps.
+    // To remove all elements, delete the key instead, so that the value is freed incrementally.
     if all == Some(true) {
         remove_emptied(exec, key);
     }

@@ -39,7 +39,7 @@ pub fn zscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let words = without(args, b"NOSCORES");
     let with_scores = words.len() == args.len();
     scan(exec, &words, |zset: &Zset, cursor, visit| match zset.listpack() {
-        // Scores are shown as they are written there, as by Redis.
+        // As in Redis, scores are returned exactly as the listpack stores them.
         Some(listpack) => {
             let mut entries = listpack.iter();
             while let (Some(member), Some(score)) = (entries.next(), entries.next()) {

@@ -1,4 +1,4 @@
-//! The sorted set commands against a recording of redis-server, and what a recording cannot show.
+//! Tests of the sorted set commands: a recording of redis-server, and cases that a recording cannot cover.
 
 use super::HANDLERS;
 use crate::data::command::recorded::replay;
@@ -10,16 +10,16 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn commands_answer_announce_and_replicate_as_recorded_from_redis() {
+fn matches_redis_recording() {
     replay(&mut bench(), include_str!("recorded.txt"));
 }
 
-/// The same on sets that have outgrown the compact form from the start.
+/// Replays the recording with the listpack encoding disabled.
 #[test]
-fn large_sets_answer_as_recorded_from_redis() {
+fn skiplist_matches_redis_recording() {
     let mut bench = bench();
     bench.settings.encodings.zset_entries = 0;
-    // What differs: minus zero keeps its sign.
+    // Unlike a listpack, the skiplist encoding preserves the sign of negative zero.
     let recording = include_str!("recorded.txt").replace(" -0 o", " 0 o");
     replay(&mut bench, &recording);
     assert_eq!(run(&mut bench, "ZADD k 1 a"), b":1\r\n");
@@ -27,7 +27,7 @@ fn large_sets_answer_as_recorded_from_redis() {
 }
 
 #[test]
-fn what_changes_nothing_does_not_touch_a_watched_key() {
+fn noop_writes_do_not_invalidate_watch() {
     let mut bench = bench();
     run(&mut bench, "ZADD z 1 a");
     let key = b"z";
@@ -46,7 +46,7 @@ fn what_changes_nothing_does_not_touch_a_watched_key() {
 }
 
 #[test]
-fn a_rank_comes_with_its_score_as_in_redis_7_2() {
+fn zrank_withscore() {
     let mut bench = bench();
     run(&mut bench, "ZADD z 1 a 2 b 3.5 c");
     for (line, expected) in [
