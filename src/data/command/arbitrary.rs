@@ -1,19 +1,19 @@
-//! Commands made up from the command table: arguments as the table documents them, and then some of them wrong.
+//! Generates commands from the argument grammars in the command table, then mutates some of the arguments.
 //!
-//! What is made is decided by bytes from outside, so that a property test can shrink them and a fuzzer can change them.
+//! Input bytes drive every choice, so that a property test can shrink them and a fuzzer can mutate them.
 
 use super::spec::{self, Arg, Spec, doc};
 
-/// Bytes that decide; where they end, everything is the first of what there is to choose from.
+/// The input bytes that drive the generator. Once they run out, every choice selects its first alternative.
 pub struct Choices<'a>(&'a [u8]);
 
 impl<'a> Choices<'a> {
-    /// Decides by `bytes`.
+    /// Creates a source of choices from `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Choices(bytes)
     }
 
-    /// A number below `bound`.
+    /// Returns a number less than `bound`.
     pub fn draw(&mut self, bound: usize) -> usize {
         match self.0 {
             [high, low, rest @ ..] => {
@@ -29,11 +29,11 @@ impl<'a> Choices<'a> {
     }
 }
 
-/// Keys: one of each type that [`FILL`] makes, one that is missing, an empty one and one that needs hops.
+/// The keys that [`FILL`] creates, a missing key and the empty key.
 const KEYS: &[&str] =
     &["string", "number", "list", "hash", "set", "ints", "zset", "stream", "bits", "hll", "missing", ""];
 
-/// Makes a key of each type.
+/// Commands that create a key of each type.
 pub const FILL: &[&str] = &[
     "SET string abc",
     "SET number 10",
@@ -49,7 +49,7 @@ pub const FILL: &[&str] = &[
     "PFADD hll a b c",
 ];
 
-/// Whole numbers, most of them near some edge. None asks for so much that an answer in full would take long.
+/// Integer arguments, mostly boundary values. None requests a reply that would take long to produce.
 const INTEGERS: &[&str] = &[
     "1",
     "0",
@@ -82,7 +82,7 @@ const INTEGERS: &[&str] = &[
     "a",
 ];
 
-/// Numbers with a fraction, and what is not one.
+/// Valid and invalid floating-point arguments.
 const DOUBLES: &[&str] = &[
     "1",
     "0",
@@ -112,7 +112,7 @@ const DOUBLES: &[&str] = &[
     "90.1",
 ];
 
-/// What is meant by nobody as a number.
+/// String arguments: names, patterns, stream IDs, scripts and binary data.
 const STRINGS: &[&str] = &[
     "a",
     "b",
@@ -156,22 +156,22 @@ const STRINGS: &[&str] = &[
     "\u{0}\u{1}a\u{a}\u{0}\u{0}\u{0}\u{0}\u{0}\u{0}\u{0}\u{0}\u{0}",
 ];
 
-/// A call of `spec`'s command.
+/// Generates a call of the command `spec`.
 pub fn call(spec: &Spec, choices: &mut Choices<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = spec.full_name().split('|').map(|word| word.as_bytes().to_vec()).collect();
     let name = words.len();
     arguments(spec.doc().args, choices, &mut words);
-    // Half of the calls are as documented.
+    // Half of the calls are not mutated.
     for _ in 0..choices.pick(&[0, 0, 0, 1, 2, 5]) {
-        spoil(&mut words, name, choices);
+        mutate(&mut words, name, choices);
     }
     words
 }
 
-/// The command that the choice falls on, of those that `has` says there are.
+/// Picks one of the commands for which `has` returns true.
 pub fn command(has: impl Fn(&Spec) -> bool, choices: &mut Choices<'_>) -> &'static Spec {
-    let there: Vec<&Spec> = spec::all().iter().filter(|spec| has(spec)).collect();
-    choices.pick(&there)
+    let available: Vec<&Spec> = spec::all().iter().filter(|spec| has(spec)).collect();
+    choices.pick(&available)
 }
 
 fn arguments(args: &[Arg], choices: &mut Choices<'_>, words: &mut Vec<Vec<u8>>) {
@@ -195,7 +195,7 @@ fn arguments(args: &[Arg], choices: &mut Choices<'_>, words: &mut Vec<Vec<u8>>) 
     }
 }
 
-/// An argument of this type; seldom, of any other.
+/// Picks an argument of type `kind`, or occasionally of a random type.
 fn value(kind: &str, choices: &mut Choices<'_>) -> &'static str {
     let kind = if choices.draw(8) == 7 { choices.pick(&["key", "integer", "double", "string"]) } else { kind };
     choices.pick(match kind {
@@ -206,8 +206,8 @@ fn value(kind: &str, choices: &mut Choices<'_>) -> &'static str {
     })
 }
 
-/// One argument less, more or other.
-fn spoil(words: &mut Vec<Vec<u8>>, name: usize, choices: &mut Choices<'_>) {
+/// Removes, duplicates, replaces or inserts one argument.
+fn mutate(words: &mut Vec<Vec<u8>>, name: usize, choices: &mut Choices<'_>) {
     let at = name + choices.draw(words.len() - name + 1);
     let kind = choices.pick(&["string", "integer", "double", "key"]);
     let new = value(kind, choices).into();

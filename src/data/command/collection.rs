@@ -1,4 +1,4 @@
-//! What the commands on collections have in common: finding one, changing it, and what is told afterwards.
+//! Helpers for the collection commands: lookup, modification and keyspace events.
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
@@ -14,8 +14,8 @@ impl From<OtherType> for Error {
     }
 }
 
-/// The collection at `key` for a command that reads: counts a hit or a miss and marks the key used. The caller
-/// announces the miss ([`missed`]).
+/// Looks up a collection for reading: counts a hit or a miss and updates the key's access clock. On a miss, the caller
+/// must call [`missed`].
 pub fn read<'s, C: Collection>(
     stores: &'s mut Stores,
     db: Db,
@@ -29,13 +29,13 @@ pub fn read<'s, C: Collection>(
     }
 }
 
-/// Announces that a command that reads found no `key`.
+/// Emits the `keymiss` event for `key`.
 pub fn missed(exec: &mut Exec<'_>, key: &Key<'_>) {
     exec.notify(Class::KEY_MISS, "keymiss", key);
 }
 
-/// Lets `edit` change the collection at `key`, which is made if there is none; `edit` also tells whether it changed
-/// anything, and a new one is only kept then.
+/// Applies `edit` to the collection at `key`, or to a new one if the key is missing. `edit` returns its result and
+/// whether it changed anything. A new collection is stored only if it was changed.
 pub fn edit_or_create<C: Collection + Default, R>(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
@@ -48,7 +48,7 @@ pub fn edit_or_create<C: Collection + Default, R>(
         return Ok(result);
     }
     let mut collection = C::default();
-    let (result, keep) = edit.take().expect("there was nothing to edit")(&mut collection);
+    let (result, keep) = edit.take().expect("not called for a missing key")(&mut collection);
     if keep {
         store.set_object(db, key, collection.into_object(), Deadline::Clear, now);
         exec.notify(Class::NEW, "new", key);
@@ -63,7 +63,7 @@ pub fn remove_emptied(exec: &mut Exec<'_>, key: &Key<'_>) {
     exec.notify(Class::GENERIC, "del", key);
 }
 
-/// Replies an entry's text.
+/// Writes an entry as a bulk string.
 #[inline]
 pub fn write_entry(reply: &mut Reply<'_>, entry: Entry<'_>) {
     reply.bulk(entry.text(&mut itoa::Buffer::new()));

@@ -1,4 +1,4 @@
-//! DEBUG, as far as it asks about a key.
+//! The DEBUG subcommands that inspect keys and hash tables.
 
 use crate::base::ids::Db;
 use crate::contract::settings::Settings;
@@ -13,10 +13,10 @@ use crate::resp::Error;
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// `DEBUG OBJECT key`: one line of `name:value` words, in Redis's order; none if there is no such key. No address is
-/// told, only that there is one.
+/// `DEBUG OBJECT key`: returns a line of `name:value` fields in Redis's order, or `None` if the key is missing. The
+/// value's address is always reported as 0.
 pub fn object_line(store: &mut Store, db: Db, key: &Key<'_>, settings: &Settings, now: u64) -> Option<String> {
-    // Whether or not it is past its deadline: with time 0 nothing is.
+    // Passing time 0 includes expired keys.
     let handle = store.peek(db, key, 0)?;
     let encoding = store.encoding(handle);
     let value = store.value(handle);
@@ -36,11 +36,11 @@ pub fn object_line(store: &mut Store, db: Db, key: &Key<'_>, settings: &Settings
 /// Redis keeps the time of the last access in 24 bits of seconds.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;
 
-/// The bytes a value takes in an RDB file.
+/// Returns the size of a value in an RDB file, in bytes.
 fn serialized_length(value: Value<'_>, style: Style) -> usize {
-    /// What is told of a value that is dumped beside it: kind, version and checksum.
-    const AROUND: usize = 1 + 2 + 8;
-    dump::dump(value, style).len() - AROUND
+    /// The bytes that DUMP adds to the value: type, RDB version and checksum.
+    const DUMP_OVERHEAD: usize = 1 + 2 + 8;
+    dump::dump(value, style).len() - DUMP_OVERHEAD
 }
 
 fn list_details(list: &List, settings: &Settings) -> String {
@@ -54,10 +54,11 @@ fn list_details(list: &List, settings: &Settings) -> String {
     )
 }
 
-/// `DEBUG LISTPACK key`: the parts of the value's listpack, as lines of text.
+/// `DEBUG LISTPACK key`: describes the value's listpack, one line per entry.
 ///
 /// # Errors
-/// When there is no such key, or it has no listpack.
+///
+/// Fails if the key is missing or is not listpack-encoded.
 pub fn listpack_text(store: &mut Store, db: Db, key: &Key<'_>) -> Result<String, Error> {
     let handle = store.peek(db, key, 0).ok_or_else(|| Error::NoSuchKey)?;
     let pack = match store.value(handle) {
@@ -69,7 +70,7 @@ pub fn listpack_text(store: &mut Store, db: Db, key: &Key<'_>) -> Result<String,
 }
 
 fn describe_listpack(pack: &Listpack) -> String {
-    /// As much of a text is shown.
+    /// The maximum number of bytes shown per value.
     const SHOWN: usize = 40;
     let mut text = format!("{{total bytes {}}} {{num entries {}}}", pack.as_bytes().len(), pack.len());
     for (index, raw) in pack.raw_entries().enumerate() {
@@ -77,7 +78,7 @@ fn describe_listpack(pack: &Listpack) -> String {
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}|")).collect();
         let shown = value[..value.len().min(SHOWN)].escape_ascii();
         let more = if value.len() > SHOWN { "..." } else { "" };
-        // To a `String` it always succeeds.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             text,
             "\n{{index: {index}, offset: {}, hdr+entrylen+backlen: {}, backlen: {}, bytes: {hex} [str]{shown}{more}}}",
@@ -89,7 +90,7 @@ fn describe_listpack(pack: &Listpack) -> String {
     text + "\n{end}"
 }
 
-/// `DEBUG HTSTATS`: how many lines of all tables have 0, 1 ... entries, and how many keys have deadlines.
+/// Formats `DEBUG HTSTATS`. `lines[n]` is the number of buckets with `n` entries, and `deadlines` the number of keys with a TTL.
 pub fn table_text(lines: &[u64], deadlines: u64) -> String {
     const EMPTY: &str = "No stats available for empty dictionaries\n";
     let mut text = "[Dictionary HT]\nHash table 0 stats (main hash table):\n".to_owned();
@@ -113,7 +114,7 @@ pub fn table_text(lines: &[u64], deadlines: u64) -> String {
     text += "[Expires HT]\nHash table 0 stats (main hash table):\n";
     match deadlines {
         0 => text + EMPTY,
-        // They are a list, not a table.
+        // Expiry times are not kept in a hash table, so there are no chain statistics.
         _ => text + &format!(" number of elements: {deadlines}\n"),
     }
 }
@@ -123,17 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_string_takes_what_redis_says_it_takes() {
+    fn serialized_string_length() {
         let length =
             |text: &[u8]| serialized_length(Value::Bytes(text), Style { compressed: true, ..Style::default() });
         let lengths = ["", "1", "-128", "128", "32768", "2147483648", "hello"].map(|text| length(text.as_bytes()));
         assert_eq!(lengths, [1, 2, 2, 3, 5, 11, 6]);
-        // Redis's own LZF comes to 203, and to 13 for the short text, which is not compressed here.
+        // Redis reports 203 and 13: its LZF encoder differs, and it also compresses the short string.
         assert_eq!((length(&[b'x'; 16_384]), length(&[b'x'; 64])), (199, 66));
     }
 
     #[test]
-    fn a_listpack_is_described_entry_by_entry() {
+    fn listpack_description() {
         let mut pack = Listpack::new();
         pack.push_back(b"hello");
         pack.push_back(b"1");
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_of_tables_are_told_as_chains() {
+    fn htstats_reports_chain_lengths() {
         let text = table_text(&[1, 2, 0, 1], 0);
         assert!(text.contains(" table size: 4\n number of elements: 5\n different slots: 3\n max chain length: 3\n"));
         assert!(text.contains("   1: 2 (50.00%)\n   3: 1 (25.00%)\n") && text.ends_with("for empty dictionaries\n"));

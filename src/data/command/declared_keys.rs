@@ -24,7 +24,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "'append' uses the undeclared key \"value\"")]
-    fn a_handler_that_uses_another_argument_as_a_key_fails() {
+    fn undeclared_key_panics() {
         let mut bench = Bench::new(&[&[("append", |exec, args| {
             exec.key(args[1]);
             exec.key(args[2]);

@@ -1,5 +1,5 @@
-//! DEBUG DIGEST and DIGEST-VALUE: a fingerprint of data that does not depend on how it is stored or by whom, the same
-//! as Redis computes. Two nodes with the same digest have the same data.
+//! DEBUG DIGEST and DIGEST-VALUE: Redis's fingerprint of the data, which is independent of encodings and of the core that
+//! stores a key. Two nodes with the same digest have the same data.
 
 use crate::base::double;
 use crate::base::ids::Db;
@@ -13,22 +13,22 @@ use std::ops::ControlFlow;
 /// A digest.
 pub type Digest = [u8; 20];
 
-/// Adds something whose order does not matter.
+/// Adds `bytes` to the digest. The result does not depend on the order of calls.
 pub fn xor(digest: &mut Digest, bytes: &[u8]) {
     let hash = Sha1::from(bytes).digest().bytes();
     digest.iter_mut().zip(hash).for_each(|(byte, other)| *byte ^= other);
 }
 
-/// Adds something whose order matters.
+/// Adds `bytes` to the digest. The result depends on the order of calls.
 pub fn mix(digest: &mut Digest, bytes: &[u8]) {
     xor(digest, bytes);
     *digest = Sha1::from(*digest).digest().bytes();
 }
 
-/// The digest of a database of one store, to be combined with those of the others by XOR; none if it is empty.
+/// Returns the digest of one store's part of `db`, or `None` if it is empty. The digests of all stores are combined with XOR.
 pub fn database(store: &Store, db: Db) -> Option<Digest> {
     let mut sum = Digest::default();
-    // With time 0 nothing is past its deadline.
+    // Passing time 0 includes expired keys.
     store.keys(db, 0, |key, handle| {
         let mut digest = Digest::default();
         mix(&mut digest, key);
@@ -38,7 +38,7 @@ pub fn database(store: &Store, db: Db) -> Option<Digest> {
     (!store.is_empty(db)).then_some(sum)
 }
 
-/// The digest of all data, of those of its databases.
+/// Combines the per-database digests into the digest of the data set.
 pub fn all(databases: &[Option<Digest>]) -> Digest {
     let mut sum = Digest::default();
     for (db, digest) in databases.iter().enumerate() {
@@ -49,7 +49,7 @@ pub fn all(databases: &[Option<Digest>]) -> Digest {
     sum
 }
 
-/// Adds a value and its deadline.
+/// Adds a value to the digest, and a marker if the key has a TTL.
 pub fn value(store: &Store, handle: Handle, digest: &mut Digest) {
     content(store.value(handle), digest);
     if store.deadline(handle).is_some() {
@@ -65,7 +65,7 @@ fn content(value: Value<'_>, digest: &mut Digest) {
         mix(&mut digest, second);
         digest
     };
-    // Redis's numbers of the types.
+    // Redis's object type codes.
     let kind: u32 = match value {
         Value::Bytes(_) => 0,
         Value::List(_) => 1,
@@ -105,7 +105,7 @@ fn content(value: Value<'_>, digest: &mut Digest) {
     }
 }
 
-/// A digest as it is shown.
+/// Formats a digest as hexadecimal.
 pub fn show(digest: &Digest) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,11 +1,11 @@
-//! The arguments that say when a key dies: `EX PX EXAT PXAT KEEPTTL PERSIST` and their numbers.
+//! Parses the expiry options: `EX PX EXAT PXAT KEEPTTL PERSIST`.
 //!
-//! Pure functions; the errors and their order are those of Redis 7.0.
+//! The errors and their precedence match Redis 7.0.
 
 use crate::base::number::parse_i64;
 use crate::resp::Error;
 
-/// What a time argument counts in.
+/// The unit of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// Seconds: EX, EXAT, SETEX, EXPIRE.
@@ -14,7 +14,7 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// What a time argument counts from.
+/// The point in time that a time argument is relative to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Base {
     /// The time of the command.
@@ -23,26 +23,26 @@ pub enum Base {
     Epoch,
 }
 
-/// What a command's options say about the key's deadline. Its number is read later, by [`deadline`]:
-/// Redis judges the grammar of all options before it judges any number.
+/// A command's expiry option. Its time argument is parsed later, by [`deadline`], because Redis checks the syntax of all
+/// options before it validates any number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry<'a> {
-    /// Nothing.
+    /// No expiry option was given.
     #[default]
     Unsaid,
-    /// KEEPTTL: leave it as it is.
+    /// KEEPTTL: keep the current TTL.
     Keep,
-    /// PERSIST: take it away.
+    /// PERSIST: remove the TTL.
     Persist,
     /// EX, PX, EXAT, PXAT with their argument.
     At(&'a [u8], Unit, Base),
 }
 
 impl<'a> Expiry<'a> {
-    /// Reads the option at the head of `options` if it is about expiry, and returns how many arguments it took.
+    /// Parses the expiry option at the start of `options`, and returns the number of arguments consumed.
     ///
-    /// The same option may be repeated, the last one counts; two different ones are a syntax error, and so is
-    /// a time option without its number. The caller refuses KEEPTTL or PERSIST where its command knows only one.
+    /// If an option is repeated, the last one wins. An unknown option, two different options or a missing time argument
+    /// is a syntax error. The caller must reject KEEPTTL or PERSIST if its command does not support it.
     pub fn read(&mut self, options: &[&'a [u8]]) -> Result<usize, Error> {
         let [option, rest @ ..] = options else { return Err(Error::Syntax) };
         let (unit, base) = match option.len() {
@@ -73,8 +73,8 @@ impl<'a> Expiry<'a> {
     }
 }
 
-/// The deadline, in Unix milliseconds, that `number` of SET, SETEX, PSETEX or GETEX names. It must lie after
-/// 1970, not after `now`. `command` is the lower-case name for the error.
+/// Converts the time argument of SET, SETEX, PSETEX or GETEX to Unix milliseconds. `number` must be positive, but an
+/// absolute time may be in the past. `command` is the lower-case name for the error message.
 pub fn deadline(number: &[u8], unit: Unit, base: Base, now: u64, command: &'static str) -> Result<u64, Error> {
     let number = parse_i64(number).ok_or_else(|| Error::NotAnInteger)?;
     let scaled = match unit {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_a_repeated_option_counts() {
+    fn last_repeated_option_wins() {
         assert_eq!(read(&["EX", "1", "ex", "2"]), Ok(Expiry::At(b"2", Unit::Seconds, Base::Now)));
         assert_eq!(read(&["keepttl", "KEEPTTL"]), Ok(Expiry::Keep));
         assert_eq!(read(&[]), Ok(Expiry::Unsaid));
@@ -123,13 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn a_time_option_needs_its_number() {
+    fn time_option_requires_value() {
         assert_eq!(read(&["EX"]), Err(Error::Syntax));
         assert_eq!(read(&["EX", "1", "PXAT"]), Err(Error::Syntax));
     }
 
     #[test]
-    fn a_deadline_lies_after_1970_and_within_63_bits() {
+    fn expiry_time_range() {
         let invalid = Err(Error::InvalidExpire("set".into()));
         let at = |number: &str, unit, base| deadline(number.as_bytes(), unit, base, 5, "set");
         assert_eq!(at("2", Unit::Seconds, Base::Now), Ok(2005));

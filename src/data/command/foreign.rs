@@ -1,14 +1,14 @@
-//! Commands that newer servers write to their replicas and append-only files, and that no client can say here.
+//! Recognizes unsupported commands in the replication streams and AOFs of newer servers.
 
 use crate::base::user_data;
 use crate::data::rdb;
 
-/// The type of key that such a command writes.
+/// The data type that an unsupported command writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Foreign(&'static str);
 
 impl Foreign {
-    /// Returns what the command with this name is about, if it is such a one.
+    /// Returns the data type that the command `name` writes, if it is a known unsupported command.
     pub fn of(name: &[u8]) -> Option<Foreign> {
         match name.to_ascii_lowercase().as_slice() {
             b"vadd" | b"vrem" | b"vsetattr" => Some(Foreign("a vector set")),
@@ -20,7 +20,7 @@ impl Foreign {
     }
 }
 
-/// Returns what is to be added to the message that a command is unknown.
+/// Returns a suffix for an "unknown command" message that names the key and its unsupported type, or an empty string.
 pub fn explain(words: &[&[u8]]) -> String {
     let (Some(Foreign(what)), Some(key)) = (Foreign::of(words[0]), words.get(1)) else { return String::new() };
     format!(". Key '{}' is {what}, {}", user_data::show(rdb::shown(key)), rdb::NOT_HERE)

@@ -1,4 +1,4 @@
-//! What every command with subcommands has: HELP, and the error that points to it.
+//! The HELP reply and the syntax error shared by all commands with subcommands.
 
 use crate::resp::{Error, Reply};
 
@@ -13,7 +13,7 @@ pub fn write(reply: &mut Reply<'_>, container: &str, lines: &[&str]) {
     reply.simple("    Prints this help.");
 }
 
-/// The error for a subcommand whose arguments fit none of its forms. `args` is the whole command.
+/// Returns the error for a subcommand with invalid arguments. `args` is the whole command.
 pub fn syntax_error(args: &[&[u8]]) -> Error {
     const LONGEST: usize = 128;
     let text = |index: usize| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(LONGEST)]));
@@ -27,7 +27,7 @@ mod tests {
     use crate::resp::Proto;
 
     #[test]
-    fn help_is_an_array_of_status_lines_that_ends_with_itself() {
+    fn help_reply_format() {
         let mut out = Vec::new();
         write(&mut Reply::new(&mut out, Proto::Resp2), "SLOWLOG", &["LEN", "    Return."]);
         let expected = "*5\r\n+SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+LEN\r\n+    Return.\r\n+HELP\r\n+    Prints this help.\r\n";

@@ -1,7 +1,7 @@
-//! How long calls took: counts in cells of at most 1 % relative width, from 1 ns to about 1 s.
+//! A latency histogram, with buckets (*cells*) of at most 1 % relative width, from 1 ns to about 1 s.
 //!
 //! The cells are those of Redis's HDR histograms with two digits, so that percentiles and LATENCY HISTOGRAM
-//! come out the same. Times up to 127 ns have a cell each; every doubling above is cut into 128 cells:
+//! come out the same. Times up to 127 ns have a cell each; each higher power of two (*octave*) has 128 cells:
 //!
 //! ```text
 //! octave   0            1            2            3   ...   23
@@ -9,19 +9,19 @@
 //! cell     1 ns         1 ns         2 ns         4 ns      4 us
 //! ```
 //!
-//! An octave is allocated when it is first hit: a command's times lie in a handful of them.
+//! An octave is allocated on first use, because a command's latencies span only a few octaves.
 
 const CELLS: usize = 128;
 const CELL_BITS: u32 = CELLS.ilog2();
 const OCTAVES: usize = 24;
 
-/// Longer calls count as this long. Source: Redis 7.0 `LATENCY_HISTOGRAM_MAX_VALUE`.
+/// Longer durations are clamped to this value. Source: Redis 7.0 `LATENCY_HISTOGRAM_MAX_VALUE`.
 const LONGEST: u64 = 1_000_000_000;
 
-/// The first time, in nanoseconds, that LATENCY HISTOGRAM reports counts up to; then every doubling of it.
+/// The upper bound of LATENCY HISTOGRAM's first bucket, in nanoseconds. Each further bucket doubles it.
 const FIRST_LEVEL: u64 = 1024;
 
-/// One command's times.
+/// The latency distribution of one command.
 #[derive(Clone, Debug, Default)]
 pub struct Histogram {
     octaves: [Option<Box<[u64; CELLS]>>; OCTAVES],
@@ -51,7 +51,7 @@ impl Histogram {
         self.count
     }
 
-    /// The time in nanoseconds that `percent` of the calls did not exceed, as exactly as the cells tell.
+    /// Returns the latency at percentile `percent` in nanoseconds, to the precision of a cell.
     pub fn percentile(&self, percent: f64) -> u64 {
         let wanted = ((percent.min(100.0) / 100.0 * self.count as f64) + 0.5) as u64;
         let mut seen = 0;
@@ -64,8 +64,8 @@ impl Histogram {
         0
     }
 
-    /// LATENCY HISTOGRAM's pairs: a time in microseconds and how many calls took no longer, at each doubling
-    /// that saw more than the one before.
+    /// Returns LATENCY HISTOGRAM's buckets as pairs of an upper bound in microseconds and a cumulative count. Buckets
+    /// that add no calls are omitted.
     pub fn distribution(&self) -> Vec<(u64, u64)> {
         let mut pairs = Vec::new();
         let mut cells = self.cells().peekable();
@@ -84,7 +84,7 @@ impl Histogram {
         pairs
     }
 
-    /// The cells that counted something, shortest times first.
+    /// Returns `(octave, cell, count)` for each non-empty cell, in ascending order of latency.
     fn cells(&self) -> impl Iterator<Item = (usize, usize, u64)> {
         let octaves = self.octaves.iter().enumerate().filter_map(|(octave, cells)| Some((octave, cells.as_deref()?)));
         let cells = octaves
@@ -93,7 +93,7 @@ impl Histogram {
     }
 }
 
-/// The end of the cell that `level` lies in, so a little more than `level`; the last level ends with the cells.
+/// Returns the highest value in the cell that contains `level`, or in the last cell if `level` is out of range.
 fn upper_bound(level: u64) -> u64 {
     let end = lowest(OCTAVES, 0);
     if level >= end {
@@ -134,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_those_redis_tells() {
-        for (microseconds, told) in [(1, 1_003), (3, 3_007), (4, 4_015), (10, 10_047), (21, 21_119), (75, 75_263)] {
-            assert_eq!(of(&[microseconds]).percentile(50.0), told);
+    fn percentiles_match_redis() {
+        for (microseconds, expected) in [(1, 1_003), (3, 3_007), (4, 4_015), (10, 10_047), (21, 21_119), (75, 75_263)] {
+            assert_eq!(of(&[microseconds]).percentile(50.0), expected);
         }
         let histogram = of(&[3, 3, 11]);
         assert_eq!((histogram.percentile(50.0), histogram.percentile(99.0)), (3_007, 11_007));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn the_distribution_is_the_one_redis_tells() {
+    fn distribution_matches_redis() {
         assert_eq!(of(&[3, 3, 11]).distribution(), [(4, 2), (16, 3)]);
         assert_eq!(of(&[21]).distribution(), [(33, 1)]);
         assert_eq!(of(&[3, 700_000]).distribution(), [(4, 1), (1_073_741, 2)]);
@@ -154,7 +154,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_lies_in_its_cell_and_the_cell_is_narrow(nanoseconds in 1..=LONGEST) {
+        fn cell_bounds_and_precision(nanoseconds in 1..=LONGEST) {
             let (octave, cell) = place(nanoseconds);
             prop_assert!(octave < OCTAVES && cell < CELLS);
             let (low, high) = (lowest(octave, cell), highest(octave, cell));
@@ -163,7 +163,7 @@ mod tests {
         }
 
         #[test]
-        fn merging_is_counting_in_one(first: Vec<u64>, second: Vec<u64>) {
+        fn merge_matches_single_histogram(first: Vec<u64>, second: Vec<u64>) {
             let (mut merged, mut one) = (Histogram::default(), Histogram::default());
             let mut other = Histogram::default();
             first.iter().for_each(|time| merged.record(1, *time));

@@ -1,7 +1,7 @@
-//! HOTKEYS: which keys take most of the time of commands, and most bytes of requests and replies.
+//! HOTKEYS: finds the keys that account for the most CPU time and network traffic.
 //!
-//! Each core counts what it executes; whoever is asked merges that. A core keeps [`KEPT`] keys at most: when there are more, the
-//! lighter half is forgotten. So a figure can be too low, by what its key had when it was among those.
+//! Each core tracks the commands it executes, and the results are merged on request. A core tracks at most [`KEPT`] keys,
+//! and evicts the colder half when it reaches that limit. A key's total is therefore too low if it was evicted earlier.
 
 use super::help;
 use crate::base::hash::HashMap;
@@ -12,38 +12,38 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// Keys that a core counts for, by each metric.
+/// The maximum number of keys that a core tracks per metric.
 pub const KEPT: usize = 2048;
-/// Keys that can be asked for.
-const MOST: usize = 64;
-/// Bytes of a key by which it is known.
-const NAME: usize = 1024;
+/// The maximum value of COUNT.
+const MAX_COUNT: usize = 64;
+/// Tracked key names are truncated to this many bytes.
+const MAX_KEY_LEN: usize = 1024;
 
-/// Nanoseconds, and bytes.
+/// The cost of a command: CPU time in nanoseconds, and network bytes.
 pub type Cost = [u64; 2];
 
-/// What HOTKEYS START says.
+/// The options of HOTKEYS START.
 pub struct Plan {
-    /// Which parts of the cost are wanted.
+    /// Whether the CPU and NET metrics are enabled.
     metrics: [bool; 2],
     count: usize,
-    /// One command in so many counts.
+    /// One in `ratio` commands is sampled.
     ratio: usize,
-    /// The slots that count; none: all.
+    /// The slots to track, or `None` for all.
     pub slots: Option<SlotSet>,
-    /// Unix times in ms.
+    /// The start and end of tracking, in Unix milliseconds.
     began: u64,
     ends: u64,
 }
 
-/// What is to be done with tracking.
+/// A request to change the tracking state.
 #[derive(Clone)]
 pub enum Order {
-    /// Begin anew.
+    /// Start a new tracking session.
     Start(Arc<Plan>),
-    /// End.
+    /// Stop tracking.
     Stop,
-    /// Forget what was counted.
+    /// Discard the results.
     Reset,
 }
 
@@ -55,14 +55,14 @@ fn positive(text: &[u8], most: usize, wrong: &'static str) -> Result<usize, Erro
 }
 
 impl Plan {
-    /// Reads `METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`.
+    /// Parses `METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`.
     pub fn parse(words: &[&[u8]], in_cluster: bool, now: u64) -> Result<Plan, Error> {
         let mut plan = Plan { metrics: [false; 2], count: 10, ratio: 1, slots: None, began: now, ends: u64::MAX };
         let mut words = plan.read_metrics(words)?;
         while let [word, value, rest @ ..] = words {
             words = rest;
             match word.to_ascii_lowercase().as_slice() {
-                b"count" => plan.count = positive(value, MOST, "ERR COUNT must be between 1 and 64")?,
+                b"count" => plan.count = positive(value, MAX_COUNT, "ERR COUNT must be between 1 and 64")?,
                 b"sample" => plan.ratio = positive(value, i32::MAX as usize, "ERR SAMPLE ratio must be positive")?,
                 b"duration" => {
                     plan.ends =
@@ -111,24 +111,24 @@ impl Plan {
     }
 }
 
-/// What one core has counted, or several.
+/// The hot key statistics of one core, or of several after merging.
 pub struct Tracker {
-    /// What is to be counted.
+    /// The tracking options.
     pub plan: Arc<Plan>,
-    /// Whether it still is.
+    /// Whether tracking is still running.
     pub is_active: bool,
-    /// Up to when it was: Unix time in ms.
+    /// The end of the period tracked so far, in Unix milliseconds.
     until: u64,
-    /// The CPU time of the core when it began, and what it has taken since.
+    /// The core's CPU time at the start of tracking, and the CPU time used since.
     cpu_ns: (u64, u64),
-    /// Of the sampled commands, of those of the selected slots, and of all.
+    /// The total costs of the sampled commands, of the commands in the selected slots, and of all commands.
     sums: [Cost; 3],
     keys: [HashMap<Box<[u8]>, u64>; 2],
     random: Random,
 }
 
 impl Tracker {
-    /// Begins on a core that has taken so much CPU time.
+    /// Starts tracking. `cpu_ns` is the core's current CPU time.
     pub fn new(plan: Arc<Plan>, cpu_ns: u64) -> Tracker {
         let (sums, keys) = Default::default();
         Tracker {
@@ -142,7 +142,7 @@ impl Tracker {
         }
     }
 
-    /// Takes note of the time, and ends if that is over.
+    /// Updates the elapsed and CPU times, and stops tracking once DURATION has passed.
     pub fn pass(&mut self, now: u64, cpu_clock: fn() -> u64) {
         if self.is_active {
             (self.until, self.cpu_ns.1) = (now.min(self.plan.ends), cpu_clock().saturating_sub(self.cpu_ns.0));
@@ -160,7 +160,7 @@ impl Tracker {
             }
             let counted = &mut self.keys[metric];
             for key in keys.iter().filter(|_| is_sampled && self.plan.metrics[metric]) {
-                let (name, share) = (&key[..key.len().min(NAME)], amount / keys.len() as u64);
+                let (name, share) = (&key[..key.len().min(MAX_KEY_LEN)], amount / keys.len() as u64);
                 if let Some(sum) = counted.get_mut(name) {
                     *sum += share;
                     continue;
@@ -175,10 +175,11 @@ impl Tracker {
         }
     }
 
-    /// Returns it with no more keys than can matter for the whole node.
+    /// Returns a copy with only the hottest keys, for merging into the node-wide result.
     pub fn summary(&self) -> Tracker {
-        let keys = [0, 1]
-            .map(|metric| self.hottest(metric, 4 * MOST).into_iter().map(|(key, sum)| (key.into(), sum)).collect());
+        let keys = [0, 1].map(|metric| {
+            self.hottest(metric, 4 * MAX_COUNT).into_iter().map(|(key, sum)| (key.into(), sum)).collect()
+        });
         Tracker { plan: self.plan.clone(), keys, random: Random::new(0), ..*self }
     }
 
@@ -189,7 +190,7 @@ impl Tracker {
         keys
     }
 
-    /// Adds what another core has counted.
+    /// Adds another core's statistics.
     pub fn merge(mut self, other: Tracker) -> Tracker {
         self.cpu_ns.1 += other.cpu_ns.1;
         self.sums.as_flattened_mut().iter_mut().zip(other.sums.as_flattened()).for_each(|(sum, more)| *sum += more);
@@ -214,12 +215,12 @@ impl Tracker {
             ("net-bytes-all-commands-all-slots", all[1], true),
             ("collection-start-time-unix-ms", plan.began, true),
             ("collection-duration-ms", self.until.saturating_sub(plan.began), true),
-            // A core's clock does not tell the two apart.
+            // The per-core CPU clock does not distinguish user time from system time.
             ("total-cpu-time-user-ms", self.cpu_ns.1 / 1_000_000, cpu),
             ("total-cpu-time-sys-ms", 0, cpu),
             ("total-net-bytes", sampled[1], net),
         ];
-        let figures = figures.into_iter().filter(|(.., is_told)| *is_told);
+        let figures = figures.into_iter().filter(|(.., is_shown)| *is_shown);
         reply.array(1);
         reply.map(figures.clone().count() + 1 + usize::from(cpu) + usize::from(net));
         for (name, figure, _) in figures {
@@ -273,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hot_key_is_found_among_more_keys_than_are_kept() {
+    fn hot_key_survives_eviction() {
         let mut tracker = Tracker::new(Plan::parse(&[b"METRICS", b"1", b"NET"], false, 0).unwrap().into(), 0);
         for number in 0..20_000 {
             let key = if number % 100 == 99 { "hot".to_owned() } else { number.to_string() };

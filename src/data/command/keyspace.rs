@@ -1,7 +1,7 @@
 //! Commands over a whole database: KEYS, SCAN, RANDOMKEY, FLUSHALL, SWAPDB and INFO's keyspace lines.
 //!
-//! Each core answers for its own store; the core that took the command asks them all and merges. What
-//! crosses between cores is plain data. Arguments are read by the pure `parse` functions here.
+//! Each core computes the result for its own store, and the core that received the command merges the results. Only plain
+//! data passes between cores. The `parse` functions have no side effects.
 
 use crate::base::bytes::to_lower;
 use crate::base::glob::{Case, matches};
@@ -12,10 +12,10 @@ use crate::data::store::{Store, Stretch, cursor_at, slot_of_cursor};
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 
-/// The most keys one SCAN step looks at, whatever COUNT says, so that no client can stall a core with it.
+/// The upper limit on SCAN's COUNT, so that a client cannot stall a core.
 pub const MAX_SCAN_COUNT: usize = 1 << 16;
 
-/// Keys on their way to a client, kept as they will be sent, so that merging and sending only copy bytes.
+/// The keys of a reply, already encoded as RESP, so that merging and sending only copy bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyBatch {
     count: usize,
@@ -51,7 +51,7 @@ impl KeyBatch {
         self.count
     }
 
-    /// Returns whether there are none.
+    /// Returns whether the batch is empty.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -63,7 +63,7 @@ impl KeyBatch {
     }
 }
 
-/// `KEYS pattern`: this store's keys that match.
+/// `KEYS pattern`: returns the matching keys of this store.
 pub fn keys(store: &Store, db: Db, pattern: &[u8], now: u64) -> KeyBatch {
     let mut batch = KeyBatch::default();
     let visit = |key: &[u8], _| {
@@ -93,19 +93,19 @@ pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
     (memchr::memchr(b'}', tag)? > 0).then(|| Slot::of_key(literal).index())
 }
 
-/// What SCAN was asked for beside its cursor.
+/// The options of SCAN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanOptions<'a> {
     /// MATCH: only keys that match this pattern.
     pub pattern: Option<&'a [u8]>,
     /// COUNT: about how many keys to look at in one step.
     pub count: usize,
-    /// TYPE: only keys of this type; a name no type has matches no key.
+    /// TYPE: only keys of this type. An unknown type name matches no key.
     pub type_filter: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Reads what follows the cursor.
+    /// Parses the arguments after the cursor.
     pub fn parse(args: &[&'a [u8]]) -> Result<ScanOptions<'a>, Error> {
         const DEFAULT_COUNT: usize = 10;
         let mut options = ScanOptions { pattern: None, count: DEFAULT_COUNT, type_filter: None };
@@ -134,7 +134,7 @@ fn scan_count(text: &[u8]) -> Result<usize, Error> {
     }
 }
 
-/// SCAN's cursor, read as C's `strtoul` does: a sign is allowed, and nothing at all is 0.
+/// Parses a SCAN cursor like C's `strtoul`: a sign is allowed, and an empty string is 0.
 pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     let invalid = || Error::new("ERR invalid cursor");
     let (negative, digits) = match text {
@@ -150,16 +150,15 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
     Ok(if negative { value.wrapping_neg() } else { value })
 }
 
-/// Reads the number of a slot.
+/// Parses a slot number.
 pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     let number = parse_i64(text).and_then(|number| u16::try_from(number).ok());
     number.and_then(Slot::new).ok_or_else(|| Error::new("ERR Invalid or out of range slot"))
 }
 
-/// One step of SCAN over this store's slots from `cursor` on, before the slot `end`: the cursor to go on with and the keys found on the way.
+/// Runs one SCAN step on this store, from `cursor` up to but excluding the slot `end`. Returns the next cursor and the keys.
 ///
-/// The cursor is 0 behind the last of these slots.
-/// Keys on the way that are past their deadline are deleted, as by any command that looks one up.
+/// The next cursor is 0 once these slots are exhausted. Expired keys are deleted when visited, as in any other lookup.
 pub fn scan(
     store: &mut Store,
     db: Db,
@@ -185,13 +184,13 @@ pub fn scan(
     (cursor, batch)
 }
 
-/// `RANDOMKEY`: one of this store's keys, and how many keys it stands for.
+/// `RANDOMKEY`: returns this store's key count and one of its keys at random.
 pub fn random_key(store: &mut Store, db: Db, now: u64) -> Option<(usize, Box<[u8]>)> {
     let handle = store.random_key(db, now)?;
     Some((store.len(db), store.key_of(handle).into()))
 }
 
-/// Chooses among the cores' random keys so that each key of the node is as likely; `random` is any number.
+/// Picks one of the cores' random keys, weighted by key count, so that every key on the node is equally likely.
 pub fn choose_random(candidates: impl IntoIterator<Item = (usize, Box<[u8]>)>, random: u64) -> Option<Box<[u8]>> {
     let candidates: Vec<_> = candidates.into_iter().collect();
     let total: u64 = candidates.iter().map(|(keys, _)| *keys as u64).sum();
@@ -215,7 +214,7 @@ pub enum FlushMode {
 }
 
 impl FlushMode {
-    /// Reads what follows the command's name.
+    /// Parses the arguments after the command name.
     pub fn parse(args: &[&[u8]], settings: &Settings) -> Result<FlushMode, Error> {
         match args {
             [] if settings.lazyfree_user_flush => Ok(FlushMode::Async),
@@ -227,7 +226,7 @@ impl FlushMode {
     }
 }
 
-/// Reads the two databases of a client's SWAPDB.
+/// Parses the arguments of a client's SWAPDB, which is rejected in cluster mode.
 pub fn parse_swapdb(first: &[u8], second: &[u8], settings: &Settings) -> Result<(Db, Db), Error> {
     if settings.cluster_enabled {
         return Err(Error::new("ERR SWAPDB is not allowed in cluster mode"));
@@ -235,7 +234,7 @@ pub fn parse_swapdb(first: &[u8], second: &[u8], settings: &Settings) -> Result<
     parse_databases(first, second, settings)
 }
 
-/// Reads the two databases of any SWAPDB.
+/// Parses the two database indexes of SWAPDB, without the cluster mode check.
 pub fn parse_databases(first: &[u8], second: &[u8], settings: &Settings) -> Result<(Db, Db), Error> {
     let index =
         |text, error| parse_i64(text).and_then(|index| i32::try_from(index).ok()).ok_or_else(|| Error::new(error));
@@ -245,28 +244,28 @@ pub fn parse_databases(first: &[u8], second: &[u8], settings: &Settings) -> Resu
     exists(first).zip(exists(second)).ok_or_else(|| Error::NoSuchDatabase)
 }
 
-/// What INFO tells of one database.
+/// The statistics of one database in INFO keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceCounts {
-    /// Hashes that have fields with deadlines.
+    /// The number of hashes with field TTLs.
     pub expiring_hashes: u64,
-    /// Keys.
+    /// The number of keys.
     pub keys: u64,
-    /// Keys with a deadline.
+    /// The number of keys with a TTL.
     pub expires: u64,
-    /// Milliseconds these have left, all together.
+    /// The sum of the keys' remaining TTLs, in milliseconds.
     pub ttl_sum: u64,
 }
 
 impl KeyspaceCounts {
-    /// This store's part.
+    /// Returns the counts of one store.
     pub fn of(store: &Store, db: Db) -> KeyspaceCounts {
         let expires = store.volatile_len(db) as u64;
         let ttl_sum = store.average_ttl(db).saturating_mul(expires);
         KeyspaceCounts { keys: store.len(db) as u64, expires, ttl_sum, expiring_hashes: store.expiring_len(db) as u64 }
     }
 
-    /// Adds another core's part.
+    /// Adds another core's counts.
     pub fn merge(&mut self, other: KeyspaceCounts) {
         self.keys += other.keys;
         self.expiring_hashes += other.expiring_hashes;
@@ -274,7 +273,7 @@ impl KeyspaceCounts {
         self.ttl_sum = self.ttl_sum.saturating_add(other.ttl_sum);
     }
 
-    /// Appends the line for database `db` to INFO's text; none when it is empty.
+    /// Appends the INFO line for `db`, unless the database is empty.
     pub fn info(&self, db: Db, text: &mut String) {
         if self.keys > 0 {
             let average = self.ttl_sum.checked_div(self.expires).unwrap_or(0);
@@ -299,7 +298,7 @@ mod tests {
         line.split_whitespace().map(str::as_bytes).collect()
     }
 
-    /// A core with the keys `a:0` to `a:99`, and `dead`, past its deadline.
+    /// Creates a core with the keys `a:0` to `a:99` and the expired key `dead`.
     fn bench() -> Bench {
         let mut bench = Bench::new(&[string::HANDLERS]);
         (0..100).for_each(|number| _ = run(&mut bench, &format!("SET a:{number} {number}")));
@@ -314,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_lists_what_matches_and_lives() {
+    fn keys_returns_unexpired_matches() {
         let bench = bench();
         let listed = |pattern: &str| keys(bench.stores.home(), Db(0), pattern.as_bytes(), bench.now);
         assert_eq!(listed("*").len(), 100);
@@ -325,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_of_a_type_that_no_key_has_finds_nothing() {
+    fn scan_with_unmatched_type_is_empty() {
         let mut bench = bench();
         for name in ["list", "foo", ""] {
             let options = ScanOptions { pattern: None, count: 1000, type_filter: Some(name.as_bytes()) };
@@ -335,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_deletes_the_dead_keys_it_meets_unless_a_primary_does() {
+    fn scan_deletes_expired_keys_except_on_replica() {
         let (mut bench, later) = (bench(), u64::MAX);
         let options = ScanOptions { pattern: None, count: 1000, type_filter: None };
         for (keep, left) in [(true, 101), (false, 100)] {
@@ -347,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_tells_its_counts_and_a_key_at_random() {
+    fn keyspace_counts_and_random_key() {
         let mut bench = bench();
         let counts = KeyspaceCounts::of(bench.stores.home(), Db(0));
         assert_eq!((counts.keys, counts.expires), (101, 1));
@@ -357,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_what_strtoul_takes() {
+    fn cursor_parses_like_strtoul() {
         let read = |text: &str| parse_cursor(text.as_bytes()).ok();
         assert_eq!((read("0"), read("007"), read("+5"), read("")), (Some(0), Some(7), Some(5), Some(0)));
         assert_eq!((read("18446744073709551615"), read("-1")), (Some(u64::MAX), Some(u64::MAX)));
@@ -367,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn scan_options_come_in_pairs_and_the_last_of_each_counts() {
+    fn scan_option_parsing() {
         let default = ScanOptions { pattern: None, count: 10, type_filter: None };
         assert_eq!(ScanOptions::parse(&[]), Ok(default));
         let options = words("match a* COUNT 5 Type hash count 7");
@@ -378,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_scan_options_are_refused_as_by_redis() {
+    fn rejects_invalid_scan_options() {
         let refused = |line| ScanOptions::parse(&words(line)).unwrap_err();
         for line in ["COUNT 0", "COUNT -5", "MATCH", "COUNT", "foo", "foo 1", "MATCH a TYPE"] {
             assert_eq!(refused(line), Error::Syntax, "{line}");
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn flush_is_as_asked_else_as_configured() {
+    fn flush_mode_defaults_to_config() {
         let mut settings = Settings::default();
         let parse = |line, settings: &Settings| FlushMode::parse(&words(line), settings);
         assert_eq!(parse("", &settings), Ok(FlushMode::Sync));
@@ -402,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn swapdb_names_the_database_it_cannot_read() {
+    fn swapdb_argument_errors() {
         let settings = Settings::default();
         let parse = |first: &str, second: &str| parse_swapdb(first.as_bytes(), second.as_bytes(), &settings);
         assert_eq!(parse("0", "15"), Ok((Db(0), Db(15))));
@@ -415,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_key_is_as_likely_whatever_its_core() {
+    fn random_key_is_uniform_across_cores() {
         let candidates = || [(1, Box::from(&b"a"[..])), (0, Box::from(&b"none"[..])), (2, Box::from(&b"b"[..]))];
         let chosen: Vec<_> = (0..6).map(|random| choose_random(candidates(), random).unwrap()[0]).collect();
         assert_eq!(chosen, b"abbabb");
@@ -423,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_several_cores_become_one_array() {
+    fn batches_merge_into_one_array() {
         let (mut first, mut second) = (KeyBatch::default(), KeyBatch::default());
         first.push(b"a");
         second.push(b"\r\n");
@@ -434,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keyspace_line_averages_over_all_cores_and_skips_an_empty_database() {
+    fn keyspace_info_merges_cores() {
         let mut counts = KeyspaceCounts { keys: 3, expires: 1, ttl_sum: 100, expiring_hashes: 0 };
         counts.merge(KeyspaceCounts { keys: 4, expires: 3, ttl_sum: 700, expiring_hashes: 0 });
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! MEMORY, as far as it asks about a key.
+//! MEMORY USAGE and MEMORY HELP.
 
 use super::help;
 use crate::base::number::parse_i64;
@@ -8,9 +8,9 @@ use crate::resp::Error;
 /// The handlers by lower-case name.
 pub const HANDLERS: &[(&str, Handler)] = &[("memory|help", help), ("memory|usage", usage)];
 
-/// `MEMORY USAGE key [SAMPLES count]`: bytes of the key, its value and their share of the tables.
+/// `MEMORY USAGE key [SAMPLES count]`: the bytes used by the key and its value, including hash table overhead.
 ///
-/// SAMPLES is checked and has no effect: a value here knows its own size, so nothing is estimated.
+/// SAMPLES is validated but ignored, because every value tracks its own size.
 fn usage(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut options = &args[3..];
     while let [word, count, rest @ ..] = options {

@@ -1,5 +1,5 @@
-//! Commands: what each is ([`spec`]), and the code of those that
-//! need only their keys. Commands that need the core and the connection are in [`crate::data::plane`].
+//! The command table ([`spec`]), and the handlers of commands that access only their keys. Commands that need core or
+//! connection state are in [`crate::data::plane`].
 
 #![allow(clippy::unnecessary_lazy_evaluations, reason = "`ok_or` would build and drop an `Error` on every success")]
 

@@ -1,6 +1,6 @@
-//! Replays what redis-server answered, announced and replicated, and asks the same of our handlers.
+//! Checks the handlers against replies, keyspace events and replicated commands recorded from redis-server.
 //!
-//! Recordings are made by `scripts/check/record-replies.py`, which also explains their form.
+//! `scripts/check/record-replies.py` creates the recordings and documents their format.
 
 use super::testing::{Bench, run, words};
 use crate::base::ids::Db;
@@ -23,7 +23,7 @@ pub fn replay(bench: &mut Bench, recording: &str) {
     assert!(differences.is_empty(), "{} differences:\n{}", differences.len(), differences.join("\n"));
 }
 
-/// Returns what happened, in the recording's form.
+/// Runs `line` and returns its reply and effects in the recording format.
 fn perform(bench: &mut Bench, line: &str) -> Vec<String> {
     if let Some(index) = line.strip_prefix("SELECT ") {
         bench.db = Db(index.parse().unwrap());
@@ -51,7 +51,7 @@ fn expected(recorded: &str, now: u64) -> Vec<String> {
     lines.map(|line| with_times(line, now)).collect()
 }
 
-/// `line` with each `now+...` replaced by the time it means.
+/// Replaces each `now+...` in `line` with the absolute time.
 fn with_times(line: &str, now: u64) -> String {
     let time = |word: &str| match word.strip_prefix("now+") {
         Some(offset) => (now + offset.parse::<u64>().unwrap()).to_string(),

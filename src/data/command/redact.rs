@@ -1,8 +1,8 @@
-//! Which arguments of a command are secrets, so that neither the slow log nor MONITOR shows them.
+//! Redacts secret arguments for the slow log and MONITOR.
 
 use super::spec::Spec;
 
-/// What is shown in the place of a secret.
+/// The placeholder for a secret.
 const HIDDEN: &[u8] = b"(redacted)";
 
 /// Directives whose values are secrets. Source: Redis 7.0 `SENSITIVE_CONFIG`.
@@ -16,7 +16,7 @@ const SECRET_DIRECTIVES: &[&str] = &[
     "tls-client-key-file-pass",
 ];
 
-/// The arguments as they may be shown; none: as they are.
+/// Returns the arguments with secrets redacted, or `None` if the command never contains secrets.
 pub fn redacted<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let is_secret: fn(&[&[u8]], usize) -> bool = match spec.full_name() {
         "auth" => |_, _| true,
@@ -30,7 +30,7 @@ pub fn redacted<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     Some(args.iter().enumerate().map(shown).collect())
 }
 
-/// Returns whether argument `at` is one of the `count` behind `word`, which may come from argument `first` on.
+/// Returns whether `args[at]` is one of the `count` values after the keyword `word`. Keywords before index `first` are ignored.
 fn follows(args: &[&[u8]], at: usize, word: &[u8], count: usize, first: usize) -> bool {
     (1..=count).any(|back| at >= first + back && args[at - back].eq_ignore_ascii_case(word))
 }

@@ -1,4 +1,4 @@
-//! Random elements of a collection: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common.
+//! Random sampling for HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
 use super::collection::missed;
 use crate::base::limits::MAX_SAMPLES;
@@ -13,19 +13,19 @@ use crate::data::types::zset::{self, Zset};
 use crate::resp::Error;
 use std::collections::HashSet;
 
-/// Up to how many times as many elements as are wanted a collection is gone through as a whole.
-const THROUGH_ALL: usize = 3;
+/// A collection smaller than this multiple of the requested count is copied and shuffled instead of sampled repeatedly.
+const SHUFFLE_RATIO: usize = 3;
 
-/// How many elements a command wants.
+/// The count argument of a sampling command.
 #[derive(Clone, Copy)]
 pub struct Wanted {
     count: u64,
-    /// None twice; that was a count that is not negative.
+    /// Whether the elements must be distinct, which a non-negative count requests.
     unique: bool,
 }
 
 impl Wanted {
-    /// Reads a count: if it is negative, an element may come more than once.
+    /// Parses a count. A negative count allows repeated elements.
     pub fn parse(text: &[u8]) -> Result<Wanted, Error> {
         let count = parse_i64(text).ok_or_else(|| Error::NotAnInteger)?;
         let wanted = Wanted { count: count.unsigned_abs(), unique: count >= 0 };
@@ -37,8 +37,9 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// Returns where in the reply to stop, though not all is there: Redis makes as many as are wanted, until it closes
-    /// the client for `client-output-buffer-limit`. Where there is none, nor a client, too many are refused.
+    /// Returns the reply offset at which to stop sampling. As in Redis, a huge count produces elements until the client
+    /// exceeds `client-output-buffer-limit` and is disconnected. If there is no limit, or the reply does not go directly
+    /// to a client, a huge count is an error.
     pub fn end_of_reply(self, exec: &Exec<'_>) -> Result<usize, Error> {
         let limit = exec.settings.output_limit_normal.hard;
         match limit {
@@ -48,7 +49,8 @@ impl Wanted {
         }
     }
 
-    /// Reads what may come behind a key, `[count [pairs]]`: how many are wanted, and whether each with what belongs to it.
+    /// Parses `[count [keyword]]`, where `pairs` is the keyword: WITHVALUES or WITHSCORES. Returns the count and whether
+    /// the keyword is present.
     pub fn parse_in_pairs(words: &[&[u8]], pairs: &str) -> Result<Option<(Wanted, bool)>, Error> {
         let [count, options @ ..] = words else { return Ok(None) };
         let wanted = Wanted::parse(count)?;
@@ -59,12 +61,12 @@ impl Wanted {
         }
     }
 
-    /// The same for a command that replies two words for each.
+    /// Checks that the count does not overflow when each element takes two reply items.
     fn in_pairs(self) -> Result<Wanted, Error> {
         if self.count > i64::MAX as u64 / 2 { Err(out_of_range()) } else { Ok(self) }
     }
 
-    /// Returns how many there will be from a collection of `size` elements.
+    /// Returns the sample size for a collection of `size` elements.
     pub fn of(self, size: usize) -> usize {
         if self.unique { self.count.min(size as u64) as usize } else { self.count as usize }
     }
@@ -74,22 +76,22 @@ fn out_of_range() -> Error {
     Error::new("ERR value is out of range")
 }
 
-/// What elements can be drawn from.
+/// A collection that can be sampled.
 pub trait Source {
     /// An element.
     type Item<'s>: Copy
     where
         Self: 's;
 
-    /// Returns how many there are.
+    /// Returns the number of elements.
     fn size(&self) -> usize;
-    /// Returns whether going through all is cheaper than drawing a few.
+    /// Returns whether copying all elements is cheaper than drawing a few.
     fn is_small(&self) -> bool;
-    /// All of them.
+    /// Returns all elements.
     fn all(&self) -> Vec<Self::Item<'_>>;
-    /// One of them, each with the same probability.
+    /// Returns a uniformly random element.
     fn draw(&self, random: &mut Random) -> Option<Self::Item<'_>>;
-    /// Returns what tells one from another.
+    /// Returns the bytes that identify an element, for detecting duplicates.
     fn identity(item: Self::Item<'_>) -> Vec<u8>;
 }
 
@@ -165,7 +167,7 @@ impl Source for Zset {
     }
 }
 
-/// Replies to a draw from no `key`; `counted` says whether the command gave a count.
+/// Replies to a sampling command on a missing key. `counted` is true if the command has a count argument.
 pub fn draw_none(exec: &mut Exec<'_>, key: &Key<'_>, counted: bool) {
     if counted {
         exec.reply.array(0);
@@ -175,7 +177,7 @@ pub fn draw_none(exec: &mut Exec<'_>, key: &Key<'_>, counted: bool) {
     missed(exec, key);
 }
 
-/// Chooses what is wanted, [`Wanted::of`] elements. With repetition it ends earlier when `write` says no.
+/// Passes [`Wanted::of`] random elements to `write`. If repeats are allowed, stops early when `write` returns false.
 pub fn sample<'s, S: Source>(
     source: &'s S,
     wanted: Wanted,
@@ -189,10 +191,10 @@ pub fn sample<'s, S: Source>(
         (0..count).all(|_| write(all[random.index(size)]));
     } else if !wanted.unique || count == 1 {
         (0..count).map_while(|_| source.draw(random)).all(write);
-    } else if source.is_small() || count * THROUGH_ALL > size {
+    } else if source.is_small() || count * SHUFFLE_RATIO > size {
         let mut all = source.all();
         for chosen in 0..count {
-            // All of them are in their order, as Redis replies them.
+            // As in Redis, a request for all elements returns them unshuffled.
             if count < size {
                 all.swap(chosen, chosen + random.index(size - chosen));
             }

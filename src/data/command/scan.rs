@@ -7,15 +7,14 @@ use crate::data::exec::Exec;
 use crate::data::store::Collection;
 use crate::resp::{Error, Reply};
 
-/// How many buckets are looked at for each element that is asked for: many may be empty. Source: Redis 7.0
-/// `scanGenericCommand`.
-const STEPS_AN_ELEMENT: usize = 10;
+/// The maximum number of buckets visited per requested element, since many may be empty. Source: Redis 7.0 `scanGenericCommand`.
+const STEPS_PER_ELEMENT: usize = 10;
 
-/// What a step visits: an element, and what belongs to it.
+/// A callback that receives an element and its value or score, if any.
 pub type Visit<'v> = dyn FnMut(&[u8], Option<&[u8]>) + 'v;
 
-/// `?SCAN key cursor [MATCH pattern] [COUNT count]`. `walk` visits some elements from a cursor on and returns where to
-/// go on, 0: nowhere.
+/// `?SCAN key cursor [MATCH pattern] [COUNT count]`. `walk` visits some elements starting at a cursor, and returns the
+/// next cursor, or 0 at the end.
 pub fn scan<C: Collection>(
     exec: &mut Exec<'_>,
     args: &[&[u8]],
@@ -37,7 +36,7 @@ pub fn scan<C: Collection>(
     let pattern = options.pattern.filter(|pattern| *pattern != b"*");
     let (mut found, mut replies, mut seen) = (Vec::new(), 0, 0);
     let mut texts = Reply::new(&mut found, exec.reply.proto());
-    for _ in 0..options.count.saturating_mul(STEPS_AN_ELEMENT) {
+    for _ in 0..options.count.saturating_mul(STEPS_PER_ELEMENT) {
         cursor = walk(collection, cursor, &mut |element, value| {
             seen += 1;
             if pattern.is_none_or(|pattern| matches(pattern, element, Case::Sensitive)) {
@@ -57,7 +56,7 @@ pub fn scan<C: Collection>(
     Ok(())
 }
 
-/// Returns such a command without an option of one word.
+/// Returns the arguments of a scan command without the flag `option`, such as NOVALUES.
 pub fn without<'a>(args: &[&'a [u8]], option: &[u8]) -> Vec<&'a [u8]> {
     let (mut words, mut rest) = (args[..3].to_vec(), &args[3..]);
     // All other options have a value.

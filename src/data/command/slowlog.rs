@@ -1,8 +1,7 @@
-//! SLOWLOG: the latest commands that took longer than `slowlog-log-slower-than`. COMMANDLOG: the same, and those with large
-//! requests or replies.
+//! SLOWLOG records the latest commands slower than `slowlog-log-slower-than`. COMMANDLOG also records large requests and replies.
 //!
-//! Each core keeps its own log; whoever is asked merges them. The cores number their entries from one sequence, so that
-//! the numbers tell their order, too.
+//! Each core keeps its own log, and the logs are merged on request. Entry IDs come from one shared sequence, so they also
+//! order the entries across cores.
 
 use super::help;
 use crate::base::number::parse_i64;
@@ -15,11 +14,11 @@ use std::collections::VecDeque;
 /// One slow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its number: that of the node's entry before, and one.
+    /// The entry ID, sequential across the node.
     pub id: u64,
     /// When it was logged, Unix milliseconds.
     pub at: u64,
-    /// How many microseconds it took, or bytes.
+    /// The duration in microseconds, or the size in bytes of a large request or reply.
     pub amount: u64,
     /// The command, shortened.
     pub args: Box<[Box<[u8]>]>,
@@ -36,17 +35,17 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
-    /// An empty log, one of those that share `numbers`.
+    /// Creates an empty log that takes its entry IDs from the shared sequence `numbers`.
     pub fn new(numbers: Sequence) -> SlowLog {
         SlowLog { newest_first: VecDeque::new(), numbers }
     }
 
-    /// Returns whether a command that took so long is to be logged.
+    /// Returns whether a duration reaches the slow log threshold.
     pub fn is_slow(microseconds: u64, settings: &Settings) -> bool {
         u64::try_from(settings.slowlog_log_slower_than).is_ok_and(|threshold| microseconds >= threshold)
     }
 
-    /// Logs a command of the client at `peer`, and forgets the oldest entries beyond `most`.
+    /// Logs a command from the client at `peer`, and truncates the log to the newest `most` entries.
     pub fn record(
         &mut self,
         args: &[&[u8]],
@@ -92,7 +91,7 @@ fn shorten_arg(arg: &[u8], most: usize) -> Box<[u8]> {
     [&arg[..most], rest.as_bytes()].concat().into()
 }
 
-/// The logs of all cores as one, newest first, no longer than `most`.
+/// Merges the logs of all cores and returns up to `most` entries, newest first.
 pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, most: usize) -> Vec<Entry> {
     let mut merged: Vec<Entry> = logs.into_iter().flatten().collect();
     merged.sort_by_key(|entry| std::cmp::Reverse(entry.id));
@@ -100,7 +99,7 @@ pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, most: usize) -> Vec<Ent
     merged
 }
 
-/// Reads how many entries `SLOWLOG GET [count]` wants.
+/// Parses the count of `SLOWLOG GET [count]`.
 pub fn parse_count(args: &[&[u8]]) -> Result<usize, Error> {
     const DEFAULT: usize = 10;
     match args {
@@ -134,19 +133,19 @@ pub fn write_help(reply: &mut Reply<'_>) {
     help::write(reply, "SLOWLOG", HELP);
 }
 
-/// One of the logs.
+/// The type of a command log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Of slow commands.
+    /// Slow commands.
     Slow,
-    /// Of large requests.
+    /// Large requests.
     LargeRequest,
-    /// Of large replies.
+    /// Large replies.
     LargeReply,
 }
 
 impl Kind {
-    /// Reads which of them COMMANDLOG is asked for.
+    /// Parses the type argument of COMMANDLOG.
     pub fn parse(word: &[u8]) -> Result<Kind, Error> {
         match word.to_ascii_lowercase().as_slice() {
             b"slow" => Ok(Kind::Slow),
@@ -156,7 +155,7 @@ impl Kind {
         }
     }
 
-    /// Returns how many entries it keeps.
+    /// Returns the configured maximum length of this log.
     pub fn max_len(self, settings: &Settings) -> usize {
         match self {
             Kind::Slow => settings.slowlog_max_len,
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_slow_from_the_threshold_and_never_below_zero() {
+    fn slow_threshold() {
         let slow = |threshold, microseconds| {
             let settings = Settings { slowlog_log_slower_than: threshold, ..Settings::default() };
             SlowLog::is_slow(microseconds, &settings)
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_go_when_the_log_is_full() {
+    fn full_log_drops_oldest_entries() {
         let mut log = SlowLog::new(Sequence::default());
         (0..5).for_each(|time| log.record(&[b"GET"], 1, CLIENT, time, 3, EntryLimits::default()));
         assert_eq!(ids(&log.entries(9).cloned().collect::<Vec<_>>()), [4, 3, 2]);
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_of_several_cores_merge_newest_first_by_one_sequence() {
+    fn logs_merge_newest_first() {
         let numbers = Sequence::default();
         let mut logs = [SlowLog::new(numbers.clone()), SlowLog::new(numbers)];
         for (core, time) in [(0, 10), (1, 20), (1, 20), (0, 20)] {
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn get_wants_ten_entries_or_as_many_as_said() {
+    fn get_count_parsing() {
         let count = |line: &str| parse_count(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         assert_eq!((count("SLOWLOG GET"), count("SLOWLOG GET 0")), (Ok(10), Ok(0)));
         assert_eq!(count("SLOWLOG GET -1"), Ok(usize::MAX));
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_written_as_six_fields() {
+    fn entry_reply_format() {
         let mut log = SlowLog::new(Sequence::default());
         log.record(&[b"GET", b"k"], 7, CLIENT, 1_700_000_000_999, 9, EntryLimits::default());
         let mut out = Vec::new();

@@ -1,7 +1,7 @@
-//! What commands and errors cost: INFO commandstats, latencystats, errorstats and LATENCY HISTOGRAM.
+//! Command and error statistics: INFO commandstats, latencystats, errorstats and LATENCY HISTOGRAM.
 //!
-//! Each core counts for itself, without atomics; whoever is asked merges all cores' counts. Commands are
-//! known by the dense id of their row in the command table, subcommands have their own.
+//! Each core has its own non-atomic counters, which are merged on request. They are indexed by the dense ID from the
+//! command table, where subcommands have their own IDs.
 
 use super::histogram::Histogram;
 use crate::base::escape;
@@ -12,7 +12,7 @@ use std::fmt::Write;
 /// The counts of all commands.
 #[derive(Clone, Debug)]
 pub struct CommandStats {
-    /// Few commands are ever used, and whoever asks gets a copy.
+    /// Allocated on first use, because few commands are ever called and each query copies the rows.
     rows: Box<[Option<Box<Row>>]>,
 }
 
@@ -26,7 +26,7 @@ struct Row {
 }
 
 impl CommandStats {
-    /// Nothing counted yet, for ids below `commands`.
+    /// Creates empty statistics for command IDs less than `commands`.
     pub fn new(commands: u16) -> CommandStats {
         CommandStats { rows: vec![None; usize::from(commands)].into_boxed_slice() }
     }
@@ -46,7 +46,7 @@ impl CommandStats {
         }
     }
 
-    /// Notes that a call that was counted turned out to fail.
+    /// Records the failure of a call that is already counted.
     pub fn failed(&mut self, id: u16) {
         self.row(id).failed += 1;
     }
@@ -70,7 +70,7 @@ impl CommandStats {
         }
     }
 
-    /// Forgets everything: CONFIG RESETSTAT.
+    /// Clears all counters, for CONFIG RESETSTAT.
     pub fn reset(&mut self) {
         self.rows.fill(None);
     }
@@ -92,15 +92,15 @@ impl CommandStats {
     /// Appends INFO's latencystats lines for `percentiles`, the setting `latency-tracking-info-percentiles`.
     pub fn info_latency<'n>(&self, percentiles: &[f64], name: impl Fn(u16) -> &'n str, text: &mut String) {
         for (id, times) in self.numbered().filter_map(|(id, row)| Some((id, row.times.as_deref()?))) {
-            let told = percentiles
+            let fields = percentiles
                 .iter()
                 .map(|percent| format!("p{percent}={:.3}", times.percentile(*percent) as f64 / 1000.0));
-            let told = told.collect::<Vec<_>>().join(",");
-            append(text, format_args!("latency_percentiles_usec_{}:{told}\r\n", name(id)));
+            let fields = fields.collect::<Vec<_>>().join(",");
+            append(text, format_args!("latency_percentiles_usec_{}:{fields}\r\n", name(id)));
         }
     }
 
-    /// Replies to LATENCY HISTOGRAM for those of `ids` that were called; all of them without a list.
+    /// Writes the LATENCY HISTOGRAM reply for `ids`, or for all commands if `None`. Omits commands without samples.
     pub fn histograms<'n>(&self, ids: Option<&[u16]>, name: impl Fn(u16) -> &'n str, reply: &mut Reply<'_>) {
         let counted = self.numbered().filter_map(|(id, row)| Some((id, row.times.as_deref()?)));
         let wanted: Vec<_> = counted.filter(|(id, _)| ids.is_none_or(|ids| ids.contains(id))).collect();
@@ -125,7 +125,7 @@ impl CommandStats {
     }
 }
 
-/// How often each error code was replied.
+/// The number of error replies per error code.
 #[derive(Clone, Debug, Default)]
 pub struct ErrorStats {
     by_code: BTreeMap<Box<[u8]>, u64>,
@@ -133,7 +133,7 @@ pub struct ErrorStats {
 }
 
 impl ErrorStats {
-    /// The most codes told apart: scripts can make up any number of them.
+    /// The maximum number of distinct codes tracked. Scripts can create any number of them.
     pub const MAX_CODES: usize = 128;
 
     /// Counts an error reply, given its line without the `-`.
@@ -146,7 +146,7 @@ impl ErrorStats {
         other.by_code.iter().for_each(|(code, count)| self.add(code, *count));
     }
 
-    /// Forgets everything: CONFIG RESETSTAT.
+    /// Clears all counters, for CONFIG RESETSTAT.
     pub fn reset(&mut self) {
         *self = ErrorStats::default();
     }
@@ -179,7 +179,7 @@ impl ErrorStats {
     }
 }
 
-/// The code of an error line: its first word, unless that is too long to be one.
+/// Returns the code of an error line: its first word, or `ERR` if that word is too long or is the whole line.
 fn code(line: &[u8]) -> &[u8] {
     const LONGEST: usize = 30; // Redis looks for the space in 32 bytes, `-` included
     match memchr::memchr3(b' ', b'\r', b'\n', line.strip_suffix(b"\r\n").unwrap_or(line)) {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn commandstats_tell_the_calls_of_all_cores_and_skip_what_was_never_called() {
+    fn commandstats_merges_cores() {
         let mut text = String::new();
         counted().info(name, &mut text);
         let expected = "cmdstat_get:calls=3,usec=17,usec_per_call=5.67,rejected_calls=0,failed_calls=1\r\n\
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn latencystats_tell_the_percentiles_as_redis_does() {
+    fn latencystats_matches_redis() {
         let mut text = String::new();
         counted().info_latency(&[50.0, 99.0, 99.9], name, &mut text);
         assert_eq!(text, "latency_percentiles_usec_get:p50=3.007,p99=11.007,p99.9=11.007\r\n");
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn resetstat_forgets_every_count() {
+    fn resetstat_clears_counters() {
         let mut stats = counted();
         stats.reset();
         let mut text = String::new();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_codes_cannot_fill_the_memory() {
+    fn error_codes_are_bounded() {
         let mut stats = ErrorStats::default();
         (0..1000).for_each(|number| stats.replied(format!("CODE{number} text").as_bytes()));
         assert_eq!(stats.by_code.len(), ErrorStats::MAX_CODES + 1);

@@ -1,7 +1,6 @@
-//! A test bench for command handlers: one core's stores, settings and clock, and no socket.
+//! A test bench for command handlers: one core's stores, settings and clock, without a socket.
 //!
-//! A handler is run by a line as one would type it into redis-cli; afterwards the bench tells the
-//! reply's bytes, the keyspace events and what would be replicated.
+//! It runs command lines in redis-cli syntax, and exposes the reply, the keyspace events and the replicated commands.
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
@@ -18,7 +17,7 @@ pub type Handlers = &'static [(&'static str, Handler)];
 /// The time a bench starts at: 2023-11-14 22:13:20 UTC, in milliseconds.
 pub const START: u64 = 1_700_000_000_000;
 
-/// What surrounds a command, held from one command to the next.
+/// The execution environment, which persists across commands.
 pub struct Bench {
     /// The data.
     pub stores: Stores,
@@ -40,7 +39,7 @@ pub struct Bench {
 impl Bench {
     /// An empty core that knows the commands of `handlers`.
     pub fn new(handlers: &[Handlers]) -> Bench {
-        // The recorded servers have every class except these.
+        // The recordings were made with every event class enabled except these.
         let notify = Class(!(Class::OVERWRITTEN.0 | Class::TYPE_CHANGED.0));
         let settings = Settings { notify, ..Settings::default() };
         let hasher = KeyHasher::new(0);
@@ -57,7 +56,7 @@ impl Bench {
         }
     }
 
-    /// Runs `args` and returns the reply as it goes to the wire.
+    /// Runs `args` and returns the RESP-encoded reply.
     pub fn run_args(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let name = String::from_utf8_lossy(args[0]).to_lowercase();
         let subcommand = args.get(1).map(|word| format!("{name}|{}", String::from_utf8_lossy(word).to_lowercase()));
@@ -90,7 +89,7 @@ impl Bench {
         out
     }
 
-    /// `bytes` as a key of this core.
+    /// Hashes `bytes` into a key for this core.
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.hasher.key(bytes)
     }
@@ -101,14 +100,14 @@ impl Bench {
         self.effects.events.iter().map(text).collect()
     }
 
-    /// The commands the last command replicates instead of itself, arguments joined by spaces.
+    /// Returns the commands replicated in place of the last command, with their arguments joined by spaces.
     pub fn replicated(&self) -> Vec<String> {
         let commands = self.effects.rewritten.iter().map(|command| command.join(&b' '));
         commands.map(|command| String::from_utf8_lossy(&command).into_owned()).collect()
     }
 }
 
-/// Runs one line on `bench` and returns the reply as it goes to the wire.
+/// Runs one command line and returns the RESP-encoded reply.
 pub fn run(bench: &mut Bench, line: &str) -> Vec<u8> {
     let words = words(line);
     bench.run_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
@@ -154,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_split_as_redis_cli_does() {
+    fn splits_arguments_like_redis_cli() {
         assert_eq!(words(r#" SET a "b \x00\n\"" "" "#), [&b"SET"[..], b"a", b"b \0\n\"", b""]);
     }
 }

@@ -1,18 +1,15 @@
-//! The argument that says how long a command may wait for its keys.
-//!
-//! Pure functions; the errors are those of Redis 7.0.
+//! Parses the timeout argument of blocking commands. The errors match Redis 7.0.
 
 use crate::base::number::{LongDouble, parse_i64};
 use crate::resp::Error;
 
-/// Returns when a wait of `seconds` that begins `now` (Unix milliseconds) is over; none: never. Fractions of a millisecond
-/// count as a whole one.
+/// Converts a timeout in seconds to a deadline in Unix milliseconds, rounding up. Returns `None` for 0, which blocks forever.
 pub fn in_seconds(seconds: &[u8], now: u64) -> Result<Option<u64>, Error> {
     let seconds = LongDouble::parse(seconds).ok_or_else(|| Error::new("ERR timeout is not a float or out of range"))?;
     deadline(milliseconds(&seconds.write()), now)
 }
 
-/// The same for a wait of whole `milliseconds`.
+/// Converts a timeout in whole milliseconds to a deadline in Unix milliseconds. Returns `None` for 0, which blocks forever.
 pub fn in_milliseconds(milliseconds: &[u8], now: u64) -> Result<Option<u64>, Error> {
     let time = parse_i64(milliseconds).ok_or_else(|| Error::new("ERR timeout is not an integer or out of range"))?;
     deadline(time, now)
@@ -28,7 +25,7 @@ fn deadline(milliseconds: i64, now: u64) -> Result<Option<u64>, Error> {
     }
 }
 
-/// Decimal seconds in milliseconds, rounded up. What is beyond 64 bits is the lowest number, as on Redis's machines.
+/// Converts decimal seconds to milliseconds, rounding up. Overflow yields `i64::MIN`, like Redis's conversion on x86-64.
 fn milliseconds(seconds: &[u8]) -> i64 {
     let (negative, digits) = match seconds {
         [b'-', digits @ ..] => (true, digits),
@@ -57,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seconds_may_have_a_fraction_that_is_rounded_up_to_milliseconds() {
+    fn fractional_seconds_round_up() {
         let wait = |text: &str| in_seconds(text.as_bytes(), 1000).map(|deadline| deadline.map(|at| at - 1000));
         assert_eq!(wait("0"), Ok(None));
         assert_eq!(wait("1"), Ok(Some(1000)));
@@ -69,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused_in_redis_words() {
+    fn rejects_invalid_timeouts() {
         let refusal = |text: &str| in_seconds(text.as_bytes(), 1000).unwrap_err().to_string();
         assert_eq!(refusal("abc"), "ERR timeout is not a float or out of range");
         assert_eq!(refusal("-1"), "ERR timeout is negative");
