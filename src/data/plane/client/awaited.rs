@@ -5,7 +5,7 @@ use crate::data::plane::message::hop::Waiting;
 use crate::mesh::shared_stats::Counts;
 use crate::slot::Slot;
 
-/// The counter after those of the slots holds the total.
+/// The index of the total, which follows the per-slot counters.
 const TOTAL: usize = limits::SLOTS;
 
 /// One counter per slot, shared by all cores.

@@ -1,4 +1,4 @@
-//! Replies that a client's socket has not taken yet.
+//! Replies that have not been written to a client's socket yet.
 
 use crate::base::limits;
 use crate::base::parcel::Parcel;
@@ -10,15 +10,15 @@ use std::collections::VecDeque;
 pub struct Backlog {
     /// Bytes left by a short send, or buffered for coalescing.
     pub unsent: Vec<u8>,
-    /// Bytes of replies in flight to its slow socket, beyond `unsent`.
+    /// The size of the replies in an incomplete send, not counting `unsent`.
     pub in_flight: usize,
     /// Replies from the first attachment on, unencrypted. Sent in chunks after `unsent`.
     pub parcels: Option<Box<Parcels>>,
-    /// Unix time, ms, since which the soft output limit is exceeded; 0: it is not.
+    /// The Unix time in milliseconds since which the soft output limit has been exceeded, or 0.
     pub over_soft_since: u64,
 }
 
-/// See [`Backlog::parcels`].
+/// A queue of reply buffers and their total size. See [`Backlog::parcels`].
 #[derive(Default)]
 pub struct Parcels {
     queue: VecDeque<Parcel>,
@@ -26,7 +26,7 @@ pub struct Parcels {
 }
 
 impl Backlog {
-    /// Appends parcels.
+    /// Appends reply buffers.
     pub fn add_parcels(&mut self, more: Vec<Parcel>) {
         for parcel in more.into_iter().filter(|parcel| !parcel.is_empty()) {
             let parcels = self.parcels.get_or_insert_default();
@@ -40,7 +40,7 @@ impl Backlog {
         self.unsent.len() + self.in_flight + self.parcels.as_ref().map_or(0, |parcels| parcels.bytes)
     }
 
-    /// Takes the next piece of the parcels.
+    /// Takes the next chunk to send from `parcels`.
     pub fn take_piece(&mut self) -> Option<Parcel> {
         let parcels = self.parcels.as_mut()?;
         let piece = parcels.queue.front_mut()?.take_front(Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE));

@@ -10,7 +10,7 @@ use crate::resp::parse::ProtocolError;
 use crate::resp::quote::quote;
 
 impl Client {
-    /// Returns its line of CLIENT LIST.
+    /// Returns the client's CLIENT LIST line.
     pub(crate) fn describe(&self, now: u64) -> String {
         self.describe_with(now, str::to_owned)
     }
@@ -27,7 +27,7 @@ impl Client {
         let multi = session.multi.as_ref().map_or(-1, |transaction| transaction.commands.len() as i64);
 
         let (memory, long) = (self.memory(), self.long_argument.as_deref());
-        // As in Redis, what came before a large argument is not shown as input any more.
+        // As in Redis, `qbuf` excludes the bytes that precede a large argument.
         let large = long.map(|long| long.place).or(self.parse.large_argument());
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={sub} psub={psub} ssub={ssub} \

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_argument_takes_its_own_bytes_and_no_more_memory_however_they_come() {
+    fn buffer_fits_argument_for_any_input_split() {
         let value: Vec<u8> = (0..100_000_u32).map(|at| at as u8).collect();
         let head = b"*3\r\n$1\r\nx\r\n$100000\r\n";
         let command = [head, &value[..], b"\r\n$1\r\ny\r\n"].concat();
@@ -87,7 +87,7 @@ mod tests {
             let (begun, rest) = command.split_at(head.len() + first);
             let (mut input, argument) = (head.to_vec(), Span { start: head.len(), len: value.len() });
             let mut long = LongArgument::cut_out(&mut input, argument, &begun[head.len()..]);
-            assert!(long.bytes.capacity() <= 128 * first + 16 * 1024, "announcing takes no memory");
+            assert!(long.bytes.capacity() <= 128 * first + 16 * 1024, "the declared length is not preallocated");
             rest.chunks(7000).for_each(|piece| input.extend_from_slice(long.fill(piece)));
             assert_eq!(input, b"*3\r\n$1\r\nx\r\n$0\r\n\r\n$1\r\ny\r\n");
             assert!(*long.bytes == value && long.bytes.capacity() == value.len() && long.place.start == 15);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_that_is_lent_still_counts_and_grows_with_what_has_come() {
+    fn lent_buffer_is_counted_and_grows_with_input() {
         let mut long = LongArgument::cut_out(&mut b"$9000000\r\n".to_vec(), Span { start: 10, len: 9_000_000 }, b"ab");
         while long.missing() > 0 {
             let (before, (mut bytes, wanted)) = (long.received(), long.lend());

@@ -53,7 +53,7 @@ pub struct Client {
     pub session: Session,
     /// Received bytes not yet executed.
     pub input: Vec<u8>,
-    /// An argument that belongs to `input`.
+    /// A long argument of the first command in `input`, held in its own buffer.
     pub long_argument: Option<Box<LongArgument>>,
     /// Its read state.
     pub reading: Reading,
@@ -65,7 +65,7 @@ pub struct Client {
     pub front: u32,
     /// Replies awaiting confirmation.
     pub withheld: Option<Box<Withheld>>,
-    /// Its most recent hops.
+    /// Its most recent hops (commands forwarded to the core that owns their keys).
     pub hops: Hops,
     /// The core that most of its commands go to.
     pub affinity: Affinity,
@@ -77,9 +77,9 @@ pub struct Client {
     pub fast_path: bool,
     /// Its segment in this turn's output, or [`NO_SEGMENT`].
     pub segment: u32,
-    /// A monotonic time (ns) by which the writes behind its last sent reply were logged.
+    /// A monotonic time (ns) by which all writes acknowledged to this client had been logged.
     pub answered_ns: u64,
-    /// Replies on their way to a slow socket.
+    /// Replies not yet written to the socket.
     pub backlog: Backlog,
     /// Its last measured memory usage.
     pub weight: MeasuredMemory,
@@ -92,27 +92,27 @@ pub struct Client {
 /// A client's read state.
 #[derive(Default)]
 pub struct Reading {
-    /// Bytes being executed, which are not in its `input` then.
+    /// The size of the input being executed, which is not in `Client::input` during execution.
     pub bytes: usize,
     /// Whether reading is paused.
     pub is_paused: bool,
-    /// The ticks that found reading paused during the current blocking command.
+    /// The number of ticks for which reading has been paused during the current blocking command.
     pub blocked_ticks: u8,
 }
 
-/// A client's hops since it last had none in flight.
+/// The commands forwarded for a client since it last had none in flight.
 #[derive(Clone, Copy)]
 pub struct Hops {
     /// The last hop's reply number.
     pub last: u32,
-    /// Their core, or `None` if there are several.
+    /// The destination core, or `None` if there are several.
     pub core: Option<CoreId>,
-    /// The turn in which more may follow them to any core.
+    /// The turn during which further commands may be forwarded to any core without waiting for these.
     pub turn: u64,
 }
 
 impl Hops {
-    /// Matches no turn.
+    /// A value of `turn` that matches no turn.
     pub const NEVER: u64 = u64::MAX;
 
     /// Makes the client's next command wait for these hops.
@@ -126,13 +126,13 @@ impl Hops {
 pub struct Affinity {
     /// The core.
     pub core: CoreId,
-    /// By how many samples it leads.
+    /// Its lead over the other cores, in samples.
     pub lead: u8,
     /// Whether the client must not move, because others hold its reference.
     pub is_pinned: bool,
 }
 
-/// `segment` of a client that has none.
+/// The value of `segment` for a client with no output in this turn.
 pub const NO_SEGMENT: u32 = u32::MAX;
 
 impl Client {
@@ -141,7 +141,7 @@ impl Client {
         self.session.multi.as_ref().is_some_and(|transaction| transaction.running.is_some())
     }
 
-    /// A new connection.
+    /// Creates the state of a new connection.
     pub fn new(reference: ClientRef, session: Session) -> Client {
         let mut client = Client {
             reference,
@@ -169,12 +169,12 @@ impl Client {
         client
     }
 
-    /// Recomputes `fast_path`; call after any change of the session that could touch it.
+    /// Recomputes `fast_path`. Call this after any session change that could affect it.
     pub fn refresh_fast_path(&mut self) {
         self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied;
     }
 
-    /// Returns how many bytes of its input are kept.
+    /// Returns the size of the buffered input.
     pub fn input_bytes(&self) -> usize {
         self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.received())
     }
@@ -207,7 +207,7 @@ impl Client {
         self.parse = ParseState::default();
     }
 
-    /// Returns when its answered commands had completed. `u64::MAX` means now.
+    /// Returns a monotonic time (ns) by which all of the client's answered commands had completed. `u64::MAX` means now.
     pub fn answered_at(&self) -> u64 {
         if self.segment == NO_SEGMENT { self.answered_ns } else { u64::MAX }
     }
@@ -218,15 +218,15 @@ impl Client {
         if silent {
             self.answered_ns = u64::MAX;
         }
-        self.take_place(if silent { PendingReply::Unwanted } else { PendingReply::Waiting })
+        self.push_pending(if silent { PendingReply::Unwanted } else { PendingReply::Waiting })
     }
 
     /// Delays all later replies until the returned reply number is delivered.
     pub fn delay_replies(&mut self) -> u32 {
-        self.take_place(PendingReply::Unwanted)
+        self.push_pending(PendingReply::Unwanted)
     }
 
-    fn take_place(&mut self, owed: PendingReply) -> u32 {
+    fn push_pending(&mut self, owed: PendingReply) -> u32 {
         self.queue.push_back(owed);
         self.front.wrapping_add(self.queue.len() as u32 - 1)
     }
@@ -254,7 +254,7 @@ impl Client {
         self.queue.is_empty() || self.waiting.is_some() && self.queue.len() == 1
     }
 
-    /// The buffer for a reply that is ready but has earlier ones to wait for.
+    /// Returns the buffer for a reply that is ready but must wait for earlier replies.
     pub fn tail(&mut self) -> &mut Vec<u8> {
         if !matches!(self.queue.back(), Some(PendingReply::Ready(_))) {
             self.queue.push_back(PendingReply::Ready(Vec::new()));
@@ -269,11 +269,11 @@ impl Client {
     pub fn memory(&self) -> usize {
         let session = &self.session;
         let queued = session.multi.as_ref().map_or(0, |transaction| transaction.bytes);
-        // The store has a second entry for each.
+        // Each watch counts twice, because the store also has an entry for it.
         let watched: usize = session.watches.iter().map(|watch| 2 * (size_of_val(watch) + watch.key.len())).sum();
         let subscribed = session.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory());
         let prefixes = match session.tracking.as_deref().map(|tracking| &tracking.mode) {
-            // Stored per client, per core and node-wide.
+            // Each prefix is stored three times: per client, per core and node-wide.
             Some(Mode::Broadcast(prefixes)) => {
                 prefixes.iter().map(|prefix| 3 * (size_of_val(prefix) + prefix.len())).sum()
             }
@@ -295,7 +295,7 @@ impl Client {
             + prefixes
     }
 
-    /// Bytes of replies that wait for the socket or for earlier replies.
+    /// Returns the size of the replies waiting for the socket, for earlier replies or for confirmation.
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
             self.queue.iter().map(|owed| if let PendingReply::Ready(bytes) = owed { bytes.len() } else { 0 }).sum();
@@ -388,7 +388,7 @@ impl Client {
         transaction
     }
 
-    /// Returns how its next script is to be debugged, if it is.
+    /// Returns the debug mode for the client's next script, if any.
     pub fn debugging(&self) -> Option<Debugging> {
         self.session.debugging.filter(|_| !self.is_in_exec())
     }
@@ -403,8 +403,8 @@ impl Client {
 /// A client's last measured memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MeasuredMemory {
-    /// Its bytes of memory.
+    /// The usage in bytes.
     pub bytes: u64,
-    /// Whether it counts among those that may be evicted.
+    /// Whether the client may be evicted.
     pub(crate) evictable: bool,
 }

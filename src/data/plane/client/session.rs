@@ -32,7 +32,7 @@ pub enum ReplyMode {
 }
 
 impl ReplyMode {
-    /// The mode of the next command.
+    /// Returns the mode for the next command.
     pub fn of_next(self) -> ReplyMode {
         match self {
             ReplyMode::On | ReplyMode::Skip => ReplyMode::On,
@@ -42,7 +42,7 @@ impl ReplyMode {
         }
     }
 
-    /// Returns whether replies made now are thrown away.
+    /// Returns whether replies are currently discarded.
     pub fn is_silent(self) -> bool {
         matches!(self, ReplyMode::Off | ReplyMode::Skip | ReplyMode::Discard)
     }
@@ -62,11 +62,11 @@ pub struct Login {
 
 /// A connection's timestamps and current command.
 pub struct Activity {
-    /// The descriptor number it was accepted with (shown only).
+    /// The file descriptor at accept time, for display only.
     pub fd: i32,
-    /// Unix time of the connect, ms.
+    /// The Unix time in milliseconds at which the client connected.
     pub created: u64,
-    /// Unix time of the last command, ms.
+    /// The Unix time in milliseconds of the last command.
     pub active: u64,
     /// The last command.
     pub last: Option<&'static Spec>,
@@ -79,17 +79,17 @@ pub struct Activity {
 /// Options and capabilities declared by a client.
 #[derive(Clone, Debug, Default)]
 pub struct Library {
-    /// SETINFO LIB-NAME.
+    /// The library name, from CLIENT SETINFO LIB-NAME.
     pub name: Vec<u8>,
-    /// SETINFO LIB-VER.
+    /// The library version, from CLIENT SETINFO LIB-VER.
     pub version: Vec<u8>,
     /// CAPA REDIRECT: a standalone replica redirects it to the primary.
     pub redirects: bool,
-    /// NO-TOUCH: its commands do not count as uses of their keys.
+    /// NO-TOUCH: the client's commands do not update LRU or LFU data.
     pub no_touch: bool,
-    /// IMPORT-SOURCE.
+    /// IMPORT-SOURCE: the client can access expired keys in import mode.
     pub import_source: bool,
-    /// ACK-POLICY.
+    /// ACK-POLICY: overrides the `ack-policy` setting.
     pub ack_policy: Option<AckPolicy>,
     /// ROUTE REPLICA: the maximum replica lag for reads, in milliseconds.
     pub max_lag_ms: Option<u64>,
@@ -110,11 +110,11 @@ pub static UNKNOWN: Library = Library {
 pub struct Session {
     /// CLIENT ID.
     pub id: ClientId,
-    /// CLIENT SETNAME.
+    /// The name set by CLIENT SETNAME.
     pub name: Vec<u8>,
     /// Its declared options, if any.
     pub library: Option<Box<Library>>,
-    /// The two ends of its connection.
+    /// The connection's addresses and transport.
     pub ends: Ends,
     /// The selected database.
     pub db: Db,
@@ -124,9 +124,9 @@ pub struct Session {
     pub login: Login,
     /// Its timestamps and current command.
     pub activity: Activity,
-    /// CLIENT REPLY.
+    /// The CLIENT REPLY mode.
     pub reply_mode: ReplyMode,
-    /// CLIENT NO-EVICT.
+    /// Whether CLIENT NO-EVICT is on.
     pub no_evict: bool,
     /// Whether it is in MONITOR mode.
     pub monitors: bool,
@@ -144,9 +144,9 @@ pub struct Session {
     pub replica_info: Option<Box<ReplicaInfo>>,
     /// Its subscriptions.
     pub subscriptions: Option<Box<Subscriptions>>,
-    /// How it tracks keys.
+    /// Its CLIENT TRACKING state, if enabled.
     pub tracking: Option<Box<Tracking>>,
-    /// How its scripts are debugged, if they are.
+    /// Its SCRIPT DEBUG mode, if enabled.
     pub debugging: Option<Debugging>,
 }
 
@@ -178,7 +178,7 @@ impl Session {
         }
     }
 
-    /// Returns a session that looks like this plain one in CLIENT LIST.
+    /// Copies the fields that CLIENT LIST shows. The session must satisfy `is_plain`.
     pub fn copy_for_listing(&self) -> Session {
         Session {
             name: self.name.clone(),
@@ -243,7 +243,7 @@ impl Session {
             && self.login.user.is_unrestricted()
     }
 
-    /// Returns its own policy, or its user's.
+    /// Returns the session's ack policy, falling back to that of its user.
     pub fn ack_policy(&self) -> Option<AckPolicy> {
         self.library().ack_policy.or(self.login.user.ack_policy)
     }
@@ -273,14 +273,14 @@ impl Session {
         queueing.and_then(|transaction| transaction.queued_db).unwrap_or(self.db)
     }
 
-    /// Applies the current login to a running transaction that changed it.
+    /// Updates a running transaction's user after the transaction itself changed the login.
     pub fn renew_acting_user(&mut self) {
         if let Some(user) = self.multi.as_mut().and_then(|transaction| transaction.user.as_mut()) {
             *user = self.login.user.clone();
         }
     }
 
-    /// Returns the access mode of `command` .
+    /// Returns the access mode of `command`.
     pub(crate) fn slot_access_for(&self, command: &Command) -> SlotAccess {
         let slot_access = self.slot_access();
         SlotAccess {
@@ -326,7 +326,7 @@ impl Session {
 pub struct CommandTimer {
     pub(crate) command: &'static Command,
     pub(crate) args: Vec<Vec<u8>>,
-    /// When it began.
+    /// The monotonic start time in nanoseconds.
     pub(crate) began_ns: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What a client has subscribed to.
+//! A client's pub/sub subscriptions.
 
 use crate::data::acl::User;
 use std::collections::BTreeSet;
@@ -42,14 +42,14 @@ impl Subscriptions {
         }
     }
 
-    /// Returns how many channels, patterns and shard channels.
+    /// Returns the numbers of channels, patterns and shard channels.
     pub fn counts(&self) -> (usize, usize, usize) {
         (self.channels.len(), self.patterns.len(), self.shards.len())
     }
 
     /// Returns their approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
-        // Its entries in the client's set, the core's table and the node's directory.
+        // The overhead per subscription: entries in the client's set, the core's table and the node's directory.
         const EACH: usize = 256;
         let all = self.channels.iter().chain(&self.patterns).chain(&self.shards);
         all.map(|channel| channel.len() + EACH).sum()

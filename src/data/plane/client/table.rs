@@ -41,12 +41,12 @@ impl Clients {
         self.places[reference.index.0 as usize].take()
     }
 
-    /// The client with this reference, if it still lives.
+    /// Returns the client with this reference, if it is still connected.
     pub fn get(&self, reference: ClientRef) -> Option<&Client> {
         self.at(reference.index).filter(|client| client.reference == reference)
     }
 
-    /// The client at this index.
+    /// Returns the client at this index.
     pub fn at(&self, index: ClientSlot) -> Option<&Client> {
         match self.places.get(index.0 as usize) {
             Some(place) => place.as_deref(),
@@ -85,7 +85,7 @@ impl Clients {
         self.places.iter().filter_map(|place| place.as_deref())
     }
 
-    /// References of all of them, for loops that change the table.
+    /// Returns references to all clients, for loops that modify the table.
     pub fn references(&self) -> Vec<ClientRef> {
         self.iter().map(|client| client.reference).collect()
     }
@@ -109,14 +109,14 @@ impl std::ops::Index<ClientSlot> for Clients {
 
     #[inline]
     fn index(&self, index: ClientSlot) -> &Client {
-        self.at(index).expect("a client that is being served lives")
+        self.at(index).expect("the client being served exists")
     }
 }
 
 impl std::ops::IndexMut<ClientSlot> for Clients {
     #[inline]
     fn index_mut(&mut self, index: ClientSlot) -> &mut Client {
-        self.at_mut(index).expect("a client that is being served lives")
+        self.at_mut(index).expect("the client being served exists")
     }
 }
 

@@ -1,12 +1,12 @@
-//! How a client tracks keys (CLIENT TRACKING).
+//! Per-client state of CLIENT TRACKING.
 
 use crate::base::ids::ClientId;
 use crate::data::origin::Origin;
 use std::collections::BTreeSet;
 
-/// How a client tracks keys.
+/// A client's tracking options.
 pub struct Tracking {
-    /// Which keys.
+    /// The keys to track.
     pub mode: Mode,
     /// The REDIRECT target.
     pub redirect: Option<Redirect>,
@@ -16,9 +16,9 @@ pub struct Tracking {
 
 /// Which keys a client tracks.
 pub enum Mode {
-    /// Those that it has read.
+    /// The keys that the client has read.
     Reads(TrackedCommands),
-    /// All that begin with one of these.
+    /// BCAST: all keys with one of these prefixes.
     Broadcast(BTreeSet<Box<[u8]>>),
 }
 
@@ -41,7 +41,7 @@ impl TrackedCommands {
         }
     }
 
-    /// Returns whether the keys of the command being executed count.
+    /// Returns whether the keys read by the current command are tracked.
     pub(crate) fn counts(self) -> bool {
         match self {
             TrackedCommands::Every => true,
@@ -59,7 +59,7 @@ pub enum Caching {
     Unset,
     /// Applies to the next command or transaction.
     Next,
-    /// Applies to the current one.
+    /// Applies to the current command or transaction.
     This,
 }
 
@@ -67,8 +67,8 @@ pub enum Caching {
 pub struct Redirect {
     /// Its client ID.
     pub id: ClientId,
-    /// Where it is.
+    /// Its core and client reference.
     pub to: Origin,
-    /// Whether it was found to be gone.
+    /// Whether it is known to have disconnected.
     pub broken: bool,
 }

@@ -18,15 +18,15 @@ use std::sync::Arc;
 pub struct Transaction {
     /// The queued commands.
     pub commands: Queue,
-    /// Bytes of their arguments, and of `messages`.
+    /// The size of the queued arguments and of `messages`.
     pub bytes: usize,
-    /// Flags that any of them has.
+    /// The combined flags of the queued commands.
     pub flags: u32,
     /// Whether a command was rejected while queueing, which aborts EXEC.
     pub broken: bool,
     /// The database of the last queued SELECT, in which later commands are authorized.
     pub queued_db: Option<Db>,
-    /// Its slot, from EXEC on, in a cluster and if it has keys.
+    /// The slot of its keys, if any. Set by EXEC in cluster mode.
     pub slot: Option<Slot>,
     /// The shards that it needs while executing. They are locked unless temporarily released.
     pub running: Option<Vec<CoreId>>,
@@ -36,7 +36,7 @@ pub struct Transaction {
     pub interrupted: bool,
     /// The Unix time in milliseconds that all its commands see.
     pub began_ms: u64,
-    /// `cluster-confine-scripts` as of EXEC, which chose the shards by it.
+    /// The value of `cluster-confine-scripts` that EXEC used to choose the shards.
     pub(crate) confines_scripts: bool,
     /// The user captured at EXEC. Only the transaction itself can change it.
     pub user: Option<Arc<User>>,
@@ -62,7 +62,7 @@ impl Transaction {
         if self.bytes > limit {
             return Err(Error::new("ERR transaction exceeds client-query-buffer-limit"));
         }
-        // Permissive flags are intersected, and restrictive flags are combined.
+        // A permissive flag applies only if every command has it. Any other flag applies if one command has it.
         const ALLOWS: u32 = flag::STALE | flag::LOADING;
         let before = if self.commands.is_empty() { ALLOWS } else { self.flags };
         self.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
@@ -70,7 +70,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Keeps the bus core's one-line replies to a command and its followers. Returns the first.
+    /// Stores the bus core's one-line replies to a batch of consecutive commands. Returns the first.
     pub fn keep_bus_replies(&mut self, replies: &[u8]) -> Result<Vec<u8>, Error> {
         self.replies = replies.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect();
         self.next_bus_reply().unwrap_or(Ok(Vec::new()))
@@ -97,7 +97,7 @@ pub struct WriteChecks {
 }
 
 impl WriteChecks {
-    /// Returns whether the disk and the replicas allow a write.
+    /// Fails if a persistence error or a lack of replicas forbids writes.
     pub(crate) fn admit_write(&self) -> Result<(), Error> {
         self.refusal.clone().map_or(Ok(()), Err)
     }
@@ -109,22 +109,22 @@ pub struct Queue {
     bytes: Vec<u8>,
     /// Where each argument lies in `bytes`.
     args: Vec<Range<usize>>,
-    /// Each with its part of `args`.
+    /// Each command with its range in `args`.
     commands: VecDeque<(&'static Command, Range<usize>)>,
 }
 
 impl Queue {
-    /// Returns how many commands there are.
+    /// Returns the number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Returns whether there is none.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// Forgets all commands.
+    /// Removes all commands.
     pub fn clear(&mut self) {
         self.commands.clear();
     }
@@ -132,7 +132,7 @@ impl Queue {
     /// Adds a command.
     pub fn push(&mut self, command: &'static Command, args: &[&[u8]]) {
         if self.commands.capacity() == 0 {
-            // Most transactions are this short.
+            // These capacities suffice for most transactions.
             (self.bytes, self.args) = (Vec::with_capacity(512), Vec::with_capacity(32));
             self.commands.reserve(16);
         }

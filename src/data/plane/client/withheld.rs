@@ -5,7 +5,7 @@ use crate::resp::frame::first_length;
 use crate::resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
-/// What one reply waits for.
+/// The confirmation that a reply needs before it is sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Guard {
     /// The required acknowledgements.
@@ -34,17 +34,18 @@ pub struct Withheld {
 }
 
 impl Withheld {
-    /// Returns how many bytes there are.
+    /// Returns the total size of the withheld replies.
     pub fn bytes(&self) -> usize {
         self.sealed_bytes + self.open.bytes.len()
     }
 
-    /// Returns whether nothing waits, or is about to.
+    /// Returns whether there are no withheld replies and no guards for future replies.
     pub fn is_empty(&self) -> bool {
         self.bytes() == 0 && self.open.guards.is_empty()
     }
 
-    /// Guards the reply that starts after `made` bytes not yet passed to [`add`](Self::add).
+    /// Marks the next reply as needing confirmation. `made` is the size of the earlier replies not yet passed to
+    /// [`add`](Self::add).
     pub fn guard(&mut self, made: usize, guard: Guard) {
         const USUAL_PIPELINE: usize = 16;
         self.open.guards.reserve(if self.open.guards.is_empty() { USUAL_PIPELINE } else { 0 });
@@ -73,7 +74,7 @@ impl Withheld {
                 *at += first_length(&bytes[*at..]);
             }
             if *at >= bytes.len() {
-                // Its command is still in flight.
+                // The guarded command is still in flight, so keep the guard for the next parcel.
                 self.guard(0, *guard);
             }
             bytes.get(*at).is_some_and(|kind| *kind != b'-')
