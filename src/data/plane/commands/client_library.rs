@@ -9,7 +9,7 @@ use crate::data::plane::commands::connection::either;
 use crate::data::plane::request::{Done, Request, Run, SessionHandler};
 use crate::resp::Error;
 
-/// Handlers of this file.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("client|setinfo", setinfo),
     ("client|capa", capa),
@@ -37,7 +37,7 @@ fn setinfo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.ok(at)
 }
 
-/// Ignores unknown capabilities.
+/// Handles CLIENT CAPA, ignoring unknown capabilities.
 fn capa(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if request.args[2..].iter().any(|capability| capability.eq_ignore_ascii_case(b"redirect")) {
         plane.clients[at].session.library.get_or_insert_default().redirects = true;
@@ -96,8 +96,8 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not count as an access. A script or transaction
-    /// applies this to each of its commands, because it can take its stores away between them.
+    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not update LRU or LFU data. Scripts and
+    /// transactions call this per command, because they can be suspended, along with their stores, between commands.
     #[inline(always)]
     pub(crate) fn with_no_touch<R>(
         &mut self,

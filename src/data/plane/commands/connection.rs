@@ -1,5 +1,4 @@
-//! Commands about the connection itself: PING, HELLO, AUTH, SELECT, CLIENT ... Run on the core that has
-//! the connection.
+//! Connection commands, such as PING, HELLO, AUTH, SELECT and CLIENT. They run on the client's core.
 
 use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::{limits, number};
@@ -17,7 +16,7 @@ use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Handlers of this file.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("ping", ping),
     ("echo", echo),
@@ -317,7 +316,7 @@ fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     broadcast_with_bus(plane, at, Query::Pause(None))
 }
 
-/// Replies OK when the data cores have answered, and the bus core, which pauses the primary's stream.
+/// Sends a query to all threads, then replies OK. The bus core is included because it pauses the primary's stream.
 fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
     plane.ask(at, plane.all_threads(), query, move |plane, _| plane.ok(at))
 }
@@ -347,7 +346,7 @@ impl Plane {
     }
 }
 
-/// Parses a word that is one of two choices. Returns whether it is the first.
+/// Parses an argument that is one of two choices. Returns whether it is the first.
 pub(super) fn either(arg: &[u8], choices: [&str; 2]) -> Option<bool> {
     choices.iter().position(|choice| arg.eq_ignore_ascii_case(choice.as_bytes())).map(|index| index == 0)
 }

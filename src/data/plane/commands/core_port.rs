@@ -1,7 +1,7 @@
 //! `core-port-shards`: each core port behaves like the shard that CLUSTER SHARDS advertises.
 //!
-//! Clients send commands for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore cover only
-//! that port's core, and a FUNCTION change repeated on another port gets the original reply.
+//! Cluster clients send commands meant for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore
+//! cover only that port's core, and a FUNCTION change repeated on another port gets the original reply.
 //!
 //! After any slot reassignment, every port covers the whole node: clients are not notified of new ports, and duplicate
 //! SCAN results are safer than missing ones.

@@ -16,7 +16,7 @@ use crate::resp::{Error, Proto};
 use crate::slot::Slot;
 use std::time::Duration;
 
-/// Handlers of this file.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("debug", debug)];
 
 fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -77,7 +77,7 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
 }
 
-/// Checks DEBUG REPLYBUFFER. Replies of all clients share a core's one buffer, which is not resized: there is nothing to set.
+/// Validates DEBUG REPLYBUFFER, which has no effect: all clients of a core share one reply buffer.
 fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) -> Done {
     let arg = |arg: &str| what.eq_ignore_ascii_case(arg.as_bytes());
     let time = || ["never", "reset"].iter().any(|arg| value.eq_ignore_ascii_case(arg.as_bytes()));
@@ -146,7 +146,7 @@ const HELP: &[&str] = &[
     "    Stop the server for <seconds>. Decimals allowed.",
 ];
 
-/// Runs DEBUG OBJECT where the key lives, as the keyed command it is.
+/// Runs DEBUG OBJECT on the core that owns the key.
 fn object(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Done {
     let (db, owner, key) = (plane.clients[at].session.db, plane.routes.owners().of(Slot::of_key(key)), key.to_vec());
     let describe =
@@ -167,8 +167,8 @@ fn listpack(plane: &mut Plane, at: ClientSlot, key: &[u8]) -> Done {
     })
 }
 
-/// DEBUG HTSTATS: the tables of all cores together. What Redis calls a slot is a line of a table here, its chain the
-/// entries in it.
+/// Handles DEBUG HTSTATS, summed over all cores. A "slot" in the output is a table bucket, and its "chain" is the
+/// bucket's entries.
 fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Done {
     let db = number::parse_i64(db).ok_or(Error::NotAnInteger)?;
     let db = Db::named(db, plane.settings.databases).ok_or(Error::new("ERR Out of range database"))?;
@@ -185,8 +185,8 @@ fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Done {
 /// Sets the size from which list elements get their own nodes.
 fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, size: &[u8]) -> Done {
     // Source: Redis 7.0 `quicklistisSetPackedThreshold`.
-    const BEYOND: u64 = (1 << 32) - (1 << 20);
-    let size = number::parse_bytes(size).filter(|size| *size <= BEYOND);
+    const MAX_THRESHOLD: u64 = (1 << 32) - (1 << 20);
+    let size = number::parse_bytes(size).filter(|size| *size <= MAX_THRESHOLD);
     let large = match size {
         Some(0) => list::LARGE,
         Some(size) => size as usize,

@@ -13,14 +13,14 @@ use crate::data::plane::message::stats::{CoreShare, NodeState, ProcessFacts, Sta
 use crate::slot::Slot;
 use std::fmt::Write;
 
-/// Which sections are asked for.
+/// The requested INFO sections.
 pub struct Sections(Vec<&'static str>);
 
 /// The sections that are not included by default.
 const MORE: &[&str] = &["commandstats", "latencystats", "tls"];
 
 impl Sections {
-    /// The arguments of INFO.
+    /// Parses the arguments of INFO.
     pub fn parse(args: &[&[u8]]) -> Sections {
         let has = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
         let (all, default) = (has("all") || has("everything"), args.is_empty() || has("default"));
@@ -28,7 +28,7 @@ impl Sections {
         Sections(names.filter(|name| all || default && !MORE.contains(name) || has(name)).collect())
     }
 
-    /// Returns whether this one is among them.
+    /// Returns whether the section `name` was requested.
     pub fn has(&self, name: &str) -> bool {
         self.0.contains(&name)
     }
@@ -56,7 +56,7 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     ("coreslot", "Coreslot", coreslot),
 ];
 
-/// The text of INFO with these sections.
+/// Formats the requested sections.
 pub fn text(sections: &Sections, report: &StatsReport) -> String {
     let mut out = String::new();
     for (_, title, section) in SECTIONS.iter().filter(|(name, ..)| sections.has(name)) {
@@ -69,7 +69,7 @@ pub fn text(sections: &Sections, report: &StatsReport) -> String {
     out
 }
 
-/// The full name of the command with this number.
+/// Returns the full name of the command with this ID.
 pub(crate) fn command_name(id: u16) -> &'static str {
     spec::all()[id as usize].full_name()
 }
@@ -157,7 +157,7 @@ fn persistence(out: &mut String, node: &NodeState, report: &StatsReport) {
     let (keys, of) = saves.progress.map_or((0, 0), |progress| (progress.keys, progress.of));
     field(out, "loading", u8::from(node.loading));
     field(out, "async_loading", u8::from(node.async_loading));
-    // Nothing forks here, so nothing is copied.
+    // Snapshots do not fork, so there is no copy-on-write memory.
     field(out, "current_cow_peak", 0);
     field(out, "current_cow_size", 0);
     field(out, "current_cow_size_age", 0);

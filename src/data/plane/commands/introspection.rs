@@ -14,7 +14,7 @@ use crate::slot::Slot;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Handlers of this file; all wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("command", command),
     ("command|count", command),
@@ -65,7 +65,7 @@ fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-/// Replies the newest `count` entries of a log of commands, or how many it has.
+/// Replies with the newest `count` entries of a command log, or with its length if `count` is `None`.
 fn read_log(plane: &mut Plane, at: ClientSlot, kind: Kind, count: Option<usize>) -> Done {
     let entries = move |plane: &mut Plane| plane.stats.logs[kind as usize].entries(usize::MAX).cloned().collect();
     plane.on_cores(at, plane.data_cores(), entries, move |plane, logs| {

@@ -13,7 +13,7 @@ use crate::data::plane::commands::stats::{field, reply_from_report};
 use crate::data::plane::message::stats::{NodeState, StatsReport};
 use crate::data::plane::request::{Done, Request, SessionHandler};
 
-/// Handlers of this file; all wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
     &[("memory|doctor", memory_doctor), ("memory|malloc-stats", malloc_stats), ("memory|stats", memory_stats)];
 
@@ -48,7 +48,7 @@ impl Sums {
         let overhead = report.census.bytes + exempt + node.link_bytes + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
-        // Baseline memory may have been released, which must not look like swapping.
+        // Cap at RSS: baseline memory may have been released, and a ratio below 1 would suggest swapping.
         let allocated = (used + node.own_memory).min(resident.max(used));
         let active = allocated + report.store.fragmented_bytes + node.heap.fragmented;
         Sums { used, peak, allocated, active, exempt, resident, scripts, interpreters, overhead }
@@ -79,7 +79,7 @@ fn human(bytes: u64) -> String {
     }
 }
 
-/// The fields of INFO memory.
+/// Writes the fields of INFO memory.
 pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     let sums = Sums::of(report);
     let Sums { used, peak, resident, scripts, interpreters, overhead, .. } = sums;
@@ -122,7 +122,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "maxmemory_policy", policy_name(node.settings.maxmemory_policy));
     field(out, "mem_fragmentation_ratio", format!("{:.2}", sums.fragmentation()));
     field(out, "mem_fragmentation_bytes", sums.fragmented_bytes());
-    // `maxmemory` is for data, scripts and clients.
+    // Only data, scripts and clients count toward `maxmemory`.
     field(out, "mem_not_counted_for_evict", sums.exempt);
     field(out, "mem_replication_backlog", report.node.backlog_bytes);
     field(out, "mem_total_replication_buffers", report.node.stream_bytes);

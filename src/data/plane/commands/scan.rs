@@ -16,15 +16,15 @@ use crate::slot::Slot;
 /// One core's part of a SCAN.
 #[derive(Clone)]
 pub(super) struct ScanPart {
-    /// Which database.
+    /// The database to scan.
     pub db: Db,
     /// The cursor to resume from.
     pub cursor: u64,
-    /// MATCH.
+    /// The MATCH pattern.
     pub pattern: Option<Box<[u8]>>,
-    /// COUNT.
+    /// The COUNT hint.
     pub count: usize,
-    /// TYPE.
+    /// The TYPE filter.
     pub type_filter: Option<Box<[u8]>>,
     /// The exclusive end slot.
     pub end: usize,
@@ -73,7 +73,7 @@ fn scan_all(plane: &mut Plane, at: ClientSlot, left: ScanPart, mut found: KeyBat
     if left.count == 0 || !plane.can_ask_stores(at) {
         return write(plane, at, left.cursor, &found);
     }
-    // Split COUNT, with a minimum that justifies a query.
+    // Divide COUNT among the cores, but request enough keys to justify the round trip.
     let each = left.count.div_ceil(plane.options.cores).max(left.count.min(16));
     plane.on_shards(at, plane.data_cores(), ScanPart { count: each, ..left.clone() }.task(), move |plane, answers| {
         let before = found.len();

@@ -81,7 +81,7 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
                           either wait the script termination or kill the server in a hard way using the SHUTDOWN \
                           NOSAVE command.";
 
-/// SCRIPT KILL, and with `function` FUNCTION KILL.
+/// Handles SCRIPT KILL, or FUNCTION KILL if `function` is set.
 pub(super) fn kill(plane: &mut Plane, at: ClientSlot, function: bool) -> Done {
     plane.ask(at, plane.data_cores(), Query::KillScript { function }, move |plane, answers| {
         let is_reported = |kill: &Kill| answers.iter().any(|answer| matches!(answer, Answer::Kill(it) if it == kill));

@@ -1,5 +1,5 @@
-//! Commands about the whole node: the keyspace at large (DBSIZE, KEYS, SCAN, FLUSHALL ...), INFO, CONFIG,
-//! CLUSTER, SHUTDOWN. They ask every core, or the bus core, and wait for the answers.
+//! Node-wide commands, such as DBSIZE, KEYS, SCAN, FLUSHALL, INFO, CONFIG, CLUSTER and SHUTDOWN. They query every data
+//! core, or the bus core, and wait for the results.
 
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::number;
@@ -17,7 +17,7 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use rand_xoshiro::rand_core::Rng;
 
-/// Handlers of this file; all wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("dbsize", dbsize),
     ("keys", keys),
@@ -113,8 +113,8 @@ impl Plane {
         !in_script
     }
 
-    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. The bus core delivers `owed`
-    /// after saving.
+    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. `owed` is the client and
+    /// reply number that the bus core answers after saving.
     pub(crate) fn reset_change_count(&mut self, owed: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
 
@@ -150,7 +150,7 @@ pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
 }
 
 fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    // SETSLOT NODE goes to all primaries, but only the source and target have further steps.
+    // Do not poll after SETSLOT NODE: it is sent to all primaries, and most of them take no further part in the migration.
     if !request.args[3].eq_ignore_ascii_case(b"node") {
         plane.expect_next_step();
     }
@@ -214,7 +214,7 @@ fn time(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-/// There are no modules; some tools ask for them before anything else.
+/// Replies with an empty list. Modules are not supported, but some tools send MODULE LIST when they connect.
 fn module_list(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     plane.respond(at, |reply| reply.array(0))
 }

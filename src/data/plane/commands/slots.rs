@@ -18,7 +18,7 @@ use crate::slot::Slot;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Handlers of this file; all wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("clusterscan", clusterscan),
     ("cluster|slot-stats", slot_stats),
@@ -29,7 +29,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
 /// The cursor is `fingerprint-{tag}-position`. The tag routes the client to the next slot. The position is a SCAN
-/// cursor valid only in the process with that fingerprint. Any other restarts the slot.
+/// cursor valid only in the process with that fingerprint. Any other process rescans the slot from its start.
 fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
     let (mut only, mut words) = (None, Vec::new());
@@ -44,7 +44,8 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         }
     }
     let options = ScanOptions::parse(&words)?;
-    // SLOT, or a hash tag in the pattern, confines the scan to one slot. If they disagree, it is past the last one.
+    // SLOT, or a hash tag in the pattern, confines the scan to one slot. If they disagree, nothing matches: `SLOTS`
+    // ends the scan.
     let wanted = match (only.map(Slot::index), options.pattern.and_then(slot_of_pattern)) {
         (Some(named), Some(tagged)) if named != tagged => Some(SLOTS),
         (named, tagged) => named.or(tagged),
@@ -68,7 +69,7 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 
 struct Cursor {
     slot: Slot,
-    /// SCAN's cursor.
+    /// The position, as a SCAN cursor.
     place: u64,
 }
 
@@ -138,7 +139,7 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 #[derive(Clone, Copy)]
 enum Wanted {
     Range(Slot, Slot),
-    /// Those with the most or the least of one of the [`METRICS`].
+    /// The slots with the highest or lowest values of one of the [`METRICS`].
     First {
         metric: usize,
         count: usize,
@@ -248,7 +249,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         return Err(Error::new(format!("ERR the slot {} is served by this node", slot.number())));
     }
     plane.on_locked_node(at, request, move |plane, _| {
-        // The source of an import would not resend the keys.
+        // Keys that were already imported would be lost, because the source does not resend them.
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
             return Err(Error::new("TRYAGAIN The slot is being imported"));
         }
@@ -284,7 +285,7 @@ fn scan_fingerprint(hasher: KeyHasher) -> String {
     format!("{:08x}", hasher.hash(b"CLUSTERSCAN") as u32)
 }
 
-/// Returns the [`METRICS`] of a shard's slots, where any is nonzero.
+/// Returns the [`METRICS`] of a shard's slots, omitting slots whose metrics are all zero.
 fn used_slots(shard: Shard<'_>) -> Vec<(Slot, [u64; 4])> {
     let slots = Slot::all().map(|slot| {
         let [time, read, written] = shard.slot_costs.get(slot.index()).copied().unwrap_or_default();

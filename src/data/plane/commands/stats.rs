@@ -16,11 +16,11 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
     let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
-/// Maximum databases recounted before a grant, which must be fast.
+/// The maximum number of databases recounted before granting a shard lock, which must be fast.
 const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {
-    /// The sum of the cores' answers.
+    /// Sums the cores' reports.
     pub(crate) fn merged(answers: Vec<Answer>) -> StatsReport {
         let mut parts = Vec::new();
         let mut of_bus = None;
@@ -75,7 +75,7 @@ impl Plane {
             trackers: self.push.invalidations.client_count() as u64,
             peak_bytes: self.memory.usage.peak(),
             store: self.stats.store.clone(),
-            // Reports are summed, and a channel counts once however many cores have its subscribers.
+            // Only core 0 reports these node-wide counts, because the reports are summed.
             pubsub: if self.core().0 == 0 { self.options.common.subscribers.counts() } else { (0, 0, 0) },
             commands: if commands { self.stats.commands.clone() } else { CommandStats::new(0) },
             errors: self.stats.errors.clone(),
@@ -102,7 +102,7 @@ impl Plane {
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Handles CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         self.stats.reset();
         self.access.reset_stats();
@@ -113,7 +113,7 @@ impl Plane {
     }
 }
 
-/// Replies from the sum of the reports of `threads`, optionally with the statistics of `commands`.
+/// Sums the reports of `threads` and replies with `write`. Includes per-command statistics if `commands` is set.
 pub(super) fn reply_from_report(
     plane: &mut Plane,
     at: ClientSlot,

@@ -18,7 +18,7 @@ fn adopt(node: &mut Node, users: Users) {
     node.planes.iter_mut().for_each(|plane| plane.adopt_users(users.clone(), None));
 }
 
-fn lives(node: &Node, who: Connection) -> bool {
+fn is_connected(node: &Node, who: Connection) -> bool {
     node.planes[who.core].clients.get(who.client).is_some()
 }
 
@@ -27,7 +27,7 @@ const EXEC_REFUSED: &str = "-NOPERM ACLs rules changed between the moment the tr
                                 to touch the specified keys\r\n";
 
 #[test]
-fn rights_hold_wherever_a_command_is_executed() {
+fn permissions_apply_in_every_context() {
     for cores in [1, 3] {
         let mut node = Node::new(cores, 7, Settings::default());
         set(&mut node, "u", "on nopass +@all -get ~a* (+get ~b*)");
@@ -58,8 +58,8 @@ fn rights_hold_wherever_a_command_is_executed() {
     }
 }
 
-/// Commands that have to wait for another core, wherever they come from or from some cores.
-const UNDER_WAY: [&str; 6] = [
+/// Commands that must wait for another core, at least when sent from some cores.
+const CROSS_CORE_COMMANDS: [&str; 6] = [
     "SET b0 1",
     "MSET a0 1 b0 1 c1 1",
     "SORT a0 STORE c1",
@@ -69,19 +69,19 @@ const UNDER_WAY: [&str; 6] = [
 ];
 
 #[test]
-fn a_right_that_is_gone_is_gone_for_commands_on_their_way_too() {
-    for line in UNDER_WAY {
+fn revocation_applies_to_commands_in_flight() {
+    for line in CROSS_CORE_COMMANDS {
         let mut late = 0;
         for (seed, core) in (0..5).flat_map(|seed| (0..3).map(move |core| (seed, core))) {
             let mut node = Node::new(3, seed, Settings::default());
             let (admin, who) = (node.connect(1), node.connect(core));
             node.call(admin, "SET kept 1");
-            // Some may do everything, others nearly that.
+            // Cover both unrestricted and restricted users.
             set(&mut node, "u", if seed % 2 == 0 { "on nopass +@all ~* &*" } else { "on nopass +@all -get ~*" });
             assert_eq!(node.call(who, "AUTH u x"), "+OK\r\n");
             node.send(who, &encode(line));
             if !node.take_replies(who).is_empty() {
-                continue; // It was done before the right was taken away.
+                continue; // The command completed before the permission was revoked.
             }
             late += 1;
             set(&mut node, "u", "-@all +ping");
@@ -97,7 +97,7 @@ fn a_right_that_is_gone_is_gone_for_commands_on_their_way_too() {
 }
 
 #[test]
-fn a_script_that_was_asked_about_again_keeps_nobody_behind_it_waiting() {
+fn rechecked_script_does_not_stall_pipeline() {
     for (seed, core) in (0..10).flat_map(|seed| (0..3).map(move |core| (seed, core))) {
         let mut node = Node::new(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
         let who = node.connect(core);
@@ -113,31 +113,31 @@ fn a_script_that_was_asked_about_again_keeps_nobody_behind_it_waiting() {
 }
 
 #[test]
-fn who_loses_its_user_or_a_channel_is_closed() {
+fn losing_user_or_channel_closes_client() {
     let mut node = Node::new(2, 3, Settings::default());
     set(&mut node, "u", "on nopass +@all allchannels");
     let connections: Vec<Connection> = (0..4).map(|number| node.connect(number % 2)).collect();
-    let [stranger, hears, silent, hears_other] = connections[..] else { panic!("four") };
-    for who in [hears, silent, hears_other] {
+    let [stranger, subscriber, silent, pattern_subscriber] = connections[..] else { panic!("four") };
+    for who in [subscriber, silent, pattern_subscriber] {
         node.call(who, "AUTH u x");
     }
-    node.call(hears, "SUBSCRIBE kept");
-    node.call(hears_other, "PSUBSCRIBE kept*");
+    node.call(subscriber, "SUBSCRIBE kept");
+    node.call(pattern_subscriber, "PSUBSCRIBE kept*");
     set(&mut node, "u", "resetchannels &kept");
-    assert!(lives(&node, hears) && lives(&node, silent) && !lives(&node, hears_other));
+    assert!(is_connected(&node, subscriber) && is_connected(&node, silent) && !is_connected(&node, pattern_subscriber));
     let mut users = Users::clone(node.planes[0].access.users());
     users.remove(b"u");
     adopt(&mut node, users);
-    assert!(lives(&node, stranger) && !lives(&node, hears) && !lives(&node, silent));
+    assert!(is_connected(&node, stranger) && !is_connected(&node, subscriber) && !is_connected(&node, silent));
 }
 
 #[test]
-fn a_default_user_with_a_password_shuts_out_who_has_not_said_it() {
+fn default_user_password_rejects_unauthenticated_clients() {
     let mut node = Node::new(1, 0, Settings::default());
     let before = node.connect(0);
     set(&mut node, "default", ">secret");
     let after = node.connect(0);
-    assert_eq!(node.call(before, "PING"), "+PONG\r\n", "it came when none was needed");
+    assert_eq!(node.call(before, "PING"), "+PONG\r\n", "it connected before a password was required");
     assert_eq!(node.call(after, "PING"), "-NOAUTH Authentication required.\r\n");
     set(&mut node, "default", "nopass");
     assert_eq!(node.call(after, "PING"), "+PONG\r\n");
