@@ -8,7 +8,7 @@ use crate::data::plane::shard::key_count;
 use crate::slot::Slot;
 
 impl Plane {
-    /// Answers for this core.
+    /// Executes a query on this core.
     pub(crate) fn answer(&mut self, query: &Query) -> Answer {
         match query {
             Query::Run(task) => return task(self, self.options.core),

@@ -14,8 +14,11 @@
 //! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other
 //! access to the store. A command that finds nothing keeps its position. To guarantee this for multi-core waiters, a
 //! write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and
-//! replies. Keys signaled by replication or expiry are parked until all shards are locked for them. So are those of a write
-//! that was already in flight when the waiter blocked, which is equivalent to the waiter arriving after it.
+//! replies.
+//!
+//! Keys signaled by replication or expiry are *parked*: they are served later, once all shards are locked. The same
+//! applies to a write that was already in flight when the waiter blocked. The result is as if the waiter had arrived
+//! after that write.
 //!
 //! Invariants: a client blocks on at most one command and runs no other meanwhile. Every queued command has a live
 //! client or a `Cancel` in flight.
@@ -46,7 +49,7 @@ use bumpalo::Bump;
 use std::sync::Arc;
 
 impl Plane {
-    // ---- The owner's side: queues and ready keys.
+    // Owner core: wait queues and ready keys.
 
     /// Puts a command that has blocked into the queues of its keys. Returns the record for its home core.
     pub(crate) fn enqueue_waiter(
@@ -71,7 +74,7 @@ impl Plane {
         waiting
     }
 
-    /// Runs again the commands whose retry time has come, unless writes are paused. Returns whether there were any.
+    /// Reruns the blocked commands whose retry timer has expired, unless writes are paused. Returns whether there were any.
     pub(crate) fn serve_timers(&mut self) -> bool {
         let may_write = !self.holds.is_paused() && !self.role.state().replica;
         let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, Threshold::ExpirePerTurn.get());
@@ -112,7 +115,7 @@ impl Plane {
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
-                // The turn's arena would grow with the number of waiters times the number of writes.
+                // Switch to a temporary arena, or the turn's arena would grow with waiters times writes.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
                 if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {
                     self.run_again(&waiter, &key, &mut position, bump);
@@ -121,7 +124,8 @@ impl Plane {
         }
     }
 
-    /// Offers a waiter the parked keys that it lists before `woken`, as if it had just arrived. Returns whether it was served.
+    /// Tries the parked keys that precede `woken` in the waiter's arguments, as a new command would. Returns whether it
+    /// was served.
     fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, bump: &Bump) -> bool {
         waiter.keys.iter().take_while(|bytes| ***bytes != *woken.bytes).any(|bytes| {
             let key = self.options.hasher.key(bytes);
@@ -175,7 +179,7 @@ impl Plane {
         RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
         let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
-        // Only RESP3 has replies and invalidations on one connection.
+        // The reply must be ordered after the round's invalidations only in RESP3, where they share a connection.
         if source.position.is_some() && proto == Proto::Resp3 {
             self.push.publisher.add_listeners(Listeners { cores: 1 << waiter.id.home.0, bus: false });
             answer = Notice::WokenInRound(Box::new((source, answer)));
@@ -200,7 +204,7 @@ impl Plane {
         self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow: None });
     }
 
-    // ---- The home's side: the client and its reply.
+    // Home core: the client and its reply.
 
     /// Blocks the client on the command that just ran locally.
     pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
@@ -213,7 +217,7 @@ impl Plane {
         Flow::Blocked
     }
 
-    /// Records that a hopped command blocked on core `from`.
+    /// Records that a forwarded command blocked on core `from`.
     pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, waiting: Waiting) {
         debug_assert_eq!(waiting.number, entry.number);
         let core = CoreId(from.0 as u8);
@@ -221,7 +225,7 @@ impl Plane {
             Some(client) if client.is_pending(entry.number) => {
                 self.cross_core.blocked.insert(&mut self.clients[entry.client.index], waiting);
             }
-            // Its reply has come already.
+            // The command was already woken and answered.
             Some(_) => {}
             None => {
                 let id = WaiterId { home: self.core(), client: entry.client, number: entry.number };
@@ -238,7 +242,7 @@ impl Plane {
                 let waiting = Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting };
                 self.cross_core.blocked.insert(&mut self.clients[client.index], waiting);
             }
-            // The cancellation went to the previous owners.
+            // The client is no longer blocked, but its cancellation went to the previous owners. Resend it.
             None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
         }
     }

@@ -6,14 +6,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeMap;
 
-/// Keys that lie on different cores, some of them in the same slot.
+/// Keys spread over several cores. Some share a slot.
 const KEYS: [&str; 5] = ["a", "b", "c", "{a}1", "key:1"];
 
 fn key() -> impl Strategy<Value = &'static str> + Clone {
     select(&KEYS[..])
 }
 
-/// Returns what one client does next; `V` stands for a value that nobody else has.
+/// Generates a client's next commands. `V` is a placeholder for a unique value.
 fn step() -> impl Strategy<Value = Vec<String>> {
     let end = || select(vec!["LEFT", "RIGHT"]);
     let timeout = || select(vec!["0", "0", "0.02"]);
@@ -33,7 +33,7 @@ fn step() -> impl Strategy<Value = Vec<String>> {
     ]
 }
 
-/// The commands of each client, each value in them another one.
+/// Generates each client's commands, replacing every `V` with a unique value.
 fn scripts() -> impl Strategy<Value = Vec<Vec<String>>> {
     prop::collection::vec(prop::collection::vec(step(), 1..10), 2..7).prop_map(|clients| {
         let mut values = 0;
@@ -53,7 +53,7 @@ fn values(text: &str) -> impl Iterator<Item = &str> {
         .filter(|word| word.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok()))
 }
 
-/// The keys a command waits for.
+/// Returns the keys that a command blocks on.
 fn awaited(line: &str) -> Vec<&str> {
     let words: Vec<&str> = line.split(' ').collect();
     match words[0] {
@@ -68,7 +68,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_element_is_lost_or_given_twice_and_nobody_waits_where_there_is_one(
+    fn no_lost_elements_duplicates_or_missed_wakeups(
         scripts in scripts(),
         cores in 1..4usize,
         pipelined in any::<bool>(),
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn who_dies_or_is_late_leaves_nothing_behind(
+    fn disconnects_and_timeouts_leak_nothing(
         scripts in scripts(),
         deaths in prop::collection::vec(any::<bool>(), 7),
         cores in 1..4usize,
@@ -162,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn who_came_first_is_served_first(
+    fn waiters_are_served_in_fifo_order(
         waits in prop::collection::vec((any::<bool>(), 0..3usize), 1..12),
         pushes in prop::collection::vec(1..4usize, 1..8),
         cores in 1..4usize,
@@ -172,7 +172,7 @@ proptest! {
         let mut clients = Vec::new();
         for (several, core) in waits {
             let client = node.connect(core % cores);
-            // A command with keys on several cores has its place in the queue, too.
+            // FIFO order also applies to commands with keys on several cores.
             node.send(client, &encode(if several { "BLPOP other a {b}x key:1 0" } else { "BLPOP a 0" }));
             node.settle();
             clients.push(client);
@@ -195,7 +195,7 @@ proptest! {
     }
 }
 
-/// What makes list `a` longer, as one command, one that needs several cores, or a transaction.
+/// Ways to push to list `a`: a simple command, multi-core commands, a transaction and a script.
 const PUSHES: [&[&str]; 5] = [
     &["LPUSH a v1"],
     &["LMOVE b a LEFT LEFT"],
@@ -208,13 +208,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn who_waits_on_several_cores_is_served_before_anybody_can_know_of_the_push(
+    fn multi_core_waiter_is_served_before_push_is_visible(
         (waiter, pusher, other) in (0..3usize, 0..3usize, 0..3usize),
         how in 0..PUSHES.len(),
         behind in any::<bool>(),
         seed in any::<u64>(),
     ) {
-        // What is moved wakes the second, which waits on several cores too.
+        // The element that BLMOVE moves wakes the BLPOP, which is also a multi-core waiter.
         const WAITS: [&str; 2] = ["BLMOVE a key:1 LEFT LEFT 0", "BLPOP {b}y key:1 c 0"];
         let mut node = Node::new(3, seed, Settings::default());
         let (pusher, other) = (node.connect(pusher), node.connect(other));
@@ -250,13 +250,13 @@ proptest! {
     }
 }
 
-/// Returns how long the clock moves between two clients: some waits end meanwhile.
+/// Returns how many milliseconds to advance the clock after client `number`, so that some waits time out.
 fn node_pause(number: usize) -> u64 {
     [0, 5, 30][number % 3]
 }
 
 #[test]
-fn a_wait_ends_a_millisecond_after_its_deadline_and_not_before() {
+fn timeout_fires_strictly_after_deadline() {
     for cores in 1..4 {
         let mut node = Node::new(cores, 1, Settings::default());
         let client = node.connect(0);
@@ -274,7 +274,7 @@ fn a_wait_ends_a_millisecond_after_its_deadline_and_not_before() {
 }
 
 #[test]
-fn a_client_that_waits_runs_nothing_more_until_it_is_answered() {
+fn blocked_client_runs_no_further_commands() {
     for cores in 1..4 {
         let mut node = Node::new(cores, 1, Settings::default());
         let (client, other) = (node.connect(0), node.connect(cores - 1));
@@ -292,7 +292,7 @@ fn a_client_that_waits_runs_nothing_more_until_it_is_answered() {
 }
 
 #[test]
-fn who_waits_for_several_keys_gets_the_one_that_was_ready_first() {
+fn multi_key_waiter_gets_first_ready_key() {
     for (first, second) in [("a", "c"), ("c", "a"), ("b", "a"), ("key:1", "b")] {
         for commands in [
             format!("MULTI|RPUSH {first} one|RPUSH {second} two|EXEC"),
@@ -309,7 +309,7 @@ fn who_waits_for_several_keys_gets_the_one_that_was_ready_first() {
 }
 
 #[test]
-fn who_waits_in_another_database_is_served_before_anybody_can_take_what_comes_there() {
+fn move_and_copy_serve_target_database_waiters_first() {
     for comes in ["MOVE a 1", "COPY a a DB 1"] {
         for seed in 0..20 {
             let mut node = Node::new(3, seed, Settings::default());

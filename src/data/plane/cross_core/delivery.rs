@@ -7,7 +7,8 @@ use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Out {
-    /// Delivers the reply to a blocked command, which arrives between the replies to the writer's pipeline.
+    /// Delivers the reply to a blocked command. It is produced in the middle of the writer's replies, so it may use a
+    /// spill buffer.
     pub(crate) fn deliver_unblocked(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
         let is_only_reply =
             client.front == number && client.queue.len() == 1 && matches!(client.queue[0], PendingReply::Waiting);

@@ -27,7 +27,7 @@ use crate::resp::Error;
 use crate::resp::parse::Span;
 use bumpalo::Bump;
 
-/// Forwarding this little input is cheaper than reading the clock, so its time is charged to the next command.
+/// Up to this input size, forwarding is cheaper than reading the clock, so its time is charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
 impl Plane {
@@ -65,7 +65,8 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // Scripts, NO-TOUCH and wake-ups change how the receiver runs a batch, so they get their own. A script may write.
+        // Scripts, NO-TOUCH commands and writes that may wake a multi-core waiter need special handling by the
+        // receiver, so each gets its own batch. That batch is flagged as a possible write, because a script may write.
         let is_script = matches!(command.run, Run::Script);
         if !client.fast_path && client.session.tracking.is_some() {
             let keys = (!is_script).then(|| command.spec.keys_in(request.args));
@@ -186,7 +187,7 @@ impl Plane {
     #[cold]
     fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
-        // The sender would take an empty batch for a finished one, and never return it.
+        // Do not recheck an empty batch: the sender would treat it as finished and never send it back.
         if batch.allowed_by < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
@@ -199,7 +200,7 @@ impl Plane {
 
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.role.state().loading {
-            // The sender did not know about the load, and the data may already be gone.
+            // The batch was sent before its core knew that loading had begun, and the data may already be flushed.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
         if let (Some(share), Some(stamp)) = (batch.share, batch.stamp)
@@ -231,7 +232,8 @@ impl Plane {
         self.run_batch(from, batch, &[], bump);
     }
 
-    /// Executes the rest of a batch, for which the shards `held` may be locked. Sends it back when it is done or its replies are large.
+    /// Executes a batch's remaining commands. `held` lists the shards locked for it, if any. Sends the batch back when
+    /// it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         debug_assert!(held.is_empty() || held.len() == self.options.cores, "a batch locks all shards or none");
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
@@ -248,7 +250,7 @@ impl Plane {
         }
         let done = ends.len();
         let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
-        // A batch that has waited for locks has left its round's order.
+        // A batch that waited for locks no longer runs at its round's position in the global order.
         let has_position = batch.round.is_some() && held.is_empty();
         for entry in &batch.commands[done..] {
             let last = first + entry.argc as usize;
@@ -295,15 +297,16 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Sets where the next writes belong in the log, and the next messages among those of their round.
+    /// Sets the log position of the next writes, and the position within their round of the next published messages.
     #[inline]
     pub(crate) fn set_position(&mut self, place: Option<Place>, position: Option<RoundPosition>) {
         self.replication.log.set_place(place);
         self.push.publisher.set_position(position);
     }
 
-    /// Returns a batch with its replies. The sender delivers them before resending an unfinished batch, which bounds
-    /// reply memory and detects slow readers. Its later batches are deferred, because they may have the same clients.
+    /// Sends a batch back with its replies. If it is unfinished, the sender delivers the replies before resending the
+    /// rest, which bounds reply memory and detects slow readers. Later batches from that sender wait, because they may
+    /// involve the same clients.
     pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
         self.set_position(None, None);
@@ -326,11 +329,11 @@ impl Plane {
         }
     }
 
-    /// Returns whether a command may be executed here.
+    /// Checks a forwarded command against the slot's current state and `maxmemory`.
     #[inline(always)]
     pub(crate) fn admit_hop(&mut self, entry: &HopCommand, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
         if self.routes.core(entry.slot) != Some(self.options.core) {
-            // The slot is open, or moved while the command was in flight.
+            // The slot is migrating or importing, or it moved while the command was in flight.
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
             self.check_command(service, entry.db, command, args)?;
         }
@@ -376,9 +379,9 @@ impl Plane {
         if self.effects.block.is_some() { Outcome::Not } else { outcome }
     }
 
-    /// Hands the replies of a batch that came back to its clients.
+    /// Delivers the replies of a returned batch, and resends any unexecuted commands.
     pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        debug_assert!(batch.pass.is_some(), "a batch is in the gate until it is done");
+        debug_assert!(batch.pass.is_some(), "a batch counts as in flight until it is done");
         debug_assert!(self.are_replies_pending(&batch), "each command is answered once");
         self.cross_core.round.returned(&mut batch, &mut self.outbox);
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
@@ -454,7 +457,7 @@ impl Plane {
         allowed
     }
 
-    /// Logs commands of a batch that took long where they were executed, or have large replies.
+    /// Logs the commands of a batch that were slow or have large replies.
     #[cold]
     fn log_hops(&mut self, batch: &HopBatch, bump: &Bump) {
         let (mut rest, mut start) = (batch.args(bump), 0);
@@ -469,7 +472,7 @@ impl Plane {
         }
     }
 
-    /// Returns the grant to send along with a command for another core, if that command may block.
+    /// Returns the record of the ACL check for a forwarded command that may block, so that it can be rechecked on wake-up.
     fn grant_to_block(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
         let may_block = self.registry.by_id(entry.command).spec.is(flag::BLOCKING);
         may_block.then(|| (entry.client, self.access.grant(&self.clients[entry.client.index].session)))

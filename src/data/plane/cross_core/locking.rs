@@ -1,12 +1,14 @@
 //! Shard locking: work that needs the keys of several cores locks their shards and runs on one core.
 //!
-//! Granting a lock moves the store to the requesting core, so the work is atomic without shared memory. All shards are requested
-//! at once, in an [ordered flush](crate::mesh::Endpoint::order_next_flush). Every shard therefore queues any two requests in the same
-//! order, which prevents deadlocks. Only a running script may break that order: see [`late_lock`](crate::data::plane::scripts::late_lock).
+//! Granting a lock moves the store to the requesting core, so the work is atomic without shared memory. All shards are
+//! requested at once, in an [ordered flush](crate::mesh::Endpoint::order_next_flush). Every shard therefore queues any
+//! two requests in the same order, which prevents deadlocks. Only a running script may break that order: see
+//! [`late_lock`](crate::data::plane::scripts::late_lock).
 //!
-//! The state is in [`ShardLock`](crate::data::plane::shard_lock::ShardLock) and [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This
-//! file drives the requesting side, and `grant.rs` the granting side. `catch_up.rs` makes the shards show one point in time, and
-//! `group.rs` runs many commands under one request.
+//! The state is in [`ShardLock`](crate::data::plane::shard_lock::ShardLock) and
+//! [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs`
+//! the granting side. `catch_up.rs` makes the shards show one point in time, and `group.rs` runs many commands under
+//! one request.
 
 mod catch_up;
 mod grant;
@@ -102,7 +104,7 @@ impl Plane {
         work
     }
 
-    /// Lets others go first, unless the request has finished or restarted meanwhile.
+    /// Releases a request's shards and requeues it, unless it has already finished or restarted.
     pub(crate) fn restart_request(&mut self, id: BorrowId, bump: &Bump) {
         if let Some(cores) = self.cross_core.requests.get(id).map(|(cores, _)| cores.to_vec()) {
             let work = self.cancel_request(id);
@@ -174,7 +176,7 @@ impl Plane {
         }
     }
 
-    /// Runs the work of a request that holds its shards. Work that returns early releases them itself.
+    /// Runs the work of a request that holds its shards. The match arms that return early release the shards themselves.
     fn run_locked(&mut self, id: BorrowId, bump: &Bump) -> Flow {
         if self.wakes_other_shards(id) {
             let work = self.cancel_request(id);
@@ -233,7 +235,7 @@ impl Plane {
         flow
     }
 
-    /// Executes a command that has its stores. [`Flow::Wait`]: a script keeps them.
+    /// Executes a command whose shards are locked. Returns [`Flow::Wait`] if a suspended script keeps the locks.
     fn execute_with_stores(&mut self, at: ClientSlot, args: &[Vec<u8>], shards: LockedShards, bump: &Bump) -> Flow {
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let request = self.resolve(args, bump);
@@ -277,7 +279,7 @@ impl Plane {
         }
     }
 
-    /// Takes another core's store.
+    /// Handles a lock grant, which transfers another core's store to this core.
     pub(crate) fn lock_granted(
         &mut self,
         from: ThreadId,

@@ -38,7 +38,7 @@ use args::MigrateArgs;
 use bumpalo::Bump;
 use state::{Finished, Issuer, Locked, Progress};
 
-/// Handlers of this file.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("migrate", migrate)];
 
 fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -76,7 +76,7 @@ impl Plane {
         (Flow::Wait, false)
     }
 
-    /// Passes an input and the time to the migrations, and handles the result. Returns whether there was one.
+    /// Feeds an event to the migration state machines, and handles any resulting progress. Returns whether there was any.
     #[inline]
     pub(crate) fn drive_migrations(
         &mut self,
@@ -128,7 +128,7 @@ impl Plane {
         self.serve_ready(bump);
     }
 
-    /// Deletes the keys that the target has.
+    /// Deletes the keys that the target has acknowledged.
     fn delete_moved(&mut self, db: Db, keys: &[Vec<u8>]) {
         for key in keys.iter().map(|bytes| self.options.hasher.key(bytes)) {
             self.stores.of(key.slot).remove(db, &key, self.now.unix_ms);

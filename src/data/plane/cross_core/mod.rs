@@ -50,7 +50,7 @@ pub struct CrossCore {
     /// Cores with a partially executed batch, and their deferred later batches.
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
-    /// The stamp of the current message.
+    /// The mesh timestamp of the current message.
     pub(crate) stamp: u64,
     /// Queries in flight.
     pub(crate) queries: query::Queries,
@@ -72,13 +72,13 @@ impl CrossCore {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
     }
 
-    /// Returns whether the shard is free, and no batch is half executed. Its rest arrives soon.
+    /// Returns whether the shard is unlocked and no batch is partially executed. The remainder of such a batch arrives soon.
     fn is_between_batches(&self) -> bool {
         !self.lock.is_locked() && self.unfinished.is_empty()
     }
 
-    /// Returns whether a local command has to wait: the shard is locked, or it would overtake a deferred message that its client
-    /// may know of.
+    /// Returns whether a local command must wait, either because the shard is locked or because the command would
+    /// overtake a deferred message that its client may causally depend on.
     #[inline]
     pub(crate) fn blocks(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         if self.lock.is_locked() {

@@ -27,7 +27,7 @@ struct Pending {
     asked: Vec<ThreadId>,
     answers: Vec<Option<Answer>>,
     next: Box<Continuation>,
-    /// The keys that WATCH asks about, and their database.
+    /// For WATCH: the database and the keys.
     watched: Option<(Db, Keys)>,
 }
 
@@ -156,7 +156,7 @@ impl Plane {
         Ok(Flow::Wait)
     }
 
-    /// Returns whether a command can issue another store query. Once started, it cannot be retried.
+    /// Returns whether a command can issue another store query now. A command that has started cannot stall and retry.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
         self.transacting(at) || !self.cross_core.lock.is_contended()
     }
@@ -189,8 +189,8 @@ impl Plane {
         self.ask(at, [ThreadId::BUS], query, move |plane, answers| pass_on_reply(plane, at, answers, is_alone))
     }
 
-    /// Counts the keys that a bus command may depend on, if this core holds their stores: those of its slot, or else
-    /// all. A transaction holds every store.
+    /// Counts the keys that a bus command may depend on: those of the slot for SETSLOT, otherwise all keys. Returns
+    /// `None` if this core does not hold the necessary stores. A transaction holds every store.
     fn keys_for_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Option<u64> {
         let slot = match args {
             [_, subcommand, slot, ..] if subcommand.eq_ignore_ascii_case(b"setslot") => std::str::from_utf8(slot).ok(),
@@ -262,7 +262,8 @@ impl Plane {
     }
 }
 
-/// Gives a client the bus core's reply to a command, which `is_alone` or has followers.
+/// Relays the bus core's reply to the client. Unless `is_alone`, it also contains the replies to the commands batched
+/// after this one.
 fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Done {
     let reply = match answers.into_iter().next() {
         Some(Answer::ReplyAfterChanges(reply)) if plane.must_defer_change(&Query::Barrier) => {
@@ -288,7 +289,7 @@ impl Query {
     }
 }
 
-/// The host of `host:port`; brackets of an IPv6 address are not part of it. A Unix socket has none.
+/// Returns the host of `host:port`, without IPv6 brackets. Returns an empty string for a Unix socket.
 pub(crate) fn host_of(address: &str) -> &str {
     match address.rsplit_once(':') {
         Some((host, _)) if !host.starts_with(['/', '?']) => host.trim_matches(['[', ']']),

@@ -1,10 +1,12 @@
-//! Work in flight finishes under the conditions with which it started.
+//! Defers node state changes, so that scripts and transactions finish under the conditions in which they started.
 //!
-//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of role, topology,
-//! ACL permissions or pause state is deferred until then, and so is its acknowledgement. Redis gets the same from its single thread.
+//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of
+//! role, topology, ACL permissions or pause state is deferred until the work finishes, and so is its acknowledgement.
+//! Redis has the same guarantee because it is single-threaded.
 //!
-//! A lock holder must never wait for a thread that waits for its locks. If the bus core needs shards or such a change to answer a
-//! transaction, it sends [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and the transaction releases its locks:
+//! A lock holder must never wait for a thread that waits for its locks. If the bus core needs shards or such a change
+//! to answer a transaction, it sends [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and
+//! the transaction releases its locks:
 //!
 //! ```text
 //! transaction's core                bus core                          a core whose shard is locked
@@ -78,12 +80,12 @@ impl Plane {
         self.scripts.has_store() || !state.transactions.is_empty() || state.is_running_group
     }
 
-    /// Returns whether a query would change what such work relies on.
+    /// Returns whether a query must wait because it would change state that a running script or transaction relies on.
     pub(crate) fn must_defer_change(&self, query: &Query) -> bool {
         let (state, current) = (&self.cross_core.quiesce, &self.role.state());
         let has_earlier = !state.changes.is_empty();
         match query {
-            // What matters is how writes are logged, and that a load empties shards which a script may yet lock.
+            // Defer changes to how writes are logged, and the start of a load, which empties shards that a script may still lock.
             Query::SetState(next) => {
                 let differs = (next.replica, next.log) != (current.replica, current.log)
                     || next.loading
@@ -92,9 +94,10 @@ impl Plane {
                 self.is_in_atomic_work() && state.changes_role.is_none() && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
-            // The end of a pause must not overtake its start, nor the topology in which its slots have left.
+            // An unpause must not overtake its deferred pause, or the deferred topology change that removes the paused slots.
             Query::Pause(None) | Query::PauseSlots(None) => has_earlier,
-            // A barrier acknowledges the earlier changes. But a script that waits for an answer may be waiting for this one.
+            // A barrier acknowledges earlier changes, so it waits for them. The exception is when a script awaits an
+            // answer, which may depend on this barrier.
             Query::Barrier => has_earlier && self.scripts.wants_time(),
             _ => false,
         }
@@ -107,7 +110,8 @@ impl Plane {
     }
 
     pub(crate) fn apply_deferred_changes(&mut self) {
-        // Taking the queue keeps a change from waiting for later ones, which would deadlock two unpauses.
+        // Take the queue first. Otherwise a change would be deferred behind later ones, and two unpauses would wait for
+        // each other.
         let mut waiting = std::mem::take(&mut self.cross_core.quiesce.changes);
         while !self.is_in_atomic_work()
             && let Some((from, number, query)) = waiting.pop_front()
@@ -126,7 +130,7 @@ impl Plane {
     pub(crate) fn change_role_within(&mut self, query: QueryId) {
         let Some(client) = self.transaction_of(query) else { return };
         self.cross_core.quiesce.changes_role = Some(client);
-        // It is answered once all cores have the new state, so no earlier state may wait for it either.
+        // The query is answered only once all cores have the new state, so earlier state changes must be applied now.
         for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
             match query {
                 Query::SetState(_) => self.asked(from, number, query),
@@ -171,7 +175,7 @@ impl Plane {
         }
     }
 
-    /// Answers another thread. The bus core first gets the log of everything that preceded the answer.
+    /// Answers another thread. For the bus core, flushes the write log first, so that earlier writes precede the answer.
     pub(crate) fn send_answer(&mut self, to: ThreadId, number: QueryId, answer: Answer) {
         if to == ThreadId::BUS {
             self.flush_log();

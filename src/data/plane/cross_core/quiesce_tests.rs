@@ -1,4 +1,4 @@
-//! Transactions and scripts that take many turns, while everything around them changes.
+//! Tests of multi-turn transactions and scripts under concurrent state changes.
 
 use crate::base::ids::QueryId;
 use crate::contract::node_state::{NodeState, PausedClients};
@@ -12,14 +12,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::sync::Arc;
 
-/// Takes many turns.
+/// A Lua loop that takes many turns.
 const WORK: &str = "for\ti=1,200000\tdo\tend";
 
 fn lines(commands: &[&str]) -> Vec<u8> {
     commands.iter().flat_map(|line| encode(line)).collect()
 }
 
-/// Turns of all cores until a script is under way.
+/// Runs turns until a script is in progress.
 fn until_script_runs(node: &mut Node) {
     for _ in 0..1000 {
         if node.planes.iter().any(|plane| plane.scripts.wants_time()) {
@@ -30,7 +30,7 @@ fn until_script_runs(node: &mut Node) {
     panic!("no script takes more than a turn");
 }
 
-/// A node on which a client of core 0 has begun a script that writes `a`, works, and writes `{a}2`.
+/// Creates a node on which a client of core 0 has started a script that writes `a`, loops, and writes `{a}2`.
 fn node_with_script(cores: usize, settings: Settings) -> (Node, Connection) {
     let mut node = Node::slow(cores, 7, settings);
     let client = node.connect(0);
@@ -40,7 +40,7 @@ fn node_with_script(cores: usize, settings: Settings) -> (Node, Connection) {
     (node, client)
 }
 
-/// Asks all cores, as the bus core does.
+/// Sends a query from the bus core to all data cores.
 fn ask_all(node: &mut Node, query: &Query) {
     for core in 0..node.planes.len() as u16 {
         node.bus_says(ThreadId(core), Message::Ask(QueryId(1), query.clone()));
@@ -48,7 +48,7 @@ fn ask_all(node: &mut Node, query: &Query) {
 }
 
 #[test]
-fn a_transaction_ends_whoever_has_gone_meanwhile() {
+fn transaction_completes_after_disconnect() {
     let work = format!("EVAL {WORK} 0");
     for middle in [work.as_str(), "PUBLISH ch x", "CONFIG GET x", "LASTSAVE", "CLIENT LIST", "INFO", "ACL SETUSER x"] {
         for (cores, killed, turns) in [(1, false, 0), (1, true, 3), (3, false, 0), (3, false, 5), (3, true, 9)] {
@@ -64,7 +64,7 @@ fn a_transaction_ends_whoever_has_gone_meanwhile() {
             node.settle();
             let other = node.connect(0);
             let kept = node.call(other, "EXISTS a b c");
-            // One that is killed before its transaction has its stores has not begun.
+            // If the client is killed before the shards are locked, the transaction does not run.
             assert!(
                 kept == ":3\r\n" || killed && kept == ":0\r\n",
                 "{middle}, {cores} cores, {killed} {turns}: {kept}"
@@ -75,7 +75,7 @@ fn a_transaction_ends_whoever_has_gone_meanwhile() {
 }
 
 #[test]
-fn all_that_a_client_has_sent_is_done_though_it_leaves() {
+fn pipeline_completes_after_disconnect() {
     let transactions: Vec<&str> = ["MULTI", "INCR a", "INCR c", "EXEC"].repeat(10);
     let chains =
         ["SET a 10", "RENAME a b", "RENAME b c", "PUBLISH ch x", "COPY c a", "DEL b x", "EVAL return\t1 0", "DBSIZE"];
@@ -88,14 +88,14 @@ fn all_that_a_client_has_sent_is_done_though_it_leaves() {
             node.settle();
             let other = node.connect(0);
             assert_eq!(node.call(other, "MGET a c"), "*2\r\n$2\r\n10\r\n$2\r\n10\r\n", "{cores} cores, {pipeline:?}");
-            assert_eq!(node.connections().len(), 1, "who has left is forgotten when all is done");
+            assert_eq!(node.connections().len(), 1, "a disconnected client is removed once its commands finish");
             node.assert_at_rest();
         }
     }
 }
 
 #[test]
-fn who_has_left_does_not_wait_for_a_key() {
+fn disconnect_cancels_blocking_command() {
     let mut node = Node::new(2, 7, Settings::default());
     let clients: Vec<Connection> = (0..2).map(|core| node.connect(core)).collect();
     for client in clients {
@@ -109,7 +109,7 @@ fn who_has_left_does_not_wait_for_a_key() {
 }
 
 #[test]
-fn a_pause_is_confirmed_when_what_has_begun_is_over() {
+fn pause_waits_for_running_script() {
     for cores in [1, 3] {
         for asking in [0, cores - 1] {
             let (mut node, client) = node_with_script(cores, Settings::default());
@@ -173,7 +173,7 @@ fn two_clients_end_a_pause_that_waits_for_a_script() {
 #[test]
 fn client_pause_is_confirmed_after_scripts_that_were_waiting_for_stores() {
     let script = format!("redis.call('set',KEYS[1],1)\t{WORK}\tredis.call('set',KEYS[2],1)\treturn\t'done'");
-    // One names its keys, which are on different cores; the other is found to need more when it has begun.
+    // The first script declares keys on different cores. The second accesses them without declaring them.
     let calls = [
         format!("EVAL {script} 2 a b"),
         format!("EVAL {} 0", script.replace("KEYS[1]", "'a'").replace("KEYS[2]", "'b'")),
@@ -201,7 +201,7 @@ fn client_pause_is_confirmed_after_scripts_that_were_waiting_for_stores() {
 }
 
 #[test]
-fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
+fn demotion_waits_for_running_scripts() {
     let (mut node, client) = node_with_script(2, Settings::default());
     let other = node.connect(1);
     ask_all(&mut node, &Query::SetState(Arc::new(NodeState { replica: true, link_up: true, ..NodeState::default() })));
@@ -218,17 +218,17 @@ fn a_node_becomes_a_replica_when_its_scripts_have_ended_and_are_logged() {
 }
 
 #[test]
-fn a_script_that_has_waited_for_stores_writes_nothing_on_a_replica_that_is_about_to_be_none() {
-    let stand = |waits| Query::SetState(Arc::new(NodeState { replica: true, waits, ..NodeState::default() }));
+fn delayed_script_cannot_write_before_promotion() {
+    let set_state = |waits| Query::SetState(Arc::new(NodeState { replica: true, waits, ..NodeState::default() }));
     for seed in 0..20 {
         let mut node = Node::new(3, seed, Settings::default());
         let client = node.connect(0);
-        ask_all(&mut node, &stand(PausedClients::Nobody));
+        ask_all(&mut node, &set_state(PausedClients::Nobody));
         node.settle();
         node.send(client, &encode("EVAL return\tredis.call('incr',KEYS[1]) 1 a"));
-        ask_all(&mut node, &stand(PausedClients::Writers));
+        ask_all(&mut node, &set_state(PausedClients::Writers));
         node.settle();
-        ask_all(&mut node, &stand(PausedClients::Nobody));
+        ask_all(&mut node, &set_state(PausedClients::Nobody));
         node.settle();
         assert!(node.take_replies(client).starts_with(b"-READONLY"), "seed {seed}");
         assert_eq!(node.call(client, "EXISTS a"), ":0\r\n");
@@ -236,14 +236,15 @@ fn a_script_that_has_waited_for_stores_writes_nothing_on_a_replica_that_is_about
 }
 
 #[test]
-fn a_transaction_that_changes_the_role_holds_back_no_earlier_state() {
+fn role_change_in_transaction_applies_deferred_state() {
     let mut node = Node::new(1, 7, Settings::default());
     let client = node.connect(0);
     node.unanswered = Some(Vec::new());
     node.send(client, &lines(&["MULTI", "REPLICAOF host 1", "EXEC"]));
     node.settle();
-    let (_, number) = node.unanswered.take().and_then(|asked| asked.first().copied()).expect("it is asked");
-    // A replica has come just before.
+    let (_, number) =
+        node.unanswered.take().and_then(|asked| asked.first().copied()).expect("the bus core was queried");
+    // A replica has just connected, which enables the write log.
     ask_all(&mut node, &Query::SetState(Arc::new(NodeState { log: true, ..NodeState::default() })));
     node.settle();
     assert!(!node.planes[0].role.state().log);
@@ -253,7 +254,7 @@ fn a_transaction_that_changes_the_role_holds_back_no_earlier_state() {
 }
 
 #[test]
-fn a_script_ends_though_its_slots_have_been_moved() {
+fn script_completes_despite_slot_loss() {
     let settings = Settings { cluster_enabled: true, ..Settings::default() };
     let (mut node, client) = node_with_script(2, settings);
     let mut topology = (*node.planes[0].topology).clone();
@@ -266,18 +267,19 @@ fn a_script_ends_though_its_slots_have_been_moved() {
 }
 
 #[test]
-fn a_transaction_lets_its_stores_go_while_its_answer_depends_on_them() {
+fn transaction_releases_locks_needed_by_its_query() {
     for cores in [1, 3] {
         let mut node = Node::new(cores, 7, Settings::default());
         let (client, other) = (node.connect(0), node.connect(cores - 1));
         node.unanswered = Some(Vec::new());
         node.send(client, &lines(&["MULTI", "SET a 1", "REPLICAOF NO ONE", "GET a", "EXEC"]));
         node.settle();
-        let (core, number) = node.unanswered.take().and_then(|asked| asked.first().copied()).expect("it is asked");
+        let (core, number) =
+            node.unanswered.take().and_then(|asked| asked.first().copied()).expect("the bus core was queried");
         node.send(other, &encode("SET a 2"));
         node.settle();
-        assert!(node.take_replies(other).is_empty(), "nobody comes between two commands of a transaction");
-        // For another question it does not.
+        assert!(node.take_replies(other).is_empty(), "no command interleaves with a transaction");
+        // A request that names a different query does not release the locks.
         node.bus_says(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(QueryId(number.0 + 1))));
         node.settle();
         assert!(node.take_replies(other).is_empty());
@@ -294,7 +296,7 @@ fn a_transaction_lets_its_stores_go_while_its_answer_depends_on_them() {
 }
 
 #[test]
-fn flushall_in_a_transaction_or_script_is_answered_when_what_it_leaves_is_saved() {
+fn flushall_in_transaction_or_script_replies_after_save() {
     for cores in [1, 3] {
         for pipeline in [&["MULTI", "SET a 1", "FLUSHALL", "SET b 1", "EXEC"][..], &["EVAL redis.call('flushall') 0"]] {
             let mut node = Node::new(cores, 7, Settings::default());
@@ -314,7 +316,7 @@ fn flushall_in_a_transaction_or_script_is_answered_when_what_it_leaves_is_saved(
 }
 
 #[test]
-fn time_stands_still_for_a_transaction() {
+fn keys_do_not_expire_during_transaction() {
     let mut node = Node::slow(2, 7, Settings::default());
     let client = node.connect(0);
     node.send(client, &lines(&["MULTI", "SET a v PX 30", &format!("EVAL {WORK} 0"), "GET a", "EXEC"]));
@@ -355,19 +357,19 @@ fn no_key_is_evicted_between_two_commands_of_a_script_or_transaction() {
 }
 
 #[test]
-fn scripts_of_a_transaction_write_though_replicas_or_memory_have_run_short_since_it_began() {
+fn scripts_in_transaction_use_write_checks_from_exec() {
     let settings = Settings { min_replicas_to_write: 1, maxmemory: 20 << 20, ..Settings::default() };
-    let stand = |good_replicas| Query::SetState(Arc::new(NodeState { good_replicas, ..NodeState::default() }));
+    let set_state = |good_replicas| Query::SetState(Arc::new(NodeState { good_replicas, ..NodeState::default() }));
     let work = format!("EVAL {WORK} 0");
     for (cores, shebang) in [(1, ""), (1, "#!lua\n"), (3, ""), (3, "#!lua\n")] {
         let write = format!("EVAL {shebang}return\tredis.call('incr',KEYS[1]) 1 b");
         let mut node = Node::slow(cores, 7, settings.clone());
-        ask_all(&mut node, &stand(1));
+        ask_all(&mut node, &set_state(1));
         node.settle();
         let client = node.connect(0);
         node.send(client, &lines(&["MULTI", "SETRANGE a 30000000 x", &work, &write, "EXEC"]));
         until_script_runs(&mut node);
-        ask_all(&mut node, &stand(0));
+        ask_all(&mut node, &set_state(0));
         node.settle();
         let got = String::from_utf8(node.take_replies(client)).expect("text");
         assert!(got.ends_with("*3\r\n:30000001\r\n$-1\r\n:1\r\n"), "{cores} cores, {shebang:?}: {got}");
@@ -375,11 +377,11 @@ fn scripts_of_a_transaction_write_though_replicas_or_memory_have_run_short_since
     }
 }
 
-/// Returns what an administrator, or the bus core, does in the midst of everything.
+/// Returns a state change to inject: a role change, a pause, an unpause or a drain.
 fn change(number: usize) -> Query {
-    let stand = |replica| Query::SetState(Arc::new(NodeState { replica, link_up: true, ..NodeState::default() }));
+    let set_state = |replica| Query::SetState(Arc::new(NodeState { replica, link_up: true, ..NodeState::default() }));
     match number {
-        0 | 1 => stand(number == 0),
+        0 | 1 => set_state(number == 0),
         2 => Query::Pause(Some(Pause { until: START + 1, all: false })),
         3 => Query::Pause(None),
         _ => Query::Drain,
@@ -402,7 +404,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_is_left_half_done(
+    fn atomicity_survives_state_changes(
         work in prop::collection::vec((both(), any::<Option<bool>>(), proptest::option::weighted(0.3, 0..5usize), 0..12usize), 1..25),
         cores in 1..4usize,
         seed in any::<u64>(),

@@ -16,8 +16,9 @@
 //! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and subscribers see it
 //! (`push/order.rs`).
 //!
-//! A write that may wake a multi-core waiter affects all of the waiter's cores, so it is never in flight with its
-//! client's commands for other cores, nor with later ones. It can then wait for shard locks without delaying any round.
+//! A write that may wake a multi-core waiter affects all of the waiter's cores. It therefore waits for its client's
+//! commands on other cores, and the client's later commands wait for it. This lets it wait for shard locks without
+//! delaying any round.
 
 use crate::base::ids::CoreId;
 use crate::contract::log::Share;
@@ -62,7 +63,8 @@ impl Round {
         Some(self.commands)
     }
 
-    /// Like `join`, for any hop. One that `may_wake` a multi-core waiter joins no hops to other cores, and none follow it.
+    /// Like `join`, but also handles a client's first hop. A hop that `may_wake` a multi-core waiter waits for hops to
+    /// other cores, and later hops wait for it.
     #[inline(always)]
     pub(super) fn add(&mut self, client: &mut Client, core: CoreId, may_wake: bool) -> Option<u32> {
         if !client.has_hops() {
@@ -86,7 +88,7 @@ impl Round {
         if is_needed {
             let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
             let of = new_batches(outbox).filter(|batch| writes(batch)).count() as u32;
-            debug_assert!(new_batches(outbox).count() > 1, "a round spans cores, and leaves as a whole");
+            debug_assert!(new_batches(outbox).count() > 1, "a round spans cores and is sent in one flush");
             self.in_flight.push((round, new_batches(outbox).count(), Listeners::default()));
             for batch in new_batches(outbox) {
                 debug_assert!(batch.round.is_none(), "a batch belongs to one round");

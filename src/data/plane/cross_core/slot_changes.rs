@@ -1,8 +1,8 @@
 //! Sends consecutive slot ownership changes in a transaction to the bus core as one atomic step.
 //!
 //! `redis-cli --cluster fix` sends MULTI, DELSLOTS, ADDSLOTS, BUMPEPOCH, EXEC, and gossip from the old owner could
-//! reclaim the slot in between. The first command therefore carries its followers, whose replies are buffered in the
-//! transaction.
+//! reclaim the slot in between. The first command is therefore sent together with the following ones, whose replies are
+//! buffered in the transaction.
 
 use crate::data::plane::access::Access;
 use crate::data::plane::client::session::Session;

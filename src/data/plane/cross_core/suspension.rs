@@ -1,7 +1,8 @@
 //! Scripts and transactions that continue in a later turn.
 //!
-//! Suspended work takes its stores and its log unit with it. Eviction, other clients and messages therefore find those stores
-//! absent, exactly as if another core had locked them, and cannot change or log anything in the middle of the work.
+//! Suspended work keeps its stores and its log unit (the writes that it will log atomically). To eviction, other
+//! clients and messages, those stores are absent, as if another core had locked them. Nothing can therefore modify them
+//! or log a write in the middle of the work.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
@@ -25,7 +26,7 @@ impl Plane {
         result
     }
 
-    /// Makes the stores of a client's script or transaction accessible, and applies what changed while they were not.
+    /// Restores the stores of a client's script or transaction, and applies settings that changed while it was suspended.
     pub(crate) fn restore_stores(&mut self, at: ClientSlot) {
         if suspended(&mut self.scripts, &mut self.clients, at).is_some_and(|(stores, _)| self.stores.restore(stores)) {
             self.sync_store();

@@ -32,7 +32,7 @@ pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allow
 /// Maximum quick commands per clock reading.
 const TIMED_TOGETHER: usize = 16;
 
-/// Handlers of this file.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", discard), ("unwatch", unwatch)];
 
 /// Handlers that wait for all earlier replies of their client.
@@ -132,7 +132,7 @@ impl Plane {
         self.clients[at].is_in_exec()
     }
 
-    /// Returns whether a command may be used between MULTI and EXEC.
+    /// Checks a command that is sent between MULTI and EXEC.
     pub(crate) fn admit_to_transaction(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
         if command.spec.full_name() != "exec" {
@@ -176,7 +176,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// The cores whose stores the client's transaction needs, ascending; in a cluster, also its slot.
+    /// Returns the cores whose shards the client's transaction needs, in ascending order, and its slot in cluster mode.
     pub(crate) fn cores_needed(&self, at: ClientSlot, bump: &Bump) -> Result<(Vec<CoreId>, Option<Slot>), Error> {
         let session = &self.clients[at].session;
         let Some(transaction) = &session.multi else { return Ok((Vec::new(), None)) };
@@ -196,7 +196,7 @@ impl Plane {
             }
             needs_all |= !self.settings.cluster_enabled && command.spec.reaches_any_key(args);
             if matches!(command.run, Run::Script) {
-                // The interpreter is this core's.
+                // The script runs in this core's interpreter, which requires this core's shard.
                 needs_own = true;
                 needs_all |= self.scripts.needs_all_shards((command, args), &self.settings)
                     || !self.scripts.is_confined((command, args), &self.settings);
@@ -240,14 +240,9 @@ impl Plane {
         checked
     }
 
-    /// Checks watched keys and executes, with the shards locked. If `gives_back`, unlocks them afterwards.
-    pub(crate) fn begin_transaction(
-        &mut self,
-        at: ClientSlot,
-        cores: &[CoreId],
-        gives_back: bool,
-        bump: &Bump,
-    ) -> Flow {
+    /// Checks the watched keys and executes the transaction. The shards must be locked, and are released afterwards if
+    /// `unlocks` is set.
+    pub(crate) fn begin_transaction(&mut self, at: ClientSlot, cores: &[CoreId], unlocks: bool, bump: &Bump) -> Flow {
         debug_assert!(!self.transacting(at), "a transaction begins once");
         debug_assert!(!self.clients[at].has_hops(), "EXEC waits for the earlier commands of its client");
         debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
@@ -268,7 +263,7 @@ impl Plane {
         let write_checks = self.role.write_checks(is_full);
         let transaction = self.clients[at].transaction();
         transaction.user = Some(user);
-        let running = if gives_back { cores.to_vec() } else { Vec::new() };
+        let running = if unlocks { cores.to_vec() } else { Vec::new() };
         (transaction.running, transaction.began_ms, transaction.write_checks) = (Some(running), now, write_checks);
         let (error, count) =
             (served.err().or_else(|| is_oom.then(|| aborted(&Error::OutOfMemory))), transaction.commands.len());
@@ -405,7 +400,8 @@ impl Plane {
             }
             let origin = Origin { core: self.options.core, client: client.reference };
             self.end_unit(transaction.unit, origin);
-            // This can send messages, which must not become part of the error reply of a transaction that never ran.
+            // Skip this for a transaction that never ran: it can emit push messages, which must not end up inside the
+            // error reply.
             if let Some(cores) = transaction.running {
                 self.unlock_shards(&cores);
                 self.apply_deferred_changes();

@@ -60,12 +60,12 @@ impl BlockedClients {
         self.answered.push(client);
     }
 
-    /// Returns whether any is scheduled.
+    /// Returns whether any client is scheduled to resume.
     pub fn has_answered(&self) -> bool {
         !self.answered.is_empty()
     }
 
-    /// Takes those clients.
+    /// Takes the clients that are scheduled to resume.
     pub fn take_answered(&mut self) -> Vec<ClientRef> {
         std::mem::take(&mut self.answered)
     }

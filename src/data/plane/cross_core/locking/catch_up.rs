@@ -1,4 +1,4 @@
-//! Makes shards that were granted at different times show one point in time.
+//! Brings shards that were granted at different times to one consistent point in time.
 //!
 //! ```text
 //! producer, core 2: SET job (core 0), RPUSH queue (core 2)      script on core 1: LPOP queue, GET job
@@ -9,9 +9,10 @@
 //!   core 0 runs SET job              <- CatchUp, Granted ->     has both
 //! ```
 //!
-//! Once it holds all shards, the requesting core takes a [`Cut`], which includes everything that its clients can have acted on. The
-//! shards then run their deferred messages of that cut. A cut is causally closed, so no shard has an effect whose cause is missing
-//! from another. If that work needs locks or several turns, the request restarts behind it.
+//! Once it holds all shards, the requesting core takes a [`Cut`]: a snapshot of the mesh that includes every message
+//! whose effects its clients may have observed. Each shard then runs its deferred messages in that cut. A cut is
+//! causally closed, so no shard has an effect whose cause is missing from another. If those messages need locks or
+//! several turns, the request restarts after them.
 //!
 //! A grant carries the cut that its core had processed. If only lock messages were published since, that shard is not sent back.
 
@@ -43,7 +44,8 @@ impl Plane {
         }
     }
 
-    /// Runs this core's deferred messages of `cut`. Returns false if they cannot finish now, which costs the holder its lock.
+    /// Runs this core's deferred messages in `cut`. Returns false if they cannot finish now, in which case the holder
+    /// loses the lock.
     fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
         let lock = &mut self.cross_core.lock;
         let due = lock.take_deferred(|message| cut.has(message.from.into(), message.stamp));

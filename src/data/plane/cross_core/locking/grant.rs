@@ -27,14 +27,17 @@ impl Plane {
 
     fn can_grant(&self) -> bool {
         let lock = &self.cross_core.lock;
-        // Messages that wait for room in the mesh go first. It drains without any shard.
+        // Messages deferred because the mesh is full run first. This cannot deadlock, because draining the mesh needs
+        // no shard lock.
         lock.has_queue()
             && self.cross_core.is_between_batches()
             && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
     }
 
-    /// Grants the shard to the next request, and continues the requests that hold all their shards. Call this whenever the mesh is
-    /// empty: the first call takes a `cut`, and returns true so that the caller processes the messages of that cut before the second.
+    /// Grants the shard to the next request, and continues the requests that hold all their shards.
+    ///
+    /// Call this whenever the mesh is empty. The first call stores a `cut` and returns true. The caller must then
+    /// process the messages in that cut and call again.
     pub fn grant_when_drained(&mut self, endpoint: &mut Endpoint<Message>, cut: &mut Option<Cut>, bump: &Bump) -> bool {
         match cut.take() {
             None if self.can_grant() => {
@@ -51,7 +54,7 @@ impl Plane {
     }
 
     fn grant_next(&mut self, cut: &Cut, bump: &Bump) {
-        // The deferred messages belong to the cut.
+        // The cut includes the deferred messages, so they must run before the grant.
         if self.can_grant() {
             let deferred = self.cross_core.lock.take_deferred(|_| true);
             self.replay(deferred, bump);
@@ -60,7 +63,7 @@ impl Plane {
             && let Some((peer, id)) = self.cross_core.lock.dequeue()
         {
             if self.cross_core.lock.is_contended() {
-                // They wait for another core to evict, and the request may hold that core's shard.
+                // Deferred messages are waiting for another core to evict. The request may hold that core's shard, so restart it.
                 self.outbox.send(peer, Message::RestartLock(id));
                 continue;
             }
@@ -97,7 +100,8 @@ impl Plane {
         self.after_unlock(bump);
     }
 
-    /// Serves a late request, or else the deferred messages and stalled clients. Queued requests follow when the mesh is empty.
+    /// Grants a running script's lock request, or else runs the deferred messages and stalled clients. Other lock
+    /// requests are granted once the mesh is empty.
     pub fn after_unlock(&mut self, bump: &Bump) {
         if self.can_grant_late() {
             let LateLock { from, number, .. } = self.cross_core.lock.dequeue_late();
@@ -116,7 +120,8 @@ impl Plane {
         self.cross_core.lock.is_contended() || self.holds.has_backpressure() || self.scripts.is_ending()
     }
 
-    /// Returns whether work that waited for the shard can run now. Work that is still held does not count, or the core would spin.
+    /// Returns whether work that waited for the shard can run now. Work that is still held does not count, or the core
+    /// would spin.
     pub(crate) fn has_runnable_waiters(&self) -> bool {
         let is_available = || !self.holds.has_backpressure() && !self.scripts.is_ending();
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {

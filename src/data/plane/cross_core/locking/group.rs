@@ -1,7 +1,8 @@
 //! Runs many commands under one lock request, because locking costs far more than a command.
 //!
-//! Clients of one core share a request as a *group*. On a standalone node, each member also continues its pipeline while the shards
-//! are held. That is limited to input which arrived before the shards caught up: later input may depend on writes that they lack.
+//! Clients of one core share a request as a *group*. On a standalone node, each member also continues its pipeline
+//! while the shards are held. Only input that arrived before the shards caught up may run, because later input may
+//! depend on writes that the shards have not applied.
 
 use crate::base::ids::{BorrowId, ClientSlot, CoreId};
 use crate::base::simulation::{RarePath, Threshold};
@@ -18,7 +19,7 @@ use std::rc::Rc;
 /// How many clients can share one request. All of them are served in one turn.
 const MAX_GROUP: usize = 64;
 
-/// The most consecutive single-key commands that run under the locks. More are forwarded, and so run in parallel.
+/// The maximum number of consecutive single-key commands run under the locks. Further ones are forwarded, and so run in parallel.
 const MAX_GAP: usize = 16;
 
 /// Moves the members of `other` to `host`, if both are groups and there is room.
@@ -35,12 +36,12 @@ pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
 #[derive(Default)]
 struct Prefix {
     is_in_multi: bool,
-    /// Single-key commands since the last that can need locks.
+    /// The number of single-key commands since the last command that may need locks.
     gap: usize,
 }
 
 impl Prefix {
-    /// Returns whether the next command belongs to it. Such a command never waits, and uses only the keys that it names.
+    /// Returns whether the next command belongs to the prefix: it must never wait, and must access only its declared keys.
     fn accepts(&mut self, request: &Request<'_>) -> bool {
         let Some(command) = request.command.filter(|it| it.spec.arity_fits(request.args.len())) else { return false };
         if !matches!(command.run, Run::Keyed(_)) {
@@ -64,7 +65,7 @@ fn shards_of(request: &Request<'_>, owners: &OwnerMap) -> u128 {
 }
 
 impl Plane {
-    /// Executes a client's command, or else its transaction, on the shards of `cores`.
+    /// Executes `command`, or the client's transaction if it is `None`, on the shards of `cores`.
     pub(super) fn lock_in_group(
         &mut self,
         at: ClientSlot,
@@ -100,12 +101,13 @@ impl Plane {
                 used |= shards_of(request, owners);
                 wanted = if prefix.gap == 0 { used } else { wanted };
             }
-            // The part that is not parsed yet probably needs the others.
+            // If at least half of the shards are needed, the unparsed input probably needs the rest.
             if has_more && wanted.count_ones() * 2 >= all { u128::MAX >> (u128::BITS - all) } else { wanted }
         });
     }
 
-    /// Records that a request's shards will show everything that the input received so far can depend on.
+    /// Records how much input each member has buffered. Only that input may run under the locks, because the shards
+    /// will include every write that it can depend on.
     pub(super) fn seal_group(&mut self, id: BorrowId) {
         if let Some((Purpose::Group(group), _)) = self.cross_core.requests.purpose_mut(id) {
             for member in group {
@@ -148,7 +150,7 @@ impl Plane {
         self.cross_core.wakeups.begin_command(&mut self.stores);
     }
 
-    /// Returns whether the client's commands can need no shards but those of their keys.
+    /// Returns whether the client's next commands need only the shards of their own keys.
     fn may_continue_pipeline(&mut self, at: ClientSlot, cores: &[CoreId]) -> bool {
         let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
         (cores.len() == self.options.cores || !cores.iter().any(has_waiters))
@@ -157,13 +159,14 @@ impl Plane {
             && self.clients.at(at).is_some_and(|client| client.session.watches.is_empty())
     }
 
-    /// Executes commands from the first `input` buffered bytes, `until` a time and as long as the locked shards of `cores` cover them.
+    /// Executes commands from the first `input` buffered bytes. Stops at time `until`, or at a command with a key
+    /// outside `cores`.
     fn continue_pipeline(&mut self, at: ClientSlot, input: usize, until: u64, cores: &[CoreId], bump: &Bump) {
         let (held, has_all, mut prefix) = (bits_of(cores), cores.len() == self.options.cores, Prefix::default());
 
         self.cross_core.pipeline = Some((at, cores.into()));
         self.run_input_while(at, input, bump, |plane, request| {
-            // MULTI can be rejected.
+            // Read the state from the session, because MULTI may have been rejected.
             prefix.is_in_multi = plane.clients[at].session.multi.is_some();
             if !prefix.is_in_multi {
                 plane.begin_locked_command(cores, bump);
@@ -177,7 +180,7 @@ impl Plane {
         self.cross_core.pipeline = None;
     }
 
-    /// Returns the locked shards on which the client's pipeline is running, if it is.
+    /// Returns the locked shards if the client's pipeline is currently running under locks.
     #[inline]
     pub(crate) fn shards_of_pipeline(&self, at: ClientSlot) -> Option<Rc<[CoreId]>> {
         self.cross_core.pipeline.as_ref().filter(|(client, _)| *client == at).map(|(_, cores)| cores.clone())

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 
 /// How long an unused connection is kept, in ms. Source: Redis 7.0 `MIGRATE_SOCKET_CACHE_TTL`.
-const KEPT_MS: u64 = 10_000;
+const CACHE_TTL_MS: u64 = 10_000;
 /// Maximum cached connections per core. Source: Redis 7.0 `MIGRATE_SOCKET_CACHE_ITEMS`.
-const KEPT: usize = 64;
+const MAX_CACHED: usize = 64;
 
 /// A connection to a target.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ impl Pool {
 
     /// Caches a connection if it is reusable and the cache has room. Otherwise closes it.
     pub fn release(&mut self, target: (String, u16), connection: Connection, is_reusable: bool, now: u64) {
-        let spare = match is_reusable && self.idle.len() < KEPT {
+        let spare = match is_reusable && self.idle.len() < MAX_CACHED {
             true => self.idle.insert(target, Connection { used_at: Some(now), ..connection }),
             false => Some(connection),
         };
@@ -60,7 +60,7 @@ impl Pool {
     /// Closes the idle connections that have expired, and the `lost` one.
     pub fn prune(&mut self, lost: Option<LinkId>, now: u64) {
         let is_stale =
-            |it: &Connection| Some(it.link) == lost || it.used_at.is_some_and(|at| now.abs_diff(at) > KEPT_MS);
+            |it: &Connection| Some(it.link) == lost || it.used_at.is_some_and(|at| now.abs_diff(at) > CACHE_TTL_MS);
         self.orders.extend(self.idle.extract_if(|_, it| is_stale(it)).map(|(_, it)| Order::Close(it.link)));
     }
 }

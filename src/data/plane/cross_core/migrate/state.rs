@@ -29,14 +29,14 @@ enum Stage {
     Sending,
 }
 
-/// Who issued a MIGRATE.
+/// The client that issued a MIGRATE, and its context.
 #[derive(Clone, Copy)]
 pub(crate) struct Issuer {
     pub client: ClientRef,
     pub db: Db,
     /// Whether it is part of a transaction or a script, which holds the stores.
     pub is_part: bool,
-    /// Whether the node was a writable replica then.
+    /// Whether the node was a writable replica when the command was issued.
     pub on_replica: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) enum Progress {
 /// The result of a command.
 pub(crate) struct Finished {
     pub issuer: Issuer,
-    /// The keys to delete, and the shards to unlock.
+    /// The keys to delete. `cores` lists the shards to unlock.
     pub moved: Vec<Vec<u8>>,
     pub cores: Vec<CoreId>,
     pub error: Option<Error>,
@@ -75,7 +75,7 @@ struct Migration {
     deadline: u64,
     connection: Option<Connection>,
     is_link_lost: bool,
-    /// Further addresses of the target, the next one last.
+    /// The target's remaining addresses, in reverse order of use.
     untried: Vec<SocketAddr>,
     transfer: Transfer,
     /// When the keys were last looked up. Keys that expire later are still sent.
@@ -228,7 +228,7 @@ impl Migrations {
 
     /// Sends the keys after [`Progress::Greeted`], or returns the slots whose shards must be locked first.
     pub(super) fn proceed(&mut self, number: u64, now: u64) -> Option<Vec<Slot>> {
-        let one = self.pending.get_mut(&number).expect("it has just been greeted");
+        let one = self.pending.get_mut(&number).expect("the migration has just completed its handshake");
         one.connection.iter_mut().for_each(|connection| connection.db = Some(one.wanted.db));
         if one.issuer.is_part || !one.cores.is_empty() {
             one.send_keys(&mut self.pool, now);
@@ -266,7 +266,7 @@ impl Migrations {
         settings: &Settings,
         now: u64,
     ) -> Vec<u8> {
-        // 0 means no TTL. The target adds its own, possibly later, time, and the sum must fit in 63 bits.
+        // The TTL is clamped: 0 would mean no expiry, and the TTL plus the target's possibly later clock must fit in 63 bits.
         const MAX_TTL: u64 = i64::MAX as u64 / 2;
         let Some((_, migration)) = of_link(&mut self.pending, link) else { return Vec::new() };
         let Migration { wanted, transfer, .. } = migration;
@@ -339,7 +339,7 @@ impl Migrations {
         None
     }
 
-    /// Retries commands that have timed out, up to the first that has to end.
+    /// Retries commands that have timed out. Stops at the first that cannot be retried, and returns its failure.
     #[inline]
     pub(super) fn time_out(&mut self, now: u64) -> Option<Progress> {
         let mut late = self.pending.iter_mut().filter(|(_, one)| one.stage != Stage::Locking && one.deadline < now);
@@ -360,7 +360,7 @@ mod tests {
         (number, migrations.locked(number, &[], |_, _| true, 0))
     }
 
-    /// Has the target acknowledge SELECT.
+    /// Simulates the target's reply to SELECT.
     fn greet(migrations: &mut Migrations) {
         let Some(Order::Send(link)) = migrations.orders().pop() else { panic!("nothing was sent") };
         of_link(&mut migrations.pending, link).unwrap().1.transfer.take_piece();

@@ -5,7 +5,7 @@ use crate::base::simulation::Threshold;
 use crate::resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
-/// The longest reply that is read.
+/// The maximum length of a reply line.
 const LONGEST_LINE: usize = 1024;
 
 /// A key to send.
@@ -21,7 +21,7 @@ pub(super) struct Item {
 enum Expected {
     /// AUTH or SELECT.
     Prelude,
-    /// The RESTORE of this key; whether there is another format to try.
+    /// A RESTORE: the key's index, and whether another payload format can be tried.
     Key(usize, bool),
 }
 
@@ -71,7 +71,7 @@ impl Transfer {
         self.expected.push_back(expected);
     }
 
-    /// Returns whether the output is less than one piece.
+    /// Returns whether less than one chunk of output is buffered.
     pub fn has_room(&self) -> bool {
         self.output.len() < Threshold::MigratePiece.get()
     }
@@ -81,7 +81,7 @@ impl Transfer {
         !self.output.is_empty() || !self.unsent.is_empty()
     }
 
-    /// Returns whether all is sent and answered.
+    /// Returns whether all commands have been sent and answered.
     pub fn is_done(&self) -> bool {
         self.expected.is_empty() && self.unsent.is_empty()
     }
@@ -119,7 +119,7 @@ impl Transfer {
             // After a failed AUTH or SELECT, the key may be in the wrong database.
             (Expected::Key(key, _), None) if !self.is_prelude_refused => self.arrived.push(key),
             (_, None) => {}
-            (Expected::Key(key, true), Some(text)) if is_of_format(&text) => {
+            (Expected::Key(key, true), Some(text)) if is_format_error(&text) => {
                 self.unsent.push_back(Item { key, in_other_format: true });
             }
             (expected, Some(text)) => {
@@ -132,6 +132,6 @@ impl Transfer {
 }
 
 /// Returns whether a RESTORE was refused because of its payload's format.
-fn is_of_format(refusal: &str) -> bool {
+fn is_format_error(refusal: &str) -> bool {
     refusal.contains("DUMP payload version") || refusal.contains("Bad data format")
 }
