@@ -5,7 +5,7 @@ use crate::base::ids::CoreId;
 use crate::base::limits::MAX_CORES;
 use crate::mesh::shared_stats::SharedStats;
 
-/// Waits that are part of normal operation are reported from this age.
+/// Waits that are part of normal operation are reported only once they last this long.
 const NOTABLE_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ const fn cause(source: Source, name: &'static str, advice: &'static str) -> Caus
 
 const SLOW_WORK: &str = "Look for a long command or script.";
 
-/// Everything that is reported. Every [`Reason`] that delays commands must be listed.
+/// All reportable causes. Every [`Reason`] that delays commands must be listed.
 pub static CAUSES: [Cause; COUNT] = [
     cause(Source::Hold(Reason::ClientPause), "client_pause", "It ends at its timeout, or with CLIENT UNPAUSE."),
     cause(Source::Hold(Reason::Failover), "write_pause", "A failover, shutdown or DEBUG RELOAD is in progress."),
@@ -69,7 +69,7 @@ const COUNT: usize = 14;
 /// A cause that delays commands now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveHold {
-    /// Why.
+    /// The cause of the delay.
     pub cause: &'static Cause,
     /// Its highest age on any core.
     pub age_ms: u64,
@@ -88,14 +88,14 @@ impl Default for HoldBoard {
 }
 
 impl HoldBoard {
-    /// Publishes a core's holds. One that is replaced keeps its age.
+    /// Publishes a core's holds. Replacing a hold does not reset its age.
     pub fn publish_holds(&self, core: CoreId, holds: &Holds, now_ns: u64) {
         debug_assert!(holds.0.iter().all(|hold| {
             matches!(hold.scope, super::Scope::Check) || CAUSES.iter().any(|it| it.source == Source::Hold(hold.reason))
         }));
         self.update(core, |source, since| match source {
             Source::Hold(reason) if !holds.has(reason) => 0,
-            // A new core has no time yet, so its holds appear with its first tick.
+            // On a new core `now_ns` is still 0, so its holds first appear after its first tick.
             Source::Hold(_) if since == 0 => now_ns,
             _ => since,
         });
