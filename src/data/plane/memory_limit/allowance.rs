@@ -1,6 +1,6 @@
-//! The bytes that internal caches keep at `maxmemory`. Their excess is dropped before any key.
+//! The memory that internal caches may keep at `maxmemory`. Anything beyond that is dropped before keys are evicted.
 //!
-//! They are not emptied, because a node that evicts is always at its limit.
+//! The caches are not emptied, because an evicting node is always at its limit.
 
 const MINIMUM: u64 = 1 << 20;
 
@@ -9,7 +9,7 @@ pub fn tracking(maxmemory: u64, cores: usize) -> u64 {
     (maxmemory / 4 / cores as u64).max(MINIMUM)
 }
 
-/// Returns the allowance of the node's EVAL texts.
+/// Returns the allowance of the node's cached EVAL scripts.
 pub fn scripts(maxmemory: u64) -> u64 {
     (maxmemory / 16).max(MINIMUM)
 }

@@ -20,7 +20,7 @@ pub struct ClientMemory {
     is_enabled: bool,
     /// Total bytes at the last measurement.
     total: u64,
-    /// How many may be evicted, by [`class`].
+    /// The number of evictable clients in each size [`class`].
     classes: Classes,
     /// Clients to measure again.
     changed: Vec<ClientRef>,
@@ -40,7 +40,7 @@ pub fn class(bytes: u64) -> u64 {
 }
 
 impl ClientMemory {
-    /// The class of the largest client that may be evicted; 0: there is none.
+    /// Returns the size class of the largest evictable client, or 0 if there is none.
     pub fn largest(&self) -> u64 {
         self.classes.0.iter().rposition(|clients| *clients > 0).unwrap_or(0) as u64
     }
@@ -156,12 +156,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_is_of_clients_less_than_twice_as_large() {
+    fn size_classes_are_powers_of_two() {
         assert_eq!([0, 1, 2, 3, 4, 1 << 20, u64::MAX].map(class), [0, 1, 2, 2, 3, 21, 64]);
     }
 
     #[test]
-    fn weights_know_the_largest_that_may_be_evicted() {
+    fn tracks_largest_evictable_client() {
         let mut weights = ClientMemory::default();
         let (small, large) =
             (MeasuredMemory { bytes: 10, evictable: true }, MeasuredMemory { bytes: 1000, evictable: true });

@@ -1,7 +1,8 @@
 //! Decides when a core defragments its store, and how much time that gets.
 //!
-//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the node over
-//! `maxmemory`, it starts regardless with [`URGENT_EFFORT`], and takes more as the excess grows. That slows the writes causing it.
+//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the
+//! node over `maxmemory`, it starts regardless with [`URGENT_EFFORT`], and takes more as the excess grows. That slows
+//! the writes causing it.
 
 use crate::base::heap::{HeapStats, Relocator};
 use crate::contract::settings::{DefragSettings, Settings};
@@ -15,11 +16,11 @@ const TOLERATED_PERCENT: u64 = 3;
 /// The step of a lightly loaded core. A busy one takes longer steps, in proportion to its turns.
 const MIN_STEP_NS: u64 = 20_000;
 const MAX_URGENT_STEP_NS: u64 = 5_000_000;
-/// Bounds a step if the clock stands still.
+/// Bounds a step even if the clock does not advance.
 const MAX_UNITS_PER_STEP: usize = 4096;
 const MS: u64 = 1_000_000;
 
-/// What the data cores and the node's memory monitor share.
+/// Heap statistics shared by the data cores and the node's memory monitor.
 #[derive(Clone)]
 pub struct HeapGauge {
     stats: SharedStats<2>,
@@ -56,7 +57,7 @@ impl HeapGauge {
     }
 }
 
-/// All data cores together.
+/// Totals over all data cores.
 #[derive(Clone, Copy)]
 pub struct NodeSize {
     /// Bytes in use.
@@ -78,7 +79,7 @@ impl Residue {
         fragmented - self.bytes
     }
 
-    /// Takes the next measurement as the residue. Retries cost 0.1% of the CPU.
+    /// Treats the next measurement as unremovable. The retry is delayed so that retries use at most 0.1% of the CPU.
     fn accept(&mut self, now: u64, pass_ns: u64) {
         *self = Residue { bytes: u64::MAX, retry_at: now + (1000 * pass_ns).max(2000 * MS) };
     }
@@ -93,7 +94,7 @@ struct ArenaPass {
 struct HeapPass {
     cursor: HeapCursor,
     relocator: Relocator,
-    /// A pass that moves fewer bytes was futile.
+    /// A pass that moves no more than this is considered ineffective.
     expected_bytes: u64,
 }
 
@@ -102,7 +103,7 @@ struct Cycle {
     arena: Option<ArenaPass>,
     heap: Option<HeapPass>,
     effort: u64,
-    /// Replaces `effort` and the credit.
+    /// If set, overrides `effort`, and `credit_ns` is ignored.
     urgent_effort: Option<u64>,
     is_forced: bool,
     credit_ns: i64,
@@ -120,7 +121,7 @@ pub struct Defragmenter {
     next_check: u64,
     arena_residue: Residue,
     heap_residue: Residue,
-    /// The measurement at the end of the last heap pass, which does not show its effect yet.
+    /// The heap measurement at the end of the last pass. It is stale, because it does not reflect that pass yet.
     outdated: HeapStats,
     cycle: Option<Cycle>,
 }
@@ -138,7 +139,7 @@ fn urgent_effort_for(fragmented: u64, allowed: u64) -> Option<u64> {
 }
 
 impl Defragmenter {
-    /// Creates an idle one.
+    /// Creates an idle defragmenter.
     pub fn new(gauge: HeapGauge) -> Defragmenter {
         let (purges, (arena_residue, heap_residue, outdated)) = (gauge.purges.get(0), Default::default());
         Defragmenter { gauge, purges, checked_at: 0, next_check: 0, arena_residue, heap_residue, outdated, cycle: None }
@@ -162,7 +163,7 @@ impl Defragmenter {
             self.gauge.limit.show(0, [settings.maxmemory]);
         }
         let is_forced = std::mem::replace(&mut self.purges, self.gauge.purges.get(0)) != self.purges;
-        // This core's metrics are scaled up, as if all cores were like it.
+        // Estimate the node's totals by multiplying this core's metrics by the number of cores.
         let (heap_used, vacant) = store.heap_usage();
         let arena = self.arena_residue.subtract_from(store.arena_fragmented() as u64 * node.cores, now);
         let heap = if heap_used == 0 { 0 } else { self.gauge.stats().fragmented + vacant as u64 * node.cores };
@@ -201,7 +202,7 @@ impl Defragmenter {
         }
     }
 
-    /// Records that this turn began `busy_ns` before the time that the next [`step`](Self::step) is given.
+    /// Adds `busy_ns` to the turn duration from which the next [`step`](Self::step) computes its length.
     pub fn extend_turn(&mut self, busy_ns: u64) {
         self.cycle.iter_mut().for_each(|cycle| cycle.earlier_ns = busy_ns);
     }
@@ -230,7 +231,7 @@ impl Defragmenter {
                 if moved <= pass.expected_bytes {
                     self.heap_residue.accept(turn_started, pass_ns);
                 } else if moved > store.heap_usage().0 as u64 / 8 {
-                    // The slabs that were above the average are probably sparse too.
+                    // The pass moved a lot, so the slabs that it skipped as fuller than average are probably sparse too.
                     cycle.heap = Some(HeapPass::default());
                 }
             }

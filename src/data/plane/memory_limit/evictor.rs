@@ -34,7 +34,8 @@ pub struct Memory<'a> {
 }
 
 impl Memory<'_> {
-    /// Returns the size to which the store of `core` has to shrink, if it exceeds what the limit leaves for it.
+    /// Returns the memory budget of the store of `core`, if the store exceeds it. The budget is `maxmemory` minus all
+    /// other usage.
     #[inline]
     pub fn exceeded_budget(&mut self, core: CoreId) -> Option<u64> {
         if self.settings.maxmemory == 0 {
@@ -74,12 +75,12 @@ impl Memory<'_> {
         if excluded == 0 && core == self.stores.home_core() {
             return self.usage.others().coldest;
         }
-        // This includes the home core, whose store a command on other shards has not locked.
+        // The candidates include this core, because a command on other shards does not lock this core's store.
         let candidates = self.usage.cores_except(core).filter(|other| excluded & 1 << other.0 == 0);
         candidates.filter_map(|other| self.usage.of(other).coldest).min()
     }
 
-    /// Drops a bounded number of EVAL texts while the node is above its limit. Returns whether it dropped any.
+    /// Evicts a bounded number of cached EVAL scripts while the node is above its limit. Returns whether it evicted any.
     pub(super) fn evict_scripts(&mut self, core: CoreId) -> bool {
         let allowance = allowance::scripts(self.settings.maxmemory);
         self.usage.scripts.gauge(Gauge::EvictableBytes) > allowance
@@ -89,8 +90,8 @@ impl Memory<'_> {
                 > 0
     }
 
-    /// Frees and evicts for a bounded number of steps, while `rival` is not colder. Returns false if it ran out of such keys
-    /// before the store was within `target` bytes.
+    /// Shrinks a store toward `target` bytes, for a bounded number of steps. `rival` is the rank of the coldest other
+    /// core. Returns false if it stopped early, because no key is evictable or that core's keys are clearly colder.
     pub fn shrink(&mut self, core: CoreId, target: u64, rival: Option<Rank>) -> bool {
         let Some(store) = self.stores.at(core) else { return true };
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
@@ -100,7 +101,7 @@ impl Memory<'_> {
             if fits(store) {
                 return true;
             }
-            // Deleted values, and those that only a snapshot needs, go before live keys.
+            // Free deleted values, and values that only a snapshot needs, before evicting live keys.
             if store.reclaim(limits::RECLAIM_PER_TURN) || fits(store) || store.snapshot_give_way() {
                 continue;
             }
@@ -118,13 +119,13 @@ impl Memory<'_> {
         true
     }
 
-    /// Evicts for `asker`, a little more than needed so that it does not ask again soon. Returns false if asking again is
-    /// futile, because the keys that this core publishes as evictable are not.
+    /// Evicts on behalf of `asker`, slightly more than needed so that it does not ask again soon. Returns false if this
+    /// core advertises evictable keys but cannot evict them, so that asking again is pointless.
     pub fn donate(&mut self, asker: CoreId, may_evict: bool) -> bool {
         self.usage.look();
         let (home, rival) = (self.stores.home_core(), self.usage.of(asker).coldest.map(|(rank, _)| rank));
         if !may_evict {
-            // The pause is about to end, or to reach the asker.
+            // Let the requester retry: the pause will soon either end or apply to it too.
             return true;
         }
         RarePath::EvictionForOtherCore.reached();
@@ -149,9 +150,10 @@ pub struct Evictor {
     request: Option<CoreId>,
     /// The core whose answer is outstanding.
     awaited: Option<CoreId>,
-    /// One bit for each core that has found no victim since the last tick.
+    /// A bit set of the cores that failed to evict since the last tick.
     exhausted: u128,
-    /// The lowest excess since the limit was set. The background work removes that much, and writes evict whatever they add.
+    /// The lowest excess over the limit since it was set. Background eviction removes this amount. Writes evict only
+    /// what they add.
     backlog: u64,
     limit: u64,
 }
@@ -163,7 +165,7 @@ impl Evictor {
         self.is_due = is_due;
     }
 
-    /// Returns whether that is scheduled.
+    /// Returns whether background eviction is scheduled.
     #[inline]
     pub fn is_due(&self) -> bool {
         self.is_due
@@ -189,7 +191,8 @@ impl Evictor {
         true
     }
 
-    /// Returns false if this core cannot continue. It has then asked another one, if there is any.
+    /// Runs one eviction step. Returns false if this core cannot continue, after requesting eviction from another core
+    /// if possible.
     fn step(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
         if memory.evict_scripts(core) {
             return true;
@@ -232,7 +235,7 @@ impl Evictor {
         self.awaited.is_some()
     }
 
-    /// Records an answer. If `writes_wait` and eviction has not caught up with them, continues.
+    /// Records another core's answer. Continues evicting if writes are waiting and eviction has not caught up with them.
     pub fn answered(&mut self, memory: &mut Memory<'_>, has_helped: bool, writes_wait: bool) {
         debug_assert!(self.is_waiting(), "each request has one answer");
         self.exhausted |= self.awaited.take().map_or(0, |donor| u128::from(!has_helped) << donor.0);

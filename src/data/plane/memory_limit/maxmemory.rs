@@ -16,7 +16,7 @@ impl Plane {
         self.memory.evictor.set_due(self.may_evict());
     }
 
-    /// Takes a scheduled step, unless a pause, a load or a role change has begun since.
+    /// Runs a scheduled eviction step, unless a pause, a load or a role change has begun since it was scheduled.
     pub(crate) fn evict_in_background(&mut self) {
         if self.may_evict() {
             self.with_evictor(|evictor, memory| evictor.run_background(memory));
@@ -64,7 +64,7 @@ impl Plane {
         // The command itself may exceed the limit.
         self.evict_soon();
         if self.role.ignores_maxmemory() {
-            // A replica's keys are up to its primary, but its scripts are not.
+            // Only the primary evicts keys, but a replica still evicts its own cached scripts.
             let home = self.core();
             self.evictor().1.evict_scripts(home);
             return true;
@@ -95,7 +95,8 @@ impl Plane {
         self.memory.evictor.is_waiting()
     }
 
-    /// Makes the time since `started` count toward the defragmenter's share of this turn, after the clocks were read again.
+    /// Adds the time since `started` to the turn duration that sizes a defragmentation step. Call this after rereading
+    /// the clocks.
     pub fn continue_turn(&mut self, started: u64) {
         self.memory.defragmenter.extend_turn(self.now.mono_ns.saturating_sub(started));
     }

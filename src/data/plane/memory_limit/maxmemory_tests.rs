@@ -1,4 +1,4 @@
-//! `maxmemory` on several cores, whose commands arrive anywhere.
+//! Tests of `maxmemory` with clients and keys on different cores.
 
 use crate::base::ids::{CoreId, Db, QueryId};
 use crate::contract::settings::{EvictionPolicy, Settings};
@@ -16,12 +16,12 @@ fn node(cores: usize, room: u64, policy: EvictionPolicy) -> Node {
     Node::new(cores, 1, Settings { maxmemory, maxmemory_policy: policy, ..Settings::default() })
 }
 
-/// Bytes that the stores of all cores take.
+/// Returns the bytes used by all stores.
 fn used(node: &Node) -> u64 {
     node.planes.iter().map(|plane| plane.stores.home().used_bytes() as u64).sum()
 }
 
-/// Keys that belong to core `core` of `cores`.
+/// Returns keys that belong to `core` on a node with `cores` cores.
 fn keys(core: u8, cores: usize) -> impl Iterator<Item = String> {
     let owners = crate::slot::owner::OwnerMap::even(cores);
     (0..).map(|n| format!("key:{n}")).filter(move |key| owners.of(Slot::of_key(key.as_bytes())) == CoreId(core))
@@ -32,7 +32,7 @@ fn set(node: &mut Node, client: Connection, key: &str) -> String {
 }
 
 #[test]
-fn one_core_may_fill_all_of_it_and_then_no_core_gets_more() {
+fn one_core_can_exhaust_the_node_limit() {
     let mut node = node(3, 300_000, EvictionPolicy::NoEviction);
     let clients: Vec<Connection> = (0..3).map(|core| node.connect(core)).collect();
     let limit = node.planes[0].settings.maxmemory;
@@ -40,7 +40,7 @@ fn one_core_may_fill_all_of_it_and_then_no_core_gets_more() {
     assert!(refused.is_some_and(|stored| stored > 100), "{refused:?}");
     assert!(used(&node) < limit + VALUE as u64);
     for (client, core) in clients.into_iter().zip([2, 0, 1]) {
-        let key = keys(core, 3).nth(1000).expect("there are many");
+        let key = keys(core, 3).nth(1000).expect("the iterator is infinite");
         assert!(set(&mut node, client, &key).starts_with("-OOM"));
         assert_eq!(node.call(client, &format!("GET {key}")), "$-1\r\n");
     }
@@ -48,7 +48,7 @@ fn one_core_may_fill_all_of_it_and_then_no_core_gets_more() {
 }
 
 #[test]
-fn a_core_with_nothing_to_evict_gets_room_from_one_that_has() {
+fn core_without_evictable_keys_evicts_remotely() {
     for policy in [EvictionPolicy::VolatileLru, EvictionPolicy::VolatileRandom, EvictionPolicy::VolatileTtl] {
         let mut node = node(2, 300_000, policy);
         let client = node.connect(0);
@@ -58,11 +58,11 @@ fn a_core_with_nothing_to_evict_gets_room_from_one_that_has() {
         }
         let refused = keys(0, 2).take(500).position(|key| set(&mut node, client, &key).starts_with("-OOM"));
         assert!(refused.is_some_and(|stored| stored > 100), "{policy:?} {refused:?}");
-        assert_eq!(node.planes[1].stores.home().len(Db(0)), 0, "all that may be evicted was");
+        assert_eq!(node.planes[1].stores.home().len(Db(0)), 0, "all evictable keys were evicted");
         assert!(used(&node) < limit + 2 * VALUE as u64);
-        let lasting = keys(0, 2).nth(5).expect("there are many");
+        let lasting = keys(0, 2).nth(5).expect("the iterator is infinite");
         assert!(node.call(client, &format!("GET {lasting}")).starts_with('$'));
-        // Room that somebody makes is used again.
+        // Memory freed by DEL can be reused.
         keys(0, 2).skip(5).take(2).for_each(|key| _ = node.call(client, &format!("DEL {key}")));
         assert_eq!(set(&mut node, client, &lasting), "+OK\r\n");
         node.assert_at_rest();
@@ -70,7 +70,7 @@ fn a_core_with_nothing_to_evict_gets_room_from_one_that_has() {
 }
 
 #[test]
-fn a_core_that_comes_late_gets_its_part_from_one_that_has_all() {
+fn empty_core_reclaims_memory_from_full_core() {
     let mut node = node(2, 400_000, EvictionPolicy::AllKeysLru);
     let client = node.connect(0);
     let limit = node.planes[0].settings.maxmemory;
@@ -107,7 +107,7 @@ fn the_coldest_keys_of_the_node_go_first() {
 }
 
 #[test]
-fn a_large_client_is_evicted_for_the_sake_of_another_core() {
+fn largest_client_is_evicted_across_cores() {
     let settings = Settings { maxmemory_clients: 300_000, ..Settings::default() };
     let mut node = Node::new(3, 1, settings);
     let clients: Vec<Connection> = (0..3).map(|core| node.connect(core)).collect();
@@ -123,7 +123,7 @@ fn a_large_client_is_evicted_for_the_sake_of_another_core() {
 }
 
 #[test]
-fn a_new_limit_closes_no_more_clients_than_it_must_wherever_they_are() {
+fn new_limit_evicts_minimum_number_of_clients() {
     let limit = 400_000;
     for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0]] {
         let mut node = Node::new(3, 1, Settings::default());

@@ -17,7 +17,8 @@ pub(super) type Connected = Arc<RwLock<BTreeSet<Origin>>>;
 pub(crate) struct Trackers {
     core: CoreId,
     connected: Connected,
-    /// This core's members that have stopped tracking. They keep their entries while they can turn it on again.
+    /// This core's clients that have turned tracking off. They keep their entries while connected, because they may
+    /// turn it on again.
     stopped: BTreeSet<ClientRef>,
 }
 

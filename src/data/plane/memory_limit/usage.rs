@@ -33,9 +33,9 @@ pub struct SharedState {
     pub clients: Counts,
     /// The clients that count toward `maxclients`.
     pub admitted: Quota,
-    /// Numbers the connections of shared ports, which go to the cores in turn.
+    /// A counter that distributes the connections of shared ports round-robin across cores.
     pub connections: Sequence,
-    /// Which cores have subscribers for what.
+    /// The cores that have subscribers for each channel and pattern.
     pub subscribers: Subscribers,
     /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
     pub script_permit: Permit,
@@ -75,7 +75,7 @@ impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
         let mut metrics = self.taken.see(core);
-        // It may have received evictable keys.
+        // The store may have received evictable keys, so set the flag if any core has it.
         metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.taken.see(other)[0] & EVICTABLE);
         self.taken.show(core, metrics);
     }
@@ -95,12 +95,12 @@ pub struct Usage {
     pub clients: u64,
     /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
-    /// The rank of its victims and the core itself, if the policy may evict any key. A sum has the lowest.
+    /// The rank of the core's eviction candidates and its ID, if any key is evictable. Adding usages keeps the lowest rank.
     pub coldest: Option<(Rank, CoreId)>,
 }
 
 impl Usage {
-    /// All its bytes.
+    /// Returns the total of store and client memory.
     pub fn bytes(self) -> u64 {
         self.keys + self.clients
     }
@@ -124,7 +124,7 @@ pub struct NodeUsage {
     board: SharedStats<FIELDS>,
     pub(super) scripts: Texts,
     core: CoreId,
-    /// How many cores there are.
+    /// The number of data cores.
     pub(crate) cores: usize,
     shown: Usage,
     /// This core's last recorded size. Used for the peak and for defragmentation.
@@ -153,7 +153,7 @@ impl NodeUsage {
         self.cores_except(self.core).map(|core| (core, self.of(core)))
     }
 
-    /// Returns all cores but one.
+    /// Returns all data cores except `core`.
     pub fn cores_except(&self, core: CoreId) -> impl Iterator<Item = CoreId> + use<> {
         (0..self.cores as u8).map(CoreId).filter(move |other| *other != core)
     }
@@ -174,7 +174,7 @@ impl NodeUsage {
 
     pub(super) fn show(&mut self, taken: Usage) {
         self.others = None;
-        // `correct_keys` also writes to the board.
+        // Also compare with the published value, which `correct_keys` may have changed.
         if taken != self.shown || taken != self.of(self.core) {
             self.shown = taken;
             self.publish();
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_core_sees_what_the_others_have_taken_once_in_a_turn() {
+    fn usage_of_other_cores_is_cached_per_turn() {
         let common = SharedState::default();
         let mut cores: Vec<NodeUsage> = (0..3).map(|core| NodeUsage::new(&common, CoreId(core), 3)).collect();
         let coldest = Some((Rank { warmth: 3, turnover: 4 }, CoreId(2)));
