@@ -26,7 +26,7 @@ pub struct Seen<'c> {
     pub kind: ClientType,
     /// The peer's address.
     pub addr: &'c str,
-    /// Our end's address.
+    /// The local address.
     pub laddr: &'c str,
     /// The name of its user.
     pub user: &'c [u8],
@@ -44,7 +44,7 @@ pub struct Seen<'c> {
     pub idle: u64,
     /// CLIENT LIST flags.
     pub flags: &'c str,
-    /// CLIENT CAPA, by letters.
+    /// The capabilities from CLIENT CAPA, one letter each.
     pub capabilities: &'c str,
 }
 
@@ -110,7 +110,7 @@ pub struct ClientFilter {
 /// Context for parsing a filter.
 #[derive(Clone, Copy)]
 pub struct FilterContext<'p> {
-    /// The client.
+    /// The calling client.
     pub me: ClientId,
     /// The ACL users.
     pub users: &'p Users,
@@ -119,7 +119,7 @@ pub struct FilterContext<'p> {
 }
 
 impl ClientFilter {
-    /// The arguments of CLIENT LIST.
+    /// Parses the arguments of CLIENT LIST.
     pub fn for_list(args: &[&[u8]], asker: FilterContext<'_>) -> Result<ClientFilter, Error> {
         let mut filter = ClientFilter::default();
         let any = |text: &[u8]| number::parse_i64(text).map(|id| id as u64);
@@ -222,7 +222,7 @@ fn database(text: &[u8], databases: usize) -> Result<Db, Error> {
         .ok_or_else(|| Error::new(format!("ERR DB number should be between 0 and {}", databases - 1)))
 }
 
-/// Returns `value` if it consists of these letters.
+/// Returns `value` if all its letters are in `known`.
 fn letters(value: Vec<u8>, known: &[u8], what: &str, filter: &str) -> Result<Vec<u8>, Error> {
     if value.iter().all(|letter| known.contains(letter)) {
         return Ok(value);

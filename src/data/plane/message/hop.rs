@@ -25,17 +25,17 @@ pub struct HopCommand {
     pub number: u32,
     /// Its position among the sender's hops in this turn.
     pub order: u32,
-    /// Dense id of the command.
+    /// The command's index in the command table.
     pub command: u16,
     /// The client's database.
     pub db: Db,
     /// The argument count.
     pub argc: u32,
-    /// The slot and table hash of its first key.
+    /// The slot of its first key.
     pub slot: Slot,
-    /// See `slot`.
+    /// The table hash of its first key.
     pub hash: u64,
-    /// Which argument the first key is.
+    /// The argument index of its first key.
     pub key: u32,
     /// The reply protocol.
     pub proto: Proto,
@@ -45,7 +45,7 @@ pub struct HopCommand {
     pub slot_access: SlotAccess,
 }
 
-/// Commands of one core for another, and later their replies.
+/// Commands that one core forwards to another. The batch returns with their replies.
 #[derive(Default)]
 pub struct HopBatch {
     /// The commands, in order.
@@ -80,11 +80,11 @@ pub struct HopBatch {
     pub(crate) may_wake: bool,
     /// The round to which it belongs.
     pub(crate) round: Option<RoundId>,
-    /// Where its commands have sent messages of that round.
+    /// The threads to which its commands have published messages during that round.
     pub(crate) listeners: Listeners,
     /// Its share of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
-    /// The mesh stamp of its first delivery.
+    /// The mesh timestamp of its first delivery.
     pub(crate) stamp: Option<u64>,
     /// Whether the start of its share has been logged.
     pub(crate) has_begun: bool,
@@ -121,12 +121,12 @@ impl HopBatch {
         self.commands.iter().map(|entry| (entry.db, Key { bytes: &[], slot: entry.slot, hash: entry.hash }))
     }
 
-    /// All arguments of all commands, in order.
+    /// Returns the arguments of all commands, in order.
     pub fn args<'a>(&'a self, bump: &'a Bump) -> &'a [&'a [u8]] {
         bump.alloc_slice_fill_iter(self.spans.iter().map(|span| span.of(&self.bytes)))
     }
 
-    /// The key a command was routed by.
+    /// Returns the key by which a command was routed.
     pub fn key<'a>(command: &HopCommand, args: &[&'a [u8]]) -> Key<'a> {
         Key { bytes: args[command.key as usize], slot: command.slot, hash: command.hash }
     }
@@ -159,7 +159,7 @@ impl HopBatch {
         Some(RoundPosition { round: self.round?, stamp: self.stamp?, order: command.order })
     }
 
-    /// Returns whether a command of it was routed by a key of this slot.
+    /// Returns whether any command in the batch was routed by a key in `slot`.
     pub fn has_slot(&self, slot: Slot) -> bool {
         self.commands.iter().any(|command| command.slot == slot)
     }
@@ -201,7 +201,7 @@ pub struct Waiting {
     pub(crate) number: u32,
     /// The cores on which it is queued.
     pub(crate) cores: Vec<CoreId>,
-    /// The slots of its keys: of the first at least, of all if they lie on several cores.
+    /// The slots of its keys. Includes at least the first key's, and all of them if the keys span cores.
     pub(crate) slots: Vec<Slot>,
     pub(crate) deadline: Option<u64>,
     pub(crate) timeout_reply: TimeoutReply,

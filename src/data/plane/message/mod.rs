@@ -56,11 +56,11 @@ impl From<ThreadId> for usize {
     }
 }
 
-/// One message.
+/// A message between threads.
 pub enum Message {
     /// Commands to execute for another core's clients.
     Hop(Box<HopBatch>),
-    /// The same batch, executed.
+    /// An executed `Hop` batch, with its replies.
     HopDone(Box<HopBatch>),
     /// A query. Its answer carries the same ID.
     Ask(QueryId, Query),
@@ -72,7 +72,7 @@ pub enum Message {
     LateLock {
         /// The request ID.
         number: BorrowId,
-        /// Decides a conflict.
+        /// Determines which script wins a lock conflict.
         priority: script::Priority,
     },
     /// Asks the receiver to release a shard that a running script needs.
@@ -84,7 +84,7 @@ pub enum Message {
     },
     /// Denies a late lock that would deadlock two scripts.
     Denied(BorrowId),
-    /// Grants a shard lock. The holder must return the store, and its log entries follow the given log end.
+    /// Grants a shard lock. The holder must return the store, and must order its log entries after the given log position.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
     /// Returns a granted store to its owner to catch up with the other shards.
     CatchUp(Box<CatchUp>),
@@ -98,11 +98,11 @@ pub enum Message {
     Depart(Box<ReplicaHandoff>),
     /// What the sender logged in this turn. Its driver submits that to the commit log.
     Log(Box<LogBatch>),
-    /// Routes a part of a stream of commands. The answer is [`Notice::Routed`].
+    /// A task that routes part of a replicated command stream. Acknowledged with [`Notice::Routed`].
     Route(Box<dyn FnOnce() + Send>),
     /// Commands of this node's primary to execute.
     Apply(Box<ApplyBatch>),
-    /// The same, executed.
+    /// An executed `Apply` batch.
     Applied(Box<ApplyBatch>),
     /// An operation to run with all shards locked, answered like a query.
     GlobalOp(QueryId, Box<GlobalOp>),
@@ -114,7 +114,7 @@ pub enum Message {
     Adopt(Box<NewClient>),
     /// A connection that another core has accepted and counted.
     Admitted(Box<NewClient>),
-    /// Asks for help with a burst of connections on this listener.
+    /// Asks the receiver to help accept a burst of connections on this listener.
     Accept(Arc<OwnedFd>, ListenerKind),
     /// Transfers a connection from the sender.
     Relocate(Box<Relocated>),
@@ -129,7 +129,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns whether it is part of locking, and so is never work that a locked shard has to catch up with.
+    /// Returns whether this is a lock protocol message. A locked shard never needs to catch up with these.
     pub fn is_passive(&self) -> bool {
         use Message::{CatchUp, Granted, Lock, Unlock};
         matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
@@ -139,7 +139,7 @@ impl Message {
 /// A message deferred until this core's shard is available.
 pub(crate) struct Stalled {
     pub(crate) from: ThreadId,
-    /// Its stamp in the mesh.
+    /// Its mesh timestamp.
     pub(crate) stamp: u64,
     pub(crate) message: Message,
 }
@@ -193,12 +193,12 @@ pub struct Relocated {
     pub former: ClientRef,
 }
 
-/// The two ends of a client's connection.
+/// The addresses and transport of a client's connection.
 #[derive(Clone, Debug, Default)]
 pub struct Ends {
     /// The peer's address.
     pub addr: String,
-    /// Our end's address.
+    /// The local address.
     pub laddr: String,
     /// Whether it uses TLS.
     pub tls: bool,
@@ -240,7 +240,7 @@ pub enum Notice {
     Unwatch(Vec<(Db, Box<[u8]>)>),
     /// Messages from other nodes, of which some have subscribers on the receiver.
     Publish(Arc<Publications>),
-    /// The same for messages that were published on the sender.
+    /// Messages published on the sending core, of which some have subscribers on the receiver.
     Published(Arc<SourcedMessages>),
     /// All commands of this round have run, so all its messages have arrived.
     RoundEnded(RoundId),
@@ -265,7 +265,7 @@ pub enum Notice {
     ChangesRole(QueryId),
     /// Asks the receiver to evict keys for `maxmemory` and report back.
     Evict,
-    /// Whether memory is now available or some was freed.
+    /// Answers `Evict`: whether memory is now available or some was freed.
     Evicted(bool),
     /// The node is above `maxmemory-clients`, and the receiver has the largest clients.
     EvictClients,
@@ -273,9 +273,9 @@ pub enum Notice {
     TrackPrefixes(Prefixes),
     /// The sender changed the function libraries.
     Functions(Change),
-    /// Make the next part of the snapshot with this number.
+    /// Requests the next chunk of the snapshot with this number.
     MakePart(u64),
-    /// FLUSHALL was executed: the bus core may want to save that.
+    /// Reports a FLUSHALL to the bus core, which may start a save.
     FlushedAll,
     /// Resets the change counter after FLUSHALL with save points. For the bus core, names the client and reply number
     /// to answer after the save.
@@ -284,7 +284,7 @@ pub enum Notice {
     EndSnapshot(u64),
     /// Reports to the bus core that a replicated command of this window failed.
     CannotApply(u64, Box<str>, Box<Error>),
-    /// The sender dropped this replicated command because of `rdb-skip-unsupported-keys`; for the bus core.
+    /// Reports to the bus core that this replicated command was skipped because of `rdb-skip-unsupported-keys`.
     SkippedWrite(Box<str>),
     /// Notifies the bus core that a client stopped waiting for replicas.
     CancelWait(ClientId),
@@ -322,7 +322,8 @@ pub enum Notice {
     PauseCron(bool),
     /// Turns AOF backpressure on or off.
     HoldWrites(bool),
-    /// To the bus core: whether the sender's snapshot exceeds its memory budget. From it: whether that of any core does.
+    /// Sent to the bus core: whether the sender's snapshot exceeds its memory budget. Sent by the bus core: whether any
+    /// core's does.
     SnapshotFull(bool),
     /// Stops the receiver.
     Stop,
@@ -330,7 +331,7 @@ pub enum Notice {
     Lines(Arc<[Line]>),
     /// This core has no MONITOR clients left.
     MonitorsGone(CoreId),
-    /// The sender serves this client of the receiver now.
+    /// Confirms that the sender has taken over this client from the receiver.
     Relocated(ClientRef),
     /// Closes a client that the sender relocated to the receiver.
     CloseRelocated(ClientId),
@@ -345,9 +346,9 @@ pub enum Notice {
         /// The command, if it was slow.
         slow: Option<SlowCommand>,
     },
-    /// An [`Answered`](Notice::Answered) that a command of a round has caused.
+    /// An [`Answered`](Notice::Answered) notice for a waiter that was woken by a command in a round.
     WokenInRound(Box<(Source, Notice)>),
-    /// A blocked command that its user may no longer run. It has left the queues, and is owed the error.
+    /// A blocked command whose ACL permission was revoked. It has been dequeued, and the receiver must send the error reply.
     Revoked(Arc<Waiter>, Denied),
     /// Cancels a blocked command with this reply, or `None` if the client is already answered or gone.
     Cancel(WaiterId, Option<Vec<u8>>),

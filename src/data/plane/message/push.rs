@@ -8,11 +8,11 @@ use std::sync::Arc;
 /// Invalidations for one core's clients.
 #[derive(Default)]
 pub struct Invalidation {
-    /// Keys that clients have read, and whether the client has changed it itself.
+    /// Each changed key, a client that read it, and whether that client made the change.
     pub(crate) reads: Vec<(Arc<[u8]>, ClientRef, bool)>,
     /// Changed keys for clients in broadcast mode.
     pub(crate) broadcast: Arc<[ChangedKey]>,
-    /// All keys may have changed.
+    /// Whether all keys are invalidated.
     pub(crate) all: bool,
 }
 
@@ -40,7 +40,7 @@ pub struct RoundId {
 /// A command's position in the total order of rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundPosition {
-    /// The round's mesh stamp. Rounds of one core share it if a full queue delayed them.
+    /// The round's mesh timestamp. Several rounds of one core can have the same timestamp if a full queue delayed them.
     pub(crate) stamp: u64,
     pub(crate) round: RoundId,
     /// The command's number within the round.
@@ -74,7 +74,7 @@ impl Listeners {
 #[derive(Default)]
 pub struct SourcedMessages {
     messages: Publications,
-    /// Each source, one bit for each core that has subscribers, and the number of consecutive messages.
+    /// Runs of consecutive messages: their source, a bit set of the cores with subscribers, and the message count.
     runs: Vec<(Source, u128, usize)>,
 }
 
@@ -87,7 +87,7 @@ impl SourcedMessages {
         }
     }
 
-    /// Returns the messages alone.
+    /// Returns the messages without their sources.
     pub fn messages(&self) -> &Publications {
         &self.messages
     }
@@ -102,7 +102,7 @@ impl SourcedMessages {
         self.runs.iter().map(|(source, ..)| source)
     }
 
-    /// Returns each message with its source: those for a data `core`, or else all.
+    /// Returns the messages for `core`, or all messages if it is `None`, each with its source.
     pub fn iter(&self, core: Option<CoreId>) -> impl Iterator<Item = (&Source, Published<'_>)> {
         let all = self.runs.iter().flat_map(|run| std::iter::repeat_n(run, run.2)).zip(self.messages.iter());
         all.filter(move |(run, _)| core.is_none_or(|core| run.1 & 1 << core.0 != 0)).map(|(run, one)| (&run.0, one))

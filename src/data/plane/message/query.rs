@@ -16,7 +16,7 @@ use crate::slot::set::SlotSet;
 use std::any::Any;
 use std::sync::Arc;
 
-/// The part of a command that concerns one core. `Plane::on_cores` and `Plane::on_shards` create it, and type its results.
+/// The per-core part of a command. `Plane::on_cores` and `Plane::on_shards` create it and downcast its results.
 pub type Task = Arc<dyn Fn(&mut Plane, CoreId) -> Answer + Send + Sync>;
 
 /// A query to a core, which may be the sender.
@@ -30,11 +30,11 @@ pub enum Query {
     Stats(StatsQuery),
     /// DEBUG SLEEP.
     Sleep(std::time::Duration),
-    /// Answered at once: the receiver has taken all earlier messages.
+    /// Answered immediately, which confirms that all earlier messages were received.
     Ping,
     /// CLIENT LIST: the lines of the clients that match.
     ClientList(Arc<ClientFilter>),
-    /// CLIENT KILL. Returns the count.
+    /// CLIENT KILL. Returns the IDs of the killed clients.
     ClientKill(Arc<ClientFilter>),
     /// Installs a user table. Names the client that changed it, if any.
     AdoptUsers(Arc<Users>, Option<ClientId>),
@@ -58,7 +58,7 @@ pub enum Query {
     /// Evicts clients while the node exceeds `maxmemory-clients` and the receiver has the largest. Returns its total
     /// eviction count.
     EvictClients,
-    /// Answers when everything sent before has been seen.
+    /// Answered once all earlier messages have been processed.
     Barrier,
     /// A command the bus core executes.
     Command(Box<BusCommand>),
@@ -71,7 +71,7 @@ pub enum StoreQuery {
     Run(Task),
     /// Counts all keys.
     Size,
-    /// Deletes all keys. Answered when the keys can't be seen any more; memory is freed later.
+    /// Deletes all keys. Answered once the keys are no longer visible. Their memory is freed later.
     Flush,
     /// Counts the keys of a slot in all databases.
     SlotSize(Slot),
@@ -83,7 +83,7 @@ pub enum StoreQuery {
     DropSlots(Arc<[Slot]>),
     /// Replaces the set of hidden slots. Returns 1 if previously hidden keys may have been lost.
     HideSlots(Option<Arc<SlotSet>>),
-    /// WATCH: the versions of those of the keys that live here, 0 for others.
+    /// WATCH. Returns the version of each key, or 0 for a key of another shard.
     Watch(Db, Arc<[Box<[u8]>]>),
 }
 
@@ -116,7 +116,7 @@ pub struct BusCommand {
     pub client: ClientId,
     /// Whether the client is on this machine.
     pub local: bool,
-    /// The address by which it reached this node, without the port.
+    /// The local address of the client's connection, without the port.
     pub reached: String,
     /// Whether it came over TLS.
     pub tls: bool,
@@ -127,15 +127,15 @@ pub struct BusCommand {
     pub answered_ns: u64,
 }
 
-/// An answer.
+/// The answer to a query.
 pub enum Answer {
-    /// Done.
+    /// An acknowledgement without a result.
     Done,
     /// The result of a [`Task`].
     Value(Box<dyn Any + Send>),
     /// A number.
     Count(u64),
-    /// A number for each thing asked for.
+    /// A list of numbers, such as key versions or client IDs.
     Counts(Vec<u64>),
     /// CLIENT LIST lines.
     Clients(Vec<(ClientId, String)>),
@@ -149,7 +149,7 @@ pub enum Answer {
     Kill(Kill),
     /// An encoded reply or an error.
     Reply(Result<Vec<u8>, Error>),
-    /// A reply to send once the receiver has applied its deferred changes. The other cores already have.
+    /// A reply to send once the receiver has applied its deferred changes. The other cores have already applied theirs.
     ReplyAfterChanges(Vec<u8>),
 }
 

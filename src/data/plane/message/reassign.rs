@@ -12,7 +12,7 @@ use crate::slot::owner::OwnerMap;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// See [`reassign`](crate::data::plane::reassign).
+/// A step of the [`reassign`](crate::data::plane::reassign) protocol.
 pub enum Step {
     /// Stop starting commands.
     Halt,
@@ -22,7 +22,7 @@ pub enum Step {
     Collect(bool),
     /// Answers `Collect`, with `None` if work is still in flight.
     Collected(Option<Box<ShardState>>),
-    /// Resume with the returned holdings and the new assignment.
+    /// Resume with the returned shard state and the new slot assignment.
     Resume(Option<Box<ShardState>>, Option<Arc<Changed>>),
 }
 
@@ -32,7 +32,7 @@ pub struct ShardState {
     pub store: Box<Store>,
     /// Keys given a TTL by clients of a writable replica.
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
-    /// The number of the last batch of its log that has changes.
+    /// The number of the core's last log batch that contains changes.
     pub(crate) logged: u64,
     /// The initial state for a new core, if requested.
     pub initial_state: Option<InitialState>,

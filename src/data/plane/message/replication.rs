@@ -11,7 +11,7 @@ use std::any::Any;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Commands for one core, or for all.
+/// Replicated commands to apply on one core, or with all shards locked.
 #[derive(Default)]
 pub struct ApplyBatch {
     /// The replication stream window that they belong to.
@@ -37,7 +37,7 @@ pub struct ReplicaHandoff {
     pub user: Arc<User>,
     /// The peer's address.
     pub addr: String,
-    /// Our end's address.
+    /// The local address.
     pub laddr: String,
     /// Its REPLCONF options.
     pub replica_info: ReplicaInfo,
@@ -45,7 +45,7 @@ pub struct ReplicaHandoff {
     pub command: Vec<Vec<u8>>,
     /// Input received after the command.
     pub input: Vec<u8>,
-    /// The socket, once the ring has given it up.
+    /// The socket, once it is detached from the ring.
     pub fd: Option<OwnedFd>,
     /// Its TLS state, opaque to the plane.
     pub tls: Option<Box<dyn Any + Send>>,
@@ -54,11 +54,11 @@ pub struct ReplicaHandoff {
 /// A chunk of one core's snapshot data.
 #[derive(Debug)]
 pub struct SnapshotPart {
-    /// Which snapshot.
+    /// The snapshot's number.
     pub number: u64,
     /// The originating core.
     pub core: CoreId,
-    /// Records.
+    /// The serialized records.
     pub bytes: Vec<u8>,
     /// Their checksum, or 0 if the snapshot needs none from the cores.
     pub checksum: u64,

@@ -8,27 +8,27 @@ use std::sync::Arc;
 /// A running script's request for a shard lock.
 #[derive(Clone, Copy, Debug)]
 pub struct LateLock {
-    /// Its core.
+    /// The core that runs the script.
     pub from: ThreadId,
     /// The request ID on that core.
     pub number: BorrowId,
-    /// Decides a conflict.
+    /// Determines which script wins a lock conflict.
     pub priority: Priority,
 }
 
-/// Which of two scripts that need each other's stores goes first.
+/// Determines which script proceeds when two need each other's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// It holds the node's script permit.
+    /// The script holds the node's script permit.
     Permit,
-    /// It has done something that cannot be repeated.
+    /// The script has had side effects, so it cannot be restarted.
     Acted,
 }
 
 impl LateLock {
     /// Returns whether `other` must yield. The order is fixed while scripts wait, so there are no cycles.
     pub(crate) fn goes_before(self, other: LateLock) -> bool {
-        // There is one permit: a recall that claims it too was sent for a script that has ended since.
+        // There is only one permit. If both requests claim it, `self` is a stale recall from a script that has finished.
         other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)
     }
 }
@@ -36,13 +36,13 @@ impl LateLock {
 /// Status messages between the core that runs a busy script and the other cores.
 #[derive(Clone)]
 pub enum BusyStatus {
-    /// It is busy.
+    /// The script has exceeded `busy-reply-threshold`.
     Busy(Arc<SlowScript>),
-    /// It has finished, but no client knows yet.
+    /// The script has finished, but its reply has not been sent yet.
     Ending,
     /// Acknowledges `Ending`.
     Acked,
-    /// It is done.
+    /// The script has ended, and commands may resume.
     Over,
 }
 
@@ -51,9 +51,9 @@ pub enum BusyStatus {
 pub enum Kill {
     /// No script runs here.
     NotBusy,
-    /// It will end.
+    /// The script will be terminated.
     Done,
-    /// It has written already.
+    /// The script has already written, so it cannot be killed.
     Unkillable,
     /// SCRIPT KILL was used on a function, or vice versa.
     OtherKind,
@@ -68,11 +68,11 @@ pub struct SlowScript {
     pub is_function: bool,
     /// The command that called it.
     pub args: Vec<Vec<u8>>,
-    /// When it began, by the monotonic clock.
+    /// The monotonic start time in nanoseconds.
     pub began_ns: u64,
 }
 
-/// A change of the libraries.
+/// A change to the function libraries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// FUNCTION LOAD: the text, and whether it may replace a library.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Counters of one core since the start or CONFIG RESETSTAT.
 #[derive(Clone, Debug, Default)]
 pub struct Counters {
-    /// Commands executed here, hops of other cores among them.
+    /// Commands executed on this core, including those forwarded by other cores.
     pub commands: u64,
     /// Commands sent to other cores.
     pub hops: u64,
@@ -29,7 +29,7 @@ pub struct Counters {
     pub net_input: u64,
     /// Bytes sent.
     pub net_output: u64,
-    /// Connections taken.
+    /// Connections accepted.
     pub connections: u64,
     /// Connections refused for `maxclients`.
     pub rejected_connections: u64,
@@ -45,11 +45,11 @@ pub struct Counters {
     pub evicted_clients: u64,
     /// The longest turn in wall-clock nanoseconds, including preemption.
     pub longest_turn_ns: u64,
-    /// The most CPU that a turn took, ns; measured while `latency-monitor-threshold` is not 0.
+    /// The highest CPU time of a turn, in nanoseconds. Measured only if `latency-monitor-threshold` is nonzero.
     pub longest_turn_cpu_ns: u64,
     /// The longest maintenance step (expiry, eviction, freeing), in nanoseconds.
     pub longest_cron_ns: u64,
-    /// Turns of the loop.
+    /// Event loop iterations.
     pub turns: u64,
     /// Times the submission queue of the ring was full.
     pub submission_overflows: u64,
@@ -205,7 +205,7 @@ pub struct StatsReport {
     pub scripts: ScriptFacts,
     /// Peak observed node-wide data and client memory.
     pub peak_bytes: u64,
-    /// Its store.
+    /// Store metrics.
     pub store: StoreReport,
     /// Channels, patterns and shard channels with subscribers.
     pub pubsub: (usize, usize, usize),
@@ -258,11 +258,11 @@ pub struct NodeState {
     pub facts: Arc<NodeFacts>,
     /// The settings.
     pub settings: Arc<Settings>,
-    /// The cluster.
+    /// The cluster topology.
     pub topology: Arc<Topology>,
-    /// The cores' slots.
+    /// The assignment of slots to cores.
     pub owners: OwnerMap,
-    /// The time of day.
+    /// Unix time in microseconds.
     pub unix_us: u64,
     /// Monotonic time in milliseconds.
     pub mono_ms: u64,
@@ -276,7 +276,7 @@ pub struct NodeState {
     pub prefixes: usize,
 }
 
-/// Facts of the node that never change.
+/// Static information about the node.
 #[derive(Debug)]
 pub struct NodeFacts {
     /// 40 hex digits that differ at every start.
@@ -289,7 +289,7 @@ pub struct NodeFacts {
     pub config_file: String,
     /// The process id.
     pub pid: u32,
-    /// Unix time of the start, ms.
+    /// The Unix time of startup, in milliseconds.
     pub started: u64,
     /// Total memory of the machine in bytes.
     pub total_memory: u64,
@@ -306,7 +306,7 @@ pub struct CoreShare {
     pub keys: u64,
     /// Bytes of data.
     pub bytes: u64,
-    /// Turns of the loop.
+    /// Event loop iterations.
     pub turns: u64,
     /// Commands sent to other cores.
     pub hops: u64,
@@ -363,9 +363,9 @@ pub struct StoreReport {
     pub snapshot_bytes: u64,
     /// Hits, misses, expired, evicted.
     pub stats: StoreStats,
-    /// Keys that have readers, and readers of keys.
+    /// The numbers of tracked keys and of tracking entries (key and client pairs).
     pub read: (usize, usize),
-    /// Large values that wait to be freed, and those that were.
+    /// The numbers of values pending lazy freeing and already freed.
     pub freed_later: (usize, u64),
     /// Keys that are watched.
     pub watched: usize,
@@ -423,26 +423,26 @@ impl StoreReport {
 /// A core's scripting metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScriptFacts {
-    /// Scripts it knows.
+    /// The number of cached scripts.
     pub scripts: u64,
-    /// Bytes of their texts.
+    /// The size of their source code in bytes.
     pub bytes: u64,
     /// Bytes of the node's function libraries.
     pub library_bytes: u64,
     /// Bytes of its interpreter.
     pub interpreter_bytes: u64,
-    /// Libraries of functions.
+    /// The number of function libraries.
     pub libraries: u64,
-    /// Functions in them.
+    /// The number of functions.
     pub functions: u64,
 }
 
 /// Metrics from the bus core.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
-    /// What delays commands now.
+    /// The holds that currently delay commands.
     pub holds: Vec<ActiveHold>,
-    /// Whether one of those has reached `stuck-hold-threshold`.
+    /// Whether any hold has reached `stuck-hold-threshold`.
     pub is_stuck: bool,
     /// The name of the data cores' I/O backend.
     pub io_backend: &'static str,
@@ -508,15 +508,15 @@ pub struct SaveFacts {
     pub in_progress: bool,
     /// Whether a save is scheduled.
     pub scheduled: bool,
-    /// Whether the last one failed.
+    /// Whether the last save failed.
     pub failed: bool,
-    /// How many were made.
+    /// The number of saves.
     pub saves: u64,
-    /// Unix time in seconds of the last one; that of the start, if there was none.
+    /// The Unix time in seconds of the last save, or of startup if there was none.
     pub last: u64,
     /// The change counter at the last save.
     pub changed: u64,
-    /// Seconds that the last one took; -1: there was none.
+    /// The duration of the last save in seconds, or -1 if there was none.
     pub took: i64,
     /// Progress of the current RDB save or AOF base, if any.
     pub progress: Option<SaveProgress>,
@@ -524,29 +524,29 @@ pub struct SaveFacts {
     pub loaded: (u64, u64),
     /// Snapshot files started.
     pub begun: u64,
-    /// The append-only log.
+    /// AOF metrics.
     pub log: LogFacts,
-    /// The data that is being loaded from disk, if it is.
+    /// Progress of the current load from disk, if any.
     pub loading: Option<LoadFacts>,
 }
 
 /// Progress of a snapshot file.
 #[derive(Clone, Copy, Debug)]
 pub struct SaveProgress {
-    /// Whether it is for the append-only log.
+    /// Whether the file is an AOF base.
     pub for_log: bool,
-    /// Unix time in seconds of its beginning.
+    /// The Unix start time in seconds.
     pub began: u64,
     /// Keys written.
     pub keys: u64,
-    /// Keys there were at its beginning.
+    /// The total number of keys when the snapshot started.
     pub of: u64,
 }
 
 /// AOF metrics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogFacts {
-    /// Whether there is one, or will be when it has a base.
+    /// Whether the AOF is enabled, even if its first base is still being written.
     pub enabled: bool,
     /// Whether a rewrite is scheduled.
     pub scheduled: bool,
@@ -558,26 +558,26 @@ pub struct LogFacts {
     pub rewrites: u64,
     /// Consecutive rewrite failures.
     pub failures: u64,
-    /// Seconds that the last rewrite took; -1: there was none.
+    /// The duration of the last rewrite in seconds, or -1 if there was none.
     pub took: i64,
     /// Whether writing fails.
     pub write_failed: bool,
-    /// Bytes of the log.
+    /// The current AOF size in bytes.
     pub current: u64,
-    /// Bytes it had when it was last rewritten.
+    /// The AOF size after the last rewrite.
     pub base: u64,
     /// Bytes that are not written yet.
     pub buffer: u64,
-    /// Whether it is being synced.
+    /// Whether an fsync is in progress.
     pub syncing: bool,
-    /// Writes that could not wait for a sync.
+    /// Writes that proceeded without waiting for a slow fsync (`aof_delayed_fsync`).
     pub delayed: u64,
 }
 
 /// Loading progress.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadFacts {
-    /// Unix time in seconds when that began.
+    /// The Unix start time in seconds.
     pub began: u64,
     /// Total bytes to load.
     pub total: u64,
