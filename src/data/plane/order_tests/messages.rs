@@ -97,7 +97,7 @@ fn an_acknowledged_message_precedes_a_later_unsubscription() {
     }
 }
 
-/// Runs the commands of a client that has cached `a` concurrently with a writer's. Returns the output of the first.
+/// Races a tracking client that has cached `a` against a writer. Returns the tracking client's output.
 fn race_with_tracking(seed: u64, prepared: &str, reads: &[&str], writes: &[&str]) -> String {
     let mut node = Node::slow(1 + seed as usize % 4, seed, Settings::default());
     let [reader, writer] = [(); 2].map(|()| connect(&mut node));

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A key. Those of strings begin with `s`, those of lists with `l`.
+/// A key. String keys begin with `s`, and list keys with `l`.
 pub type Key = &'static str;
 
-/// What a client asks for in one go: nobody comes between its parts.
+/// An atomic client operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     Get(Key),
@@ -19,11 +19,11 @@ pub enum Op {
     Pop(Key),
     Move(Key, Key),
     Length(Key),
-    /// BLPOP of these, without end.
+    /// BLPOP on these keys, with no timeout.
     AwaitAny(Vec<Key>),
-    /// BLMOVE, without end.
+    /// BLMOVE with no timeout.
     AwaitMove(Key, Key),
-    /// A script that counts up both, and takes its time between them. It names its keys, or does not.
+    /// A script that increments both keys, with a long loop in between. The flag is true if it declares its keys.
     Script(Key, Key, bool),
     Transaction(Vec<Op>),
     Watch(Key),
@@ -35,7 +35,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the commands as a client says them.
+    /// Returns the command lines that a client sends for this operation.
     pub fn commands(&self) -> Vec<String> {
         let work = |one: &str, other: &str| {
             format!("redis.call('incr',{one})\tfor\ti=1,20000\tdo\tend\treturn\tredis.call('incr',{other})")
@@ -69,7 +69,7 @@ impl Op {
         vec![line]
     }
 
-    /// Returns whether CLIENT PAUSE holds it back.
+    /// Returns whether CLIENT PAUSE WRITE delays this operation.
     pub fn writes(&self) -> bool {
         match self {
             Op::Get(_) | Op::GetBoth(..) | Op::Length(_) | Op::Watch(_) | Op::Size | Op::Pause | Op::Unpause => false,
@@ -79,7 +79,7 @@ impl Op {
     }
 }
 
-/// A client that waits for a list.
+/// A client blocked on a list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Waiter {
     client: usize,
@@ -87,16 +87,16 @@ struct Waiter {
     to: Option<Key>,
 }
 
-/// See the module's header.
+/// The state of the single-threaded reference server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Model {
     strings: BTreeMap<Key, i64>,
     lists: BTreeMap<Key, VecDeque<i64>>,
-    /// In the order in which they came.
+    /// Blocked clients, in arrival order.
     waiters: Vec<Waiter>,
-    /// Lists that somebody waits for and that have got something, in that order.
+    /// Lists that have waiters and received an element, in the order in which they became ready.
     ready: Vec<Key>,
-    /// Who watches which key, and whether it has changed.
+    /// Each watch: the client, the key, and whether the key has changed.
     watches: Vec<(usize, Key, bool)>,
     pub is_paused: bool,
 }
@@ -107,7 +107,7 @@ impl Model {
         self.waiters.iter().any(|waiter| waiter.client == client)
     }
 
-    /// Executes what a client asks for, and serves those who have waited for that. Returns who gets which reply now.
+    /// Executes an operation and serves the clients that it unblocks. Returns each resulting reply with its client.
     pub fn execute(&mut self, client: usize, op: &Op) -> Vec<(usize, String)> {
         let mut replies: Vec<(usize, String)> = match op {
             Op::Transaction(ops) => vec![(client, self.transact(client, ops))],
@@ -141,7 +141,7 @@ impl Model {
         format!("{queued}*{}\r\n{}", replies.len(), replies.concat())
     }
 
-    /// Returns the reply, if there is one yet.
+    /// Executes a single command. Returns its reply, or `None` if it blocks.
     fn execute_one(&mut self, client: usize, op: &Op, may_wait: bool) -> Option<String> {
         Some(match op {
             Op::Get(key) => text(self.strings.get(key)),
@@ -149,7 +149,7 @@ impl Model {
                 self.set(key, *value);
                 ok()
             }
-            Op::Incr(key) => number(self.count_up(key)),
+            Op::Incr(key) => number(self.increment(key)),
             Op::GetBoth(one, other) => {
                 format!("*2\r\n{}{}", text(self.strings.get(one)), text(self.strings.get(other)))
             }
@@ -176,8 +176,8 @@ impl Model {
                 reply => reply.unwrap_or_else(|| text(None)),
             },
             Op::Script(one, other, _) => {
-                self.count_up(one);
-                number(self.count_up(other))
+                self.increment(one);
+                number(self.increment(other))
             }
             Op::Watch(key) => {
                 self.watches.push((client, key, false));
@@ -193,7 +193,7 @@ impl Model {
                 self.is_paused = *op == Op::Pause;
                 ok()
             }
-            Op::Transaction(_) => unreachable!("transactions hold no transactions"),
+            Op::Transaction(_) => unreachable!("transactions are not nested"),
         })
     }
 
@@ -211,7 +211,7 @@ impl Model {
         self.changed(key);
     }
 
-    fn count_up(&mut self, key: Key) -> i64 {
+    fn increment(&mut self, key: Key) -> i64 {
         let value = self.strings.get(key).map_or(1, |value| value + 1);
         self.set(key, value);
         value
@@ -233,7 +233,7 @@ impl Model {
             self.delete(from);
             self.lists.insert(to, list);
             self.changed(to);
-            self.is_ready(to);
+            self.mark_ready(to);
         } else {
             return "-ERR no such key\r\n".to_owned();
         }
@@ -243,10 +243,10 @@ impl Model {
     fn push(&mut self, key: Key, value: i64) {
         self.lists.entry(key).or_default().push_back(value);
         self.changed(key);
-        self.is_ready(key);
+        self.mark_ready(key);
     }
 
-    fn is_ready(&mut self, key: Key) {
+    fn mark_ready(&mut self, key: Key) {
         if !self.ready.contains(&key) && self.waiters.iter().any(|waiter| waiter.keys.contains(&key)) {
             self.ready.push(key);
         }

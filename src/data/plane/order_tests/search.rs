@@ -5,19 +5,19 @@ use super::model::{Model, Op};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What a client has asked for.
+/// One operation in a client's history.
 #[derive(Debug)]
 pub struct Event {
     pub op: Op,
     /// When it was sent.
     pub sent: u64,
-    /// When it was done for certain.
+    /// The time by which it is known to have completed, or `u64::MAX` if it never did.
     pub done: u64,
-    /// What the client was told, if it was there to hear.
+    /// Its reply, if the client received one.
     pub reply: Option<String>,
 }
 
-/// How far an order has come with a client.
+/// One client's progress in a candidate order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Progress {
     /// How many of its commands are answered.
@@ -32,24 +32,24 @@ struct State {
     model: Model,
 }
 
-/// A search under way.
+/// The state of a search.
 struct Search<'a> {
     clients: &'a [Vec<Event>],
     seen: HashSet<u64>,
-    /// The most that was executed in any order, and what came next then.
+    /// The length of the longest partial order found, and a description of why it could not be extended.
     best: (usize, String),
 }
 
-/// Returns why there is no such order.
+/// Searches for a serial order. If there is none, returns a description of the closest attempt.
 pub fn find_order(clients: &[Vec<Event>]) -> Result<(), String> {
     let start = State { clients: vec![Progress { executed: 0, waits: false }; clients.len()], model: Model::default() };
     let mut search = Search { clients, seen: HashSet::new(), best: (0, String::new()) };
-    if search.go_on(&start) { Ok(()) } else { Err(search.best.1) }
+    if search.search_from(&start) { Ok(()) } else { Err(search.best.1) }
 }
 
 impl Search<'_> {
-    /// Returns whether what is left has an order from here on.
-    fn go_on(&mut self, state: &State) -> bool {
+    /// Returns whether the remaining operations can be ordered, starting from `state`.
+    fn search_from(&mut self, state: &State) -> bool {
         let mut hasher = DefaultHasher::new();
         state.hash(&mut hasher);
         if !self.seen.insert(hasher.finish()) {
@@ -68,7 +68,7 @@ impl Search<'_> {
                 continue;
             }
             match self.execute(state, client, place) {
-                Ok(after) if self.go_on(&after) => return true,
+                Ok(after) if self.search_from(&after) => return true,
                 Ok(_) => {}
                 Err(reason) => wrong.push(reason),
             }
@@ -80,7 +80,7 @@ impl Search<'_> {
         false
     }
 
-    /// The next command of each client, unless that waits without end.
+    /// Returns each client's next operation, except those that stay blocked forever.
     fn left(&self, state: &State) -> Vec<(usize, usize)> {
         let next = |(client, progress): (usize, &Progress)| {
             let event = self.clients[client].get(progress.executed)?;
@@ -89,7 +89,7 @@ impl Search<'_> {
         state.clients.iter().enumerate().filter_map(next).collect()
     }
 
-    /// Executes a command. Returns what comes after it, or whose reply would be another one.
+    /// Executes an operation on the model. Returns the next state, or a description of the reply that does not match.
     fn execute(&self, state: &State, client: usize, place: usize) -> Result<State, String> {
         let mut after = state.clone();
         let replies = after.model.execute(client, &self.clients[client][place].op);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_thread_could_have_answered_has_an_order_and_nothing_else() {
+    fn accepts_only_serializable_histories() {
         let history = |read: &str, sent| {
             vec![
                 vec![event(Op::Set("s0", 1), 1, 5, "+OK\r\n"), event(Op::Push("l0", 7), 1, 5, ":1\r\n")],
@@ -126,7 +126,7 @@ mod tests {
             ]
         };
         assert_eq!(find_order(&history("$1\r\n1\r\n", 6)), Ok(()));
-        assert!(find_order(&history("$-1\r\n", 6)).is_err(), "who has the job's name finds the job");
+        assert!(find_order(&history("$-1\r\n", 6)).is_err(), "a consumer that pops the job ID must see the job");
         let unread =
             |reply| vec![vec![event(Op::Set("s0", 1), 1, 3, "+OK\r\n")], vec![event(Op::Get("s0"), 2, 3, reply)]];
         assert_eq!((find_order(&unread("$-1\r\n")), find_order(&unread("$1\r\n1\r\n"))), (Ok(()), Ok(())));
