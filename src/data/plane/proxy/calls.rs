@@ -110,7 +110,7 @@ impl Relay<'_> {
         Ok(link)
     }
 
-    /// Adds a call to the wave, and sends it. Its commands are the end of the wave's text, from `start` on.
+    /// Adds a call to the client's wave and sends it. Its encoded commands are `wave.text[start..]`.
     #[inline(always)]
     pub(super) fn call(
         &mut self,
@@ -207,7 +207,7 @@ impl Relay<'_> {
             call.state = State::Sent;
             forwarder.wave.sent += 1;
             let (code, rest) = error.split_once(' ').unwrap_or_default();
-            // Its keys have moved, so later completed calls used other keys.
+            // A redirected call is safe to retry: its keys have moved, so the later calls that completed used other keys.
             let is_redirected = matches!(code, "ASK" | "MOVED");
             let conflicting =
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });

@@ -20,7 +20,7 @@ use crate::resp::Error;
 use crate::slot::Slot;
 
 /// Prefixes of directives that affect data behavior. CONFIG SET sends these to all nodes.
-const OF_DATA: [&str; 9] =
+const DATA_DIRECTIVES: [&str; 9] =
     ["hash-max-", "list-", "set-max-", "zset-max-", "stream-", "hll-", "lazyfree-", "maxmemory-policy", "notify-"];
 
 /// How to route a command.
@@ -37,10 +37,10 @@ pub(super) enum Plan {
     Exec,
 }
 
-/// One call of several for one command.
+/// One of the calls into which a command is split.
 pub(super) type Part<'a> = (Target, Kind, Vec<&'a [u8]>);
 
-/// Returns the slot of all these keys.
+/// Returns the slot that all keys share, or an error if they are in different slots.
 pub(super) fn common_slot(name: &str, slots: impl IntoIterator<Item = Slot>) -> Result<Option<Slot>, Error> {
     let mut slots = slots.into_iter();
     let first = slots.next();
@@ -60,7 +60,8 @@ fn kind_of(command: &Command) -> Kind {
 /// Plans a command outside a transaction.
 pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
     let name = command.spec.full_name();
-    let is_of_data = |name: &&[u8]| OF_DATA.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
+    let is_data_directive =
+        |name: &&[u8]| DATA_DIRECTIVES.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
     Ok(match name {
         "mget" | "del" | "unlink" | "exists" | "touch" => Plan::Split(1),
         "mset" if args.len() % 2 == 1 => Plan::Split(2),
@@ -74,7 +75,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "wait" | "waitaof" => Plan::Primaries(Merge::Least, Kind::Blocking),
         "script|kill" | "function|kill" => Plan::Nodes(Merge::Any, Kind::Blocking),
         "script|load" | "script|flush" => Plan::Nodes(Merge::First, Kind::Optional),
-        "config|set" if args[2..].iter().step_by(2).all(is_of_data) => Plan::Nodes(Merge::All, Kind::Write),
+        "config|set" if args[2..].iter().step_by(2).all(is_data_directive) => Plan::Nodes(Merge::All, Kind::Write),
         "acl|setuser" | "acl|deluser" => Plan::Nodes(Merge::All, Kind::Write),
         "publish" => Plan::Nodes(Merge::Receivers, Kind::Optional),
         "pubsub|channels" => Plan::Nodes(Merge::Union, Kind::Read),

@@ -74,7 +74,7 @@ impl Plane {
         }
         let flow = plan.and_then(|plan| self.with_relay(|relay| relay.dispatch(at, request, command, plan)));
         match flow {
-            // Its calls have failed at once.
+            // All calls failed immediately, so there is nothing to wait for.
             Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
             Ok(Some(flow)) => flow,
             Ok(None) => self.dispatch_own(at, request, command),

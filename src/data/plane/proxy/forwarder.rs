@@ -16,7 +16,7 @@ use crate::slot::Slot;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Calls that a wave may always have.
+/// The lower bound on a wave's call limit.
 const MIN_CALLS: usize = 16;
 
 /// The state of one proxied client.
@@ -28,13 +28,14 @@ pub(super) struct Forwarder {
     pub generation: u64,
     /// Cached links by topology index.
     pub routes: Vec<(u16, LinkId)>,
-    /// Whether the wave is of reads that replicas may answer.
+    /// Whether the wave consists of reads that a replica in this zone may serve.
     pub is_near: bool,
     /// The watched slot and its link. Without a link, the keys may have changed undetected.
     pub watch: Option<(Slot, Option<LinkId>)>,
     /// Its links for push messages.
     pub listeners: Vec<LinkId>,
-    /// Whether its input buffer is full. It may be unable to read before it has sent everything, so backpressure would deadlock.
+    /// Whether the client's input buffer is full. It may not read replies until it has sent everything, so applying
+    /// backpressure could deadlock.
     pub is_flooding: bool,
 }
 
@@ -42,23 +43,24 @@ pub(super) struct Forwarder {
 #[derive(Default)]
 pub(super) struct Wave {
     pub calls: Vec<Call>,
-    /// The number of the first.
+    /// The sequence number of the first call.
     pub first: u64,
-    /// Their commands.
+    /// The encoded commands of all calls.
     pub text: Vec<u8>,
     pub gathers: Vec<Gather>,
-    /// How many are [`State::Sent`], and how many are not [`State::Done`].
+    /// The number of calls in [`State::Sent`]. `open` counts those that are not [`State::Done`].
     pub sent: usize,
     pub open: usize,
     /// The time (ms) of its start or first rejection. `tries` counts retries.
     pub since: u64,
     pub tries: Option<u32>,
     pub reply_bytes: usize,
-    /// How many calls fill [`limits::PROXY_WINDOW`], judging by the previous wave. It at most doubles from one to the next.
+    /// The number of calls whose replies would fill [`limits::PROXY_WINDOW`], estimated from the previous wave. It at
+    /// most doubles per wave.
     window: usize,
 }
 
-/// One or more commands for one node, of which the last reply counts.
+/// One or more commands sent to one node. Only the last reply is used.
 pub(super) struct Call {
     pub text: Range<usize>,
     pub skip: u32,
@@ -83,12 +85,12 @@ pub(super) enum Kind {
     /// Like `Read`, but excluded from tracking.
     UntrackedRead,
     Write,
-    /// May block indefinitely. Retried, since anything it popped is lost with its reply anyway.
+    /// May block indefinitely. It is retried after a link failure, because any element it popped was lost with the reply.
     Blocking,
     /// Has a short timeout.
     Optional,
     Watch,
-    /// A transaction that is not executed if its link is gone.
+    /// A transaction after WATCH. It is aborted if the link that holds the watches is lost.
     WatchedExec,
 }
 
@@ -97,7 +99,7 @@ pub(super) enum Kind {
 pub(super) enum Sink {
     /// To the client, as this reply number.
     Client(u32),
-    /// To this part of that gather.
+    /// Into a merged reply: the index in `Wave::gathers`, and the part's index.
     Gather(u32, u32),
 }
 
@@ -108,7 +110,7 @@ pub(super) enum State {
     Done,
 }
 
-/// A command whose reply is made of several.
+/// A command whose reply is merged from several upstream replies.
 pub(super) struct Gather {
     pub merge: Merge,
     pub number: u32,

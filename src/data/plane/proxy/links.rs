@@ -23,9 +23,9 @@ pub(super) struct Identity {
     pub db: Db,
     pub ack_policy: Option<AckPolicy>,
     pub no_touch: bool,
-    /// Whether what it reads is tracked, and then whether with NOLOOP.
+    /// `Some` if reads are tracked. The value is the NOLOOP option.
     pub tracking: Option<bool>,
-    /// The one client that may use it.
+    /// The client to which the link is dedicated, if any.
     pub owner: Option<ClientRef>,
 }
 
@@ -58,17 +58,17 @@ pub(super) struct Link {
     /// Unsent handshake bytes. `ungreeted` counts the outstanding handshake replies.
     pub greeting: Vec<u8>,
     pub ungreeted: usize,
-    /// The node's CLIENT ID for it.
+    /// The link's CLIENT ID on the upstream node.
     pub remote_id: Option<i64>,
     pub output: Vec<u8>,
     pub expected: VecDeque<Expected>,
-    /// The first error among the replies that were skipped for the next.
+    /// The first retryable error among the current call's discarded replies.
     pub skipped_error: Option<Box<[u8]>>,
     pub input: Vec<u8>,
     pub framer: Framer,
     /// The time (ms) of the last input, or the start of the current wait.
     pub active_at: u64,
-    /// What it has subscribed to: command and channel.
+    /// The link's subscriptions, each as a command and a channel.
     pub subscribed: BTreeSet<(&'static str, Arc<[u8]>)>,
 }
 

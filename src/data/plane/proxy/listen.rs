@@ -1,8 +1,8 @@
 //! Relays invalidations, keyspace events and shard channel messages to proxied clients.
 //!
-//! The client subscribes and tracks locally, and ordinary messages arrive over the cluster bus. For the rest it has a
-//! *listener*, a RESP3 link, to each relevant node in the current topology. If an invalidation may have been lost, its
-//! whole cache is invalidated.
+//! The client subscribes and tracks locally, and ordinary messages arrive over the cluster bus. Other messages arrive
+//! over *listeners*: RESP3 links to each relevant node in the current topology. If an invalidation may have been lost,
+//! the client's whole cache is invalidated.
 
 use super::Relay;
 use super::calls::is_gone;
@@ -29,7 +29,7 @@ fn is_event_channel(name: &[u8]) -> bool {
 /// A command and its channel, or `PREFIX` and a prefix of keys.
 type Subscription = (&'static str, Arc<[u8]>);
 
-/// Returns whether a pattern may match a channel of events.
+/// Returns whether a pattern may match a keyspace event channel.
 fn may_match_events(pattern: &[u8]) -> bool {
     let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
     EVENTS.iter().any(|prefix| literal.clone().zip(*prefix).all(|(one, other)| one == other))
@@ -123,7 +123,7 @@ impl Relay<'_> {
                     encode(&mut link.greeting, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
                     link.ungreeted += 1;
                 }
-                // The new link's handshake includes all prefixes.
+                // Reconnect to change the prefixes. The new link's handshake includes all of them.
                 "PREFIX" => {
                     self.proxy.links.close(id);
                     return self.invalidate(client, None);
@@ -158,7 +158,8 @@ impl Relay<'_> {
         let links = &mut self.proxy.links;
         let Some(listener) = links.all.get(&id) else { return };
         let Some(no_loop) = listener.identity.tracking else {
-            // A BCAST client has missed earlier changes, unless CLIENT TRACKING has not replied yet.
+            // A BCAST client may have missed changes, so invalidate its cache, unless it still awaits the reply to
+            // CLIENT TRACKING.
             let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
             let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
             return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate(client, None));

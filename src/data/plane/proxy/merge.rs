@@ -21,28 +21,28 @@ const SUMMED: [&str; 7] = [
 
 /// A merge strategy. Unless noted, an error in any part becomes the reply.
 pub(super) enum Merge {
-    /// The first reply.
+    /// The first reply, if all parts succeeded.
     All,
-    /// The first reply; errors of the others do not count.
+    /// The first reply. Errors in the other parts are ignored.
     First,
-    /// The first that is no error, if there is one.
+    /// The first successful reply, if any.
     Any,
     Sum,
     /// The minimum, element-wise for arrays.
     Least,
-    /// For each key, the next value of this part.
+    /// MGET: the values in key order. Holds, for each key, the index of the part that has its value.
     Values(Vec<u32>),
     /// The distinct elements of all replies.
     Union,
-    /// One that is not null.
+    /// A random non-null reply.
     Random,
-    /// The receivers of a message here, and the subscribers of its channel at the nodes that answer.
+    /// PUBLISH: the local receiver count, plus the channel's subscriber counts on the nodes that reply.
     Receivers,
-    /// Pairs of a name and a count, which is summed.
+    /// Name and count pairs, with the counts summed.
     Counts,
-    /// This node's INFO, with the sums of the primaries that answer.
+    /// This node's INFO, with selected fields summed over the primaries that reply.
     Info,
-    /// A SCAN step over these slots. A foreign node's cursors do not encode a slot.
+    /// A SCAN step over these slots. The cursors of a foreign (non-coreslot) node do not encode a slot.
     Scan {
         slots: Range<usize>,
         is_foreign: bool,

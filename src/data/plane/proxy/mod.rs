@@ -56,7 +56,7 @@ impl Proxy {
         ProxyStats { links: self.links.all.len() as u64, ..self.stats }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Handles CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         self.stats = ProxyStats::default();
     }
@@ -104,7 +104,7 @@ impl Proxy {
     }
 }
 
-/// What the proxy needs from other subsystems.
+/// An action that the proxy requests from another subsystem.
 enum Effect {
     Invalidate(ClientRef, Keys),
     Close(ClientRef),
@@ -112,7 +112,7 @@ enum Effect {
     CacheScript(Arc<[u8]>),
 }
 
-/// The proxy during one event. It writes replies to clients, and records everything else as an [`Effect`].
+/// The proxy's context while it handles one event. It writes replies directly, and records other actions as an [`Effect`].
 pub(crate) struct Relay<'a> {
     proxy: &'a mut Proxy,
     clients: &'a mut Clients,

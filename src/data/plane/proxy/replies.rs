@@ -32,7 +32,7 @@ const REFUSALS: [&str; 9] = [
 
 #[inline]
 fn is_refusal(reply: &[u8]) -> bool {
-    // A script that ends with one may have written before.
+    // An error raised inside a script is not retryable, because the script may already have written.
     reply.starts_with(b"-")
         && REFUSALS.iter().any(|start| reply.starts_with(start.as_bytes()))
         && memchr::memmem::find(reply, b" script: ").is_none()
@@ -287,7 +287,7 @@ impl Relay<'_> {
         now > link.active_at + timeout || link.input.len() > limits::PROXY_REPLY
     }
 
-    /// Ends a client's wait at another node, with this error or as by its timeout. Returns whether there was one.
+    /// Unblocks a client that is blocked upstream, with `error` or else a timeout reply. Returns whether it was unblocked.
     pub(crate) fn unblock(&mut self, at: ClientSlot, error: Option<&Error>) -> bool {
         self.proxy.is_blocked(at)
             && self.with_forwarder(at, |relay, forwarder| {
