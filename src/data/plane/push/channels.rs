@@ -19,7 +19,7 @@ type Table = HashMap<Arc<[u8]>, BTreeSet<ClientSlot>>;
 /// Subscribers by channel and pattern.
 pub struct PubSub {
     core: CoreId,
-    /// The node-wide counts, by which publishers route.
+    /// The node-wide subscriber counts, which publishers use for routing.
     directory: Subscribers,
     /// Indexed by [`Kind`].
     tables: [Table; 3],
@@ -75,7 +75,7 @@ impl PubSub {
         Ok(())
     }
 
-    /// Unsubscribes a client from `names`, or without any, from everything of that kind.
+    /// Unsubscribes a client from `names`, or from all subscriptions of this kind if `names` is empty.
     pub fn unsubscribe(&mut self, client: &mut Client, out: &mut Out, kind: Kind, names: &[&[u8]]) {
         let names: Vec<Arc<[u8]>> = match (names, &mut client.session.subscriptions) {
             ([], Some(own)) => own.of(kind).iter().cloned().collect(),
@@ -92,7 +92,7 @@ impl PubSub {
         }
     }
 
-    /// Ends all subscriptions of a client without confirming that.
+    /// Removes all of a client's subscriptions without sending replies.
     pub fn remove_client(&mut self, client: &mut Client) {
         let Some(mut own) = client.session.subscriptions.take() else { return };
         for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
@@ -100,7 +100,8 @@ impl PubSub {
         }
     }
 
-    /// Unsubscribes clients from shard channels that have moved to another shard. The proxy follows those of its own clients.
+    /// Unsubscribes clients from shard channels that have moved to another shard. Proxied clients stay subscribed,
+    /// because the proxy resubscribes on the new owner.
     pub fn retain_shard_channels(&mut self, clients: &mut Clients, out: &mut Out, is_served: impl Fn(&[u8]) -> bool) {
         let lost = self.channels(true).iter().filter(|(name, _)| !is_served(name));
         let lost: Vec<_> =

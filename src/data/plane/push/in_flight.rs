@@ -1,4 +1,5 @@
-//! The keys of the commands that tracking clients have forwarded to other cores. They decide which replies an invalidation may overtake.
+//! Records the keys of commands that tracking clients have forwarded to other cores, to decide which replies an
+//! invalidation may overtake.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::ClientRef;
@@ -6,7 +7,7 @@ use crate::data::plane::client::Client;
 use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Keys recorded per client. Its further commands count as using any key.
+/// The maximum number of keys recorded per client. Further commands are assumed to use any key.
 const MAX_KEYS: usize = 256;
 
 /// For each client, reply numbers in ascending order, each with a key's hash, or `None` for any key.

@@ -81,7 +81,7 @@ impl Plane {
     }
 
     fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
-        // Held messages leave at once, which must not disconnect a subscriber.
+        // Held messages are released in one burst, which must stay below a subscriber's output limit.
         let limit = match self.settings.output_limit_pubsub.hard as usize {
             0 => MAX_BYTES,
             hard => MAX_BYTES.min(hard / 4),

@@ -8,8 +8,8 @@
 //! the client's core, which writes or redirects the message              `invalidate`
 //! ```
 //!
-//! An invalidation follows the pending replies to commands that use its key, or the client would cache a stale value. It overtakes
-//! other pending replies, which may show later writes.
+//! An invalidation follows the pending replies to commands that use its key, or the client would cache a stale value.
+//! It overtakes other pending replies, which may show later writes.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
@@ -49,7 +49,7 @@ impl Recipients<'_> {
         self.clients.get(client)?.session.tracking.as_deref()
     }
 
-    /// Tells a client that the target of its REDIRECT has disconnected.
+    /// Notifies a client that the target of its REDIRECT has disconnected.
     pub fn redirection_broke(&mut self, client: ClientRef) {
         let Some(client) = self.clients.get_mut(client) else { return };
         let Some(redirect) = client.session.tracking.as_mut().and_then(|tracking| tracking.redirect.as_mut()) else {
@@ -80,7 +80,7 @@ pub struct Invalidations {
     /// This turn's changes, each with the client that made it.
     changes: Vec<(Change, Option<Origin>)>,
     was_flushed: bool,
-    /// How many of the changes have no readers on this core left.
+    /// The number of leading `changes` whose readers on this core have been notified.
     notified: usize,
     /// Messages for clients that must get a reply first, and whether each was redirected.
     held: Vec<(ClientRef, Keys, bool)>,
@@ -161,7 +161,7 @@ impl Invalidations {
         }
     }
 
-    /// Returns this core's number of tracked keys, if the other cores do not know it.
+    /// Returns this core's number of tracked keys if it has changed since it was last reported.
     pub fn take_size_change(&mut self) -> Option<usize> {
         Some(self.sizes[self.core.index()]).filter(|size| std::mem::replace(&mut self.reported_size, *size) != *size)
     }
@@ -204,7 +204,7 @@ impl Invalidations {
         self.invalidate(to, &Invalidation { reads, ..Invalidation::default() });
     }
 
-    /// Returns whether all keys have yet to be invalidated.
+    /// Returns whether an invalidation of all keys is pending.
     pub(crate) fn was_flushed(&self) -> bool {
         self.was_flushed
     }
@@ -250,7 +250,8 @@ impl Invalidations {
             let keys = Some(vec![key.clone()]);
             match is_own {
                 true if *no_loop => {}
-                // The reply of the woken command that made the change follows in this turn.
+                // The client's own woken command made the change. Hold the message until that reply is written, later
+                // in this turn.
                 true if redirect.is_none() && is_blocked(&to.clients[client.index]) => {
                     self.held.push((*client, keys, false))
                 }
@@ -297,7 +298,7 @@ impl Invalidations {
         }
     }
 
-    /// In RESP2, only a subscriber can receive invalidations, and only redirected ones.
+    /// Writes an invalidation message. In RESP2, only a subscriber can receive invalidations, and only redirected ones.
     fn write(&mut self, to: &mut Recipients<'_>, target: ClientRef, keys: Keys, is_redirected: bool) {
         let Some(client) = to.clients.get_mut(target) else { return };
         let head: &[&[u8]] = match client.session.proto {
@@ -307,7 +308,7 @@ impl Invalidations {
         };
         let overtakes = client.waiting.as_ref().is_some_and(|waiting| waiting.number == client.front)
             || matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
-        // Behind a blocking command it could wait forever, so it waits here for the replies before that.
+        // Queued behind a blocking command, the message could wait forever. Hold it here until the earlier replies have arrived.
         let awaits_hops = !overtakes && is_blocked(client) && client.has_hops();
         if awaits_hops || client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));

@@ -22,7 +22,7 @@ use crate::resp::Error;
 use crate::resp::quote::quote;
 use std::sync::Arc;
 
-/// Handlers of this file; they wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("monitor", monitor)];
 
 /// One core's MONITOR state.
@@ -32,13 +32,13 @@ pub struct Monitors {
     pub(crate) cores: Vec<CoreId>,
     /// Local monitors, and whether each has received its OK.
     here: Vec<(ClientRef, bool)>,
-    /// The lines that this core has made in this turn.
+    /// The lines that this core produced in this turn.
     made: Vec<Line>,
     /// The index in `made` of the current command's line, if any.
     mark: Option<usize>,
-    /// The lines for clients of this core that came in this turn.
+    /// Lines for local monitors that arrived in this turn.
     fresh: Vec<Line>,
-    /// Those that came in the turn before.
+    /// Lines for local monitors that arrived in the previous turn.
     held: Vec<Line>,
 }
 
@@ -106,14 +106,14 @@ impl Monitors {
         }
     }
 
-    /// Takes lines for this core's monitors.
+    /// Buffers lines for this core's monitors.
     pub fn receive(&mut self, lines: &[Line]) {
         if !self.here.is_empty() {
             self.fresh.extend_from_slice(lines);
         }
     }
 
-    /// Sends this turn's lines, and delivers those that are due. This is core `own` of `cores`.
+    /// Sends this turn's lines, and delivers those that are due. `own` is this core, and `cores` the number of data cores.
     #[inline]
     pub fn flush(&mut self, (own, cores): (CoreId, usize), outbox: &mut Outbox, clients: &mut Clients, out: &mut Out) {
         if !self.made.is_empty() {
@@ -187,7 +187,7 @@ impl Plane {
         let (Some(command), Some(primary), false) = (request.command, state.primary.clone(), state.disk.loading) else {
             return;
         };
-        // Every core applies a PUBLISH, unless one holds all shards.
+        // Every core applies a replicated PUBLISH, unless one holds all shards. Record it only once.
         let is_copy = command.spec.full_name().ends_with("publish")
             && !self.cross_core.lock.is_locked()
             && self.core() != CoreId(0);
@@ -258,7 +258,7 @@ mod tests {
             assert_eq!(node.call(watcher, "GET a"), "-ERR Replica can't interact with the keyspace\r\n");
             node.send(watcher, &encode("RESET"));
             node.settle();
-            assert!(node.planes.iter().all(|plane| plane.holds.is_empty()), "nobody monitors any more");
+            assert!(node.planes.iter().all(|plane| plane.holds.is_empty()), "no monitor remains");
         }
     }
 }

@@ -6,9 +6,10 @@
 //!                                              core 0 sends: round 7 has ended       out: a b c
 //! ```
 //!
-//! A round's messages are held until it ends, and so is everything that arrives after them. They are then sorted by position. Any
-//! other message stays after those that arrived before it, unless its connection or shard has a later message in an earlier position.
-//! Each connection's and each shard's messages therefore keep their order.
+//! A round's messages are held until it ends, and so is everything that arrives after them. They are then sorted by
+//! their position in the round. A message outside any round normally stays behind those that arrived before it. It
+//! moves forward only to stay ahead of a later message from the same connection or shard. The order per connection and
+//! per shard is therefore preserved.
 
 use crate::base::hash::HashMap;
 use crate::base::simulation::RarePath;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 /// Above this many bytes, messages no longer wait for their rounds.
 pub const MAX_BYTES: usize = 8 << 20;
 
-/// Something whose messages arrive in their true order, except within one round.
+/// A source whose messages arrive in execution order, except within one round.
 #[derive(PartialEq, Eq, Hash)]
 enum Sequence {
     Client(Origin),
@@ -61,7 +62,7 @@ impl<T> MessageOrder<T> {
         source.position.is_some() || !self.held.is_empty()
     }
 
-    /// Holds an item of about `bytes`. Returns all items if that exceeds `limit` bytes.
+    /// Holds an item of approximately `bytes` bytes. If the total then exceeds `limit`, releases and returns all items.
     #[must_use]
     pub fn hold(&mut self, source: Source, item: T, bytes: usize, limit: usize) -> Vec<T> {
         self.open.extend(source.position.map(|position| (position.round, position.stamp)));
@@ -73,7 +74,7 @@ impl<T> MessageOrder<T> {
         if self.bytes > limit { self.release(None) } else { Vec::new() }
     }
 
-    /// Ends a round. Returns the items that can leave, in order.
+    /// Ends a round. Returns the items that can now be delivered, in order.
     #[must_use]
     pub fn end_round(&mut self, round: RoundId) -> Vec<T> {
         let Some(stamp) = self.open.remove(&round) else { return Vec::new() };
@@ -130,7 +131,7 @@ fn tighten(
 }
 
 impl MessageOrder<Publications> {
-    /// Takes a batch. Returns the messages that can leave, in order.
+    /// Accepts a batch. Returns the messages that can now be delivered, in order.
     pub fn accept(&mut self, batch: SourcedMessages) -> Vec<Publications> {
         if !batch.sources().any(|source| self.must_hold(source)) {
             return vec![batch.into_messages()];

@@ -1,7 +1,7 @@
 //! PUBLISH, SPUBLISH and keyspace events: routes messages, in batches, to the cores that have subscribers and to other nodes.
 //!
-//! A publisher does not wait for delivery. The mesh has a message arrive before anything that follows from its reply.
-//! Receivers restore the [`order`](super::order) of a pipeline that ran on several cores.
+//! A publisher does not wait for delivery. The mesh guarantees that a message arrives before anything that causally
+//! follows the PUBLISH reply. Receivers restore the [`order`](super::order) of a pipeline that ran on several cores.
 
 use crate::base::ids::ClientSlot;
 use crate::base::simulation::Threshold;
@@ -21,22 +21,22 @@ use crate::data::write_log::Publication;
 use crate::resp::Error;
 use std::sync::Arc;
 
-/// What a message counts for backpressure, in addition to its bytes.
+/// The per-message overhead in bytes, counted for backpressure.
 const OVERHEAD: usize = 64;
 
-/// Messages that were published since the core last sent anything else.
+/// Batches the messages published since the core last sent any other mesh message.
 #[derive(Default)]
 pub struct Publisher {
     for_cores: SourcedMessages,
     cores: u128,
     for_nodes: SourcedMessages,
-    /// Their place among the core's outgoing messages.
+    /// The index in the outbox at which the batch will be inserted.
     position: usize,
     /// Bytes sent since a publisher last waited for the receivers, and the cores that got them.
     unconfirmed: (usize, u128),
     /// The position of the running command, if it belongs to a round.
     in_round: Option<RoundPosition>,
-    /// The listeners of the batches that have begun and not returned.
+    /// For each round with a batch executing here, the threads to notify when it ends.
     listeners: Vec<(RoundId, Listeners)>,
 }
 
@@ -61,7 +61,7 @@ impl Publisher {
         index.map(|index| self.listeners.swap_remove(index).1).unwrap_or_default()
     }
 
-    /// Prepares for a message that comes after all that this core has sent.
+    /// Prepares to add a message, which must be ordered after everything that this core has sent.
     fn open(&mut self, outbox: &mut Outbox, next: Published<'_>) -> &mut Publisher {
         outbox.flush_batches();
         let size = next.channel.len() + next.message.len() + OVERHEAD;
@@ -120,7 +120,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled {
-        // Loading an AOF would publish the message again.
+        // Log it for replicas only: loading an AOF would publish the message again.
         plane.replication.log.set_audience(Audience::Replicas);
         plane.log_as_sent(plane.clients[at].session.db, request.args);
         plane.replication.log.set_audience(Audience::All);
@@ -130,7 +130,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     if bytes <= Threshold::PublishAhead.get() {
         return plane.respond(at, |reply| reply.int(count));
     }
-    // Backpressure: publishers wait until the receivers have taken everything so far.
+    // Backpressure: the publisher waits until the receivers have processed all messages sent so far.
     let receivers = cores_in(cores).map(ThreadId::from).chain(has_peers.then_some(ThreadId::BUS));
     plane.ask(at, receivers, Query::Ping, move |plane, _| {
         plane.push.publisher.unconfirmed = (0, 0);
@@ -139,7 +139,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
 }
 
 impl Plane {
-    /// Describes the running command.
+    /// Returns the running command's client, shards and round position, which order its messages.
     #[inline]
     pub(crate) fn source(&mut self, client: Option<Origin>, uses_shards: bool) -> Source {
         let shards = match uses_shards {
@@ -153,7 +153,8 @@ impl Plane {
     /// Sends a message to the subscribers of all cores. Returns how many there are.
     pub(crate) fn publish_here(&mut self, source: Source, published: Published<'_>) -> u64 {
         let Published { sharded, channel, message } = published;
-        // Subscribers must not learn of writes that the log does not have yet, and later messages keep their order.
+        // Defer the message until the transaction or script is logged, so that subscribers cannot learn of unlogged
+        // writes. Once one message is deferred, later ones are too, to keep their order.
         let awaits_unit =
             self.replication.log.unit.as_ref().is_some_and(|unit| {
                 self.role.replies_wait() && !self.replication.applying || !unit.messages.is_empty()

@@ -12,7 +12,7 @@ use crate::data::route::SlotAccess;
 use crate::resp::{Error, Proto};
 use std::collections::BTreeSet;
 
-/// Handlers of this file.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("subscribe", |plane, at, request| subscribe(plane, at, request, Kind::Channel)),
     ("psubscribe", |plane, at, request| subscribe(plane, at, request, Kind::Pattern)),
@@ -87,7 +87,7 @@ fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
 }
 
 impl Plane {
-    /// Returns whether this node serves these shard channels.
+    /// Checks that this node serves these shard channels.
     pub(super) fn check_channels(&self, at: ClientSlot, channels: &[&[u8]]) -> Result<(), Error> {
         if self.clients[at].session.ends.is_proxied {
             return Ok(());

@@ -16,7 +16,7 @@ use crate::slot::Slot;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
-/// Handlers of this file.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] =
     &[("client|caching", caching), ("client|getredir", getredir), ("client|trackinginfo", tracking_info)];
 
@@ -131,7 +131,8 @@ impl TrackingArgs {
     }
 }
 
-/// Returns the index of the first prefix that overlaps with another, and the first such other: the pair that Redis reports.
+/// Returns the overlapping pair that Redis reports: the index of the earliest prefix with an overlap, and the first
+/// prefix it overlaps.
 fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
     let mut sorted: Vec<(&[u8], usize)> = prefixes.iter().map(AsRef::as_ref).zip(0..).collect();
     sorted.sort_unstable();
@@ -169,7 +170,7 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Finds the redirect target and enables tracking. Retries if the target is moving between cores.
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
-    // A core that has the client pins it there, unless it is already leaving.
+    // Pin the target to its current core, unless it is already being relocated.
     let locate = move |plane: &mut Plane| {
         let client = plane.clients.find(id)?;
         let stays = !plane.is_relocating(client);
@@ -314,7 +315,7 @@ impl Plane {
         }
     }
 
-    /// Records the reader of those keys whose stores are here.
+    /// Records `reader` in the tracking table for each key whose store this core holds.
     pub(crate) fn remember_reader<'k>(&mut self, reader: Origin, keys: impl Iterator<Item = &'k [u8]>) {
         for key in keys {
             if let Some(store) = self.stores.at(self.routes.owners().of(Slot::of_key(key))) {

@@ -4,14 +4,14 @@ use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode};
 use std::collections::{HashMap, VecDeque};
 
-/// A client that caches what it reads, and forgets what it hears of.
+/// A client that caches the values it reads, and drops them when they are invalidated.
 struct Cache {
     who: Connection,
-    /// The keys of its reads that have no reply yet; none: another command.
+    /// The keys read by each unanswered command. The list is empty for a write.
     asked: VecDeque<Vec<String>>,
     values: HashMap<String, Option<String>>,
-    /// How often it was told that something has changed.
-    told: usize,
+    /// The number of invalidation messages received.
+    invalidations: usize,
 }
 
 impl Cache {
@@ -20,7 +20,7 @@ impl Cache {
         node.call(who, "HELLO 3");
         let reply = node.call(who, &format!("CLIENT TRACKING ON{options}"));
         assert_eq!(reply, "+OK\r\n");
-        Cache { who, asked: VecDeque::new(), values: HashMap::new(), told: 0 }
+        Cache { who, asked: VecDeque::new(), values: HashMap::new(), invalidations: 0 }
     }
 
     fn send(&mut self, node: &mut Node, line: &str, reads: Vec<String>) {
@@ -28,7 +28,7 @@ impl Cache {
         node.send(self.who, &encode(line));
     }
 
-    /// Takes what has come.
+    /// Processes the received replies and invalidations.
     fn listen(&mut self, node: &mut Node) {
         let bytes = node.take_replies(self.who);
         let text = String::from_utf8(bytes).unwrap();
@@ -37,7 +37,7 @@ impl Cache {
             match words.next() {
                 ">2" => {
                     assert_eq!(words.string().as_deref(), Some("invalidate"));
-                    self.told += 1;
+                    self.invalidations += 1;
                     match words.next() {
                         "_" => self.values.clear(),
                         count => (0..count[1..].parse().unwrap()).for_each(|_| {
@@ -82,8 +82,8 @@ impl<'t> Words<'t> {
     }
 }
 
-/// Random commands of caching clients and of others, in every order of the cores.
-fn nobody_keeps_a_stale_value(seed: u64, options: &str) -> usize {
+/// Runs caching clients and writers under a random schedule, and checks that no cache is stale. Returns the invalidation count.
+fn check_no_stale_values(seed: u64, options: &str) -> usize {
     let cores = 1 + seed as usize % 3;
     let mut node = Node::new(cores, seed, Settings::default());
     let mut caches: Vec<Cache> = (0..3).map(|client| Cache::new(&mut node, client % cores, options)).collect();
@@ -119,20 +119,20 @@ fn nobody_keeps_a_stale_value(seed: u64, options: &str) -> usize {
         }
     }
     node.assert_at_rest();
-    caches.iter().map(|cache| cache.told).sum()
+    caches.iter().map(|cache| cache.invalidations).sum()
 }
 
 #[test]
-fn a_client_that_forgets_what_it_hears_of_never_keeps_a_stale_value() {
+fn invalidations_prevent_stale_values() {
     let seeds = if cfg!(miri) { 2 } else { 150 };
     for options in ["", " BCAST"] {
-        let told: usize = (0..seeds).map(|seed| nobody_keeps_a_stale_value(seed, options)).sum();
-        assert!(told > 0);
+        let invalidations: usize = (0..seeds).map(|seed| check_no_stale_values(seed, options)).sum();
+        assert!(invalidations > 0);
     }
 }
 
 #[test]
-fn a_table_beyond_its_bound_forgets_readers_and_tells_them() {
+fn full_tracking_table_evicts_and_invalidates() {
     let settings = Settings { tracking_table_max_keys: 3, ..Settings::default() };
     let mut node = Node::new(1, 1, settings);
     let mut cache = Cache::new(&mut node, 0, "");
@@ -141,11 +141,11 @@ fn a_table_beyond_its_bound_forgets_readers_and_tells_them() {
     }
     node.settle();
     cache.listen(&mut node);
-    assert_eq!((cache.told, cache.values.len()), (7, 3));
+    assert_eq!((cache.invalidations, cache.values.len()), (7, 3));
 }
 
 #[test]
-fn a_redirection_that_breaks_is_told_and_a_subscriber_hears_in_resp2() {
+fn redirect_reaches_resp2_subscriber_and_reports_disconnect() {
     for cores in [1, 2] {
         let mut node = Node::new(cores, 7, Settings::default());
         let (reader, listener, writer) = (node.connect(0), node.connect(cores - 1), node.connect(0));
@@ -155,18 +155,18 @@ fn a_redirection_that_breaks_is_told_and_a_subscriber_hears_in_resp2() {
         assert_eq!(node.call(reader, &format!("CLIENT TRACKING ON REDIRECT {id}")), "+OK\r\n");
         node.call(reader, "GET k");
         node.call(writer, "SET k v");
-        let heard = String::from_utf8(node.take_replies(listener)).unwrap();
-        assert_eq!(heard, "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$1\r\nk\r\n");
+        let received = String::from_utf8(node.take_replies(listener)).unwrap();
+        assert_eq!(received, "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*1\r\n$1\r\nk\r\n");
         node.call(reader, "GET k");
         node.disconnect(listener);
         node.call(writer, "SET k v");
-        let told = String::from_utf8(node.take_replies(reader)).unwrap();
-        assert_eq!(told, format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{id}\r\n"));
+        let invalidations = String::from_utf8(node.take_replies(reader)).unwrap();
+        assert_eq!(invalidations, format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{id}\r\n"));
     }
 }
 
 #[test]
-fn what_a_transaction_changes_its_client_hears_of_after_it() {
+fn own_invalidations_follow_exec_reply() {
     let mut node = Node::new(2, 3, Settings::default());
     let client = node.connect(0);
     node.call(client, "HELLO 3");
@@ -181,14 +181,14 @@ fn what_a_transaction_changes_its_client_hears_of_after_it() {
 }
 
 #[test]
-fn a_flush_is_told_once_whatever_the_number_of_cores() {
+fn flush_sends_one_invalidation() {
     for lines in [&["FLUSHALL"][..], &["MULTI", "FLUSHDB", "EXEC"]] {
         let mut node = Node::new(3, 5, Settings::default());
         let (reader, writer) = (node.connect(1), node.connect(2));
         node.call(reader, "HELLO 3");
         node.call(reader, "CLIENT TRACKING ON");
         lines.iter().for_each(|line| _ = node.call(writer, line));
-        let told = String::from_utf8(node.take_replies(reader)).unwrap();
-        assert_eq!(told, ">2\r\n$10\r\ninvalidate\r\n_\r\n");
+        let invalidations = String::from_utf8(node.take_replies(reader)).unwrap();
+        assert_eq!(invalidations, ">2\r\n$10\r\ninvalidate\r\n_\r\n");
     }
 }
