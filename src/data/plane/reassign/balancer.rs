@@ -19,14 +19,14 @@ const MAX_MOVES: usize = 64;
 /// The samples of all cores.
 #[derive(Default)]
 pub struct Balancer {
-    /// By slot; empty while there are none.
+    /// Sample counts by slot. Empty until the first samples arrive.
     loads: Vec<u64>,
     /// Whether the previous evaluation found an overloaded core.
     was_uneven: bool,
 }
 
 impl Balancer {
-    /// Takes a core's samples.
+    /// Adds a core's samples.
     pub fn add(&mut self, samples: &[Slot]) {
         self.loads.resize(SLOTS, 0);
         samples.iter().for_each(|slot| self.loads[slot.index()] += 1);
@@ -66,7 +66,7 @@ impl Balancer {
 mod tests {
     use super::*;
 
-    /// Returns how many of these slots each of two cores has after some seconds in which each has so many samples, and the moves.
+    /// Runs 10 evaluations on two cores, with `samples` per slot. Returns each core's slot count and the number of moves.
     fn balance(slots: &[u16], samples: usize) -> ([usize; 2], usize) {
         let slots: Vec<Slot> = slots.iter().filter_map(|slot| Slot::new(*slot)).collect();
         let (mut balancer, mut owners, mut moved) = (Balancer::default(), OwnerMap::even(2), 0);
@@ -81,13 +81,13 @@ mod tests {
     }
 
     #[test]
-    fn hot_slots_of_one_core_are_spread_and_stay_then() {
+    fn hot_slots_spread_without_oscillating() {
         assert_eq!(balance(&[1, 2, 3, 4], 1000), ([2, 2], 2));
         assert_eq!(balance(&[1, 2, 3], 1000), ([2, 1], 1));
     }
 
     #[test]
-    fn nothing_moves_that_is_even_or_idle_or_would_only_burden_another_core() {
+    fn balanced_idle_or_single_slot_load_does_not_move() {
         assert_eq!(balance(&[1, 2, 9000, 9001], 1000).1, 0);
         assert_eq!(balance(&[1, 2, 3, 4], 10).1, 0);
         assert_eq!(balance(&[1], 10_000).1, 0);

@@ -50,7 +50,8 @@ impl Halt {
         out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
     }
 
-    /// Observes the bus core's other messages. Most can create work, or would be missed by a new core.
+    /// Inspects the bus core's outgoing messages. Most invalidate quiescence, because they create work or a new core
+    /// would miss them.
     pub fn note_sent(&mut self, messages: &Messages) {
         self.is_quiescent &= messages.iter().all(|(_, message)| match message {
             Message::Notice(notice) => {
@@ -123,7 +124,7 @@ impl Halted {
         &self.shards[core.index()].store
     }
 
-    /// Gives a slot to a core, unless it has moved already.
+    /// Moves a slot to `core`, unless it has already moved during this halt.
     pub fn give(&mut self, slot: Slot, core: CoreId) {
         let way = [self.owners.of(slot).index(), core.index()];
         if let (false, Ok([from, to])) = (self.moved.has(slot), self.shards.get_disjoint_mut(way)) {

@@ -1,4 +1,4 @@
-//! Moves a connection to the core that most of its commands hop to.
+//! Moves a connection to the core to which most of its commands are forwarded.
 //!
 //! ```text
 //! core A: drains replies, buffers input -- socket, session, input --> core B: serves the client
@@ -9,8 +9,8 @@
 //! `FEW_CLIENTS` and 125% of its share accepts no more: socket I/O dominates the cost of a request, and must stay
 //! spread out even with one hot key.
 //!
-//! A lists the client until B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query that B answered
-//! before the move reaches A before the acknowledgement. Both may report it, under the same ID.
+//! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query
+//! that B answered before the move reaches A before the acknowledgement. Both may report it, under the same ID.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
@@ -27,13 +27,13 @@ use bumpalo::Bump;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 
-/// The penalty for a sample on another core. The lead grows above 75% affinity.
+/// The penalty for a sample on another core. A client's lead grows only if over 75% of its samples are on one core.
 const MISS: u8 = 3;
 
 /// The lead that triggers a move: about 1,000 commands.
 const LEAD: u8 = 32;
 
-/// A core takes this many clients whatever its share: a job queue has few connections, and they all use one slot.
+/// A core accepts this many clients regardless of its share: a job queue has few connections, and they all use one slot.
 const FEW_CLIENTS: u64 = 8;
 
 /// Clients that may leave a core between two ticks.
@@ -56,7 +56,7 @@ pub struct Relocations {
 }
 
 impl Relocations {
-    /// Chooses the clients that are to move, by samples of their commands. `counts` has every core's clients.
+    /// Chooses the clients to move, based on samples of their commands. `counts` holds the client count of each core.
     pub(crate) fn choose(
         &mut self,
         samples: &[(Option<ClientRef>, Slot)],
@@ -91,7 +91,7 @@ impl Relocations {
         }
     }
 
-    /// Stalls and returns a chosen client of core `me` whose replies are all sent, which `is_sent` confirms.
+    /// Stalls and returns a chosen client that is idle. `is_sent` reports whether the driver has sent all of a client's replies.
     #[inline]
     pub fn begin(
         &mut self,
@@ -140,7 +140,7 @@ impl Plane {
         }
     }
 
-    /// Forgets a client that another core serves now.
+    /// Removes a client that another core has taken over.
     pub(crate) fn end_relocation(&mut self, former: ClientRef) {
         if let Some(client) = self.clients.get_mut(former) {
             client.stall = None;

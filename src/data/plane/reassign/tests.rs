@@ -19,12 +19,12 @@ fn move_slots(node: &mut Node, keys: &[&str]) {
     assert_ne!(owner(node), before);
 }
 
-fn heard(node: &mut Node, who: Connection) -> String {
+fn output_of(node: &mut Node, who: Connection) -> String {
     String::from_utf8_lossy(&node.take_replies(who)).into_owned()
 }
 
 #[test]
-fn values_and_deadlines_go_along_and_expire_there() {
+fn values_and_ttls_move_with_their_slot() {
     let (mut node, client) = node(2);
     let long = "x".repeat(5000);
     let lines = format!(
@@ -62,18 +62,18 @@ fn scan_finds_each_key_once_while_slots_move() {
 }
 
 #[test]
-fn who_has_read_a_key_that_is_not_there_hears_of_it_from_its_new_core() {
+fn tracking_of_missing_key_moves_with_its_slot() {
     let (mut node, client) = node(2);
     let reader = node.connect(1);
     ["HELLO 3", "CLIENT TRACKING on", "GET a"].into_iter().for_each(|line| _ = node.call(reader, line));
     move_slots(&mut node, &["a"]);
-    assert_eq!(heard(&mut node, reader), "");
+    assert_eq!(output_of(&mut node, reader), "");
     node.call(client, "SET a 1");
-    assert_eq!(heard(&mut node, reader), ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n");
+    assert_eq!(output_of(&mut node, reader), ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n");
 }
 
 #[test]
-fn nothing_stays_of_clients_that_leave_or_time_out_at_any_point_of_a_halt() {
+fn disconnects_and_timeouts_during_halt_leak_nothing() {
     for turns in 0..40 {
         let (mut node, client) = node(3);
         let [leaving, impatient] = [1, 2].map(|core| node.connect(core));
@@ -87,7 +87,7 @@ fn nothing_stays_of_clients_that_leave_or_time_out_at_any_point_of_a_halt() {
             node.pass(2000);
             node.settle();
         }
-        assert_eq!(heard(&mut node, impatient), "*-1\r\n");
+        assert_eq!(output_of(&mut node, impatient), "*-1\r\n");
         node.assert_at_rest();
         assert_eq!(node.call(client, "RPUSH a 1") + &node.call(client, "LLEN a"), ":1\r\n:1\r\n");
     }
@@ -111,9 +111,12 @@ fn a_new_core_knows_scripts_functions_monitors_prefixes_and_pauses() {
     let new = node.connect(1);
     node.send(new, &["SET a 1", &format!("EVALSHA {sha} 0"), "FCALL f 0"].map(encode).concat());
     node.settle();
-    assert_eq!(heard(&mut node, new), "");
+    assert_eq!(output_of(&mut node, new), "");
     node.call(client, "CLIENT UNPAUSE");
     node.pass(1);
-    assert_eq!(heard(&mut node, new), "+OK\r\n:7\r\n:8\r\n");
-    assert!(heard(&mut node, monitor).contains(r#""SET" "a" "1""#) && heard(&mut node, reader).contains("invalidate"));
+    assert_eq!(output_of(&mut node, new), "+OK\r\n:7\r\n:8\r\n");
+    assert!(
+        output_of(&mut node, monitor).contains(r#""SET" "a" "1""#)
+            && output_of(&mut node, reader).contains("invalidate")
+    );
 }
