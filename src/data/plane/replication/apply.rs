@@ -36,7 +36,8 @@ impl Plane {
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         let is_import = batch.window & FOR_SLOTS != 0;
         if is_import && (self.holds.has(Reason::ClientPause) || !self.replication.paused_applies.is_empty()) {
-            // A primary's stream waits on the bus core instead. The log can't wait for the end of CLIENT PAUSE.
+            // Only imports are paused here. A primary's stream is paused on the bus core. End the batch's log share
+            // now, because the log must not wait for CLIENT PAUSE to end.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
@@ -121,7 +122,7 @@ impl Plane {
         self.replication.applying = false;
     }
 
-    /// Serves blocked readers, which would miss an entry that a later command removes.
+    /// Serves blocked readers between commands or transactions, or they would miss an entry that a later command removes.
     fn serve_between_units(&mut self, bump: &Bump) {
         if !self.replication.importing && self.stores.iter_mut().any(|(_, store)| store.has_ready()) {
             let held: Vec<_> = self.stores.iter_mut().map(|(core, _)| core).collect();
@@ -216,7 +217,7 @@ impl Plane {
             name @ ("publish" | "spublish") => {
                 let (channel, message, sharded) = (args[1], args[2], name == "spublish");
                 if self.cross_core.lock.is_locked() {
-                    // This core executes it for all.
+                    // With all shards locked, only this core executes the command, so it publishes to every core.
                     self.publish_here(Source::default(), Published { sharded, channel, message });
                 } else {
                     self.deliver_message(channel, message, sharded);

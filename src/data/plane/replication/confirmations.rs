@@ -6,8 +6,9 @@
 //! later      Confirmed(ticket): put them back, with errors in place of the guarded ones if it failed
 //! ```
 //!
-//! A turn sends one request per policy. A core submits its writes before anything that follows from them, so the commit log already
-//! has those behind a reply, whichever core made them. The client's later commands keep running, and other clients do not wait.
+//! A turn sends one request per policy. A core submits its writes before any message that depends on them, so the
+//! commit log already has the writes that a reply reflects, whichever core made them. The client's later commands keep
+//! running, and other clients do not wait.
 
 use super::sync_group::SyncGroup;
 use crate::base::hash::HashMap;
@@ -36,7 +37,7 @@ pub struct Confirmations {
     /// Clients with new or newly confirmed replies.
     due: Vec<ClientRef>,
     stats: AckStats,
-    /// When the previous turn ended, in microseconds, and the number of waits since then.
+    /// The end of the previous turn in microseconds, and the number of waits in progress at that time.
     previous_turn: (u64, u64),
 }
 
@@ -65,7 +66,7 @@ impl Confirmations {
         AckStats { waiting: self.waiting as u64, ..self.stats }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Handles CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         self.stats = AckStats::default();
     }
@@ -115,7 +116,7 @@ impl Confirmations {
         std::mem::take(&mut self.unsent)
     }
 
-    /// Takes the bus core's answer. Returns how many replies have become errors.
+    /// Applies the result of a confirmation. Returns the number of replies replaced by errors.
     pub fn settle(&mut self, clients: &mut Clients, ticket: u64, result: Result<(), Shortfall>) -> usize {
         let mut failed = 0;
         for client in self.asked.remove(&ticket).into_iter().flatten() {

@@ -39,8 +39,8 @@ impl Plane {
             let key = self.options.hasher.key(args[position]);
             let core = self.routes.owners().of(key.slot);
             let Some(store) = self.stores.at(core) else { continue };
-            let dies = store.peek(db, &key, 0).is_some_and(|handle| store.deadline(handle).is_some());
-            if dies && self.replication.local_ttls.len() < limits::MAX_OWN_DEADLINES {
+            let has_ttl = store.peek(db, &key, 0).is_some_and(|handle| store.deadline(handle).is_some());
+            if has_ttl && self.replication.local_ttls.len() < limits::MAX_OWN_DEADLINES {
                 self.replication.local_ttls.insert((db, args[position].into()));
             }
         }

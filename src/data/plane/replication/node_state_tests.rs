@@ -8,48 +8,48 @@ use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::testing::{Node, encode};
 use std::sync::Arc;
 
-fn tell(node: &mut Node, core: u16, node_state: NodeState) {
+fn set_state(node: &mut Node, core: u16, node_state: NodeState) {
     node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
     node.settle();
 }
 
 #[test]
-fn when_one_core_serves_after_loading_none_tells_that_it_loads() {
+fn no_loading_error_once_any_core_serves() {
     let mut node = Node::new(2, 1, Settings::default());
     node.planes.iter_mut().for_each(|plane| plane.set_node_state(Arc::new(NodeState::of_start())));
     let (early, late) = (node.connect(0), node.connect(1));
     assert!(node.call(early, "PING").starts_with("-LOADING"));
     let opening = NodeState { waits: PausedClients::Everybody, ..NodeState::default() };
-    tell(&mut node, 0, opening.clone());
+    set_state(&mut node, 0, opening.clone());
     assert_eq!(node.call(early, "SET a 1"), "");
-    tell(&mut node, 1, opening);
+    set_state(&mut node, 1, opening);
     assert_eq!(node.call(late, "PING"), "");
-    tell(&mut node, 0, NodeState::default());
+    set_state(&mut node, 0, NodeState::default());
     assert_eq!(node.take_replies(early), b"+OK\r\n");
-    tell(&mut node, 1, NodeState::default());
+    set_state(&mut node, 1, NodeState::default());
     assert_eq!(node.take_replies(late), b"+PONG\r\n");
     node.assert_at_rest();
 }
 
 #[test]
-fn a_new_primary_has_no_core_write_what_another_would_not_log() {
+fn promotion_delays_writes_until_all_cores_log() {
     let mut node = Node::new(2, 1, Settings::default());
     let replica = NodeState { replica: true, link_up: true, ..NodeState::default() };
     let opening = NodeState { log: true, waits: PausedClients::Writers, ..NodeState::default() };
     let primary = NodeState { waits: PausedClients::Nobody, ..opening.clone() };
     for core in 0..2 {
-        tell(&mut node, core, replica.clone());
+        set_state(&mut node, core, replica.clone());
     }
     let clients = [node.connect(0), node.connect(1)];
     assert!(node.call(clients[0], "SET b 1").starts_with("-READONLY"));
-    tell(&mut node, 0, opening.clone());
-    // One key of each core: core 1 would execute one of the commands while it is a replica's.
+    set_state(&mut node, 0, opening.clone());
+    // The keys are on different cores. If these writes ran, core 1 would execute one while still in the replica state.
     assert_eq!(node.call(clients[0], "GET a"), "$-1\r\n");
     assert_eq!(node.call(clients[0], "SET a 1") + &node.call(clients[0], "SET b 1"), "");
-    tell(&mut node, 1, opening);
+    set_state(&mut node, 1, opening);
     assert_eq!(node.call(clients[1], "SET a 2"), "");
-    tell(&mut node, 0, primary.clone());
-    tell(&mut node, 1, primary);
+    set_state(&mut node, 0, primary.clone());
+    set_state(&mut node, 1, primary);
     assert_eq!(node.take_replies(clients[0]), b"+OK\r\n+OK\r\n");
     assert_eq!(node.take_replies(clients[1]), b"+OK\r\n");
     let has_logged =
@@ -59,17 +59,17 @@ fn a_new_primary_has_no_core_write_what_another_would_not_log() {
 }
 
 #[test]
-fn a_write_that_reaches_a_store_which_is_still_paused_logs_the_expired_keys_that_it_meets() {
+fn write_to_paused_store_logs_expired_keys() {
     let script = "EVAL return(redis.call('incr',KEYS[1])) 1 a";
     for (write, logged) in [("INCR a", "INCR a"), ("PFMERGE b a", "PFMERGE b a"), (script, "incr a")] {
         for (paused, free) in [(0, 1), (1, 0)] {
             let mut node = Node::new(2, 1, Settings::default());
             let primary = NodeState { log: true, ..NodeState::default() };
-            tell(&mut node, free, primary.clone());
+            set_state(&mut node, free, primary.clone());
             let (writer, reader) = (node.connect(free.into()), node.connect(paused.into()));
             node.planes.iter_mut().for_each(|plane| plane.cron.keeps_expired = true);
             node.call(writer, "SET a 7 PX 5");
-            tell(&mut node, paused, NodeState { waits: PausedClients::Writers, ..primary });
+            set_state(&mut node, paused, NodeState { waits: PausedClients::Writers, ..primary });
             node.pass(10);
             node.logs.clear();
             assert!(!node.call(writer, write).starts_with('-'), "{write}");
@@ -79,7 +79,7 @@ fn a_write_that_reaches_a_store_which_is_still_paused_logs_the_expired_keys_that
                 ["MULTI", "DEL a", logged, "EXEC"].map(encode).concat(),
                 "{write}, core {paused} is paused"
             );
-            // Reads go on deleting nothing there.
+            // Reads on the paused core still do not delete expired keys.
             assert_eq!(node.call(reader, "GET nothing"), "$-1\r\n");
             assert!(node.planes[usize::from(paused)].stores.home().policy.keep_expired);
         }
@@ -87,7 +87,7 @@ fn a_write_that_reaches_a_store_which_is_still_paused_logs_the_expired_keys_that
 }
 
 #[test]
-fn a_replica_that_comes_in_the_midst_of_a_transaction_waits_for_its_end() {
+fn psync_waits_for_running_transaction() {
     let mut node = Node::new(2, 1, Settings::default());
     let replica = node.connect(1);
     let departs =
@@ -109,11 +109,11 @@ fn a_client_that_awaits_its_redirect_pops_nothing() {
         node.call(popper, "CLIENT CAPA redirect");
         assert_eq!(node.call(popper, "BLPOP a 0"), "");
         let replica = NodeState { replica: true, primary: Some("host:1".into()), ..NodeState::default() };
-        (0..2).for_each(|core| tell(&mut node, core, NodeState { handing_over: true, ..replica.clone() }));
-        tell(&mut node, other, replica.clone());
+        (0..2).for_each(|core| set_state(&mut node, core, NodeState { handing_over: true, ..replica.clone() }));
+        set_state(&mut node, other, replica.clone());
         assert_eq!(node.call(pusher, "RPUSH a job"), ":1\r\n");
         assert_eq!(node.take_replies(popper), b"");
-        tell(&mut node, home, replica);
+        set_state(&mut node, home, replica);
         assert_eq!(node.take_replies(popper), b"-REDIRECT host:1\r\n");
         assert_eq!(node.call(pusher, "LLEN a"), ":1\r\n");
         node.assert_at_rest();

@@ -15,7 +15,7 @@ use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, owned};
 use crate::resp::Error;
 
-/// Handlers of this file; all wait for all earlier replies of their client.
+/// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("replicaof", |plane, at, request| plane.ask_bus(at, request.args)),
     ("slaveof", |plane, at, request| plane.ask_bus(at, request.args)),
@@ -47,7 +47,7 @@ fn wait(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.ask_bus(at, &[b"WAIT", wanted, timeout])
 }
 
-/// `WAITAOF own replicas timeout`
+/// `WAITAOF numlocal numreplicas timeout`
 fn waitaof(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let integer = |arg: &[u8]| number::parse_i64(arg).ok_or(Error::NotAnInteger);
     if !(0..=1).contains(&integer(request.args[1])?) {
@@ -153,7 +153,7 @@ fn sync_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
 }
 
 impl Client {
-    /// Marks the connection to go to the bus core with its current command.
+    /// Marks the connection for handoff to the bus core, along with its current command.
     fn hand_over(&mut self, args: &[&[u8]], is_old: bool, settings: &Settings) {
         let mut replica_info = self.session.replica_info.take().map(|info| *info).unwrap_or_default();
         replica_info.ip = query::host_of(&self.session.ends.addr).to_owned();

@@ -1,7 +1,8 @@
 //! Produces this core's snapshot parts on request.
 //!
 //! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. A part takes
-//! many steps. One runs per turn, after the replies, which bounds the added latency and guarantees progress under load.
+//! many steps. One step runs per turn, after the replies, which bounds the added latency and guarantees progress under
+//! load.
 //!
 //! Steps are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
@@ -27,7 +28,7 @@ pub struct Snapshots {
     count: usize,
     /// Serialized functions for the first part, if this core started the snapshot.
     functions: Vec<u8>,
-    /// Whether this core has made the last one.
+    /// Whether this core has produced its final part.
     over: bool,
     /// When the previous part was produced (ns), if the next was already requested.
     behind_since: Option<u64>,
@@ -109,7 +110,7 @@ impl Snapshots {
         self.count > 0
     }
 
-    /// Returns whether writers have to wait for the snapshot, if that has changed.
+    /// Updates write backpressure for the snapshot. Returns the new state if it changed.
     #[inline]
     pub(crate) fn update_backpressure(&mut self, store: &Store, budget: Option<usize>, now_ns: u64) -> Option<bool> {
         self.budget.update(store.snapshot_waiting(), budget.unwrap_or_else(|| store.snapshot_budget()), now_ns)
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_grows_with_the_time_that_clients_take_and_not_with_a_wait_for_the_bus_core() {
+    fn part_size_grows_only_with_client_time() {
         let behind = Snapshots { behind_since: Some(1000), ..Snapshots::default() };
         let sizes = [2000, 129_000, 5_000_000].map(|now| behind.size_at(now));
         assert_eq!(sizes, [limits::SMALL_SNAPSHOT_PART, 32_000, limits::SNAPSHOT_PART]);

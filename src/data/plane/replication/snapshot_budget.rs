@@ -1,12 +1,12 @@
-//! Decides when the old data that a core's snapshot keeps makes writers wait.
+//! Applies backpressure to writers when a core's snapshot retains too much old data.
 //!
-//! Above the budget, writers may add only what the snapshot frees. If it frees nothing for a second, waiting does not help: the
-//! receiver has stalled, or is taking one huge value. Writers may then use a reserve.
+//! Above the budget, writers may add only as much as the snapshot frees. If it frees nothing for a second, waiting does
+//! not help: the receiver has stalled, or is receiving one huge value. The limit is then raised by a bounded reserve.
 
 use crate::base::limits;
 use crate::base::simulation::Threshold;
 
-const PATIENCE_NS: u64 = 1_000_000_000;
+const STALL_TIMEOUT_NS: u64 = 1_000_000_000;
 
 #[derive(Default)]
 pub struct SnapshotBudget {
@@ -17,19 +17,19 @@ pub struct SnapshotBudget {
 }
 
 impl SnapshotBudget {
-    /// Records that a step has freed some of `used` bytes.
+    /// Records that a step has freed memory. `used` is the usage before the step.
     pub fn record_progress(&mut self, used: usize, now_ns: u64) {
         self.raised = self.raised.min(used);
         self.waiting_since = self.waiting_since.map(|_| now_ns);
     }
 
-    /// Returns whether writers have to wait, if that has changed.
+    /// Updates whether writers must wait. Returns the new state if it changed.
     #[inline]
     pub fn update(&mut self, used: usize, budget: usize, now_ns: u64) -> Option<bool> {
         let before = self.waiting_since;
         if used <= budget {
             self.raised = 0;
-        } else if before.is_some_and(|since| now_ns >= since + PATIENCE_NS) {
+        } else if before.is_some_and(|since| now_ns >= since + STALL_TIMEOUT_NS) {
             self.raised = budget + Threshold::SnapshotBudget.scale(limits::SNAPSHOT_WAITING);
         }
         let waits = used > budget.max(self.raised);
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn writers_wait_only_while_that_helps() {
-        let (mut state, second) = (SnapshotBudget::default(), PATIENCE_NS);
+        let (mut state, second) = (SnapshotBudget::default(), STALL_TIMEOUT_NS);
         assert_eq!([100, 150].map(|used| state.update(used, 100, 0)), [None, Some(true)]);
         state.record_progress(150, second);
         assert_eq!(state.update(140, 100, second), None);

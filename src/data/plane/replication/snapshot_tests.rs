@@ -8,12 +8,12 @@ use crate::data::store::Progress;
 
 const CORES: u16 = 3;
 
-fn tell_all(node: &mut Node, notice: impl Fn() -> Notice) {
+fn notify_all(node: &mut Node, notice: impl Fn() -> Notice) {
     (0..CORES).for_each(|core| node.bus_says(ThreadId(core), Message::Notice(notice())));
 }
 
 #[test]
-fn a_snapshot_that_is_given_up_late_leaves_the_next_one_alone() {
+fn late_cancellation_does_not_affect_next_snapshot() {
     for seed in 0..50 {
         let mut node = Node::new(usize::from(CORES), seed, Settings::default());
         let clients = [0, 1, 2].map(|core| node.connect(core));
@@ -24,11 +24,11 @@ fn a_snapshot_that_is_given_up_late_leaves_the_next_one_alone() {
             node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(number, None))));
             (0..node.draw(30)).for_each(|_| _ = node.turn());
             if number == 1 {
-                tell_all(&mut node, || Notice::EndSnapshot(1));
+                notify_all(&mut node, || Notice::EndSnapshot(1));
             }
         }
         node.settle();
-        tell_all(&mut node, || Notice::MakePart(2));
+        notify_all(&mut node, || Notice::MakePart(2));
         node.settle();
         let made = node.parts.iter().map(|part| (part.number, part.step.progress, part.step.keys));
         let keys: usize = made.clone().map(|(_, _, keys)| keys).sum();
@@ -37,7 +37,7 @@ fn a_snapshot_that_is_given_up_late_leaves_the_next_one_alone() {
     }
 }
 
-/// Two clients whose pipelines have the stores of all cores, one command after the other.
+/// Starts two pipelines that keep all shards locked.
 fn keep_stores_busy(node: &mut Node) {
     for core in [1, 2] {
         let client = node.connect(core);
@@ -46,20 +46,20 @@ fn keep_stores_busy(node: &mut Node) {
 }
 
 #[test]
-fn a_snapshot_is_made_though_the_stores_are_lent_all_the_time() {
+fn snapshot_progresses_under_lock_contention() {
     let mut node = Node::new(usize::from(CORES), 1, Settings::default());
     let client = node.connect(0);
     node.call(client, "MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7");
     node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(1, None))));
     node.settle();
     keep_stores_busy(&mut node);
-    tell_all(&mut node, || Notice::MakePart(1));
+    notify_all(&mut node, || Notice::MakePart(1));
     (0..10).for_each(|_| (0..usize::from(CORES)).for_each(|core| node.whole_turn(core)));
     assert_eq!(node.parts.len(), usize::from(CORES));
 }
 
 #[test]
-fn info_counts_what_was_answered_though_the_stores_are_lent_all_the_time() {
+fn info_counts_acknowledged_writes_under_lock_contention() {
     for seed in 0..20 {
         let mut node = Node::new(usize::from(CORES), seed, Settings::default());
         let client = node.connect(0);

@@ -5,7 +5,7 @@
 
 use crate::base::ids::ClientSlot;
 
-/// A client counts as recent in this period and the next.
+/// The length of a period. A client counts as recent for the period in which it joined and the next.
 const PERIOD_NS: u64 = 8_000_000;
 
 /// The maximum group size. Beyond it, one group executes while another syncs.
@@ -15,15 +15,15 @@ const LARGEST: usize = 64;
 #[derive(Default)]
 pub struct SyncGroup {
     period: u64,
-    /// For the current and previous periods.
+    /// The client counts of the current and previous periods.
     counts: [usize; 2],
-    /// The period in which each was last counted.
+    /// The period in which each client was last counted, by client index.
     seen: Vec<u64>,
     is_for_disk: bool,
 }
 
 impl SyncGroup {
-    /// Notes that a client's reply waits.
+    /// Records that a client's reply awaits confirmation.
     pub fn join(&mut self, at: ClientSlot, is_for_disk: bool, now_ns: u64) {
         let (period, index) = (period_of(now_ns), at.0 as usize);
         if period != self.period {
@@ -53,7 +53,7 @@ impl SyncGroup {
     }
 }
 
-/// Starts at 2, so that a new group is inactive.
+/// Returns the period number. Numbering starts at 2, so that a new group (period 0) is inactive.
 #[inline]
 fn period_of(now_ns: u64) -> u64 {
     now_ns / PERIOD_NS + 2
@@ -71,14 +71,14 @@ mod tests {
     }
 
     #[test]
-    fn each_client_counts_once_and_none_is_expected_that_waits() {
+    fn counts_clients_once_and_excludes_waiting_ones() {
         assert_eq!([0, 40, 50].map(|waiting| group(50, true).expected(waiting)), [50, 10, 0]);
         assert_eq!([0, 40].map(|waiting| group(50, false).expected(waiting)), [16, 10]);
         assert_eq!([group(50, true), group(50, false), group(500, true)].map(|group| group.missing(40)), [10, 0, 24]);
     }
 
     #[test]
-    fn who_has_not_written_for_a_while_is_forgotten() {
+    fn inactive_clients_leave_the_group() {
         let mut group = group(50, true);
         assert!(group.is_active(PERIOD_NS) && !group.is_active(2 * PERIOD_NS));
         group.join(ClientSlot(0), true, 2 * PERIOD_NS);

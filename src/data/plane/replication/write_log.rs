@@ -1,4 +1,4 @@
-//! Logging what commands changed, in the core's [write log](crate::data::write_log), and committing one batch per turn.
+//! Logs the changes of commands in the core's [write log](crate::data::write_log), and commits one batch per turn.
 //!
 //! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaited_batch`]). Otherwise a
 //! primary that is killed under load loses a few acknowledged writes.
@@ -116,8 +116,8 @@ impl Plane {
     /// those writes. Delaying the messages instead could deadlock the log merge.
     pub fn pass_on_awaited(&mut self) {
         let (me, bus) = (self.core().into(), ThreadId::BUS);
-        let telling = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
-        let peers: BTreeSet<ThreadId> = telling.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
+        let exposing = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
+        let peers: BTreeSet<ThreadId> = exposing.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
         if !peers.is_empty() {
             let seen: Arc<[u64]> = self.replication.log.seen().into();
             let notices = peers.into_iter().map(|peer| (peer, Message::Notice(Notice::Unconfirmed(seen.clone()))));
@@ -166,7 +166,7 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, ar
     }
 }
 
-/// Logs that keys expired or were evicted: replicas do neither by themselves.
+/// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own.
 fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
     for removed in removed {
         if !removed.fields.is_empty() {
@@ -241,7 +241,7 @@ mod tests {
             node.settle();
             node.call(client, "SET key value");
             assert_eq!((node.logs.len(), node.planes[0].awaited_batch()), (number + 1, awaited));
-            // Who reads sees what may yet be lost: that reply waits as well.
+            // A read may observe an uncommitted write, so its reply waits too.
             node.call(client, "GET key");
             assert_eq!(node.planes[0].awaited_batch(), awaited);
         }
