@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// The busy scripts of the node, as one core knows them.
 #[derive(Default)]
 pub(crate) struct BusyScripts {
-    /// Each with its core, and whether it is in the final handshake.
+    /// Each busy script, with its core and whether it is in the final handshake.
     known: Vec<(ThreadId, Arc<SlowScript>, bool)>,
     /// This core's finished script, and the number of missing acknowledgements.
     ending: Option<(Ended, usize)>,
@@ -35,8 +35,8 @@ pub(crate) struct BusyScripts {
 
 impl BusyScripts {
     /// Applies a status message. Returns this core's script once all cores have acknowledged its end.
-    fn update(&mut self, from: ThreadId, news: &BusyStatus) -> Option<Ended> {
-        match news {
+    fn update(&mut self, from: ThreadId, status: &BusyStatus) -> Option<Ended> {
+        match status {
             BusyStatus::Busy(slow) => self.known.push((from, slow.clone(), false)),
             BusyStatus::Ending => self.known.iter_mut().for_each(|(core, _, is_ending)| *is_ending |= *core == from),
             BusyStatus::Acked => self.ending.as_mut().expect("an acknowledgement follows `Ending`").1 -= 1,
@@ -103,11 +103,11 @@ impl Scripts {
         }
     }
 
-    /// SCRIPT KILL and FUNCTION KILL, on this core.
+    /// Handles SCRIPT KILL or FUNCTION KILL on this core.
     pub(crate) fn kill(&mut self, function: bool) -> Kill {
         match &self.job {
             None => return Kill::NotBusy,
-            // It is only waiting for other cores. In Redis it would have finished.
+            // The script is only waiting for other cores. In Redis it would already have finished.
             Some(job) if !job.progress.busy && job.session.is_none() && !self.wants_time() => {
                 return Kill::NotBusy;
             }
@@ -163,21 +163,21 @@ impl Plane {
         self.announce_script_status(BusyStatus::Ending, bump);
     }
 
-    fn announce_script_status(&mut self, news: BusyStatus, bump: &Bump) {
-        self.outbox.broadcast(|| Notice::BusyScript(news.clone()));
-        self.handle_script_status(self.core().into(), news, bump);
+    fn announce_script_status(&mut self, status: BusyStatus, bump: &Bump) {
+        self.outbox.broadcast(|| Notice::BusyScript(status.clone()));
+        self.handle_script_status(self.core().into(), status, bump);
     }
 
     /// Handles a busy script status message.
-    pub(crate) fn handle_script_status(&mut self, from: ThreadId, news: BusyStatus, bump: &Bump) {
-        let ended = self.scripts.busy.update(from, &news);
+    pub(crate) fn handle_script_status(&mut self, from: ThreadId, status: BusyStatus, bump: &Bump) {
+        let ended = self.scripts.busy.update(from, &status);
         self.holds.set_check(Reason::BusyScript, self.scripts.is_busy());
         if let Some(ended) = ended {
             self.announce_script_status(BusyStatus::Over, bump);
             self.finish_script(ended, bump);
-        } else if matches!(news, BusyStatus::Ending) && from != self.core().into() {
+        } else if matches!(status, BusyStatus::Ending) && from != self.core().into() {
             self.outbox.notify(from, Notice::BusyScript(BusyStatus::Acked));
-        } else if matches!(news, BusyStatus::Busy(_)) {
+        } else if matches!(status, BusyStatus::Busy(_)) {
             let is_refused =
                 |it: &Stalled| matches!(&it.message, Message::Hop(batch) if self.scripts.refuses(it.from, batch));
             for Stalled { from, message, .. } in self.cross_core.lock.take_deferred(is_refused) {
@@ -189,7 +189,7 @@ impl Plane {
         }
     }
 
-    /// Answers `error` to all commands of a batch that have no answer yet.
+    /// Replies with `error` to all unanswered commands of a batch.
     pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error, bump: &Bump) {
         for _ in batch.ends.len()..batch.commands.len() {
             batch.replies.extend(self.stats.error_reply(error));

@@ -39,7 +39,7 @@ impl Plane {
         reply
     }
 
-    /// Returns whether the command that the script asks about would be allowed.
+    /// Handles `redis.acl_check_cmd()`. Returns the encoded reply.
     pub(crate) fn check_call(&mut self) -> Vec<u8> {
         let args = Vec::from_iter(self.scripts.runtime.engine().arguments().iter().map(<[u8]>::to_vec));
         let args = borrowed(&args);
@@ -89,7 +89,7 @@ impl Plane {
             }
             Run::Session(handler) | Run::Node(handler) => {
                 let at = self.script_client(proto);
-                // No key may expire during a script, also not in SCAN or RANDOMKEY.
+                // Freeze the clock so that no key expires during a script, even in SCAN or RANDOMKEY.
                 let now = self.now.unix_ms;
                 if !self.replication.applying && concerns_all_keys(command.spec) {
                     self.now.unix_ms = self.scripts.job().began_ms;
@@ -97,7 +97,7 @@ impl Plane {
                 let flow = self.session(at, &request, *handler);
                 self.now.unix_ms = now;
                 let job = self.scripts.job_mut();
-                // SELECT holds for the rest of the script.
+                // SELECT stays in effect for the rest of the script.
                 job.db = self.clients[at].session.db;
                 if matches!(flow, Flow::Wait | Flow::Retry(_) | Flow::Blocked) {
                     job.progress.awaits = Some(command);
@@ -168,7 +168,7 @@ impl Plane {
         self.scripts.job_mut().tracked = Some(keys);
     }
 
-    /// Returns whether a script may call this command now. Texts and order are Redis's (`script.c`, `scriptCall`).
+    /// Checks that a script may call this command now. The errors and their order match Redis (`script.c`, `scriptCall`).
     fn admit_call(&mut self, request: &Request<'_>) -> Result<&'static Command, Error> {
         let Some(command) = request.command else {
             return Err(Error::new("ERR Unknown Redis command called from script"));
@@ -229,7 +229,7 @@ impl Plane {
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
         if slot_access.write && !has_written && !down && self.topology.is_mine(slot) && self.topology.is_held(slot) {
-            // Routing did not know that the script writes. Clients retry this error.
+            // The script was routed as a read. Return the routing error unchanged, because clients retry on it.
             served.clone()?;
         }
         let here = served.and_then(|service| self.check_keys(service, db, &keys));

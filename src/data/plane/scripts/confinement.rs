@@ -9,7 +9,7 @@ use crate::data::script::known::Known;
 use crate::data::script::reach::{avoids_whole_keyspace, keeps_to_keys};
 use std::collections::HashSet;
 
-/// The least time between two log lines about scripts that left their slot.
+/// The minimum interval between log lines about scripts that accessed keys outside their slot.
 const LOG_INTERVAL_NS: u64 = 600_000_000_000;
 
 /// A bounded cache of script and function names. Losing an entry only costs time.
@@ -35,14 +35,14 @@ impl Names {
     }
 }
 
-/// Scripts by the keys that they use.
+/// Classifies scripts by the keys that they access.
 #[derive(Default)]
 pub(crate) struct Confinement {
-    /// These lock all shards before running.
+    /// Scripts that lock all shards before running.
     multi_core: Names,
-    /// These are not proven to access only declared keys.
+    /// Scripts that are not proven to access only declared keys.
     unconfined: Names,
-    /// These stay in the slot of their declared keys.
+    /// Scripts that stay in the slot of their declared keys.
     confined: Names,
     /// The monotonic time before which no script is logged.
     next_log_ns: u64,
@@ -63,7 +63,8 @@ impl Confinement {
         if is_confined { self.confined.insert(name) } else { self.multi_core.insert(name) }
     }
 
-    /// Forgets what depends on the code behind a name. Locking all shards is always safe.
+    /// Discards the analysis results, because a name may now refer to different code. `multi_core` is kept, since
+    /// locking all shards is always safe.
     pub fn forget_analysis(&mut self) {
         (self.confined, self.unconfined) = Default::default();
     }
@@ -77,7 +78,7 @@ impl Confinement {
         }
     }
 
-    /// Names a script that left its slot in the log, at a limited rate.
+    /// Logs a script that accessed keys outside its slot. The log line is rate-limited.
     #[cold]
     pub fn log_left_slot(&mut self, job: &Job) {
         if job.began_ns >= self.next_log_ns {

@@ -128,7 +128,7 @@ pub(crate) fn no_session() -> Vec<u8> {
     lines_as_reply(&[b"<endsession>".to_vec()])
 }
 
-/// Lines for the user, as Redis sends them: an array of simple strings.
+/// Encodes debugger output as Redis does: as an array of simple strings.
 fn lines_as_reply(lines: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", lines.len()).into_bytes();
     for line in lines {

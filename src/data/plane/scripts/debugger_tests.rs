@@ -6,7 +6,7 @@ use crate::data::plane::testing::{Connection, Node, encode};
 const SCRIPT: &str =
     "redis.call('set',KEYS[1],'new')\nredis.call('rpush',KEYS[2],'x')\nreturn\tredis.call('get',KEYS[1])";
 
-/// A node of three cores with two keys, and a client whose script stands still before its first line.
+/// Creates a three-core node with a debugged script stopped before its first line. Also returns its client and a second one.
 fn stopped(how: &str) -> (Node, Connection, Connection) {
     let mut node = Node::new(3, 7, Settings::default());
     let (user, other) = (node.connect(0), node.connect(1));
@@ -18,7 +18,7 @@ fn stopped(how: &str) -> (Node, Connection, Connection) {
 }
 
 #[test]
-fn what_a_debugged_script_changes_stays_or_is_undone() {
+fn debug_mode_keeps_or_rolls_back_changes() {
     for (how, value, list) in [("SYNC", "$3\r\nnew\r\n", ":1\r\n"), ("YES", "$3\r\nold\r\n", ":0\r\n")] {
         let (mut node, user, other) = stopped(how);
         let step = node.call(user, "step");
@@ -33,7 +33,7 @@ fn what_a_debugged_script_changes_stays_or_is_undone() {
 }
 
 #[test]
-fn others_wait_until_the_user_is_done_or_gone() {
+fn other_clients_wait_for_debug_session() {
     let (mut node, user, other) = stopped("SYNC");
     assert_eq!(node.call(other, "GET a"), "");
     let shown = node.call(user, "print KEYS");
@@ -54,8 +54,8 @@ fn a_script_that_can_not_begin_ends_its_session() {
     assert_eq!(refused, "-ERR Please use EVAL instead of EVALSHA for debugging\r\n");
     node.send(user, &encode("EVAL return\t{ 0"));
     node.settle();
-    let told = node.take_replies(user);
-    assert!(told.starts_with(b"*1\r\n+<endsession>\r\n-ERR Error compiling script"), "{}", told.escape_ascii());
+    let reply = node.take_replies(user);
+    assert!(reply.starts_with(b"*1\r\n+<endsession>\r\n-ERR Error compiling script"), "{}", reply.escape_ascii());
     node.assert_at_rest();
 }
 

@@ -27,7 +27,7 @@ use std::rc::Rc;
 pub struct LockedShards {
     /// Their cores.
     pub(crate) cores: Vec<CoreId>,
-    /// The pass of the lock request, if there was one.
+    /// The token that counts the lock request as in flight, if there was a request.
     pub(crate) pass: Option<Pass>,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Progress {
     pub(crate) left_slot: bool,
     /// Whether it is aborting to restart with all shards locked.
     pub(crate) restarts: bool,
-    /// Whether the call that caused the restart has yet to fail.
+    /// Whether the call that triggered the restart still needs its error reply.
     pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.
     pub(crate) busy: bool,
@@ -92,11 +92,11 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The shards locked for it.
     pub(crate) cores: Vec<CoreId>,
-    /// One bit for each shard that it may use: those, its transaction's and this core's.
+    /// A bit set of the shards that it may use: `cores`, those of its transaction, and this core's.
     pub(crate) held: u128,
-    /// Their stores, while it is suspended.
+    /// The stores of those shards, while the script is suspended.
     pub(crate) stores: Withdrawn,
-    /// Counts it as in flight, also across a restart.
+    /// Counts the script as in flight, even across a restart.
     pub(crate) pass: Pass,
     /// Whether it locked the local shard when it suspended.
     pub(crate) locked: bool,
@@ -113,7 +113,7 @@ pub(crate) struct Job {
     pub(crate) origin: Origin,
     /// The keys it was called with, if its client tracks what it reads.
     pub(crate) tracked: Option<Vec<Box<[u8]>>>,
-    /// The slot of the keys it has named so far, in a cluster.
+    /// In cluster mode, the slot of the first key that it declared or accessed.
     pub(crate) slot: Option<Slot>,
     /// The ID of the calling command.
     pub(crate) command: u16,
@@ -126,7 +126,7 @@ pub(crate) struct Job {
     pub(crate) unit: Option<Unit>,
     /// The conditions that rejected writes when it or its transaction started.
     pub(crate) write_checks: WriteChecks,
-    /// The session of its debugger.
+    /// Its debugging session, if any.
     pub(crate) session: Option<Session>,
 }
 
@@ -142,7 +142,7 @@ pub struct Call<'a> {
     pub db: Db,
     /// The reply protocol.
     pub proto: Proto,
-    /// See [`SlotAccess`].
+    /// The caller's access mode. See [`SlotAccess`].
     pub slot_access: SlotAccess,
     /// Its ACL identity, unless unrestricted.
     pub run_as: Option<Box<RunAs>>,
@@ -168,7 +168,7 @@ pub(crate) struct Ended {
 }
 
 impl Job {
-    /// Its SHA-1 or the function's name.
+    /// Returns the script's SHA-1 or the function's name.
     pub(crate) fn name(&self) -> &[u8] {
         self.script.name.bytes()
     }
@@ -194,7 +194,8 @@ impl Job {
         self.held.count_ones() as usize == cores
     }
 
-    /// Takes its stores out of the reach of other work. Those of a replicated script belong to its batch.
+    /// Moves the script's stores into the job, so that other work cannot access them. A replicated script leaves them
+    /// with its batch.
     pub(crate) fn withdraw(&mut self, stores: &mut Stores) {
         if !matches!(self.caller, Caller::Primary) {
             stores.withdraw(cores_in(self.held), &mut self.stores);
@@ -217,7 +218,7 @@ impl Job {
         SlowScript { name, is_function, args: self.args.clone(), began_ns: self.began_ns }
     }
 
-    /// Returns whether it needs the permit or all shards before this command, its first that writes.
+    /// Returns whether this command is the script's first write, and so needs the script permit or all shards.
     pub(crate) fn needs_permit(&self, command: &Command) -> bool {
         let is_known = self.progress.reach == Reach::Known || self.progress.acted || self.script.in_transaction;
         !is_known && !command.spec.is(flag::READONLY)
@@ -260,7 +261,7 @@ impl Job {
     }
 }
 
-/// The session of the script that is debugged.
+/// The state of a debugging session.
 pub(crate) struct Session {
     /// Whether it is waiting for a debugger command.
     pub(crate) stopped: bool,
@@ -288,9 +289,9 @@ pub enum Reach {
 
 /// A script's identifier.
 pub(crate) enum Name {
-    /// By its SHA-1.
+    /// A script, identified by its SHA-1.
     Script(Sha),
-    /// A function has a name.
+    /// A function, identified by its name.
     Function(Rc<Defined>),
 }
 

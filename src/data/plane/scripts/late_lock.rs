@@ -1,9 +1,9 @@
 //! Late locks: a running script locks further shards. Part of [`run`](crate::data::plane::scripts::run) and
 //! [`locking`](crate::data::plane::cross_core::locking).
 //!
-//! A script may access undeclared keys in any local slot. By then it holds shards, so it cannot follow the lock order,
-//! and they cannot catch up with the new ones. If it has only read so far, it restarts with all shards locked. Writes
-//! cannot be rolled back, so a script that has written preempts others:
+//! A script may access undeclared keys in any local slot. At that point it already holds shards, so it cannot follow
+//! the lock order, and those shards cannot catch up with the new ones. If it has only read so far, it restarts with all
+//! shards locked. Writes cannot be rolled back, so a script that has written preempts other lock requests:
 //!
 //! ```text
 //! script's core     shard's owner               lock holder
@@ -14,11 +14,13 @@
 //! ```
 //!
 //! In a conflict, the higher [`Priority`](crate::data::plane::message::script::Priority) wins, then the lower core. The
-//! loser's call fails. These rules avoid that, because at most one script that may need more shards has written:
+//! loser's call fails. The following rules avoid conflicts. Among the scripts that may need more shards, they let only
+//! one write at a time:
 //! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
 //! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot needs nothing.
-//! - Any other takes the node's single *permit* before its first write. This needs no messages, and delays only such
-//!   scripts. If the permit stays taken, it restarts as well, because the holder may be waiting for this one.
+//! - Any other script takes the node's single *permit* before its first write. This needs no messages, and delays only
+//!   such scripts. If the permit stays unavailable, the script restarts with all shards, because the holder may be
+//!   waiting for it.
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
 //! sends a recall to a waiting holder, and one of the two yields.
@@ -40,7 +42,8 @@ use bumpalo::Bump;
 use smallvec::SmallVec;
 
 impl Plane {
-    /// Gets the shards or the permit for a call that has `waited` so many turns. If it returns false, the script suspends.
+    /// Acquires the shards or the permit for a call that has already waited for `waited` turns. Returns false if the
+    /// script must suspend.
     pub(super) fn acquire_for_call(&mut self, request: &Request<'_>, command: &Command, waited: u32) -> bool {
         if self.lacks_stores(request, command) {
             self.scripts.job_mut().progress.reach = Reach::Further;
@@ -70,18 +73,19 @@ impl Plane {
     /// Returns whether a script's command needs a shard that the script does not hold.
     fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
-            return !self.cores_away().is_empty();
+            return !self.missing_shards().is_empty();
         }
         // A shard channel has a slot, but needs no store.
         slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
             && command.spec.has_keys()
     }
 
-    fn cores_away(&mut self) -> Vec<CoreId> {
+    fn missing_shards(&mut self) -> Vec<CoreId> {
         self.all_cores().into_iter().filter(|core| !self.script_holds(*core)).collect()
     }
 
-    /// Returns whether the script may use a shard. Its store can also be here for another lock request, and leave at any time.
+    /// Returns whether the script may use a shard. The store's presence is not enough: another lock request may hold
+    /// it, and release it at any time.
     fn script_holds(&mut self, core: CoreId) -> bool {
         match self.scripts.job() {
             Job { caller: Caller::Primary, .. } => self.stores.at(core).is_some(),
@@ -89,7 +93,7 @@ impl Plane {
         }
     }
 
-    /// Restarts the script with all shards if that is invisible, and otherwise requests all missing ones.
+    /// Restarts the script with all shards if it has had no side effects. Otherwise requests the missing shards.
     fn acquire_all(&mut self) {
         let job = self.scripts.job_mut();
         if job.may_restart() {
@@ -97,7 +101,7 @@ impl Plane {
             return self.scripts.runtime.engine().kill();
         }
         RarePath::LateLock.reached();
-        let cores = self.cores_away();
+        let cores = self.missing_shards();
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
         self.scripts.job_mut().progress.late_lock = Some(id);
         self.request_next_late(id);

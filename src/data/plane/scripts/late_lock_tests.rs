@@ -7,22 +7,22 @@ use proptest::sample::select;
 
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}1", "key:1", "key:2"];
 
-/// Moves one from the key it names to one that it does not; takes it back if that is denied.
+/// Transfers 1 from a declared key to an undeclared one, and undoes the decrement if access is denied.
 const MOVE: &str = "redis.call('decr',KEYS[1])\nlocal\tr=redis.pcall('incr',ARGV[1])\n\
                     if\ttype(r)=='table'\tthen\tredis.call('incr',KEYS[1])\tend\nreturn\t'moved'";
-/// The same, but that it does nothing before it reaches for the key that it does not name.
+/// Transfers 1 like `MOVE`, but accesses the undeclared key before any write.
 const TAKE: &str = "local\tv=redis.call('get',ARGV[1])or\t0\nredis.call('set',ARGV[1],v+1)\n\
                     redis.call('decr',KEYS[1])\nreturn\t'moved'";
-/// The same, but that it writes before.
+/// Transfers 1 like `MOVE`, writing first, but does not handle a denial.
 const GIVE: &str = "redis.call('decr',KEYS[1])\nredis.call('incr',ARGV[1])\nreturn\t'moved'";
-/// The sum of all.
+/// Sums the keys named in ARGV.
 const SUM: &str =
     "local\ts=0\nfor\t_,k\tin\tipairs(ARGV)\tdo\ts=s+(tonumber(redis.call('get',k))or\t0)\tend\nreturn\ts";
-/// The same by way of a command on all keys.
+/// Sums all keys, found with the KEYS command.
 const COUNT: &str = "redis.call('get',KEYS[1])\nlocal\ts=0\nfor\t_,k\tin\tipairs(redis.call('keys','*'))\tdo\
                      \ts=s+redis.call('get',k)\tend\nreturn\ts";
 
-/// A script's call; `number` makes it one that nobody knows yet.
+/// Generates a command. A trailing Lua comment varies each script's SHA-1, so that it is usually not classified yet.
 fn call() -> impl Strategy<Value = String> {
     let key = || select(&KEYS[..]);
     let unknown = || (0..30usize).prop_map(|number| "-".repeat(number.max(2)));
@@ -35,7 +35,7 @@ fn call() -> impl Strategy<Value = String> {
     ]
 }
 
-/// A call of a script that uses a key which it has not named, and that nobody knows yet.
+/// Generates a call of a script that accesses an undeclared key, with a varying SHA-1.
 fn reaching_call() -> impl Strategy<Value = String> {
     let (key, script) = (0..KEYS.len(), select(vec![TAKE, GIVE]));
     (key, 1..KEYS.len(), script, 2..30usize).prop_map(|(from, further, script, n)| {
@@ -48,7 +48,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_script_is_denied_what_it_has_not_named(
+    fn undeclared_keys_are_never_denied(
         calls in prop::collection::vec((call(), reaching_call()), 1..30),
         cluster_enabled: bool,
         cores in 2..5usize,
@@ -80,7 +80,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn scripts_reach_all_keys_of_the_node_one_after_the_other(
+    fn scripts_with_undeclared_keys_are_serializable(
         calls in prop::collection::vec((call(), any::<bool>(), prop::bool::weighted(0.1)), 1..30),
         cores in 2..5usize,
         turns in 0..4usize,
@@ -123,7 +123,7 @@ proptest! {
 }
 
 #[test]
-fn a_script_alone_is_never_denied_and_borrows_all_stores_from_then_on() {
+fn uncontended_script_locks_further_shards() {
     let mut node = Node::new(3, 5, Settings { cluster_enabled: true, ..Settings::default() });
     let client = node.connect(1);
     for _ in 0..2 {
@@ -136,7 +136,7 @@ fn a_script_alone_is_never_denied_and_borrows_all_stores_from_then_on() {
 }
 
 #[test]
-fn scripts_that_kept_to_their_keys_so_far_are_not_left_half_done_when_they_reach_further() {
+fn first_undeclared_access_does_not_abort_script() {
     const SOMETIMES: &str = "redis.call('incr',KEYS[1])\nif\tARGV[1]then\tredis.call('incr',ARGV[1])end\nreturn\t1";
     for seed in 0..40 {
         let mut node = Node::new(3, seed, Settings { cluster_enabled: true, ..Settings::default() });

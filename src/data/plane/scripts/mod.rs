@@ -46,9 +46,9 @@ pub struct Scripts {
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// Scratch memory of the command that a script calls.
     bump: Bump,
-    /// Scripts begun so far.
+    /// The number of scripts started.
     begun: u32,
-    /// DEBUG SET-DISABLE-DENY-SCRIPTS.
+    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS, which lets scripts call `noscript` commands.
     pub allows_noscript: bool,
 }
 
@@ -145,7 +145,7 @@ impl Scripts {
         self.runtime.change(change, settings)
     }
 
-    /// Makes a change that another core has made.
+    /// Applies a library change made by another core.
     pub(crate) fn follow(&mut self, change: Change, settings: &Settings) {
         match self.change_functions(&change, settings) {
             Ok(answer) => self.last_remote_change = Some((change, answer)),
@@ -153,7 +153,7 @@ impl Scripts {
         }
     }
 
-    /// Returns the reply to that change, once, for a core port client that repeats it.
+    /// If `change` repeats the last change from another core, takes its reply. Clients of core ports send a change to every port.
     pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
         self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
     }

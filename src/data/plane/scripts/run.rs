@@ -224,7 +224,7 @@ impl Plane {
         {
             return Err((call.caller, error));
         }
-        // The clock was read after the previous command.
+        // `now` is current, because the clock was read after the previous command.
         let began_ns = self.now.mono_ns;
         let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
         let may_lock_late = self.options.cores > 1 && self.settings.cluster_enabled && !self.replication.applying;
@@ -282,7 +282,7 @@ impl Plane {
         Ok(ended)
     }
 
-    /// Returns `cluster-confine-scripts`. In a transaction, it dates from EXEC.
+    /// Returns whether `cluster-confine-scripts` applies. A transaction uses the value captured at EXEC.
     fn confines(&self, caller: &Caller) -> bool {
         let transaction = caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
         transaction.map_or(self.settings.confines_scripts(), |transaction| transaction.confines_scripts)
@@ -312,7 +312,7 @@ impl Plane {
         }
     }
 
-    /// Returns the conditions that reject a script's writes. In a transaction, they date from EXEC.
+    /// Returns the conditions that reject a script's writes. A transaction uses those captured at EXEC.
     fn write_checks_for(&mut self, call: &Call<'_>, transacts: bool) -> WriteChecks {
         let is_oom = match &call.caller {
             Caller::Primary => return WriteChecks::default(),
@@ -447,7 +447,7 @@ impl Plane {
     /// Resumes the script after an asynchronous command.
     pub(crate) fn script_answered(&mut self, bump: &Bump) {
         let Some(command) = self.scripts.job.as_mut().and_then(|job| job.progress.awaits.take()) else { return };
-        // A script that keeps issuing queries never exhausts a time slice.
+        // Check here too, because a script that keeps issuing queries never exhausts a time slice.
         self.check_busy_script(bump);
         let reply = self.take_script_reply(command);
         self.answer_call(reply, bump);
@@ -484,7 +484,7 @@ impl Plane {
     }
 }
 
-/// Encodes the result of a script, and counts an error. Also returns whether it is one.
+/// Encodes a script's result and updates the error statistics. Also returns whether the result is an error.
 fn script_reply(stats: &mut Stats, job: &Job, outcome: engine::Outcome) -> (Vec<u8>, bool) {
     let (text, position, counted) = match outcome {
         engine::Outcome::Reply(reply) => {

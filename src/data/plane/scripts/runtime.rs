@@ -46,7 +46,7 @@ pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL
 
 /// The code that a core can run.
 pub struct Runtime {
-    /// Created lazily.
+    /// The Lua interpreter, created on first use.
     engine: Option<Box<Engine>>,
     /// The script cache.
     pub known: Known,
@@ -65,12 +65,12 @@ impl Runtime {
         &self.libraries
     }
 
-    /// Returns their sources.
+    /// Returns the source code of the function libraries.
     pub fn sources(&self) -> Vec<Vec<u8>> {
         self.libraries.libraries.values().map(|library| library.code.to_vec()).collect()
     }
 
-    /// Returns the interpreter, from `prepare` until the script has ended.
+    /// Returns the interpreter. It is guaranteed to exist from `prepare` until the script ends.
     #[inline]
     pub(crate) fn engine(&mut self) -> &mut Engine {
         self.engine.as_deref_mut().expect("a script has an interpreter")
@@ -129,7 +129,7 @@ impl Runtime {
         Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
     }
 
-    /// Changes the libraries. Returns the name of a loaded one.
+    /// Applies a library change. Returns the library's name for FUNCTION LOAD, and an empty vector otherwise.
     pub(super) fn change(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
         let before = self.libraries.bytes();
         let result = self.apply(change, settings);
