@@ -1,6 +1,7 @@
 //! The lock on one core's shard: who holds it, who is next, and which messages wait for it.
 //!
-//! Only the owning core touches it, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking) describes the protocol.
+//! Only the owning core touches it, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking)
+//! describes the protocol.
 
 mod purpose;
 mod requests;
@@ -14,18 +15,18 @@ use crate::data::plane::message::script::LateLock;
 use crate::data::plane::message::{Stalled, ThreadId};
 use std::collections::VecDeque;
 
-/// Who has exclusive use of a shard.
+/// The holder of a shard lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A lock request of that core. If that is another core, the store is there.
+    /// A lock request from the given core. If it is another core, the store has moved there.
     Request(ThreadId, BorrowId),
     /// A suspended script of this core.
     Script,
-    /// A batch that went back to that core to have its ACL permissions checked again.
+    /// A batch that was returned to the given core for an ACL recheck.
     AclCheck(ThreadId),
     /// The bus core, which moves slots between cores.
     Halt,
-    /// The first late request in the queue, which has yet to be sent the store.
+    /// Reserved for the first queued late lock (a running script's request), which has not been granted yet.
     Reserved,
 }
 
@@ -76,7 +77,7 @@ impl ShardLock {
         self.holder = self.late.front().map(|_| Holder::Reserved);
     }
 
-    /// Frees the shard for work that belongs to the holder's turn. The caller then acquires or releases it.
+    /// Temporarily unlocks the shard to run work on the holder's behalf. The caller must then call `acquire` or `release`.
     pub fn suspend(&mut self) -> Holder {
         self.holder.take().expect("only a holder suspends the lock")
     }
@@ -129,11 +130,14 @@ impl ShardLock {
         self.deferred.extract_if(.., |message| filter(message)).collect()
     }
 
-    /// Panics unless the holder agrees with where the store is.
+    /// Panics if the store's location is inconsistent with the holder.
     pub fn check_invariants(&self, core: ThreadId, has_store: bool) {
         let is_remote = matches!(self.holder, Some(Holder::Request(holder, _)) if holder != core);
         assert_eq!(has_store, !is_remote && self.holder != Some(Holder::Halt), "the holder is {:?}", self.holder);
-        assert!(self.holder != Some(Holder::Reserved) || !self.late.is_empty(), "the shard is reserved for nobody");
+        assert!(
+            self.holder != Some(Holder::Reserved) || !self.late.is_empty(),
+            "the shard is reserved without a late request"
+        );
     }
 }
 

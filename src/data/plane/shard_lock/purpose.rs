@@ -11,13 +11,13 @@ pub(crate) struct GroupMember {
     pub client: ClientRef,
     /// Its command, or `None` for its transaction. Neither contains a script.
     pub command: Option<Vec<Vec<u8>>>,
-    /// How many bytes of its buffered input precede the point in time that the shards show.
+    /// The number of buffered input bytes received before the shards caught up. Only these may run under the locks.
     pub input: usize,
 }
 
 /// What runs once the locks are held.
 pub(crate) enum Purpose {
-    /// Clients that share a request, to save its wake-ups.
+    /// Clients that share one request, to reduce cross-core wakeups.
     Group(Vec<GroupMember>),
     /// A client's script.
     Script(ClientRef, Vec<Vec<u8>>),
@@ -40,7 +40,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Returns the one client that waits for this.
+    /// Returns the client that waits for this work, if it belongs to a single local client.
     pub(crate) fn client(&self) -> Option<ClientRef> {
         match self {
             Purpose::Script(client, _) | Purpose::Transaction(client) => Some(*client),

@@ -1,11 +1,12 @@
-//! A core's requests for shard locks, each with a purpose `P`. [`locking`](crate::data::plane::cross_core::locking) describes the protocol.
+//! A core's requests for shard locks, each with a purpose `P`. [`locking`](crate::data::plane::cross_core::locking)
+//! describes the protocol.
 //!
 //! ```text
 //! unsent --end of turn--> acquiring --all held, and a cut--> catching up --all back--> finished
 //!     ^------------------ restarted under a new ID --------------'
 //! ```
 //!
-//! A restart changes the ID, so that grants and recalls for the old attempt find nothing.
+//! A restart changes the ID, so that grants and recalls for the old attempt no longer match a request.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::{BorrowId, CoreId};
@@ -14,11 +15,11 @@ use crate::mesh::Cut;
 
 struct Request<P> {
     cores: Vec<CoreId>,
-    /// The shards that have granted it.
+    /// A bit set of the shards granted so far.
     held: u128,
-    /// The messages that each of several shards had processed by then.
+    /// For a multi-shard request, the messages that each shard had processed when it was granted.
     cuts: Vec<(CoreId, Cut)>,
-    /// How many stores have gone back to catch up.
+    /// The number of stores sent back to their owners to catch up.
     catching_up: usize,
     purpose: P,
 }
@@ -67,7 +68,7 @@ impl<P> LockRequests<P> {
         !self.unsent.is_empty()
     }
 
-    /// Adds shards to the last queued request, if its purpose `matches`. `more` gets its present ones.
+    /// Adds shards to the last queued request, if its purpose `matches`. `more` maps its current bit set to the shards to add.
     pub fn widen_last(&mut self, matches: impl FnOnce(&P) -> bool, more: impl FnOnce(u128) -> u128) {
         let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id));
         let Some(request) = request.filter(|request| matches(&request.purpose)) else { return };
@@ -75,8 +76,8 @@ impl<P> LockRequests<P> {
         request.cores = cores_in(bits | more(bits)).collect();
     }
 
-    /// Returns the queued requests that have to be sent. Before that, `merge` may move the purpose of one into an earlier one.
-    /// Requests for different single shards stay apart, so that they run in parallel.
+    /// Returns the queued requests to send, after using `merge` to combine them with earlier ones where possible.
+    /// Requests for different single shards are not merged, so that they run in parallel.
     pub fn take_unsent(&mut self, merge: impl Fn(&mut P, &mut P) -> bool) -> Vec<BorrowId> {
         let (sent, mut hosts, mut ids) = (self.joinable, Vec::from_iter(self.joinable), Vec::new());
         for (id, may_merge) in self.unsent.drain(..) {
@@ -118,7 +119,7 @@ impl<P> LockRequests<P> {
         self.pending.values().map(|request| &request.purpose)
     }
 
-    /// Returns whether none is pending.
+    /// Returns whether no request is pending.
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
@@ -129,7 +130,7 @@ impl<P> LockRequests<P> {
         request.cores.iter().copied().find(|core| request.held & 1 << core.0 == 0)
     }
 
-    /// Records a grant. Returns whether the work can run. Several shards that came with cuts must catch up first.
+    /// Records a grant. Returns whether the work can run now. A multi-shard request whose grants carry cuts must catch up first.
     pub fn granted(&mut self, id: BorrowId, core: CoreId, cut: Option<Cut>) -> bool {
         let request = self.pending.get_mut(&id).expect("the caller has checked the ID");
         if request.catching_up > 0 {
@@ -150,7 +151,8 @@ impl<P> LockRequests<P> {
         !self.complete.is_empty()
     }
 
-    /// Takes such a request. Returns the other cores whose shards may be behind `cut`, which have to grant again.
+    /// Takes a request that holds all its shards. Also returns the other cores that may be behind `cut`, which must
+    /// catch up and grant again.
     pub fn start_catch_up(&mut self, cut: &Cut, home: CoreId) -> Option<(BorrowId, Vec<CoreId>)> {
         let id = self.complete.pop()?;
         self.joinable.take_if(|joinable| *joinable == id);
@@ -161,7 +163,7 @@ impl<P> LockRequests<P> {
         Some((id, behind))
     }
 
-    /// Ends a request. Returns the shards that have granted it, and its purpose.
+    /// Removes a request. Returns the shards granted to it, and its purpose.
     pub fn remove(&mut self, id: BorrowId) -> Option<(Vec<CoreId>, P)> {
         let Request { mut cores, held, purpose, .. } = self.pending.remove(&id)?;
         self.joinable.take_if(|joinable| *joinable == id);
