@@ -1,4 +1,4 @@
-//! The bench's bus core moves slots from core to core, and adds cores.
+//! Slot reassignment and core addition for the mock bus core.
 
 use super::{Node, REGISTRY};
 use crate::base::ids::CoreId;
@@ -10,11 +10,11 @@ use crate::mesh::Mesh;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 
-/// What it has for that.
+/// The mock bus core's reassignment state.
 pub(super) struct Reassigning {
     mesh: Mesh,
     owners: OwnerMap,
-    /// The halt that is under way, and the slots that go to the next core in it.
+    /// The halt in progress, and the slots that it moves to the next core.
     halt: Option<(Halt, Vec<Slot>)>,
 }
 
@@ -25,7 +25,8 @@ impl Reassigning {
 }
 
 impl Node {
-    /// Begins a halt, unless one is under way, in which the slots of these keys go to the next core. Without any, a core is added.
+    /// Starts a halt that moves the slots of `keys` to the next core, or adds a core if `keys` is empty. Does nothing
+    /// if a halt is already in progress.
     pub fn reassign(&mut self, keys: &[impl AsRef<[u8]>]) {
         if self.reassigning.halt.is_none() {
             let (mut out, slots) = (Vec::new(), keys.iter().map(|key| Slot::of_key(key.as_ref())).collect());
