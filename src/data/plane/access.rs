@@ -27,7 +27,7 @@ pub struct Access {
     denied: [u64; 6],
 }
 
-/// Who was denied: a user name, a client description, and where the command came from.
+/// The subject of a denial: the user name, the client description, and the command's context (top level, MULTI or Lua).
 type Subject<'a> = (&'a [u8], String, Context);
 
 fn subject<'a>(user: &'a [u8], client: &Client, now: Now) -> Subject<'a> {
@@ -52,7 +52,7 @@ impl Access {
 
     /// Installs a user table. All cores install the same versions in the same order.
     pub fn install(&mut self, users: Arc<Users>, version: u64) {
-        debug_assert!(version >= self.version, "versions order the tables");
+        debug_assert!(version >= self.version, "user table versions never decrease");
         (self.users, self.version) = (users, version);
     }
 
@@ -61,7 +61,7 @@ impl Access {
         &self.users
     }
 
-    /// Returns its version.
+    /// Returns the version of the user table.
     #[inline(always)]
     pub fn version(&self) -> u64 {
         self.version
@@ -72,12 +72,12 @@ impl Access {
         self.denied
     }
 
-    /// Resets those numbers.
+    /// Resets the denial counts.
     pub fn reset_stats(&mut self) {
         self.denied = [0; 6];
     }
 
-    /// Authenticates a client with a user name and password, given to the command spelled `by`.
+    /// Authenticates a client with a user name and password. `by` is the command name that ACL LOG shows on failure.
     pub fn authenticate(&mut self, client: &mut Client, login: [&[u8]; 2], by: &[u8], now: Now) -> Result<(), Error> {
         let [name, password] = login;
         let Some(user) = self.users.get(name).filter(|user| user.accepts(password)).cloned() else {
@@ -98,13 +98,13 @@ impl Access {
         }
     }
 
-    /// Updates a client's user from the table, which it changed itself if `is_author`. Returns false if it has lost its
-    /// user or a subscribed channel, and must be closed.
+    /// Refreshes a client's user from the new table. `is_author` is true if this client made the change. Returns false
+    /// if the client must be closed, because its user was deleted or may no longer access a subscribed channel.
     pub fn renew(&self, client: &mut Client, is_author: bool) -> bool {
         let session = &mut client.session;
         let stays = self.users.successor(&session.login.user).is_some_and(|user| {
             let former = std::mem::replace(&mut session.login.user, user.clone());
-            // Changing other users must not expose a transaction to concurrent changes of its own.
+            // A running transaction keeps the permissions it had at EXEC, unless it changed its own user.
             if is_author && !Arc::ptr_eq(&former, user) {
                 session.renew_acting_user();
             }
@@ -131,7 +131,7 @@ impl Access {
         self.check(client, spec, args, now).map_err(|denied| denied.error(spec))
     }
 
-    /// Returns whether this client may use DEBUG, the one protected command there is.
+    /// Checks that the client may use DEBUG, the only protected command.
     fn admit_protected(&self, client: &Client) -> Result<(), Error> {
         let allowed = match self.settings.enable_debug_command {
             0 => false,
@@ -245,7 +245,7 @@ mod tests {
     use crate::data::plane::client::table::Clients;
 
     #[test]
-    fn a_changed_user_is_checked_again_and_a_deleted_one_is_closed() {
+    fn user_change_rechecks_and_deletion_closes() {
         let (mut access, mut clients, now) = (Access::new(Sequence::default()), Clients::default(), Now::default());
         let (at, mut users) = (clients.connect().index, Users::new(b""));
         let (client, args): (_, &[&[u8]]) = (&mut clients[at], &[b"blpop", b"jobs", b"0"]);

@@ -5,13 +5,13 @@ use crate::contract::settings::Settings;
 use crate::data::command::arbitrary::{self, Choices};
 use crate::data::command::spec::{Spec, flag};
 
-/// Time for whatever waits to have waited long enough.
+/// A duration long enough for timeouts to expire.
 const LONG_MS: u64 = 1 << 45;
 
-/// Calls a few commands that `bytes` decide on, one after the other, of a fresh node.
+/// Runs a few commands, generated from `bytes`, on a new node.
 ///
 /// # Panics
-/// When the node does, or if it owes an answer or holds something after it.
+/// If the node panics, fails to reply, or leaks a lock or other state.
 pub fn answers(bytes: &[u8]) {
     let mut choices = Choices::new(bytes);
     let cores = 1 + choices.draw(3);
@@ -26,7 +26,7 @@ pub fn answers(bytes: &[u8]) {
         let spec = arbitrary::command(|spec| node.has(spec), &mut choices);
         let words = arbitrary::call(spec, &mut choices);
         call(&mut node, choices.draw(cores), spec, &words);
-        if spec.full_name() == "client|pause" && is_paused_for_good(&mut node) {
+        if spec.full_name() == "client|pause" && is_paused_indefinitely(&mut node) {
             return;
         }
     }
@@ -35,21 +35,21 @@ pub fn answers(bytes: &[u8]) {
     node.disconnect(client);
 }
 
-/// After `CLIENT PAUSE` of everything for longer than this test lasts: as in Redis, not even `CLIENT UNPAUSE` is heard then.
-fn is_paused_for_good(node: &mut Node) -> bool {
+/// Returns whether a `CLIENT PAUSE ALL` outlasts the test. As in Redis, it also delays `CLIENT UNPAUSE`.
+fn is_paused_indefinitely(node: &mut Node) -> bool {
     let client = node.connect(0);
     let paused = node.call(client, "PING").is_empty();
     node.disconnect(client);
     paused
 }
 
-/// One call, by a client of its own.
+/// Runs one command on a new connection.
 fn call(node: &mut Node, core: usize, spec: &Spec, words: &[Vec<u8>]) {
-    eprintln!("core {core}: {}", show(words)); // Seen if the test fails.
+    eprintln!("core {core}: {}", show(words)); // Shown if the test fails.
     let client = node.connect(core);
     send(node, client, words);
     if node.take_replies(client).is_empty() {
-        // It waits, or writes are paused: for a while, or until a client says otherwise.
+        // The command is blocked or paused. Let its timeout expire, and end any pause.
         node.pass(LONG_MS);
         node.settle();
         let other = node.connect(core);
@@ -67,7 +67,7 @@ fn call(node: &mut Node, core: usize, spec: &Spec, words: &[Vec<u8>]) {
     node.assert_at_rest();
 }
 
-/// Commands after which a client need not hear anything.
+/// Commands that may produce no reply.
 const SILENT: &[&str] =
     &["client|reply", "client|kill", "wait", "waitaof", "psync", "sync", "replconf", "shutdown", "quit"];
 
@@ -89,13 +89,13 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
         #[test]
-        fn every_command_answers_whatever_it_is_given(bytes in prop::collection::vec(any::<u8>(), 20..400)) {
+        fn commands_reply_to_arbitrary_arguments(bytes in prop::collection::vec(any::<u8>(), 20..400)) {
             answers(&bytes);
         }
     }
 
     #[test]
-    fn every_command_as_documented_answers() {
+    fn commands_reply_to_documented_arguments() {
         for (number, spec) in crate::data::command::spec::all().iter().enumerate() {
             let mut node = Node::new(2, number as u64, Settings::default());
             let words = arbitrary::call(spec, &mut Choices::new(&[]));

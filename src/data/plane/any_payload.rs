@@ -8,37 +8,38 @@ use crate::contract::settings::Settings;
 use crate::data::rdb::{VERSION, checksum::checksum};
 use std::sync::LazyLock;
 
-/// Bytes of the version and the checksum behind a payload.
+/// The size of a payload's footer: the RDB version and the checksum.
 const FOOTER: usize = 10;
 
-/// Returns what `bytes` decide on: a real payload with some bytes changed, or from 0xE0 on any bytes. It has no footer.
+/// Generates a payload without a footer. A first byte below 0xE0 selects a valid payload, which the remaining bytes
+/// mutate. Otherwise the remaining bytes are the payload.
 pub fn payload(bytes: &[u8]) -> Vec<u8> {
     match bytes {
         [] => Vec::new(),
-        [which @ 0..=0xDF, changes @ ..] => changed(&PAYLOADS[usize::from(*which) % PAYLOADS.len()], changes),
+        [which @ 0..=0xDF, changes @ ..] => mutate(&PAYLOADS[usize::from(*which) % PAYLOADS.len()], changes),
         [_, payload @ ..] => payload.to_vec(),
     }
 }
 
-/// Restores the payload that `bytes` decide on.
+/// Restores the payload generated from `bytes`.
 ///
 /// # Panics
-/// When the node does, if it owes an answer, or if what it restored does not come back out of its own dump.
+/// If the node panics, fails to reply, or cannot restore its own dump of the value.
 pub fn restores(bytes: &[u8]) {
     let payload = payload(bytes);
     let mut node = Node::new(1, 1, Settings { enable_debug_command: 0, ..Settings::default() });
     let client = node.connect(0);
     if restore(&mut node, client, "key", &payload).starts_with('+') {
-        use_up(&mut node, client);
+        exercise_value(&mut node, client);
     }
     assert_eq!(node.call(client, "PING"), "+PONG\r\n");
     node.disconnect(client);
     node.assert_at_rest();
 }
 
-/// `payload` with changes that `bytes` tell: three each, a place and what is there then; 0xFF at a place that is behind
-/// the end: cut.
-fn changed(payload: &[u8], bytes: &[u8]) -> Vec<u8> {
+/// Mutates `payload`. Each 3 bytes encode a flag bit, a 15-bit offset and a value. Without the flag, the value
+/// overwrites the byte at the offset. With it, an odd value is inserted there, and an even value truncates the payload.
+fn mutate(payload: &[u8], bytes: &[u8]) -> Vec<u8> {
     let mut payload = payload.to_vec();
     for change in bytes.chunks_exact(3) {
         let place = usize::from(u16::from_be_bytes([change[0] & 0x7F, change[1]])) % payload.len().max(1);
@@ -66,7 +67,7 @@ fn call(node: &mut Node, client: Connection, words: &[&[u8]]) -> String {
     String::from_utf8_lossy(&node.take_replies(client)).into_owned()
 }
 
-/// Returns what DUMP answers, without its footer.
+/// Returns the DUMP payload of `key`, without its footer.
 fn dump(node: &mut Node, client: Connection, key: &str) -> Vec<u8> {
     node.send(client, format!("DUMP {key}\r\n").as_bytes());
     node.settle();
@@ -75,8 +76,8 @@ fn dump(node: &mut Node, client: Connection, key: &str) -> Vec<u8> {
     reply[head..reply.len() - 2 - FOOTER].to_vec()
 }
 
-/// All that can be asked of the value of `key`; then changes of it, until it is gone.
-fn use_up(node: &mut Node, client: Connection) {
+/// Runs the read and write commands for the type of `key`, then deletes it.
+fn exercise_value(node: &mut Node, client: Connection) {
     let ask = |node: &mut Node, line: &str| {
         let reply = node.call(client, line);
         assert!(!reply.is_empty(), "no reply to {line}");
@@ -84,12 +85,12 @@ fn use_up(node: &mut Node, client: Connection) {
     };
     let kind = ask(node, "TYPE key");
     let kind = kind.trim_start_matches('+').trim_end();
-    let (_, reads, writes) = COMMANDS.iter().find(|(name, ..)| *name == kind).expect("each type is there");
+    let (_, reads, writes) = COMMANDS.iter().find(|(name, ..)| *name == kind).expect("COMMANDS covers every type");
     for line in ANY.iter().chain(*reads) {
         ask(node, line);
     }
     let (digest, dumped) = (ask(node, "DEBUG DIGEST-VALUE key"), dump(node, client, "key"));
-    assert!(restore(node, client, "again", &dumped).starts_with('+'), "its own dump is refused");
+    assert!(restore(node, client, "again", &dumped).starts_with('+'), "RESTORE rejected the node's own dump");
     let ask = |node: &mut Node, line: &str| assert!(!node.call(client, line).is_empty(), "no reply to {line}");
     assert_eq!(node.call(client, "DEBUG DIGEST-VALUE again"), digest);
     for line in writes.iter().chain(reads.iter()) {
@@ -111,7 +112,7 @@ const ANY: &[&str] = &[
     "SORT key ALPHA LIMIT 0 3",
 ];
 
-/// Types: what only reads them, and what changes them.
+/// For each type: its name, read commands and write commands.
 const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     (
         "string",
@@ -260,7 +261,7 @@ const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ),
 ];
 
-/// What a payload of each type and form is made of.
+/// Commands that create values of various types and encodings.
 const FILL: &[&str] = &[
     "SET key hello",
     "SET key 12345",
@@ -277,11 +278,11 @@ const FILL: &[&str] = &[
     "PFADD key a b c",
 ];
 
-/// Payloads of every kind, without footers: made by a node, and by hand what only older ones made.
+/// Valid payloads without footers: those dumped by a node, plus hard-coded ones in legacy encodings.
 static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let mut node = Node::new(1, 1, Settings::default());
     let client = node.connect(0);
-    let mut payloads: Vec<Vec<u8>> = OLDER.iter().map(|payload| payload.to_vec()).collect();
+    let mut payloads: Vec<Vec<u8>> = LEGACY.iter().map(|payload| payload.to_vec()).collect();
     let long = "x".repeat(70);
     let elements = (0..300).map(|number| format!(" {number}")).collect::<String>();
     let pairs = (0..200).map(|number| format!(" {number} member{number}")).collect::<String>();
@@ -318,8 +319,8 @@ static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     payloads
 });
 
-/// Counted elements, ziplists, a zipmap, and a quicklist of ziplists.
-const OLDER: &[&[u8]] = &[
+/// Payloads in legacy encodings: length-prefixed collections, ziplists, a zipmap, and a quicklist of ziplists.
+const LEGACY: &[&[u8]] = &[
     b"\x01\x03\x01a\x011\x01b",
     b"\x02\x02\x01a\x01b",
     b"\x03\x02\x01a\x011\x01b\x032.0",
@@ -337,19 +338,19 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn every_payload_as_it_is_can_be_used_up() {
+    fn valid_payloads_are_usable() {
         for (number, payload) in PAYLOADS.iter().enumerate() {
             let mut node = Node::new(1, 1, Settings { enable_debug_command: 0, ..Settings::default() });
             let client = node.connect(0);
             let reply = restore(&mut node, client, "key", payload);
             assert_eq!(reply, "+OK\r\n", "{number}: {payload:?}");
-            use_up(&mut node, client);
+            exercise_value(&mut node, client);
         }
     }
 
     proptest! {
         #[test]
-        fn a_changed_payload_is_refused_or_can_be_used_up(bytes in prop::collection::vec(any::<u8>(), 1..16)) {
+        fn mutated_payload_is_rejected_or_usable(bytes in prop::collection::vec(any::<u8>(), 1..16)) {
             restores(&bytes);
         }
     }

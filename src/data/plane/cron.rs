@@ -19,13 +19,13 @@ const SAMPLES: usize = 16;
 /// Background work state.
 #[derive(Default)]
 pub struct Cron {
-    /// DEBUG PAUSE-CRON.
+    /// Set by DEBUG PAUSE-CRON.
     pub paused: bool,
-    /// DEBUG SET-ACTIVE-EXPIRE 0.
+    /// Set by DEBUG SET-ACTIVE-EXPIRE 0, which disables active expiry.
     pub keeps_expired: bool,
     /// Whether the metrics endpoint has been scraped, which makes every tick scan the clients.
     pub(crate) is_scraped: bool,
-    /// How often this thread was suspended.
+    /// The number of times this thread was suspended.
     stops: u64,
     /// The request that had the shard lock at the last tick, and when it was first seen.
     locked: Option<(Holder, u64)>,
@@ -44,7 +44,7 @@ pub struct Cron {
 }
 
 impl Cron {
-    /// Commands, bytes received and bytes sent a second.
+    /// Returns the commands, bytes received and bytes sent per second.
     pub fn rates(&self) -> Rates {
         let [commands, input, output] = self.rates.map(|samples| samples.iter().sum::<u64>() / SAMPLES as u64);
         Rates { commands, input, output }
@@ -97,7 +97,8 @@ impl Plane {
         self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
     }
 
-    /// Publishes what this core is waiting for. The driver knows since when replies are withheld, and when it will call again.
+    /// Publishes what this core is waiting for. `withheld_ns` is when the driver began withholding replies, and
+    /// `next_ns` is the time of its next call.
     pub fn publish_waits(&mut self, withheld_ns: Option<u64>, next_ns: u64) {
         let (now, before) = (self.now.mono_ns, self.cron.locked);
         let holder = self.cross_core.lock.holder().filter(|holder| matches!(holder, Holder::Request(..)));
@@ -124,7 +125,7 @@ impl Plane {
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         self.stats.refresh(self.now);
         if let Some(store) = self.stores.at(self.options.core) {
-            // For INFO while the shard is locked.
+            // Cached so that INFO can report it while the shard is locked.
             self.stats.store.fragmented_bytes = store.arena_fragmented() as u64;
         }
         let samples = std::mem::take(&mut self.stats.sampler.samples);

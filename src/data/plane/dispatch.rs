@@ -40,7 +40,7 @@ impl Plane {
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
         self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key?))));
         let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
-        // A pipeline mostly repeats one command.
+        // A pipeline usually repeats one command, so checking the last one is enough.
         if requests.last().as_ref().is_some_and(is_of_collection) {
             let wanted = requests.iter().filter(is_of_collection);
             let members = wanted.filter_map(|request| {
@@ -263,7 +263,7 @@ impl Plane {
                 self.note_store();
                 let flow = self.script(at, request, command);
                 if flow == Flow::Wait {
-                    // Counted on completion.
+                    // The script is counted in the statistics when it completes.
                     request.outcome.set(Outcome::Later);
                 }
                 flow
@@ -380,7 +380,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Executes a keyed command locally, hops it to its owner, or locks the shards it needs.
+    /// Executes a keyed command locally, forwards it to the owning core, or locks the shards it needs.
     #[inline(always)]
     fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command, handler: Handler) -> Flow {
         let here = self.core();

@@ -14,10 +14,11 @@ use bumpalo::Bump;
 use std::sync::Arc;
 
 impl Plane {
-    /// Sets the stamp of the next message or client input.
+    /// Sets the mesh timestamp of the next message or client input.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.cross_core.stamp = stamp;
-        // Its causes have lower stamps, and a round with the same one may follow.
+        // Advance the log only to the previous timestamp: everything this event depends on is older, and a round with
+        // the same timestamp may still arrive.
         self.replication.log.pass(stamp.saturating_sub(1));
     }
 
@@ -87,7 +88,7 @@ impl Plane {
 
     pub(crate) fn handle_notice(&mut self, notice: Notice) {
         match notice {
-            // Their slots may have gone to another core meanwhile.
+            // Route the keys again, because their slots may have moved to another core.
             Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
             Notice::Publish(batch) => {
                 batch.iter().for_each(|one| _ = self.deliver_message(one.channel, one.message, one.sharded))

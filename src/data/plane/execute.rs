@@ -92,7 +92,7 @@ impl HandlerContext<'_> {
     }
 }
 
-/// Runs a handler while no store keeps expired keys.
+/// Runs a handler with `keep_expired` temporarily disabled in all held stores.
 #[inline(never)]
 fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let stores = exec.stores.iter_mut();

@@ -17,19 +17,19 @@ pub enum Reason {
     ClientPause,
     /// A manual failover, a reload or a shutdown. CLIENT UNPAUSE does not lift it.
     Failover,
-    /// Slots are about to belong to another node.
+    /// Slots are about to be handed over to another node.
     SlotMigration,
-    /// The thread did not run for a while, so the node may have been replaced.
+    /// The thread was suspended, so a failover may have replaced this node.
     Suspended,
     /// Not all cores have the node's new state yet.
     StateChange,
     /// Slots are moving between cores.
     Halt,
-    /// The AOF does not keep up. All cores have this hold.
+    /// AOF writes are falling behind. All cores have this hold.
     LogFull,
     /// A snapshot exceeds its memory budget. All cores have this hold.
     SnapshotFull,
-    /// Another thread does not keep up with this core's messages.
+    /// Another thread is not consuming this core's messages fast enough.
     MeshFull,
     /// Other cores were asked to evict keys.
     Eviction,
@@ -62,16 +62,16 @@ pub enum Scope {
     Backpressure(u32),
     /// Commands with any of these flags. Those that another core has admitted still run, so that reads never queue behind them.
     Admission(u32),
-    /// None, but every command takes the checked path.
+    /// Delays no command, but disables the fast path.
     Check,
 }
 
 /// One reason to hold commands.
 #[derive(Clone, Debug)]
 pub struct Hold {
-    /// Why.
+    /// Why the commands are held.
     pub reason: Reason,
-    /// Which commands.
+    /// The commands that are held.
     pub scope: Scope,
     /// The monotonic time in milliseconds at which it expires.
     pub until: u64,
@@ -117,7 +117,7 @@ impl Holds {
         self.0.is_empty()
     }
 
-    /// Returns whether there is no hold but that for `reason`.
+    /// Returns whether there are no holds other than the one for `reason`.
     #[inline(always)]
     pub fn is_empty_except(&self, reason: Reason) -> bool {
         self.0.iter().all(|hold| hold.reason == reason)
@@ -133,14 +133,14 @@ impl Holds {
         self.any(|scope| matches!(scope, Scope::Input))
     }
 
-    /// Returns whether a command is paused. Without a `slot` it may use any. `flags` is called only if it matters.
+    /// Returns whether a command is paused. `slot` is `None` if the command may access any slot. `flags` is evaluated lazily.
     pub fn pauses(&self, slot: Option<Slot>, flags: impl Fn() -> u32) -> bool {
         self.any(|scope| matches!(scope, Scope::Commands))
             || (self.pauses_all_writes() || self.pauses_slot(slot))
                 && flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
     }
 
-    /// Returns whether a [`Scope::SlotWrites`] covers this slot, or without one, any slot.
+    /// Returns whether a [`Scope::SlotWrites`] covers `slot`, or any slot if it is `None`.
     pub fn pauses_slot(&self, slot: Option<Slot>) -> bool {
         self.any(|scope| matches!(scope, Scope::SlotWrites(slots) if slot.is_none_or(|slot| slots.has(slot))))
     }

@@ -20,7 +20,7 @@ use bumpalo::Bump;
 use std::ops::ControlFlow;
 use std::ops::ControlFlow::{Break, Continue};
 
-/// Commands parsed ahead of their execution.
+/// The maximum number of commands parsed ahead of execution.
 const BATCH: usize = 32;
 
 /// Parsed commands awaiting execution.
@@ -33,7 +33,7 @@ struct Batch {
     /// Each command's end offset in the input and in `spans`.
     ends: [(usize, usize); BATCH],
     count: usize,
-    /// The end of what was parsed.
+    /// The input offset at which parsing stopped.
     position: usize,
     /// The parse result that ended the batch early.
     interruption: Option<Parsed>,
@@ -50,7 +50,7 @@ impl Batch {
         })
     }
 
-    /// Parses the next commands of `input` . Blank lines in front of them count as used.
+    /// Parses the next commands of `input`, advancing `used` past any leading blank lines.
     #[inline(always)]
     fn parse(
         &mut self,
@@ -154,7 +154,7 @@ impl Plane {
         }
     }
 
-    /// Returns whether enough of a long argument is missing to receive it in place.
+    /// Returns whether enough of a long argument is outstanding to justify receiving directly into its buffer.
     pub fn awaits_long_argument(&self, client: ClientRef) -> bool {
         self.clients
             .get(client)
@@ -199,8 +199,8 @@ impl Plane {
         }
     }
 
-    /// Executes commands from the first `limit` buffered bytes of a stalled client, while `accepts` them. It accepts only commands
-    /// that finish at once.
+    /// Executes commands from the first `limit` buffered bytes of a stalled client, as long as `accepts` returns true.
+    /// `accepts` must accept only commands that complete synchronously.
     pub(super) fn run_input_while(
         &mut self,
         at: ClientSlot,
@@ -254,7 +254,8 @@ impl Plane {
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        // See `read_while_blocked`. Requiring two ticks keeps backpressure on a pipeline of short waits.
+        // Reading resumes once a client has been blocked for two ticks (see `read_while_blocked`). A pipeline of
+        // briefly blocking commands therefore stays under backpressure.
         let waiting = client.stall.is_some() && client.reading.blocked_ticks < 2;
         if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
@@ -286,7 +287,7 @@ impl Plane {
             let flow = match flow {
                 Continue(()) => self.end_batch(at, &mut batch, input, &mut used, bump),
                 Break(end) => {
-                    // What was parsed ahead is parsed again.
+                    // Discard the parser state. The unexecuted commands are parsed again when the client resumes.
                     (*state, batch.interruption) = (ParseState::default(), None);
                     Break(end)
                 }
@@ -384,7 +385,7 @@ impl Plane {
         })
     }
 
-    /// Prefetches for the leading local commands and returns their count. All later commands hop.
+    /// Prefetches for the leading local commands and returns their count. All later commands are forwarded.
     #[inline(always)]
     fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         let hops =

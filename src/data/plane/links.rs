@@ -21,11 +21,11 @@ impl LinkId {
 /// A socket operation for the driver.
 #[derive(Debug)]
 pub enum Order {
-    /// Connect.
+    /// Connect to the address.
     Dial(LinkId, SocketAddr),
     /// Send [`Plane::take_link_output`] once the socket is idle.
     Send(LinkId),
-    /// Close.
+    /// Close the socket.
     Close(LinkId),
 }
 

@@ -102,7 +102,7 @@ pub struct Now {
 /// Startup parameters of a data core.
 #[derive(Clone)]
 pub struct PlaneOptions {
-    /// Which core this is.
+    /// This core's ID.
     pub core: CoreId,
     /// The number of data cores.
     pub cores: usize,
@@ -134,7 +134,7 @@ pub struct Plane {
     pub settings: Arc<Settings>,
     /// This core's current topology.
     topology: Arc<Topology>,
-    /// For each slot, the core that serves it; made from `topology`.
+    /// The core that serves each slot, derived from `topology`.
     routes: Routes,
     /// All commands.
     registry: &'static Registry,
@@ -221,7 +221,7 @@ impl Plane {
         plane
     }
 
-    /// This core.
+    /// Returns this core's ID.
     pub fn core(&self) -> CoreId {
         self.options.core
     }
@@ -236,12 +236,12 @@ impl Plane {
         (0..self.options.cores as u16).map(ThreadId)
     }
 
-    /// All data cores and the bus core.
+    /// Returns all data cores and the bus core.
     pub fn all_threads(&self) -> impl Iterator<Item = ThreadId> + use<> {
         self.data_cores().chain([ThreadId::BUS])
     }
 
-    /// A writer for the next reply of client `at`.
+    /// Returns a writer for the next reply to client `at`.
     pub fn reply(&mut self, at: ClientSlot) -> Reply<'_> {
         let client = &mut self.clients[at];
         let proto = client.session.proto;
@@ -259,7 +259,7 @@ impl Plane {
         self.respond(at, |reply| reply.ok())
     }
 
-    /// The protocol client `at` speaks.
+    /// Returns the protocol version of client `at`.
     pub fn proto(&self, at: ClientSlot) -> Proto {
         self.clients[at].session.proto
     }
@@ -275,7 +275,7 @@ impl Plane {
         self.hold_until(reason, scope, u64::MAX);
     }
 
-    /// Like `hold`, but expires at a Unix time in milliseconds.
+    /// Like `hold`, but expires at a monotonic time in milliseconds.
     fn hold_until(&mut self, reason: Reason, scope: Scope, until: u64) {
         self.holds.insert(Hold { reason, scope, until });
         self.publish_holds();
@@ -317,7 +317,7 @@ impl Plane {
         self.sync_store();
     }
 
-    /// Brings this core's store up to date. A store that is away is updated when it returns.
+    /// Applies the current settings and node state to this core's store. If a lock holder has the store, this happens on unlock.
     fn sync_store(&mut self) {
         let (keeps_expired, imports) =
             (self.holds.is_paused() || self.role.keeps_expired(), self.role.is_in_import_mode());

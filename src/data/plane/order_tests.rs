@@ -15,11 +15,11 @@ use search::{Event, find_order};
 const STRINGS: [Key; 4] = ["s0", "s1", "s2", "s3"];
 const LISTS: [Key; 3] = ["l0", "l1", "l2"];
 
-/// Somebody who sends pipelines and notes what comes back.
+/// A test client that sends pipelines and records the replies.
 struct Client {
     connection: Connection,
     events: Vec<Event>,
-    /// Which of them is answered next, and what there is of its reply.
+    /// The index of the first unanswered event. `reply` holds the replies received for it so far.
     answered: usize,
     reply: Vec<String>,
     has_left: bool,
@@ -37,7 +37,7 @@ impl Client {
         self.has_left = leaves;
     }
 
-    /// Returns whether it may wait for a key: what it has sent after that is done if it is still there.
+    /// Returns whether the client may be blocked on a key. If so, its later commands run only if it stays connected.
     fn may_wait(&self) -> bool {
         self.events[self.answered..].iter().any(|event| matches!(event.op, Op::AwaitAny(_) | Op::AwaitMove(..)))
     }
@@ -70,7 +70,7 @@ impl Chance {
         (keys[first], keys[(first + 1 + self.below(keys.len() - 1)) % keys.len()])
     }
 
-    /// Something that fits into a transaction.
+    /// Returns a random operation that is allowed in a transaction.
     fn simple(&mut self) -> Op {
         let (one, other) = self.two(&STRINGS);
         let (list, to) = self.two(&LISTS);
@@ -91,7 +91,7 @@ impl Chance {
         }
     }
 
-    /// Commands for one go: one, if the client is `patient`.
+    /// Returns a random pipeline. A `patient` client gets a single step.
     fn pipeline(&mut self, leaves: bool, patient: bool) -> Vec<Op> {
         let mut ops = Vec::new();
         for _ in 0..1 + if patient { 0 } else { self.below(4) } {
@@ -106,12 +106,12 @@ impl Chance {
                 5 => ops.extend([Op::Watch(one), Op::Get(other), Op::Transaction(vec![Op::Incr(one)])]),
                 6 | 7 => {
                     let mut inner: Vec<Op> = (0..1 + self.below(4)).map(|_| self.simple()).collect();
-                    // By itself, DBSIZE counts one core after the other.
+                    // DBSIZE is atomic only in a transaction. Otherwise it counts the cores one at a time.
                     inner.extend((self.below(3) == 0).then_some(Op::Size));
                     ops.push(Op::Transaction(inner));
                 }
                 8 if self.below(3) == 0 => ops.push(Op::Flush),
-                // A job, and its name for whoever waits.
+                // The job queue pattern: store the job, then push its ID to wake a consumer.
                 9 | 10 if !patient => ops.extend([Op::Set(one, 7), Op::Push(list, 7)]),
                 11 | 12 if !patient => ops.extend([Op::Incr(one), Op::Incr(other)]),
                 13 if !patient => ops.extend([Op::Push(list, 1), Op::Push(to, 2)]),
@@ -122,16 +122,16 @@ impl Chance {
     }
 }
 
-/// Plays a round. Returns what nobody with one thread could have answered.
+/// Runs one random history. Returns an error if no serial order explains it.
 fn play(seed: u64) -> Result<(), String> {
     let mut chance = Chance(Xoshiro256PlusPlus::seed_from_u64(seed));
     let (cores, patient) = (2 + chance.below(7), chance.below(4) == 0);
     let mut node = Node::slow(cores, seed, Settings::default());
-    // Others may come between the parts of a batch whose replies are very long.
+    // Disable batch splitting: other clients may run between the parts of a batch with very long replies.
     node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = usize::MAX);
     let mut clients: Vec<Client> =
         (0..2 + chance.below(3)).map(|_| Client::new(node.connect(chance.below(cores)))).collect();
-    // Pauses come from one who does nothing else, so that they end.
+    // A dedicated client sends the pauses, so that its UNPAUSE is never stuck behind a paused write.
     clients.push(Client::new(node.connect(chance.below(cores))));
     let (mut now, mut gone) = (0, Vec::new());
     for _ in 0..3 + chance.below(7) {
@@ -142,7 +142,7 @@ fn play(seed: u64) -> Result<(), String> {
             node.reassign(&keys);
         }
         if seed % 4 == 2 {
-            // Cores learn of it at different times.
+            // Backpressure reaches the cores at different times.
             node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(chance.below(2) == 0));
         }
         if patient && clients[place].is_pending() {
@@ -158,7 +158,7 @@ fn play(seed: u64) -> Result<(), String> {
                 let ops = chance.pipeline(leaves, patient);
                 clients[place].send(&mut node, now, ops, leaves);
                 if leaves {
-                    // Another one comes in its place.
+                    // Replace the disconnected client.
                     let new = Client::new(node.connect(chance.below(cores)));
                     gone.push(std::mem::replace(&mut clients[place], new));
                 }
@@ -198,9 +198,9 @@ fn play(seed: u64) -> Result<(), String> {
     })
 }
 
-/// ORDER_SEEDS=1000-9000 plays those instead.
+/// Set `ORDER_SEEDS=1000-9000` to run a different range of seeds.
 #[test]
-fn several_cores_answer_as_one_thread_would() {
+fn multi_core_histories_are_serializable() {
     let range = std::env::var("ORDER_SEEDS").unwrap_or_else(|_| "900-1200".to_owned());
     let (first, last) = range.split_once('-').expect("FIRST-LAST");
     let (first, last): (u64, u64) = (first.parse().expect("a number"), last.parse().expect("a number"));

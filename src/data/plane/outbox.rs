@@ -12,12 +12,12 @@ pub struct Outbox {
     messages: Vec<(ThreadId, Message)>,
     /// Messages that precede all others of the turn.
     first: Vec<(ThreadId, Message)>,
-    /// The open batch for each data core, and whether there is any.
+    /// The open batch for each data core.
     batches: Vec<Option<Box<HopBatch>>>,
     has_batches: bool,
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare: Vec<Box<HopBatch>>,
-    /// Batches that have not returned, and whether the last one was short.
+    /// The number of batches sent that have not returned.
     in_flight: usize,
     is_last_short: bool,
     forwarded: u64,
@@ -51,7 +51,7 @@ impl Outbox {
         self.first.push((to.into(), Message::Notice(notice)));
     }
 
-    /// Completes the queue.
+    /// Moves the messages from `notify_first` to the front of the queue.
     #[inline]
     pub fn end_turn(&mut self) {
         if !self.first.is_empty() {
@@ -68,7 +68,7 @@ impl Outbox {
             .for_each(|core| self.notify(core, notice()));
     }
 
-    /// Returns the messages in sending order. One that is added here precedes the open batches.
+    /// Returns the messages in sending order. A message pushed directly onto this queue is sent before the open batches.
     #[inline]
     pub fn queue(&mut self) -> &mut Vec<(ThreadId, Message)> {
         &mut self.messages
@@ -122,7 +122,7 @@ impl Outbox {
         self.has_batches || self.in_flight > 0
     }
 
-    /// Returns whether a batch in flight may return before this core could go to sleep.
+    /// Returns whether a short batch is in flight, whose replies may arrive sooner than this core could sleep and wake.
     pub fn awaits_short_hop(&self) -> bool {
         self.in_flight > 0 && self.is_last_short
     }

@@ -19,7 +19,8 @@ pub struct Output {
     pub replies: Out,
     /// Clients to close once they have their replies.
     pub closing: Vec<ClientRef>,
-    /// Closed clients that have lost a reply. They must get no later one, or they would take it for the lost one.
+    /// Closed clients for which a reply was dropped. Later replies must not be sent, or they would be matched to the
+    /// wrong command.
     pub truncated: HashSet<ClientRef>,
     /// Pending driver actions.
     pub actions: Vec<Action>,
@@ -30,13 +31,13 @@ pub struct Output {
 /// A socket operation for the driver.
 #[derive(Debug)]
 pub enum Action {
-    /// Close the socket; `remove` was called already.
+    /// Close the socket. The client has already been removed from the table.
     Close(ClientRef),
     /// Stop or resume reading from the socket.
     SetReadPaused(ClientRef, bool),
 }
 
-/// One client's replies within the outbox of a turn.
+/// One client's replies within the turn's output buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Segment {
     /// The recipient.
@@ -117,7 +118,7 @@ impl Out {
         self.buffer_for(client, unwanted).len() - self.start_of(client)
     }
 
-    /// Discards what the client was sent since `mark`.
+    /// Discards the output written for the client since `mark`.
     pub(super) fn roll_back(&mut self, client: &mut Client, unwanted: &mut Vec<u8>, mark: usize) {
         let written = self.mark(client, unwanted).saturating_sub(mark);
         let buffer = self.buffer_for(client, unwanted);
@@ -194,7 +195,7 @@ impl Out {
         self.spill(client.segment as usize, message);
     }
 
-    /// Starts a client's output in a spill buffer, if the open segment is longer and would have to move. Returns whether it did.
+    /// Writes a client's first reply to a spill buffer, if that avoids moving a longer open segment. Returns whether it did.
     pub fn try_spill(&mut self, client: &mut Client, reply: &[u8]) -> bool {
         let is_longer = |open: u32| self.bytes.len() > self.segments[open as usize].start + reply.len();
         let spills = client.segment == NO_SEGMENT && self.open.is_some_and(is_longer);
@@ -267,7 +268,7 @@ impl Out {
         }
     }
 
-    /// Fixes the end of the segment being written.
+    /// Records the end of the segment being written.
     fn end_segment(&mut self) {
         if let Some(open) = self.open.take() {
             self.segments[open as usize].end = self.bytes.len();
@@ -276,7 +277,7 @@ impl Out {
 
     /// Clears the buffer, retaining bounded capacity.
     pub fn clear(&mut self) {
-        // An early flush happens above the limit, and capacity can be twice the length.
+        // The length exceeds `FLUSH_OUTPUT` before a flush, and a `Vec`'s capacity can be twice its length.
         const KEEP: usize = 4 * limits::FLUSH_OUTPUT;
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);
@@ -317,7 +318,7 @@ mod tests {
     use crate::data::plane::client::table::Clients;
 
     #[test]
-    fn a_rollback_keeps_what_other_clients_got_meanwhile() {
+    fn rollback_keeps_other_clients_output() {
         let (mut out, mut clients, unwanted) = (Out::default(), Clients::default(), &mut Vec::new());
         let [one, other] = [(); 2].map(|()| clients.connect().index);
         out.buffer_for(&mut clients[one], unwanted).extend(b"+kept\r\n");

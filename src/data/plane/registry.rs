@@ -51,7 +51,7 @@ impl Registry {
                 single_key: spec.single_key(),
             });
         };
-        // The bus core executes those of their subcommands that have no other handler.
+        // These subcommands run on the bus core, unless a handler registered below overrides them.
         for spec in ["acl", "cluster", "config"].into_iter().filter_map(by_full_name).flat_map(Spec::subcommands) {
             add(spec.full_name(), Run::Node(server::to_bus));
         }
@@ -168,7 +168,7 @@ impl Registry {
 
     /// Returns the command for an ID obtained from a [`Command`].
     pub fn by_id(&self, id: u16) -> &Command {
-        self.commands[id as usize].as_ref().expect("ids travel only from commands that exist")
+        self.commands[id as usize].as_ref().expect("the ID belongs to a registered command")
     }
 
     /// Looks up a table entry by full name, ignoring case.
@@ -197,7 +197,7 @@ impl Registry {
         }
         match spec::resolve(&called, |spec| self.has(spec)) {
             Err(error) => error,
-            // A container without its subcommand.
+            // A container command, such as CONFIG, was sent without a subcommand.
             Ok(spec) => Error::Arity(spec.full_name().into()),
         }
     }
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renamed_command_answers_to_its_new_name_only() {
+    fn renamed_command_has_only_its_new_name() {
         let mut registry = Registry::new();
         let rename = |old: &str, new: &str| (old.as_bytes().to_vec(), new.as_bytes().to_vec());
         registry.rename(&[rename("CONFIG", "setup"), rename("flushall", ""), rename("get", "set")]);

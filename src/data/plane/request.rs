@@ -11,7 +11,7 @@ use std::cell::Cell;
 
 /// A command this node can run.
 pub struct Command {
-    /// Its row in the table.
+    /// Its entry in the command table.
     pub spec: &'static Spec,
     /// Its handler.
     pub run: Run,
@@ -35,7 +35,7 @@ impl Command {
         self.spec.id() as u16
     }
 
-    /// Its first key's index in `args`, if it has a key.
+    /// Returns the index of the first key in `args`, if any.
     #[inline]
     pub fn first_key(&self, args: &[&[u8]]) -> Option<usize> {
         if self.single_key > 0 {
@@ -44,7 +44,7 @@ impl Command {
         keys::first_key(self.spec, args)
     }
 
-    /// Returns whether it is executed at once between MULTI and EXEC.
+    /// Returns whether the command runs immediately inside MULTI, instead of being queued.
     pub fn runs_inside_multi(&self) -> bool {
         matches!(self.spec.full_name(), "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
     }

@@ -1,4 +1,4 @@
-//! Which commands the node's role and persistence state admit, and which replies need confirmation.
+//! Admits or rejects commands based on the node's role and persistence state, and decides which replies need confirmation.
 
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::node_state::{DiskError, NodeState};
@@ -21,7 +21,7 @@ fn is_cluster_introspection(command: &Command) -> bool {
     command.spec.group() == "cluster" && command.spec.is(flag::STALE) && !command.spec.is(flag::ADMIN)
 }
 
-/// Why a write is refused. Source: Redis 7.0 `writeCommandsGetDiskErrorMessage`.
+/// Returns the error for a write rejected after a disk error. Source: Redis 7.0 `writeCommandsGetDiskErrorMessage`.
 fn disk_error(error: &DiskError) -> Error {
     match error {
         DiskError::Snapshot => Error::new(
@@ -86,12 +86,13 @@ impl Role {
         self.state.replica && !self.state.link_up && !self.settings.replica_serve_stale_data
     }
 
-    /// Returns whether expired keys stay. A node that is loading does not know yet whether it is a replica.
+    /// Returns whether expired keys are retained. This includes loading, when the node does not yet know whether it is a replica.
     pub fn keeps_expired(&self) -> bool {
         self.state.replica || self.state.loading || self.is_in_import_mode()
     }
 
-    /// Returns whether eviction is off. While loading, it would not be logged, and would corrupt keys that the AOF changes later.
+    /// Returns whether eviction is disabled. An eviction during loading would not be logged, and would corrupt keys
+    /// that later AOF commands modify.
     pub fn ignores_maxmemory(&self) -> bool {
         self.state.loading || self.state.replica && self.settings.replica_ignore_maxmemory
     }
@@ -101,7 +102,7 @@ impl Role {
         self.state.disk.durable || self.state.followed
     }
 
-    /// Checks a command that has just arrived. A write that will wait for the next state is checked then.
+    /// Checks a newly received command. A write that is deferred by a state change is checked after that change.
     pub fn admit(&self, session: &Session, command: &Command, is_busy: bool, now: Now) -> Result<(), Error> {
         let flags = session.flags_in_effect(command);
         if self.lacks_replicas() && flags & flag::WRITE != 0 {
@@ -138,8 +139,8 @@ impl Role {
             && flags() & for_primary != 0
     }
 
-    /// Returns the reply to such a command. While roles are changing there is none, and the command waits: the other
-    /// node might redirect it back.
+    /// Returns the REDIRECT error. During a role change, returns `None` and the command waits, because the other node
+    /// might redirect it back.
     pub(crate) fn redirection(&self) -> Option<Error> {
         let is_settled = !self.state.handing_over && !self.state.defers_writes();
         self.state.primary.as_deref().filter(|_| is_settled).map(|primary| Error::Redirect(primary.into()))
@@ -175,7 +176,7 @@ impl Role {
         WriteChecks { is_oom, refusal: self.admit_to_disk().err().or_else(of_replicas), is_stale: self.is_stale() }
     }
 
-    /// Checks a command with these effective flags against the node state. `is_busy`: a script is.
+    /// Checks a command with these effective flags against the node state. `is_busy` is true while a script is busy.
     pub(crate) fn admit_in_state(&self, command: &Command, flags: u32, is_busy: bool) -> Result<(), Error> {
         let node_state = &self.state;
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {

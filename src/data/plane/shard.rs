@@ -1,4 +1,4 @@
-//! One shard, as the per-core part of a node-wide command sees it.
+//! The view of one shard that the per-core part of a node-wide command works on.
 
 use crate::base::ids::{CoreId, Db};
 use crate::base::simulation::RarePath;
@@ -34,7 +34,7 @@ impl Shard<'_> {
         self.routes.owners().of(slot) == self.core
     }
 
-    /// Calls `read` with the keys that the client may list, and the time.
+    /// Calls `read` with the store and the current time, hiding the keys that the client may not list.
     pub fn visible<T>(self, read: impl FnOnce(&mut Store, u64) -> T) -> T {
         let before = std::mem::replace(&mut self.store.policy.ignore_expiry, self.sees_expired);
         // A replica receives imported keys as ordinary writes, so it hides them by slot ownership.
@@ -49,7 +49,7 @@ impl Shard<'_> {
         if self.owns(key.slot) { self.store.watch(db, &key, self.now) + 1 } else { 0 }
     }
 
-    /// Checks that the keys needed to serve an open slot exist.
+    /// Checks that the keys exist, if their slot is migrating or importing. Fails with ASK or TRYAGAIN.
     pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
         let Some((first, rest)) = keys.split_first().filter(|_| service != SlotService::Full) else { return Ok(()) };
         let (slot, hasher, now) = (Slot::of_key(first), self.hasher, self.now);
@@ -87,8 +87,8 @@ pub(crate) fn has_slot(settings: &Settings, topology: &Topology, slot: Slot) -> 
     !settings.cluster_enabled || topology.is_mine(slot) || topology.is_my_primarys(slot)
 }
 
-/// Rejects moving or copying a key of an open slot to another database, which may be fully migrated already. The
-/// slot's other node does the same.
+/// Rejects a cross-database MOVE or COPY in a migrating or importing slot, because the target database may already have
+/// been migrated. Both nodes of the migration apply this rule.
 pub(crate) fn check_other_database(settings: &Settings, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
     let moves = match command.spec.full_name() {
         "move" => true,

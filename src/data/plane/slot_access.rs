@@ -25,7 +25,7 @@ impl Plane {
         SlotAccess { write: flags.is_some_and(writes), ..self.clients[at].session.slot_access_for(command) }
     }
 
-    /// Returns whether this node serves the slot of a command's keys to client `at`.
+    /// Checks that this node serves the slot of a command's keys to client `at`.
     pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
         if !self.settings.cluster_enabled {
@@ -43,7 +43,7 @@ impl Plane {
         self.check_keys(service, self.clients[at].session.db, &command.spec.keys_in(request.args))
     }
 
-    /// Checks a command on an open slot. This core must hold the store.
+    /// Checks a command on an open (migrating or importing) slot. This core must hold the store.
     pub(crate) fn check_command(
         &mut self,
         service: SlotService,
@@ -99,7 +99,7 @@ impl Plane {
         }
     }
 
-    /// Returns the core that has to check `keys` and its task, if their slot is open and on another core.
+    /// Returns the owning core and the check to run there, if the slot of `keys` is open and belongs to another core.
     pub(crate) fn remote_key_check(
         &self,
         at: ClientSlot,

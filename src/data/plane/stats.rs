@@ -23,7 +23,7 @@ use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
 use std::sync::Arc;
 
-/// The collectors, and the rules for what goes into them.
+/// One core's statistics and their configuration.
 pub struct Stats {
     /// Counters.
     pub counters: Counters,
@@ -37,7 +37,7 @@ pub struct Stats {
     pub latency: latency::Monitor,
     /// Cached store metrics, reported while the shard is locked.
     pub(crate) store: StoreReport,
-    /// Slots of some commands, for the balancer.
+    /// Sampled command slots, for the balancer.
     pub(crate) sampler: Sampler,
     settings: Arc<Settings>,
     clock: fn() -> u64,
@@ -84,7 +84,7 @@ impl Stats {
         }
     }
 
-    /// Sets the Unix time in microseconds with which [`lap`](Self::lap) keeps `now` current.
+    /// Sets the wall clock (Unix microseconds) that [`lap`](Self::lap) uses to update `now`.
     pub fn with_wall_clock(self, wall_clock: fn() -> u64) -> Stats {
         Stats { wall_clock, ..self }
     }
@@ -103,7 +103,7 @@ impl Stats {
         self.times_each_command = self.is_profiling || (0..1000).contains(&self.settings.slowlog_log_slower_than);
     }
 
-    /// CONFIG RESETSTAT. The count of unsaved changes survives it.
+    /// Handles CONFIG RESETSTAT. The count of unsaved changes is preserved.
     pub fn reset(&mut self) {
         self.counters = Counters { changed: self.counters.changed, ..Counters::default() };
         self.commands.reset();
@@ -140,7 +140,8 @@ impl Stats {
         mono_ns.saturating_sub(std::mem::replace(&mut now.mono_ns, mono_ns))
     }
 
-    /// Returns the Unix time in milliseconds. Reads the wall clock only if `mono_ns` is in a later quarter millisecond than `last`.
+    /// Returns the Unix time in milliseconds. Reads the wall clock only if `mono_ns` is in a later quarter millisecond
+    /// than `last`.
     #[inline(always)]
     pub fn unix_time_at(&self, mono_ns: u64, last: Now) -> u64 {
         if (mono_ns ^ last.mono_ns) >> 18 == 0 { last.unix_ms } else { last.unix_ms.max((self.wall_clock)() / 1000) }

@@ -33,10 +33,10 @@ use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
-/// Messages that a queue between two cores holds: few, so that some find it full.
+/// The capacity of a queue between two cores. It is small so that tests exercise full queues.
 const QUEUE: usize = 16;
 
-/// The clock of the mesh: each look at it is a moment of its own.
+/// The mesh's logical clock, which advances on every read.
 pub fn next_moment() -> u64 {
     thread_local!(static MOMENT: Cell<u64> = const { Cell::new(0) });
     MOMENT.with(|moment| moment.replace(moment.get() + 1))
@@ -44,36 +44,36 @@ pub fn next_moment() -> u64 {
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
-/// A connection: its core and its place there.
+/// A test connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Connection {
-    /// Where it is served.
+    /// The index of its core.
     pub core: usize,
-    /// Which client of that core it is.
+    /// Its client reference on that core.
     pub client: ClientRef,
 }
 
-/// Some data cores of one node.
+/// A simulated node with several data cores.
 pub struct Node {
     /// The cores.
     pub planes: Vec<Plane>,
-    /// The ends of the mesh of all cores and, last, of the bus core.
+    /// The mesh endpoints of the data cores, followed by that of the bus core.
     endpoints: Vec<Endpoint<Message>>,
-    /// What found a full queue, by sender.
+    /// Messages that did not fit in their queue, by sender.
     backlogs: Vec<VecDeque<(ThreadId, Message)>>,
-    /// What clients have sent and their cores have not read, and whether they have left after it.
+    /// Client input that has not been read yet, and whether the client disconnects after it.
     unread: Vec<(Connection, Vec<u8>, bool)>,
-    /// What the cores logged, and nobody has taken yet.
+    /// Log batches that the test has not consumed yet.
     pub logs: VecDeque<Box<LogBatch>>,
     /// Parts of snapshots.
     pub parts: Vec<SnapshotPart>,
-    /// All that each connection was sent.
+    /// The output of each connection.
     replies: HashMap<Connection, Vec<u8>>,
-    /// Commands that the bus core does not answer by itself, by core and number, if it is to leave them so.
+    /// If set, the mock bus core records commands here (core and query ID) instead of answering them.
     pub unanswered: Option<Vec<(usize, QueryId)>>,
-    /// Whether the bus core saves what FLUSHALL leaves, or takes its time.
+    /// Whether the mock bus core completes the save after FLUSHALL. If false, the save stays pending.
     pub saves: bool,
-    /// Who waits for that: the core, the client, and the place of its reply.
+    /// The clients waiting for that save: core, client and reply number.
     unsaved: Vec<(usize, ClientRef, u32)>,
     schedule: Xoshiro256PlusPlus,
     reassigning: Reassigning,
@@ -82,12 +82,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node of `cores` cores whose turns are drawn from `seed`.
+    /// Creates a node with `cores` data cores, scheduled randomly from `seed`.
     pub fn new(cores: usize, seed: u64, settings: Settings) -> Node {
         Node::with_clock(cores, seed, settings, || 0)
     }
 
-    /// The same, on which each look at the clock takes so long that scripts go on for many turns.
+    /// Like `new`, but each clock read advances time so far that scripts span many turns.
     pub fn slow(cores: usize, seed: u64, settings: Settings) -> Node {
         thread_local!(static NOW: Cell<u64> = const { Cell::new(0) });
         Node::with_clock(cores, seed, settings, || {
@@ -140,12 +140,12 @@ impl Node {
         }
     }
 
-    /// Returns whether there is code for exactly this command.
+    /// Returns whether this exact command has a handler.
     pub fn has(&self, spec: &Spec) -> bool {
         REGISTRY.runs(spec)
     }
 
-    /// A new client of core `core`.
+    /// Connects a new client to `core`.
     pub fn connect(&mut self, core: usize) -> Connection {
         let client = ClientRef { index: ClientSlot(self.connections), generation: 1 };
         self.connections += 1;
@@ -159,12 +159,12 @@ impl Node {
         connection
     }
 
-    /// The bus core sends a message.
+    /// Sends a message from the bus core.
     pub fn bus_says(&mut self, to: ThreadId, message: Message) {
         self.say(self.planes.len(), [(to, message)]);
     }
 
-    /// Hands over what a core, or the bus core, has for others.
+    /// Sends messages from a data core or the bus core.
     pub fn say(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
         let (endpoint, backlog) = (&mut self.endpoints[from], &mut self.backlogs[from]);
         backlog.extend(messages);
@@ -173,7 +173,7 @@ impl Node {
         endpoint.flush(|_| {});
     }
 
-    /// Has a core take up to so many messages. Returns how many there were.
+    /// Delivers up to `most` messages to a core. Returns the number delivered.
     fn take_messages(&mut self, core: usize, most: usize) -> usize {
         let started = next_moment();
         self.endpoints[core].look();
@@ -192,12 +192,12 @@ impl Node {
         most
     }
 
-    /// A client sends bytes, and closes its socket after them if it `leaves`. Its core reads them in some later turn.
+    /// Queues client input for a later turn. If `leaves` is set, the client then disconnects.
     pub fn post(&mut self, who: Connection, bytes: Vec<u8>, leaves: bool) {
         self.unread.push((who, bytes, leaves));
     }
 
-    /// Has a core read what some of its clients have sent. Returns whether there was anything.
+    /// Delivers a random part of the queued client input to a core. Returns whether any was delivered.
     fn read(&mut self, core: usize) -> bool {
         let mut has_read = false;
         let mut kept: Vec<(Connection, Vec<u8>, bool)> = Vec::new();
@@ -207,7 +207,7 @@ impl Node {
                 kept.push((who, bytes, leaves));
                 continue;
             }
-            self.hear(who, &bytes);
+            self.deliver_input(who, &bytes);
             if leaves {
                 self.hang_up(who);
             }
@@ -217,7 +217,7 @@ impl Node {
         has_read
     }
 
-    fn hear(&mut self, who: Connection, bytes: &[u8]) {
+    fn deliver_input(&mut self, who: Connection, bytes: &[u8]) {
         let plane = &mut self.planes[who.core];
         if plane.clients.get(who.client).is_some_and(|client| !client.session.closing) {
             plane.received(who.client.index, bytes, &self.bump);
@@ -232,7 +232,7 @@ impl Node {
         }
     }
 
-    /// The client is killed, whatever it waits for.
+    /// Kills the client, even if it is blocked.
     pub fn disconnect(&mut self, who: Connection) {
         if self.planes[who.core].clients.get(who.client).is_some() {
             self.planes[who.core].close(who.client.index);
@@ -240,20 +240,20 @@ impl Node {
         self.end_turn(who.core);
     }
 
-    /// The client has closed its socket: nothing more comes, and nobody is there to get replies.
+    /// Simulates the client closing its socket: input ends and replies are discarded.
     pub fn leave(&mut self, who: Connection) {
         self.hang_up(who);
         self.end_turn(who.core);
     }
 
-    /// Bytes come from a client, if it is still there; its core's turn ends after them.
+    /// Delivers input from a client, if it is still connected, and ends its core's turn.
     pub fn send(&mut self, who: Connection, bytes: &[u8]) {
         self.take_messages(who.core, usize::MAX);
-        self.hear(who, bytes);
+        self.deliver_input(who, bytes);
         self.end_turn(who.core);
     }
 
-    /// One turn of a core drawn by lot. Returns whether that core found anything to do.
+    /// Runs one turn on a random core. Returns whether the core did any work.
     pub fn turn(&mut self) -> bool {
         let core = self.draw(self.planes.len());
         let most = self.draw(3 * self.planes.len() + 3);
@@ -272,14 +272,14 @@ impl Node {
         worked
     }
 
-    /// A turn of a core that takes all messages there are, as a thread does.
+    /// Runs a turn in which the core handles all pending messages, as the real event loop does.
     pub fn whole_turn(&mut self, core: usize) {
         self.take_messages(core, usize::MAX);
         self.planes[core].idle_work();
         self.end_turn(core);
     }
 
-    /// The bus core has saved what FLUSHALL has left, if it does that now.
+    /// Completes the pending saves after FLUSHALL, if `saves` is set.
     fn save(&mut self) {
         let saved = if self.saves { std::mem::take(&mut self.unsaved) } else { Vec::new() };
         for (core, client, number) in saved {
@@ -288,14 +288,14 @@ impl Node {
         }
     }
 
-    /// Turns of all cores until nobody has anything left to do.
+    /// Runs turns until all cores are idle.
     pub fn settle(&mut self) {
         for _ in 0..1_000_000 {
             self.save();
             let works = |plane: &Plane| {
-                // A client that is closed at the end of a turn leaves word for the next.
-                let speaks = !plane.outbox.is_empty();
-                speaks
+                // Closing a client at the end of a turn can queue messages for the next turn.
+                let has_outgoing = !plane.outbox.is_empty();
+                has_outgoing
                     || plane.has_end_of_turn_work()
                     || plane.replication.snapshots.has_requests()
                     || plane.scripts.wants_time()
@@ -308,15 +308,15 @@ impl Node {
             }
             self.turn();
         }
-        panic!("the cores talk to each other without end");
+        panic!("the cores never became idle");
     }
 
-    /// Returns what a connection was sent since last asked.
+    /// Takes the connection's output since the last call.
     pub fn take_replies(&mut self, who: Connection) -> Vec<u8> {
         std::mem::take(self.replies.get_mut(&who).expect("a connection of this node"))
     }
 
-    /// Time passes.
+    /// Advances the wall clock, and runs timeouts and periodic tasks.
     pub fn pass(&mut self, milliseconds: u64) {
         for core in 0..self.planes.len() {
             self.planes[core].now.unix_ms += milliseconds;
@@ -326,7 +326,7 @@ impl Node {
         }
     }
 
-    /// The clients there are.
+    /// Returns all open connections.
     pub fn connections(&self) -> Vec<Connection> {
         let clients = |(core, plane): (usize, &Plane)| {
             plane.clients.references().into_iter().map(move |client| Connection { core, client }).collect::<Vec<_>>()
@@ -334,14 +334,14 @@ impl Node {
         self.planes.iter().enumerate().flat_map(clients).collect()
     }
 
-    /// Sends one command and returns its reply, everybody else's work done too.
+    /// Sends one command, runs until all cores are idle, and returns the reply.
     pub fn call(&mut self, who: Connection, line: &str) -> String {
         self.send(who, &encode(line));
         self.settle();
         String::from_utf8_lossy(&self.take_replies(who)).into_owned()
     }
 
-    /// Panics where something is held, owed or under way although everybody's work is done.
+    /// Panics if an idle node still has locks, pending replies or work in flight.
     pub fn assert_at_rest(&mut self) {
         let watching =
             self.planes.iter().any(|plane| plane.clients.iter().any(|client| !client.session.watches.is_empty()));
@@ -349,36 +349,36 @@ impl Node {
             let core = plane.core();
             assert!(
                 !plane.cross_core.lock.is_locked() && plane.stores.at(core).is_some(),
-                "the store of {core:?} is away or reserved"
+                "the shard of {core:?} is still locked"
             );
             assert!(
                 plane.cross_core.queries.is_empty() && plane.cross_core.requests.is_empty(),
                 "{core:?} still waits for answers"
             );
-            assert!(plane.cross_core.unfinished.is_empty(), "{core:?} still has a part of a batch to do");
+            assert!(plane.cross_core.unfinished.is_empty(), "{core:?} has an unfinished batch");
             assert!(
                 plane.cross_core.lock.is_idle() && plane.input.stalled_clients.is_empty(),
-                "{core:?} still holds work back"
+                "{core:?} has stalled work"
             );
             let watched = plane.stores.at(core).is_some_and(|store| store.is_watched());
-            assert!(!watched || watching, "keys of {core:?} are watched for nobody");
-            assert!(plane.stores.at(core).is_none_or(|store| !store.is_awaited()), "somebody still waits at {core:?}");
+            assert!(!watched || watching, "{core:?} leaked a watched key");
+            assert!(plane.stores.at(core).is_none_or(|store| !store.is_awaited()), "{core:?} still has a waiter");
             assert!(
                 plane.cross_core.blocked.is_empty() && !plane.has_end_of_turn_work(),
-                "{core:?} still thinks of clients that wait"
+                "{core:?} still has blocked clients"
             );
             for client in plane.clients.iter() {
-                assert!(client.stall.is_none() && client.queue.is_empty(), "a client of {core:?} is owed something");
+                assert!(client.stall.is_none() && client.queue.is_empty(), "a client of {core:?} awaits a reply");
             }
         }
     }
 
-    /// A number below `bound`, by lot.
+    /// Returns a random number below `bound`.
     pub fn draw(&mut self, bound: usize) -> usize {
         (self.schedule.next_u64() % bound as u64) as usize
     }
 
-    /// Ends a turn as the driver does: messages and replies leave, clients that are to be closed go.
+    /// Ends a turn as the driver does: sends messages and replies, and closes finished clients.
     fn end_turn(&mut self, core: usize) {
         let cores = self.planes.len();
         let plane = &mut self.planes[core];
@@ -437,7 +437,7 @@ impl Node {
     }
 }
 
-/// The bus core of the bench says OK to everything, saves in no time, and reaches no other node.
+/// Mocks the bus core: every command succeeds immediately, and no host name resolves.
 fn bus_answer(message: Message) -> Option<Message> {
     match message {
         Message::Ask(number, Query::Command(_)) => {
@@ -457,12 +457,12 @@ fn bus_answer(message: Message) -> Option<Message> {
     }
 }
 
-/// A command as a client sends it, its words parted by blanks.
+/// Encodes a space-separated command line as RESP.
 pub fn encode(line: &str) -> Vec<u8> {
     encode_words(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// The same, given as words, which may have any bytes.
+/// Encodes binary-safe arguments as a RESP command.
 pub fn encode_words(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words.iter().map(AsRef::as_ref) {
@@ -473,7 +473,7 @@ pub fn encode_words(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     bytes
 }
 
-/// Returns how many whole RESP2 replies `bytes` are, and nothing else.
+/// Counts the RESP2 replies in `bytes`, which must all be complete.
 pub fn count_replies(mut bytes: &[u8]) -> usize {
     let mut count = 0;
     while !bytes.is_empty() {
@@ -483,7 +483,7 @@ pub fn count_replies(mut bytes: &[u8]) -> usize {
     count
 }
 
-/// The RESP2 replies that `bytes` are.
+/// Splits `bytes` into RESP2 replies.
 pub fn replies(mut bytes: &[u8]) -> Vec<String> {
     let mut replies = Vec::new();
     while !bytes.is_empty() {
@@ -507,8 +507,7 @@ fn after_reply(bytes: &[u8]) -> &[u8] {
     rest
 }
 
-/// One node that serves every slot.
-/// A cluster of one node.
+/// Returns the topology of a cluster in which one node serves every slot.
 pub fn topology() -> Topology {
     let me = NodeView {
         id: NodeId::parse(&[b'a'; 40]).expect("an id"),

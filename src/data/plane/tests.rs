@@ -5,7 +5,7 @@ use crate::contract::settings::{OutputLimit, Settings};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-/// Keys that lie on different cores, some of them in the same slot.
+/// Keys spread over several cores. Some share a slot.
 const KEYS: [&str; 7] = ["a", "b", "c", "{a}1", "{b}2", "key:1", "key:2"];
 
 fn key() -> impl Strategy<Value = &'static str> + Clone {
@@ -44,7 +44,7 @@ fn command() -> impl Strategy<Value = String> {
        ]
 }
 
-/// Commands as they come from one client, cut into pieces anywhere.
+/// Encodes commands and splits the bytes at arbitrary offsets.
 fn pieces(commands: &[String], cuts: &[Index]) -> Vec<Vec<u8>> {
     let bytes: Vec<u8> = commands.iter().flat_map(|line| encode(line)).collect();
     let mut at: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
@@ -53,7 +53,7 @@ fn pieces(commands: &[String], cuts: &[Index]) -> Vec<Vec<u8>> {
     at.windows(2).map(|pair| bytes[pair[0]..pair[1]].to_vec()).collect()
 }
 
-/// Every reply to `commands` on one core, sent one by one.
+/// Returns the reference replies: those of a single-core node that receives `commands` one at a time.
 fn one_by_one(commands: &[String]) -> String {
     let mut node = Node::new(1, 0, Settings::default());
     let client = node.connect(0);
@@ -61,7 +61,7 @@ fn one_by_one(commands: &[String]) -> String {
 }
 
 #[test]
-fn a_database_with_a_high_number_is_the_same_one_on_every_core() {
+fn high_database_index_works_across_cores() {
     let mut node = Node::new(2, 1, Settings { databases: 65_537, ..Settings::default() });
     let client = node.connect(0);
     assert_eq!(node.call(client, "SELECT 65536"), "+OK\r\n");
@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn one_client_cannot_tell_how_many_cores_there_are_nor_how_its_bytes_came(
+    fn replies_are_independent_of_cores_and_input_splits(
         commands in prop::collection::vec(command(), 1..60),
         cuts in prop::collection::vec(any::<Index>(), 0..12),
         cores in 1..4usize,
@@ -98,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn what_a_client_sent_first_is_done_first_though_replies_are_many(
+    fn large_replies_preserve_command_order(
         (home, owner) in (0..3usize, 0..3usize),
         turns in prop::collection::vec(0..3usize, 8),
         seed in any::<u64>(),
@@ -119,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn many_clients_get_one_reply_a_command_and_leave_nothing_locked(
+    fn concurrent_clients_get_all_replies_and_leak_no_locks(
         scripts in prop::collection::vec(prop::collection::vec(command(), 1..25), 2..7),
         cuts in prop::collection::vec(any::<Index>(), 0..6),
         deaths in prop::collection::vec(any::<bool>(), 7),
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn nobody_sees_half_of_a_command_that_spans_cores(
+    fn multi_core_commands_are_atomic(
         writers in prop::collection::vec(any::<bool>(), 1..40),
         deaths in prop::collection::vec(any::<bool>(), 40),
         cores in 2..4usize,
@@ -211,7 +211,7 @@ proptest! {
         let mut done = 0;
         for step in 0..steps + 20 {
             if step >= steps {
-                node.settle(); // No new rounds: those under way come to their end.
+                node.settle(); // Finish the transactions in flight without starting new ones.
             }
             let chosen = if step < steps { node.draw(clients.len()) } else { step % clients.len() };
             let (client, came) = (clients[chosen], &mut came[chosen]);
@@ -221,7 +221,7 @@ proptest! {
                 continue;
             }
             match owed[chosen] {
-                // WATCH and GET are answered: the value must still stand when EXEC comes.
+                // WATCH and GET have replied. EXEC succeeds only if the value is still unchanged.
                 2 => {
                     let value: u32 = came.split("\r\n").nth(2).and_then(|line| line.parse().ok()).unwrap_or(0);
                     let lines = ["MULTI".into(), format!("SET a {}", value + 1), format!("SET b {}", value + 1), "EXEC".into()];
@@ -263,7 +263,7 @@ fn a_publish_reaches_subscribers_of_every_core_and_counts_them() {
 }
 
 #[test]
-fn scan_fills_its_count_from_all_cores_and_deletes_what_is_past_its_deadline() {
+fn scan_spans_cores_and_deletes_expired_keys() {
     for cores in 1..5 {
         let mut node = Node::new(cores, 7, Settings::default());
         let client = node.connect(0);
@@ -286,7 +286,7 @@ fn scan_fills_its_count_from_all_cores_and_deletes_what_is_past_its_deadline() {
 }
 
 #[test]
-fn random_elements_without_end_stop_when_the_client_is_owed_too_much() {
+fn huge_random_count_stops_at_output_limit() {
     let output_limit_normal = OutputLimit { hard: 100, ..OutputLimit::default() };
     let mut node = Node::new(2, 7, Settings { output_limit_normal, ..Settings::default() });
     let client = node.connect(0);
@@ -301,7 +301,7 @@ fn random_elements_without_end_stop_when_the_client_is_owed_too_much() {
 }
 
 #[test]
-fn debug_object_tells_of_a_key_on_whichever_core_it_is() {
+fn debug_object_finds_keys_on_any_core() {
     let mut node = Node::new(3, 7, Settings { enable_debug_command: 2, ..Settings::default() });
     let client = node.connect(0);
     for key in KEYS {

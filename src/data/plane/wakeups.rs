@@ -39,7 +39,7 @@ impl Wakeups {
         self.demoted_at = place;
     }
 
-    /// Returns whether a command blocked before that.
+    /// Returns whether a command blocked before the node last became a replica.
     pub fn predates_demotion(&self, waiter: &Waiter) -> bool {
         waiter.place < self.demoted_at
     }
@@ -51,7 +51,8 @@ impl Wakeups {
         stores.iter_mut().for_each(|(_, store)| store.begin_moment(self.commands));
     }
 
-    /// Returns the next waiter of a key from `position` on. Parks the key if that needs shards beyond those `held`.
+    /// Returns the key's next waiter, starting at `position`. Parks the key instead if the waiter needs shards that are
+    /// not `held`.
     pub fn next_waiter(
         &mut self,
         stores: &mut Stores,
@@ -73,7 +74,7 @@ impl Wakeups {
                 return None;
             }
             position.next = found + 1;
-            // Otherwise its cancellation has yet to reach this queue.
+            // A waiter missing from its first shard was cancelled, and the cancellation has not reached this queue yet.
             if stores.at(waiter.cores[0]).is_some_and(|store| store.has_waiter(&waiter.id)) {
                 return Some(waiter);
             }
@@ -95,7 +96,7 @@ impl Wakeups {
 #[derive(Default)]
 pub struct Position {
     next: u64,
-    /// The cohorts that have found nothing.
+    /// The cohorts (groups of equivalent waiters) in which a member found no data during this pass.
     exhausted: BTreeSet<Box<[u8]>>,
 }
 
@@ -128,7 +129,7 @@ pub fn dequeue(stores: &mut Stores, waiter: &Waiter) {
     }
 }
 
-/// Takes the key of the shards `held` that has been ready for longest.
+/// Takes the key that became ready first among the `held` shards.
 pub fn take_ready(stores: &mut Stores, held: &[CoreId]) -> Option<(Db, Box<[u8]>)> {
     loop {
         let (_, core) = held.iter().filter_map(|core| Some((stores.at(*core)?.first_ready()?, *core))).min()?;
@@ -160,7 +161,7 @@ mod tests {
     use crate::slot::owner::OwnerMap;
 
     const BOTH: &[CoreId] = &[CoreId(0), CoreId(1)];
-    /// A key of each core.
+    /// One key per core.
     const KEYS: [&[u8]; 2] = [b"b", b"a"];
 
     fn waiter(place: u64, keys: &[&[u8]]) -> Waiter {
