@@ -27,7 +27,8 @@ impl Claim {
         Claim { claimer, epoch, slots: Box::new(*slots), succeeds: None }
     }
 
-    /// Returns the claim in an UPDATE whose epoch is already known. It matters only for slots that this node retained as arrivals.
+    /// Returns the claim in an UPDATE whose epoch is already known. It matters only for newly imported slots, which this node
+    /// kept despite the earlier claim (see `migration/arrivals.rs`).
     pub fn from_repeated_update(view: &View, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<Claim> {
         // Ignore it if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate the arrival, or if
         // the owner itself has contradicted it.
@@ -64,7 +65,7 @@ impl Claim {
         view.set_primary(primary);
         migration.redirect_open_slots(view, sender, primary);
         if view.nodes[primary].learn_epoch(header.config_epoch) {
-            // Slots that it has released must not be advertised under its new epoch.
+            // Slots that the primary has released must not be advertised under its new epoch.
             view.slots.disclaim_others(primary, &header.slots);
         }
         let mut slots = view.slots.claimed_bits(primary);
@@ -178,8 +179,8 @@ impl Claim {
     }
 }
 
-/// Takes a new epoch if this node has the lower ID in a collision. A node that just started or rejoined does not: it may have
-/// been replaced, and would win back its old slots.
+/// Bumps the config epoch if this node has the lower ID in a collision. A node that just started or rejoined does not: it may
+/// have been replaced, and would win back its old slots.
 pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
     let (other, myself) = (&view.nodes[sender], view.myself());
     let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch;
@@ -209,8 +210,8 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
     }
 }
 
-/// Tells Redis nodes who took this primary's slots. If they saw its demotion first, they would reply CLUSTERDOWN until the claim
-/// arrived. Both links carry the UPDATE, because either may carry the next header.
+/// Notifies Redis nodes of the new owner of this primary's slots. If they saw its demotion first, they would reply CLUSTERDOWN
+/// until the claim arrived. Both links carry the UPDATE, because either may carry the next header.
 ///
 /// Call this before the demotion: a replica's header has its primary's epoch, and the UPDATE would lose the tie.
 pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {

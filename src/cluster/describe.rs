@@ -23,9 +23,9 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
 
 pub struct Describer<'c> {
     view: &'c View,
-    /// By owner, then by slot.
+    /// Slot ranges, sorted by owner and then by slot.
     runs: Vec<Run>,
-    /// `None` selects the nodes.conf format, which omits handshakes and persists Arrived slots as importing.
+    /// `None` selects the nodes.conf format, which omits handshakes and persists slots in `Phase::Arrived` as importing.
     client: Option<Transport>,
 }
 

@@ -16,7 +16,7 @@ impl Epochs {
         self.current = self.greatest(nodes);
     }
 
-    /// Returns whether no configuration epoch is greater than that of `node`. Zero is no epoch.
+    /// Returns whether `node` has a nonzero config epoch that no known epoch exceeds.
     pub fn is_greatest(&self, nodes: &NodeTable, node: NodeIx) -> bool {
         nodes[node].config_epoch != 0 && nodes[node].config_epoch == self.greatest(nodes)
     }
@@ -40,12 +40,12 @@ mod tests {
     use crate::contract::topology::{NodeFlags, NodeId};
 
     #[test]
-    fn who_outbids_the_others_has_the_greatest_epoch() {
+    fn bump_yields_greatest_epoch() {
         let mut nodes = NodeTable::default();
         let a = nodes.insert(Node::new(NodeId::parse(&[b'a'; 40]).unwrap(), NodeFlags::PRIMARY)).unwrap();
         let b = nodes.insert(Node::new(NodeId::parse(&[b'b'; 40]).unwrap(), NodeFlags::PRIMARY)).unwrap();
         let mut epochs = Epochs::default();
-        assert!(!epochs.is_greatest(&nodes, a), "zero is no epoch");
+        assert!(!epochs.is_greatest(&nodes, a), "epoch 0 is never the greatest");
         for (node, other) in [(a, b), (b, a), (a, b)] {
             epochs.bump(&mut nodes, node);
             assert!(epochs.is_greatest(&nodes, node) && !epochs.is_greatest(&nodes, other));

@@ -38,11 +38,11 @@ const JUMP_MS: u64 = 50;
 /// Whether a primary may confirm replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
-    /// It holds a lease.
+    /// The primary holds a lease.
     Held,
     /// The lease has expired or is not granted yet.
     InDoubt,
-    /// It was replaced.
+    /// The primary was replaced.
     Lost,
     /// There are no leases in this cluster.
     Unleased,
@@ -181,7 +181,7 @@ impl Lease {
             view.state.lease_granted(stamp);
             view.pending.evaluate |= view.state.down().is_some();
         }
-        // Without a quorum such a primary confirms no write, so its replicas must be free to replace it.
+        // A primary that waits for replicas confirms no write without a quorum, so its replicas must be free to replace it.
         let needs_quorum = view.options.ack_replicas > 0 && now.mono_ms < self.wanted_until;
         let by_replicas = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
         if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_replicas()) {

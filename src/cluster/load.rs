@@ -82,7 +82,7 @@ impl View {
         text + "\n"
     }
 
-    /// Returns the shard ID of a file that names none.
+    /// Returns the default shard ID, used if nodes.conf has none.
     fn implied_shard(&self) -> NodeId {
         self.nodes[self.myself().replicaof.unwrap_or(self.me)].id
     }
@@ -182,7 +182,7 @@ fn load_slots(conf: &NodesConf, nodes: &NodeTable) -> Result<SlotMap, Corrupt> {
     }
     for line in &conf.nodes {
         for (slot, direction, other) in &line.open {
-            // An Arrived slot is persisted as both owned and importing.
+            // A slot in `Phase::Arrived` is persisted as both owned and importing.
             if *direction == Direction::Importing && slots.owner(*slot) == nodes.find(line.id) {
                 slots.arrive(*slot, known(*other));
             } else {

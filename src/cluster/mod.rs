@@ -69,7 +69,7 @@ pub enum Action {
     SaveConfig,
     /// Like [`Action::SaveConfig`], but fsync may be deferred.
     WriteConfig,
-    /// Send this to every data core.
+    /// Send the topology to every data core.
     PublishTopology(Arc<Topology>),
     /// Connect to a bus port, then call [`Cluster::opened`] or [`Cluster::closed`].
     Connect {
@@ -88,13 +88,14 @@ pub enum Action {
     DropSlots(Vec<Slot>),
     /// Pause writes for a manual failover until this monotonic time in ms, or resume them if `None`.
     PauseWrites(Option<u64>),
-    /// A numbered handover ended, and its slots moved if true. Resume writes if [`Cluster::handover_noted`] returns true.
+    /// The handover with this number ended; the flag is true if its slots moved. Resume writes if [`Cluster::handover_noted`]
+    /// returns true.
     HandedOver(u64, bool),
     /// Granted slots were not claimed in time. Unpause their writes so that they are rejected.
     HandoverIsLate,
     /// Retry operations that await confirmation from a replica or a migration source.
     Confirmed,
-    /// Hand messages to the subscribers on this node.
+    /// Deliver messages to the subscribers on this node.
     Deliver(Publications),
 }
 
@@ -132,7 +133,7 @@ pub struct Replication {
     pub data_missing: bool,
     /// The time since the last contact with the primary; `None` if there was none since startup.
     pub primary_silent_ms: Option<u64>,
-    /// Whether a replica's link to its primary is up and it has the primary's data; whether a primary has a replica online.
+    /// On a replica, whether it is connected to its primary and synchronized. On a primary, whether any replica is online.
     pub link_up: bool,
     /// Whether all data cores have applied [`Action::PauseWrites`] and `offset` is final.
     pub writes_paused: bool,
@@ -152,7 +153,7 @@ pub struct Cluster {
     lease: Lease,
     failover: failover::Failover,
     migration: migration::Migration,
-    /// The kind of packets that is dropped unread, for tests.
+    /// Packets of this kind are dropped on receipt, for tests.
     dropped_kind: Option<MessageKind>,
 }
 
@@ -371,7 +372,7 @@ impl Cluster {
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
         if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me) {
-            // Its remaining slots may have been reassigned too.
+            // This primary was replaced, so its remaining slots may have been reassigned too.
             self.view.pending.publish |= self.view.state.rejoin(now);
             self.view.pending.announce = true;
         }

@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::{Index, IndexMut};
 
-/// Nodes a table can hold: an index fits 16 bits, and the last value means "none".
+/// The capacity of the table. An index has 16 bits, and the highest value means "none".
 pub const MAX_NODES: usize = NO_NODE as usize;
 
 /// The validity of a failure report, in node timeouts. Source: Redis 7.0 `CLUSTER_FAIL_REPORT_VALIDITY_MULT`.
@@ -64,16 +64,16 @@ pub struct Node {
     pub lease: NodeLease,
     pub confirmed: Confirmed,
     pub core_ports: CorePorts,
-    /// A hash of its `availability-zone`; 0: none.
+    /// A hash of its `availability-zone`, or 0 if unset.
     pub zone: u32,
     /// For a replica, the highest epoch it has advertised; see [`NodeTable::effective_epoch`].
     pub config_epoch: u64,
-    /// Its current epoch when it last became a replica: an election that it wins has a later one.
+    /// Its current epoch when it last became a replica. Any election that it wins afterwards has a higher epoch.
     pub demoted_in: u64,
     /// The epoch of its last direct claim, if that included none of this node's slots.
     pub disjoint_in: Option<u64>,
     pub replication_offset: u64,
-    /// `None` if loaded from nodes.conf.
+    /// When the node was added; `None` if it was loaded from nodes.conf.
     pub created: Option<Now>,
     /// While set, PFAIL and FAIL do not affect the cluster state.
     pub is_within_timeout: bool,
@@ -81,9 +81,9 @@ pub struct Node {
     pub reports_down: bool,
     pub crash: CrashEvidence,
     pub sync: SyncEvidence,
-    /// Its last reply whose age is known.
+    /// Its last pong that could be matched to a ping.
     pub reply: Reply,
-    /// When a FAIL message about it arrived that is not verified yet.
+    /// The arrival time of an unverified FAIL message about it.
     pub fail_received: Option<Now>,
     pub failed_at: Option<Now>,
     /// When this primary lost its last replica. Only replicas track this.
@@ -97,7 +97,7 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardId {
     Unknown,
-    /// It runs Redis 7.0 or an earlier release.
+    /// The node announces no shard ID: it runs Redis 7.0 or an earlier coreslot release.
     Unsupported,
     Known(NodeId),
 }
@@ -105,9 +105,9 @@ pub enum ShardId {
 /// Lease state for one peer, in local monotonic time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeLease {
-    /// `None` before the first packet, and for Redis and Valkey.
+    /// The peer's announced lease and election state. `None` before its first packet, and for Redis and Valkey.
     pub terms: Option<Terms>,
-    /// The latest timestamp that it granted.
+    /// The timestamp of the latest lease request that the peer granted.
     pub granted_from: u64,
     /// When this node's promise not to replace it expires.
     pub promised_until: u64,
@@ -125,7 +125,7 @@ pub struct CrashEvidence {
 /// What this node knows about a peer's replication stream. Only `failover/in_sync.rs` writes it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SyncEvidence {
-    /// A primary's last offset on the inbound and on the outbound link. The links can overtake each other.
+    /// A primary's last offset on the inbound and on the outbound link. Packets can be reordered between the two.
     pub(super) announced: Option<u64>,
     pub(super) replied: Option<u64>,
     /// Whether this primary went down while a candidate was not in sync. Its return then ends the failover.
@@ -136,10 +136,10 @@ pub struct SyncEvidence {
     pub(super) sent: u64,
 }
 
-/// A pong. Any other packet may have waited in a TCP buffer for an unknown time.
+/// The state reported in a pong. Only a pong has a bounded age: other packets may have waited in a TCP buffer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reply {
-    /// The number, among all pings of this node, of one that was sent before the pong.
+    /// The node-wide sequence number of a ping that was sent before the pong.
     pub ping: u64,
     pub terms: Terms,
     pub offset: u64,
@@ -150,7 +150,7 @@ pub struct Reply {
 pub struct Confirmed {
     /// The confirmed version.
     pub version: u64,
-    /// Its current epoch then.
+    /// The replica's current epoch when it confirmed.
     pub epoch: u64,
 }
 
@@ -192,7 +192,7 @@ pub struct Link {
     pub tracked_ping: Option<(u64, u64)>,
     /// The last replica sync version sent.
     pub synced_version: Option<u64>,
-    /// Whether a reply on it has announced support for batches of published messages.
+    /// Whether a reply on this link has announced support for batches of published messages.
     pub takes_batches: bool,
     pub stats: LinkStats,
 }
@@ -407,7 +407,7 @@ pub struct NodeTable {
 impl NodeTable {
     /// Adds `node`, whose ID must be unique.
     pub fn insert(&mut self, node: Node) -> Result<NodeIx, TableFull> {
-        assert!(!self.by_id.contains_key(&node.id), "a node's id is in the table once");
+        assert!(!self.by_id.contains_key(&node.id), "duplicate node ID");
         let index = self.entries.iter().position(Option::is_none).unwrap_or(self.entries.len());
         if index == MAX_NODES {
             return Err(TableFull);
@@ -433,7 +433,7 @@ impl NodeTable {
     }
 
     pub fn rename(&mut self, ix: NodeIx, id: NodeId) {
-        assert!(!self.by_id.contains_key(&id), "a node's id is in the table once");
+        assert!(!self.by_id.contains_key(&id), "duplicate node ID");
         let old = std::mem::replace(&mut self[ix].id, id);
         self.by_id.remove(&old);
         self.by_id.insert(id, ix);
@@ -521,11 +521,11 @@ mod tests {
         assert_eq!(table.len(), 1);
         assert_eq!(table[a].replicaof, None);
         assert_eq!(table[a].count_failure_reports(at(0), 1000), 0);
-        assert_eq!(table.insert(node(b'c')), Ok(b), "the place is used again");
+        assert_eq!(table.insert(node(b'c')), Ok(b), "the index is reused");
     }
 
     #[test]
-    fn a_renamed_node_is_found_by_its_new_name_only() {
+    fn renamed_node_is_found_only_by_new_id() {
         let mut table = NodeTable::default();
         let a = table.insert(node(b'a')).unwrap();
         table.rename(a, node(b'b').id);
@@ -543,30 +543,30 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_tells_of_the_epoch_known_if_its_ping_was_sent_since() {
+    fn pong_is_fresh_only_if_ping_follows_epoch_change() {
         let mut node = node(b'a');
         node.link = Some(Link::new(LinkId(1), at(0)));
         fn link(node: &mut Node) -> &mut Link {
             node.link.as_mut().unwrap()
         }
         link(&mut node).pings = 2;
-        assert!(link(&mut node).record_pong(), "no epoch was learnt since the link is there");
+        assert!(link(&mut node).record_pong(), "the epoch is unchanged since the link opened");
         assert!(node.learn_epoch(7) && !node.learn_epoch(7));
         link(&mut node).pings += 1;
-        assert!(!link(&mut node).record_pong(), "it was asked before");
+        assert!(!link(&mut node).record_pong(), "the ping predates the epoch change");
         assert!(link(&mut node).record_pong());
         // The epoch changes while a ping is in flight, and its pong is lost.
         link(&mut node).pings += 1;
         node.learn_epoch(8);
         link(&mut node).pings += 2;
-        assert!(!link(&mut node).record_pong(), "this could be the lost one");
-        assert!(link(&mut node).record_pong(), "but it is not missed for ever");
+        assert!(!link(&mut node).record_pong(), "this could answer the stale ping");
+        assert!(link(&mut node).record_pong(), "a later pong is fresh again");
         node.link = Some(Link { pings: 1, ..Link::new(LinkId(2), at(0)) });
-        assert!(link(&mut node).record_pong(), "all that is sent over a new link is newer");
+        assert!(link(&mut node).record_pong(), "every pong on a new link is fresh");
     }
 
     #[test]
-    fn one_seed_gives_one_sequence_of_names() {
+    fn node_ids_are_deterministic_per_seed() {
         let ids = |seed| {
             let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
             [random_id(&mut random), random_id(&mut random)]

@@ -26,13 +26,13 @@ pub const DISCLAIMED: &str = "disclaimed";
 /// The variable for this node's shard ID. Redis 7.0 would take Redis 7.2's `shard-id` field for part of the host name.
 pub const SHARD: &str = "shard";
 
-/// The variable that is set once this node's shard has confirmed a reply under a policy.
+/// The variable that is set once this node's shard has confirmed a reply under `ack-policy` or `read-policy`.
 pub const STRICT: &str = "strict";
 
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
-    /// Its nodes, in the order of their lines.
+    /// The nodes, in file order.
     pub nodes: Vec<NodeLine>,
     /// `currentEpoch`.
     pub current_epoch: u64,
@@ -46,7 +46,7 @@ pub struct NodesConf {
     pub disclaimed: SlotSet,
     /// This node's shard ID, unless it is the ID of the shard's primary.
     pub shard: Option<NodeId>,
-    /// Whether its shard has confirmed a reply under a policy.
+    /// Whether its shard has confirmed a reply under `ack-policy` or `read-policy`.
     pub is_strict: bool,
 }
 
@@ -86,7 +86,7 @@ pub struct Address {
     pub hostname: String,
     /// The `tcp-port` field of Redis 7.2 and Valkey.
     tcp_port: Option<u16>,
-    /// Their `tls-port` field.
+    /// The `tls-port` field of Redis 7.2 and Valkey.
     tls_port: Option<u16>,
 }
 
@@ -105,7 +105,7 @@ impl Address {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Unrecoverable error: corrupted cluster config file: {}{problem}", .line.map(|line| format!("line {line}: ")).unwrap_or_default())]
 pub struct Corrupt {
-    /// The line at fault, from 1; `None` when it is the file as a whole.
+    /// The 1-based line number, or `None` if the error concerns the whole file.
     pub line: Option<usize>,
     /// The cause.
     pub problem: Problem,
@@ -113,7 +113,7 @@ pub struct Corrupt {
 
 /// The kinds of parse error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the texts say it")]
+#[allow(missing_docs, reason = "the error messages document the variants")]
 pub enum Problem {
     #[error("a node's line has at least 8 fields")]
     TooFewFields,

@@ -7,10 +7,10 @@ use crate::slot::owner::{CorePorts, OwnerMap};
 /// How far the bus port is above the client port. Source: the cluster specification.
 pub const BUS_PORT_OFFSET: u16 = 10000;
 
-/// The longest address in text. Source: the bus packet's `myip[46]`, which ends in a zero.
+/// The maximum length of an address. Source: the bus packet's NUL-terminated `myip[46]`.
 pub const MAX_IP_LENGTH: usize = 45;
 
-/// The longest host name. Source: Redis 7.0 `NET_HOST_STR_LEN`, 256 with the ending zero.
+/// The longest host name. Source: Redis 7.0 `NET_HOST_STR_LEN`, 256 including the terminating NUL.
 pub const MAX_HOSTNAME_LENGTH: usize = 255;
 
 /// The default of `cluster-node-timeout`, and the short lease that goes with it.
@@ -67,11 +67,11 @@ pub struct Options {
     pub endpoint: EndpointType,
     /// `cluster-node-timeout`, milliseconds.
     pub node_timeout_ms: u64,
-    /// `cluster-lease-time`, milliseconds; 0: see [`lease_ms`](Self::lease_ms).
+    /// `cluster-lease-time`, milliseconds; if 0, derived by [`lease_ms`](Self::lease_ms).
     pub lease_time_ms: u64,
     /// How many replicas the node's `ack-policy` waits for.
     pub ack_replicas: u8,
-    /// A hash of `availability-zone`; 0: none.
+    /// A hash of `availability-zone`, or 0 if unset.
     pub zone: u32,
     /// `cluster-require-full-coverage`.
     pub require_full_coverage: bool,
@@ -81,15 +81,15 @@ pub struct Options {
     pub replica_no_failover: bool,
     /// `cluster-fast-failure-detection`: enables crash detection and cooperative probing.
     pub fast_failure_detection: bool,
-    /// `cluster-replica-validity-factor`: in node timeouts; 0: data is never too old.
+    /// `cluster-replica-validity-factor`: in node timeouts; 0 disables the check.
     pub replica_validity_factor: u64,
     /// `repl-ping-replica-period`, milliseconds.
     pub repl_ping_period_ms: u64,
-    /// `cluster-migration-barrier`: replicas that a primary keeps before one may leave for an orphan.
+    /// `cluster-migration-barrier`: how many replicas a primary must retain when one migrates to an orphaned primary.
     pub migration_barrier: usize,
     /// `cluster-fast-failover`: elections start as soon as is safe, not after Redis's fixed delays.
     pub fast_failover: bool,
-    /// `core-port-base`: data core i also listens on this + i.
+    /// `core-port-base`: data core `i` also listens on this port plus `i`.
     pub core_port_base: Option<u16>,
     /// `tls-core-port-base`.
     pub tls_core_port_base: Option<u16>,
@@ -143,10 +143,10 @@ pub enum OptionsError {
          Your Redis port number must be 55535 or less."
     )]
     PortTooHigh,
-    /// Other nodes would not know where to send clients.
+    /// `tls-cluster` is set without a `tls-port` to redirect clients to.
     #[error("tls-cluster needs a tls-port: other nodes redirect clients to it")]
     NoTlsPort,
-    /// The announced host name does not fit.
+    /// The announced host name is too long.
     #[error("Hostnames must be less than 256 characters")]
     HostnameTooLong,
     /// The hostname cannot be stored in nodes.conf.
@@ -203,8 +203,8 @@ impl Options {
         self.fast_failure_detection && self.lease_ms() < self.node_timeout_ms
     }
 
-    /// Returns after how long a bus connection with unacknowledged data is replaced. None if no client waits for the bus before
-    /// the node timeout: then it is better to keep the published messages that the connection holds.
+    /// Returns the timeout for reconnecting a bus link with unacknowledged data. Returns `None` if no client depends on the bus
+    /// before the node timeout, because reconnecting would lose the link's buffered pub/sub messages.
     pub fn stall_timeout_ms(&self) -> Option<u64> {
         (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_a_cluster_with_tls_is_known_by_its_port_with_tls() {
+    fn tls_cluster_uses_tls_port_as_main_port() {
         let options = Options { port: 7000, tls_port: 8000, tls_cluster: true, ..Options::default() };
         assert_eq!((options.client_ports(), options.announced_bus_port()), ((8000, 7000), 18000));
         let options = Options { announce_tls_port: 90, ..options };
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_corrupt_nodes_conf_is_refused() {
+    fn invalid_announced_addresses_are_rejected() {
         let hostname = |name: &str| Options { announce_hostname: Some(name.into()), ..Options::default() }.check();
         assert_eq!(hostname("node-1.example"), Ok(()));
         assert_eq!(hostname("a b"), Err(OptionsError::HostnameCharacters));

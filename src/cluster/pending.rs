@@ -12,7 +12,7 @@ pub struct Pending {
     pub outgoing: Vec<Action>,
     /// A completed handover. It precedes the save, because writes are paused and the offer is already on disk.
     pub urgent: Option<Action>,
-    /// Write nodes.conf with fsync, or without.
+    /// Write nodes.conf: `save` with fsync, `write` without.
     pub save: bool,
     pub write: bool,
     pub publish: bool,
@@ -21,7 +21,7 @@ pub struct Pending {
     pub publish_later: bool,
     /// Recompute `cluster_state`.
     pub evaluate: bool,
-    /// Another node claims an Arrived slot.
+    /// Another node claims a newly imported slot (`Phase::Arrived`).
     pub contested: bool,
     /// This primary has learned that it was replaced.
     pub replaced: bool,

@@ -47,7 +47,7 @@ impl Cluster {
         self.failover.reports.admits(&self.view, offset)
     }
 
-    /// Reports this primary's offset immediately, so that no replica with less is elected before the node timeout.
+    /// Reports this primary's offset immediately, so that no replica with a lower offset is elected before the node timeout.
     pub fn report_offset(&mut self, now: Now) -> Vec<Action> {
         self.failover.reports.report_now(&mut self.view, &mut self.bus, now);
         self.settle(now)
@@ -117,7 +117,7 @@ impl Cluster {
         Ok(self.settle(now))
     }
 
-    /// Sends what clients of this node published to all nodes; sharded messages only to this node's shard.
+    /// Forwards locally published messages to all nodes, or only to this shard if they are sharded.
     pub fn publish(&mut self, batch: &Publications, now: Now) -> Vec<Action> {
         self.bus.publish(&mut self.view, batch);
         self.settle(now)
@@ -158,7 +158,7 @@ impl Cluster {
         self.lease.status(&self.view, now)
     }
 
-    /// Returns whether a node has confirmed replies under a policy.
+    /// Returns whether a node has confirmed replies under `ack-policy` or `read-policy`.
     pub fn is_strict(&self, id: NodeId) -> bool {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
@@ -169,7 +169,7 @@ impl Cluster {
         electable.min(self.view.options.ack_replicas.max(self.is_strict(source).into()).into())
     }
 
-    /// Returns whether this shard confirms replies under a policy, or is configured to.
+    /// Returns whether this shard confirms replies under `ack-policy` or `read-policy`, or is configured to.
     pub fn is_in_strict_shard(&self) -> bool {
         self.view.is_in_strict_shard()
     }

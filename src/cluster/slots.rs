@@ -29,9 +29,9 @@ pub struct SlotMap {
     runs: OnceCell<Vec<Run>>,
     /// The peers of open slots, indexed by `Direction`.
     open: [BTreeMap<Slot, NodeIx>; 2],
-    /// Arrived slots that were imported key by key, with the node that must release them next.
+    /// Slots in `Phase::Arrived` that were imported key by key, with the node that must release them next.
     arrived: BTreeMap<Slot, NodeIx>,
-    /// Arrived slots that were imported atomically, as non-empty sets because thousands arrive at once.
+    /// Slots in `Phase::Arrived` that were imported atomically. Stored as non-empty sets, because thousands arrive at once.
     bulk: BTreeMap<NodeIx, SlotSet>,
     /// Counts changes to `open` and `arrived`.
     version: u64,
@@ -43,7 +43,7 @@ pub(super) enum Phase {
     Unassigned,
     Remote(NodeIx),
     Importing,
-    /// Owned, but the given node may still claim it.
+    /// Newly imported and owned, but the given node may still claim it.
     Arrived(NodeIx),
     Owned,
     Migrating,
@@ -137,7 +137,7 @@ impl SlotMap {
         self.settle(slot);
         self.set_claimed(slot, true);
         let entry = &mut self.owned[owner.index()];
-        let owned = entry.as_mut().expect("an owner of a slot is counted");
+        let owned = entry.as_mut().expect("every slot owner has an entry");
         owned.count -= 1;
         owned.bits[slot.index() / 8] &= !bit_of(slot);
         if owned.count == 0 {
@@ -201,7 +201,7 @@ impl SlotMap {
     /// Returns maximal ranges with one owner, in slot order.
     pub fn runs(&self) -> &[Run] {
         self.runs.get_or_init(|| {
-            let slot = |index: usize| Slot::new(index as u16).expect("runs are of slots");
+            let slot = |index: usize| Slot::new(index as u16).expect("the index is a valid slot");
             let mut start = 0;
             let mut runs = Vec::new();
             while let Some(&owner) = self.owners.get(start) {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_node_owns_nothing_and_opens_nothing() {
+    fn forget_clears_owned_and_open_slots() {
         let mut map = SlotMap::default();
         map.assign(slot(1), NodeIx(1));
         map.open(slot(2), Direction::Migrating, NodeIx(1));

@@ -23,7 +23,7 @@ const WRITABLE_DELAY_MS: u64 = 2000;
 const MIN_REJOIN_DELAY_MS: u64 = 500;
 const MAX_REJOIN_DELAY_MS: u64 = 5000;
 /// Shorter gaps between ticks are treated as scheduling delay.
-const SHORTEST_STOP_MS: u64 = 500;
+const MIN_SUSPENSION_MS: u64 = 500;
 
 #[derive(Clone, Debug, Default)]
 pub struct State {
@@ -59,7 +59,7 @@ impl State {
     /// few ticks if a manual failover is `overdue`.
     pub fn was_suspended(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
         let half_timeout = if overdue { 0 } else { options.node_timeout_ms / 2 };
-        let longest = half_timeout.max(SHORTEST_STOP_MS);
+        let longest = half_timeout.max(MIN_SUSPENSION_MS);
         let stopped = self.last_awake.replace(now).is_some_and(|last| now.since(last) > longest);
         if stopped {
             log::warn!("This process was stopped for more than {longest} ms: rejecting writes until a quorum replies");
@@ -75,7 +75,7 @@ impl State {
         self.transition(self.down.or(Some(DownReason::Rejoining)))
     }
 
-    /// Records that a quorum has confirmed this primary's slots after that time.
+    /// Records that a quorum has confirmed this primary's slots since `requested_at`.
     pub fn lease_granted(&mut self, requested_at: u64) {
         self.leased_at = requested_at;
     }
@@ -86,7 +86,8 @@ impl State {
         has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
-    /// Returns whether the full rejoin delay has also passed, so that nodes outside the quorum had time to report.
+    /// Returns whether the role is confirmed and the full rejoin delay has passed, which gives nodes outside the quorum time to
+    /// report.
     pub fn may_bump_epoch(&self, options: &Options, now: Now) -> bool {
         self.is_role_confirmed(options, now) && !self.was_recently_in_minority(options, now)
     }
@@ -172,7 +173,7 @@ mod tests {
     }
 
     impl World {
-        /// `primaries` nodes that share all slots.
+        /// Creates `primaries` nodes that share all slots.
         fn of(primaries: u8) -> World {
             let mut world = World {
                 nodes: NodeTable::default(),
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_is_down_for_two_seconds_from_its_first_look() {
+    fn primary_waits_two_seconds_at_startup() {
         let mut world = World::of(1);
         assert_eq!(world.down_at(10_000), Some(DownReason::Starting));
         assert_eq!(world.down_at(11_999), Some(DownReason::Starting));
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uncovered_slot_takes_the_cluster_down_unless_partial_coverage_will_do() {
+    fn uncovered_slot_fails_cluster_if_full_coverage_is_required() {
         let mut world = World::of(1);
         world.down_at(0);
         world.slots.unassign(Slot::new(5).unwrap());
@@ -226,18 +227,18 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_owner_covers_nothing() {
+    fn failed_owner_leaves_slots_uncovered() {
         let mut world = World::of(3);
         world.down_at(0);
         assert_eq!(world.down_at(2000), None);
         world.mark(2, NodeFlags::PFAIL);
-        assert_eq!(world.down_at(2001), None, "one node's opinion does not take the slots down");
+        assert_eq!(world.down_at(2001), None, "PFAIL does not affect coverage");
         world.mark(2, NodeFlags::FAIL);
         assert_eq!(world.down_at(2002), Some(DownReason::SlotsUncovered));
     }
 
     #[test]
-    fn a_primary_back_from_the_minority_waits_before_it_takes_writes() {
+    fn primary_waits_for_rejoin_delay() {
         let mut world = World::of(3);
         world.down_at(0);
         world.mark(1, NodeFlags::PFAIL);
@@ -250,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_was_stopped_waits_for_a_majority_to_answer_and_then_for_news() {
+    fn resumed_primary_waits_for_quorum() {
         let mut world = World::of(3);
         world.mark(0, NodeFlags::MYSELF);
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
         world.down_at(0);
         assert_eq!(world.down_at(2000), None);
         assert!(!world.state.was_suspended(&world.options, false, at(2000)));
-        assert!(!world.state.was_suspended(&world.options, false, at(9500)), "half a node timeout is no stop");
+        assert!(!world.state.was_suspended(&world.options, false, at(9500)), "below the suspension threshold");
         assert!(world.state.was_suspended(&world.options, false, at(17_001)));
         assert_eq!(world.down_at(17_001), Some(DownReason::Rejoining));
         let pong = |world: &mut World, node, created, answered| {
@@ -266,7 +267,7 @@ mod tests {
                 (Some(link), Some(at(answered)));
         };
         pong(&mut world, 1, 100, 30_000);
-        assert_eq!(world.down_at(30_000), Some(DownReason::Rejoining), "an old link can hold old answers");
+        assert_eq!(world.down_at(30_000), Some(DownReason::Rejoining), "an old link can deliver stale pongs");
         assert!(!world.state.may_bump_epoch(&world.options, at(30_000)));
         pong(&mut world, 1, 17_001, 31_000);
         assert_eq!(world.down_at(31_000), Some(DownReason::Rejoining));

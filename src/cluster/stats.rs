@@ -12,7 +12,7 @@ pub enum MessageKind {
     Meet = 2,
     /// A node has failed.
     Fail = 3,
-    /// A PUBLISH to hand to local subscribers.
+    /// A PUBLISH to deliver to local subscribers.
     Publish = 4,
     /// A replica asks for votes.
     FailoverAuthRequest = 5,
@@ -62,7 +62,7 @@ impl MessageKind {
     }
 }
 
-/// Messages of one direction, by kind.
+/// Counts of sent or received messages, by kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MessageCounts([u64; MessageKind::ALL.len()]);
 
@@ -83,7 +83,7 @@ impl MessageCounts {
     }
 }
 
-/// The counters.
+/// The counters of the cluster bus.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BusStats {
     /// Messages sent.

@@ -14,7 +14,7 @@ const DELAY_MS: u64 = 1;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Machine {
     Up,
-    /// The process is gone: links are closed, new ones refused.
+    /// The process has exited: its links are closed and new connections are refused.
     Dead,
     /// The process runs, but all its traffic is dropped.
     Isolated,
@@ -45,7 +45,7 @@ pub struct Network {
     pub members: Vec<Member>,
     pub now: Now,
     events: VecDeque<(u64, Event)>,
-    /// The other end of each open link's end.
+    /// Maps each end of an open link to the opposite end.
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     /// The source and destination of connections that a firewall rejects.
     barred: Option<(usize, usize)>,
@@ -77,20 +77,20 @@ impl Network {
         let mut network = Network::of(count, options);
         for member in 0..primaries {
             let (start, end) = (SLOTS * member / primaries, SLOTS * (member + 1) / primaries - 1);
-            network.says(member, &format!("CLUSTER ADDSLOTSRANGE {start} {end}"));
-            network.says(member, &format!("CLUSTER SET-CONFIG-EPOCH {}", member + 1));
+            network.reply_to(member, &format!("CLUSTER ADDSLOTSRANGE {start} {end}"));
+            network.reply_to(member, &format!("CLUSTER SET-CONFIG-EPOCH {}", member + 1));
         }
         (1..count).for_each(|member| network.meet(0, member));
         network.run(10_000);
         for replica in primaries..count {
             let primary = network.id((replica - primaries) % primaries);
-            assert_eq!(network.says(replica, &format!("CLUSTER REPLICATE {primary}")), "+OK|");
+            assert_eq!(network.reply_to(replica, &format!("CLUSTER REPLICATE {primary}")), "+OK|");
         }
         network.run(10_000);
         network
     }
 
-    /// Adds a node that knows nobody.
+    /// Adds a node with no peers.
     pub fn add(&mut self) {
         self.seed += 1;
         let random = Xoshiro256PlusPlus::seed_from_u64(self.seed);
@@ -114,16 +114,16 @@ impl Network {
 
     pub fn meet(&mut self, member: usize, other: usize) {
         let ip = self.members[other].ip.clone();
-        assert_eq!(self.says(member, &format!("CLUSTER MEET {ip} 7000")), "+OK|");
+        assert_eq!(self.reply_to(member, &format!("CLUSTER MEET {ip} 7000")), "+OK|");
     }
 
     /// Executes `line`, waiting for replica confirmation. Returns the RESP2 reply with `|` for CRLF.
-    pub fn says(&mut self, member: usize, line: &str) -> String {
-        self.says_within(member, line, CONFIRMED_WITHIN_MS)
+    pub fn reply_to(&mut self, member: usize, line: &str) -> String {
+        self.reply_within(member, line, CONFIRMED_WITHIN_MS)
     }
 
     /// Executes `line` with a confirmation timeout of `ms`.
-    pub fn says_within(&mut self, member: usize, line: &str, ms: u64) -> String {
+    pub fn reply_within(&mut self, member: usize, line: &str, ms: u64) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
@@ -151,7 +151,7 @@ impl Network {
             self.now.unix_ms += 1;
             while self.events.front().is_some_and(|(due, _)| *due <= self.now.mono_ms) {
                 let (_, event) = self.events.pop_front().unwrap();
-                self.happen(event);
+                self.handle_event(event);
             }
             for member in 0..self.members.len() {
                 // Stagger the ticks.
@@ -171,7 +171,7 @@ impl Network {
             }
             self.run(1);
         }
-        panic!("not within {most_ms} ms:\n{}", self.says(0, "CLUSTER NODES").replace('\n', "\n  "));
+        panic!("not within {most_ms} ms:\n{}", self.reply_to(0, "CLUSTER NODES").replace('\n', "\n  "));
     }
 
     /// Changes a machine's state. A restarted process loads its saved nodes.conf.
@@ -197,7 +197,7 @@ impl Network {
         }
     }
 
-    /// Closes the links that one member made to another, and has new ones refused.
+    /// Closes the links that `from` opened to `to`, and refuses new ones.
     pub fn bar(&mut self, from: usize, to: usize) {
         self.barred = Some((from, to));
         let made =
@@ -217,7 +217,7 @@ impl Network {
         self.members[member].machine == Machine::Up
     }
 
-    /// Hands a packet to a member as if it came over a new link from `ip`. Returns the link.
+    /// Delivers a packet to a member as if it came over a new link from `ip`. Returns the link.
     pub fn inject(&mut self, member: usize, packet: Packet, ip: &str) -> LinkId {
         self.inbound += 1;
         let link = LinkId(self.inbound);
@@ -267,7 +267,7 @@ impl Network {
         self.later(Event::Closed { to, link: end, end: LinkEnd::Closed });
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
             Event::Connect { from, link, ip, port } => self.connect(from, link, &ip, port),
             Event::Packet { to, link, packet, ip } if self.is_running(to) && self.links.contains_key(&(to, link)) => {
@@ -303,7 +303,7 @@ impl Network {
                 self.act(from, actions);
             }
             (_, Some(Machine::Dead)) => self.later(Event::Closed { to: from, link, end: LinkEnd::Refused }),
-            _ => {} // Into the void.
+            _ => {} // The attempt gets no response.
         }
     }
 }

@@ -24,7 +24,7 @@ fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
 }
 
-/// A node, and how to talk to it.
+/// A test harness for one control plane.
 struct Node {
     cluster: Cluster,
     now: u64,
@@ -47,13 +47,13 @@ impl Node {
         Node::with(Options::default())
     }
 
-    /// A node that has read `text`, with `{me}` for its own line's start.
+    /// Creates a node from the nodes.conf in `text`.
     fn loaded(text: &str) -> Node {
         let options = Options { port: 7000, ..Options::default() };
         Node::around(Cluster::load(options, random(), text, at(0)).unwrap())
     }
 
-    /// This node with slots 0-9, and a peer with slots 10-19.
+    /// Creates a node with slots 0-9 that knows a peer with slots 10-19.
     fn with_peer() -> Node {
         Node::loaded(&format!(
             "{} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-9\n\
@@ -63,19 +63,19 @@ impl Node {
         ))
     }
 
-    /// The reply to `line` in RESP2, with `|` for each line end.
-    fn says(&mut self, line: &str) -> String {
-        self.says_in(line, Proto::Resp2)
+    /// Executes `line`. Returns the RESP2 reply with `|` for CRLF.
+    fn reply_to(&mut self, line: &str) -> String {
+        self.reply_in(line, Proto::Resp2)
     }
 
-    fn says_in(&mut self, line: &str, proto: Proto) -> String {
+    fn reply_in(&mut self, line: &str, proto: Proto) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, proto);
         match self.cluster.command(&args, at(self.now), self.facts.clone(), &mut reply) {
             Ok(actions) => self.actions = actions,
             Err(error) => {
-                assert_eq!(reply.position(), 0, "a refusal writes nothing");
+                assert_eq!(reply.position(), 0, "a rejected command writes no reply");
                 reply.error(&error);
             }
         }
@@ -103,9 +103,9 @@ impl Node {
         self.cluster.my_id().to_string()
     }
 
-    /// The body of a bulk reply.
+    /// Executes `line` and returns the payload of its bulk reply.
     fn text_of(&mut self, line: &str) -> String {
-        let reply = self.says(line);
+        let reply = self.reply_to(line);
         reply.split_once('|').unwrap().1.trim_end_matches('|').to_string()
     }
 }
@@ -124,9 +124,9 @@ fn a_new_node_saves_and_publishes_itself_on_the_first_tick() {
 }
 
 #[test]
-fn a_node_given_all_slots_at_once_serves_two_seconds_after_its_start() {
+fn node_with_all_slots_serves_after_startup_delay() {
     let mut node = Node::alone();
-    assert_eq!(node.says("CLUSTER ADDSLOTSRANGE 0 16383"), "+OK|");
+    assert_eq!(node.reply_to("CLUSTER ADDSLOTSRANGE 0 16383"), "+OK|");
     node.tick(1999);
     assert!(node.text_of("CLUSTER INFO").starts_with("cluster_state:fail|cluster_slots_assigned:16384|"));
     node.tick(2000);
@@ -135,20 +135,20 @@ fn a_node_given_all_slots_at_once_serves_two_seconds_after_its_start() {
 }
 
 #[test]
-fn a_node_that_was_long_without_slots_is_as_one_back_from_the_minority() {
+fn late_slot_assignment_triggers_rejoin() {
     let mut node = Node::alone();
     node.tick(10_000);
-    node.says("CLUSTER ADDSLOTSRANGE 0 16383");
+    node.reply_to("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_eq!(node.published().unwrap().down, Some(DownReason::Rejoining));
     node.tick(10_100);
     assert!(node.published().unwrap().cluster_ok(), "it is its own quorum");
 }
 
 #[test]
-fn a_restarted_node_keeps_its_name_epochs_and_slots() {
+fn restart_preserves_id_epochs_and_slots() {
     let mut node = Node::alone();
-    node.says("CLUSTER ADDSLOTS 0 1 2 9");
-    node.says("CLUSTER BUMPEPOCH");
+    node.reply_to("CLUSTER ADDSLOTS 0 1 2 9");
+    node.reply_to("CLUSTER BUMPEPOCH");
     let text = node.saved().unwrap().to_string();
     let again = Node::loaded(&text);
     assert_eq!(again.id(), node.id());
@@ -158,16 +158,16 @@ fn a_restarted_node_keeps_its_name_epochs_and_slots() {
 #[test]
 fn a_change_is_saved_before_it_is_published() {
     let mut node = Node::alone();
-    node.says("CLUSTER ADDSLOTS 5");
+    node.reply_to("CLUSTER ADDSLOTS 5");
     assert!(matches!(node.actions[..], [Action::SaveConfig, Action::PublishTopology(_)]));
     assert!(node.published().unwrap().is_mine(slot(5)));
     assert!(node.saved().unwrap().contains(" connected 5\n"));
-    node.says("CLUSTER NODES");
-    assert!(node.actions.is_empty(), "a question changes nothing");
+    node.reply_to("CLUSTER NODES");
+    assert!(node.actions.is_empty(), "a read-only command has no side effects");
 }
 
 #[test]
-fn an_announced_address_goes_before_the_one_on_file() {
+fn announced_address_overrides_nodes_conf() {
     let node = Node::with_peer();
     let options = Options {
         port: 7000,
@@ -185,7 +185,7 @@ fn an_announced_address_goes_before_the_one_on_file() {
 }
 
 #[test]
-fn the_bus_stays_where_it_is_when_the_port_for_clients_changes() {
+fn client_port_change_keeps_bus_port() {
     let mut node = Node::alone();
     let tls = Options { port: 7000, tls_port: 8000, tls_cluster: true, ..Options::default() };
     node.cluster.reconfigure(tls, at(1)).unwrap();
@@ -193,7 +193,7 @@ fn the_bus_stays_where_it_is_when_the_port_for_clients_changes() {
 }
 
 #[test]
-fn loaded_keys_without_a_slot_are_taken_over_or_marked_as_imported() {
+fn slots_of_loaded_keys_are_claimed_or_marked_importing() {
     let mut node = Node::with_peer();
     node.actions = node.cluster.adopt_loaded([slot(3), slot(12), slot(100)], at(0));
     let topology = node.published().unwrap();
@@ -203,9 +203,9 @@ fn loaded_keys_without_a_slot_are_taken_over_or_marked_as_imported() {
 }
 
 #[test]
-fn refusals_are_worded_as_redis_words_them() {
+fn error_messages_match_redis() {
     let mut node = Node::with_peer();
-    node.says("CLUSTER ADDSLOTS 5000");
+    node.reply_to("CLUSTER ADDSLOTS 5000");
     let cases = [
         ("CLUSTER", "ERR wrong number of arguments for 'cluster' command"),
         ("CLUSTER foo", "ERR unknown subcommand 'foo'. Try CLUSTER HELP."),
@@ -253,36 +253,36 @@ fn refusals_are_worded_as_redis_words_them() {
     ];
     let before = node.cluster.nodes_conf();
     for (line, error) in cases {
-        assert_eq!(node.says(line), format!("-{error}|"), "{line}");
+        assert_eq!(node.reply_to(line), format!("-{error}|"), "{line}");
     }
     assert_eq!(node.cluster.nodes_conf(), before, "a refused command changes nothing");
 }
 
 #[test]
-fn a_slot_moves_away_step_by_step() {
+fn setslot_migrates_slot() {
     let mut node = Node::with_peer();
-    assert_eq!(node.says(&format!("CLUSTER SETSLOT 3 MIGRATING {PEER}")), "+OK|");
+    assert_eq!(node.reply_to(&format!("CLUSTER SETSLOT 3 MIGRATING {PEER}")), "+OK|");
     assert_eq!(node.published().unwrap().migrating_to(slot(3)).unwrap().id.as_str(), PEER);
     assert!(node.saved().unwrap().contains(&format!(" 0-9 [3->-{PEER}]\n")));
     node.facts.keys_in_slot = 1;
     assert_eq!(
-        node.says(&format!("CLUSTER SETSLOT 3 NODE {PEER}")),
+        node.reply_to(&format!("CLUSTER SETSLOT 3 NODE {PEER}")),
         "-ERR Can't assign hashslot 3 to a different node while I still hold keys for this hash slot.|"
     );
     node.facts.keys_in_slot = 0;
-    assert_eq!(node.says(&format!("CLUSTER SETSLOT 3 NODE {PEER}")), "+OK|");
+    assert_eq!(node.reply_to(&format!("CLUSTER SETSLOT 3 NODE {PEER}")), "+OK|");
     let topology = node.published().unwrap();
     assert_eq!(*topology.owner(slot(3)).unwrap().endpoint, *"10.0.0.2:7000");
     assert!(topology.migrating_to(slot(3)).is_none());
 }
 
 #[test]
-fn a_slot_that_arrives_is_claimed_under_a_new_epoch() {
+fn import_bumps_epoch() {
     let mut node = Node::with_peer();
     let me = node.id();
-    node.says(&format!("CLUSTER SETSLOT 12 IMPORTING {PEER}"));
+    node.reply_to(&format!("CLUSTER SETSLOT 12 IMPORTING {PEER}"));
     assert!(node.saved().unwrap().contains(&format!(" 0-9 [12-<-{PEER}]\n")));
-    assert_eq!(node.says(&format!("CLUSTER SETSLOT 12 NODE {me}")), "+OK|");
+    assert_eq!(node.reply_to(&format!("CLUSTER SETSLOT 12 NODE {me}")), "+OK|");
     assert!(node.saved().unwrap().contains(&format!("master - 0 0 3 connected 0-9 12 [12-<-{PEER}]\n")));
     assert!(node.published().unwrap().importing.is_empty());
     assert!(node.text_of("CLUSTER NODES").contains("master - 0 0 3 connected 0-9 12\n"));
@@ -291,42 +291,42 @@ fn a_slot_that_arrives_is_claimed_under_a_new_epoch() {
 #[test]
 fn an_opened_slot_can_be_closed_again() {
     let mut node = Node::with_peer();
-    node.says(&format!("CLUSTER SETSLOT 3 MIGRATING {PEER}"));
-    node.says(&format!("CLUSTER SETSLOT 12 IMPORTING {PEER}"));
-    node.says("CLUSTER SETSLOT 3 STABLE");
-    node.says("CLUSTER SETSLOT 12 STABLE");
+    node.reply_to(&format!("CLUSTER SETSLOT 3 MIGRATING {PEER}"));
+    node.reply_to(&format!("CLUSTER SETSLOT 12 IMPORTING {PEER}"));
+    node.reply_to("CLUSTER SETSLOT 3 STABLE");
+    node.reply_to("CLUSTER SETSLOT 12 STABLE");
     let topology = node.published().unwrap();
     assert!(topology.migrating.is_empty() && topology.importing.is_empty());
 }
 
 #[test]
-fn a_primary_whose_last_slot_goes_follows_its_new_owner() {
+fn emptied_primary_replicates_new_owner() {
     let mut node = Node::with_peer();
-    node.says("CLUSTER DELSLOTS 1 2 3 4 5 6 7 8 9");
-    node.says(&format!("CLUSTER SETSLOT 0 NODE {PEER}"));
+    node.reply_to("CLUSTER DELSLOTS 1 2 3 4 5 6 7 8 9");
+    node.reply_to(&format!("CLUSTER SETSLOT 0 NODE {PEER}"));
     assert!(matches!(&node.actions[2], Action::Replicate { ip, port: 7000 } if ip == "10.0.0.2"));
     let topology = node.published().unwrap();
     assert!(topology.myself().is_replica());
     assert!(topology.is_my_primarys(slot(0)));
-    assert_eq!(node.says("CLUSTER SETSLOT 0 STABLE"), "-ERR Please use SETSLOT only with masters.|");
+    assert_eq!(node.reply_to("CLUSTER SETSLOT 0 STABLE"), "-ERR Please use SETSLOT only with masters.|");
     node.facts.keys = 1;
-    assert_eq!(node.says("CLUSTER RESET"), "+OK|", "a replica's keys do not stop it");
+    assert_eq!(node.reply_to("CLUSTER RESET"), "+OK|", "a replica with keys can be reset");
     assert!(matches!(node.actions[..2], [Action::StopReplication, Action::FlushAll]));
     assert!(!node.published().unwrap().myself().is_replica());
 }
 
 #[test]
-fn a_soft_reset_forgets_the_cluster_and_a_hard_one_the_self_too() {
+fn soft_reset_forgets_peers_and_hard_reset_changes_id() {
     let mut node = Node::with_peer();
     let id = node.id();
     node.facts.keys = 1;
-    assert_eq!(node.says("CLUSTER RESET"), "-ERR CLUSTER RESET can't be called with master nodes containing keys|");
+    assert_eq!(node.reply_to("CLUSTER RESET"), "-ERR CLUSTER RESET can't be called with master nodes containing keys|");
     node.facts.keys = 0;
-    assert_eq!(node.says("CLUSTER RESET SOFT"), "+OK|");
+    assert_eq!(node.reply_to("CLUSTER RESET SOFT"), "+OK|");
     let soft =
         format!("{id} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected\nvars currentEpoch 2 lastVoteEpoch 0\n");
     assert_eq!(node.saved(), Some(soft));
-    assert_eq!(node.says("CLUSTER RESET HARD"), "+OK|");
+    assert_eq!(node.reply_to("CLUSTER RESET HARD"), "+OK|");
     assert_ne!(node.id(), id);
     assert!(node.saved().unwrap().ends_with("vars currentEpoch 0 lastVoteEpoch 0\n"));
     assert_eq!(node.published().unwrap().nodes.len(), 1);
@@ -336,9 +336,9 @@ fn a_soft_reset_forgets_the_cluster_and_a_hard_one_the_self_too() {
 fn slots_are_flushed_only_from_an_empty_node() {
     let mut node = Node::with_peer();
     node.facts.keys = 1;
-    assert_eq!(node.says("CLUSTER FLUSHSLOTS"), "-ERR DB must be empty to perform CLUSTER FLUSHSLOTS.|");
+    assert_eq!(node.reply_to("CLUSTER FLUSHSLOTS"), "-ERR DB must be empty to perform CLUSTER FLUSHSLOTS.|");
     node.facts.keys = 0;
-    assert_eq!(node.says("CLUSTER FLUSHSLOTS"), "+OK|");
+    assert_eq!(node.reply_to("CLUSTER FLUSHSLOTS"), "+OK|");
     let topology = node.published().unwrap();
     assert!(topology.owner(slot(0)).is_none());
     assert!(topology.owner(slot(10)).is_some(), "the peer's slots stay");
@@ -347,36 +347,36 @@ fn slots_are_flushed_only_from_an_empty_node() {
 #[test]
 fn the_first_epoch_is_set_once() {
     let mut node = Node::alone();
-    assert_eq!(node.says("CLUSTER SET-CONFIG-EPOCH 7"), "+OK|");
-    assert_eq!(node.says("CLUSTER SET-CONFIG-EPOCH 8"), "-ERR Node config epoch is already non-zero|");
-    assert_eq!(node.says("CLUSTER BUMPEPOCH"), "+STILL 7|");
+    assert_eq!(node.reply_to("CLUSTER SET-CONFIG-EPOCH 7"), "+OK|");
+    assert_eq!(node.reply_to("CLUSTER SET-CONFIG-EPOCH 8"), "-ERR Node config epoch is already non-zero|");
+    assert_eq!(node.reply_to("CLUSTER BUMPEPOCH"), "+STILL 7|");
     assert!(node.saved().is_none(), "nothing was bumped");
 }
 
 #[test]
-fn replies_have_the_shapes_of_redis() {
+fn reply_formats_match_redis() {
     let mut node = Node::alone();
     let id = node.id();
-    node.says("CLUSTER ADDSLOTS 0 1 3");
+    node.reply_to("CLUSTER ADDSLOTS 0 1 3");
     let endpoint = format!("*4|$0||:7000|$40|{id}|");
-    assert_eq!(node.says("CLUSTER SLOTS"), format!("*2|*3|:0|:1|{endpoint}*0|*3|:3|:3|{endpoint}*0|"));
-    assert!(node.says_in("CLUSTER SLOTS", Proto::Resp3).ends_with("%0|"));
+    assert_eq!(node.reply_to("CLUSTER SLOTS"), format!("*2|*3|:0|:1|{endpoint}*0|*3|:3|:3|{endpoint}*0|"));
+    assert!(node.reply_in("CLUSTER SLOTS", Proto::Resp3).ends_with("%0|"));
     let shard = format!(
         "$5|slots|*4|:0|:1|:3|:3|$5|nodes|*1|%7|$2|id|$40|{id}|$4|port|:7000|$2|ip|$0||$8|endpoint|$0||\
          $4|role|$6|master|$18|replication-offset|:0|$6|health|$6|online|"
     );
-    assert_eq!(node.says_in("CLUSTER SHARDS", Proto::Resp3), format!("*1|%2|{shard}"));
-    assert_eq!(node.says("CLUSTER SHARDS"), format!("*1|*4|{}", shard.replace("%7", "*14")));
-    assert_eq!(node.says("CLUSTER LINKS"), "*0|");
-    assert_eq!(node.says("CLUSTER REPLICAS x".replace('x', &id).as_str()), "*0|");
-    assert_eq!(node.says("CLUSTER COUNT-FAILURE-REPORTS x".replace('x', &id).as_str()), ":0|");
-    assert_eq!(node.says("CLUSTER KEYSLOT a"), ":15495|");
-    assert!(node.says_in("CLUSTER NODES", Proto::Resp3).starts_with("="));
-    assert!(node.says("CLUSTER HELP").starts_with("*66|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
+    assert_eq!(node.reply_in("CLUSTER SHARDS", Proto::Resp3), format!("*1|%2|{shard}"));
+    assert_eq!(node.reply_to("CLUSTER SHARDS"), format!("*1|*4|{}", shard.replace("%7", "*14")));
+    assert_eq!(node.reply_to("CLUSTER LINKS"), "*0|");
+    assert_eq!(node.reply_to("CLUSTER REPLICAS x".replace('x', &id).as_str()), "*0|");
+    assert_eq!(node.reply_to("CLUSTER COUNT-FAILURE-REPORTS x".replace('x', &id).as_str()), ":0|");
+    assert_eq!(node.reply_to("CLUSTER KEYSLOT a"), ":15495|");
+    assert!(node.reply_in("CLUSTER NODES", Proto::Resp3).starts_with("="));
+    assert!(node.reply_to("CLUSTER HELP").starts_with("*66|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
 }
 
 #[test]
-fn info_tells_all_that_redis_tells() {
+fn cluster_info_matches_redis() {
     let mut node = Node::with_peer();
     node.cluster.bus.stats.sent.count(MessageKind::Ping);
     node.cluster.bus.stats.sent.count(MessageKind::FailoverAuthRequest);
@@ -394,7 +394,7 @@ fn info_tells_all_that_redis_tells() {
 }
 
 #[test]
-fn links_are_told_by_their_direction() {
+fn cluster_links_reports_direction() {
     let mut node = Node::with_peer();
     let peer = node.cluster.view.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
     let link = nodes::Link {
@@ -410,7 +410,7 @@ fn links_are_told_by_their_direction() {
     };
     node.cluster.view.nodes[peer].inbound_link = Some(link);
     assert_eq!(
-        node.says_in("CLUSTER LINKS", Proto::Resp3),
+        node.reply_in("CLUSTER LINKS", Proto::Resp3),
         format!(
             "*1|%6|$9|direction|$4|from|$4|node|$40|{PEER}|$11|create-time|:5|$6|events|$1|r|\
              $21|send-buffer-allocated|:9|$16|send-buffer-used|:3|"
@@ -419,100 +419,100 @@ fn links_are_told_by_their_direction() {
 }
 
 #[test]
-fn a_replica_is_told_once_it_has_data() {
+fn cluster_slots_lists_replica_once_it_has_data() {
     let mut node = Node::with_peer();
     let replica = "c".repeat(40);
     let text = node.cluster.nodes_conf() + &format!("{replica} 10.0.0.3:1@2 slave {PEER} 0 0 2 connected\n");
     node = Node::loaded(&text);
-    assert!(!node.says("CLUSTER SLOTS").contains(&replica));
-    assert!(node.says("CLUSTER SHARDS").contains("|replica|$18|replication-offset|:0|$6|health|$7|loading|"));
+    assert!(!node.reply_to("CLUSTER SLOTS").contains(&replica));
+    assert!(node.reply_to("CLUSTER SHARDS").contains("|replica|$18|replication-offset|:0|$6|health|$7|loading|"));
     let ix = node.cluster.view.nodes.find(NodeId::parse(replica.as_bytes()).unwrap()).unwrap();
     node.cluster.view.nodes[ix].replication_offset = 1;
-    assert!(node.says("CLUSTER SLOTS").contains(&replica));
+    assert!(node.reply_to("CLUSTER SLOTS").contains(&replica));
     let line = format!("{replica} 10.0.0.3:1@2 slave {PEER} 0 0 2 disconnected");
-    assert_eq!(node.says(&format!("CLUSTER SLAVES {PEER}")), format!("*1|${}|{line}|", line.len()));
+    assert_eq!(node.reply_to(&format!("CLUSTER SLAVES {PEER}")), format!("*1|${}|{line}|", line.len()));
 }
 
 #[test]
-fn the_preferred_endpoint_is_what_clients_are_told() {
+fn clients_receive_preferred_endpoint() {
     let announced =
         Options { announce_ip: Some("1.2.3.4".into()), announce_hostname: Some("here".into()), ..Options::default() };
-    let told = |endpoint, hostname: Option<&str>| {
+    let reported = |endpoint, hostname: Option<&str>| {
         let announce_hostname = hostname.map(str::to_string);
         let mut node = Node::with(Options { endpoint, announce_hostname, ..announced.clone() });
-        node.says("CLUSTER ADDSLOTS 0");
+        node.reply_to("CLUSTER ADDSLOTS 0");
         let target = node.published().unwrap().owner(slot(0)).unwrap().endpoint.to_string();
-        (node.says("CLUSTER SLOTS").replace(&node.id(), "ID"), target)
+        (node.reply_to("CLUSTER SLOTS").replace(&node.id(), "ID"), target)
     };
-    let (reply, target) = told(EndpointType::Ip, Some("here"));
+    let (reply, target) = reported(EndpointType::Ip, Some("here"));
     assert_eq!(reply, "*1|*3|:0|:0|*4|$7|1.2.3.4|:7000|$40|ID|*2|$8|hostname|$4|here|");
     assert_eq!(target, "1.2.3.4:7000");
-    let (reply, target) = told(EndpointType::Hostname, Some("here"));
+    let (reply, target) = reported(EndpointType::Hostname, Some("here"));
     assert_eq!(reply, "*1|*3|:0|:0|*4|$4|here|:7000|$40|ID|*2|$2|ip|$7|1.2.3.4|");
     assert_eq!(target, "here:7000");
-    let (reply, target) = told(EndpointType::Hostname, None);
+    let (reply, target) = reported(EndpointType::Hostname, None);
     assert_eq!(reply, "*1|*3|:0|:0|*4|$1|?|:7000|$40|ID|*2|$2|ip|$7|1.2.3.4|");
     assert_eq!(target, "?:7000");
-    let (reply, target) = told(EndpointType::Unknown, Some("here"));
+    let (reply, target) = reported(EndpointType::Unknown, Some("here"));
     assert_eq!(reply, "*1|*3|:0|:0|*4|$-1|:7000|$40|ID|*4|$2|ip|$7|1.2.3.4|$8|hostname|$4|here|");
     assert_eq!(target, ":7000");
 }
 
-/// Two data cores with ports of their own.
+/// Returns options for two data cores, each with its own port.
 fn core_ports() -> Options {
     Options { core_port_base: Some(7100), cores: OwnerMap::new(2, true), ..Options::default() }
 }
 
 #[test]
-fn with_core_ports_each_cores_slots_name_its_port() {
+fn slot_ranges_report_core_ports() {
     let mut node = Node::with(core_ports());
-    node.says("CLUSTER ADDSLOTSRANGE 0 200");
-    let slots = node.says("CLUSTER SLOTS").replace(&node.id(), "ID");
+    node.reply_to("CLUSTER ADDSLOTSRANGE 0 200");
+    let slots = node.reply_to("CLUSTER SLOTS").replace(&node.id(), "ID");
     assert_eq!(slots, "*2|*3|:0|:127|*4|$0||:7100|$40|ID|*0|*3|:128|:200|*4|$0||:7101|$40|ID|*0|");
-    let shards = node.says("CLUSTER SHARDS");
+    let shards = node.reply_to("CLUSTER SHARDS");
     assert!(shards.starts_with("*2|*4|$5|slots|*2|:0|:127|"));
     assert!(shards.contains("|$4|port|:7100|") && shards.contains("|$4|port|:7101|"));
     assert!(node.text_of("CLUSTER NODES").contains(" :7000@17000 myself,master - 0 0 0 connected 0-200"));
 }
 
 #[test]
-fn core_ports_are_told_by_the_kind_of_the_client_and_not_where_ports_are_mapped() {
-    for (announce_port, tls, told) in [(0, true, 8101), (7000, false, 7101), (30_000, false, 30_000)] {
+fn core_ports_match_transport_unless_remapped() {
+    for (announce_port, tls, reported) in [(0, true, 8101), (7000, false, 7101), (30_000, false, 30_000)] {
         let mut node = Node::with(Options { announce_port, tls_core_port_base: Some(8100), ..core_ports() });
         node.facts.tls = tls;
-        node.says("CLUSTER ADDSLOTS 128");
-        assert!(node.says("CLUSTER SLOTS").contains(&format!("|:{told}|")));
+        node.reply_to("CLUSTER ADDSLOTS 128");
+        assert!(node.reply_to("CLUSTER SLOTS").contains(&format!("|:{reported}|")));
         assert_eq!(
             node.cluster.topology().myself().redirection(slot(128), Transport { tls, ipv6: false }),
-            format!("128 :{told}")
+            format!("128 :{reported}")
         );
     }
 }
 
 #[test]
-fn with_core_ports_a_shard_without_slots_is_told_with_the_canonical_port() {
+fn slotless_shard_reports_canonical_port() {
     let mut node = Node::with(core_ports());
-    assert!(node.says("CLUSTER SHARDS").starts_with("*1|*4|$5|slots|*0|$5|nodes|*1|"));
-    assert!(node.says("CLUSTER SHARDS").contains("|$4|port|:7000|"));
+    assert!(node.reply_to("CLUSTER SHARDS").starts_with("*1|*4|$5|slots|*0|$5|nodes|*1|"));
+    assert!(node.reply_to("CLUSTER SHARDS").contains("|$4|port|:7000|"));
 }
 
 #[test]
-fn in_a_cluster_with_tls_every_client_is_told_ports_like_its_own() {
+fn reported_ports_match_client_transport() {
     let mut node = Node::with(Options { tls_port: 8000, tls_cluster: true, ..core_ports() });
-    node.says("CLUSTER ADDSLOTSRANGE 0 16383");
+    node.reply_to("CLUSTER ADDSLOTSRANGE 0 16383");
     assert!(node.cluster.nodes_conf().contains(" :8000@18000 myself"));
     assert!(node.text_of("CLUSTER NODES").contains(" :7000@18000 myself"));
-    assert!(node.says("CLUSTER SLOTS").contains(":127|*4|$0||:7100|"));
-    assert!(node.says("CLUSTER SHARDS").contains("|$4|port|:7100|$8|tls-port|:8000|"));
+    assert!(node.reply_to("CLUSTER SLOTS").contains(":127|*4|$0||:7100|"));
+    assert!(node.reply_to("CLUSTER SHARDS").contains("|$4|port|:7100|$8|tls-port|:8000|"));
     node.facts.tls = true;
     assert!(node.text_of("CLUSTER NODES").contains(" :8000@18000 myself"));
-    assert!(node.says("CLUSTER SLOTS").starts_with("*1|*3|:0|:16383|*4|$0||:8000|"));
-    assert!(node.says("CLUSTER SHARDS").contains("|$4|port|:7000|$8|tls-port|:8000|"));
+    assert!(node.reply_to("CLUSTER SLOTS").starts_with("*1|*3|:0|:16383|*4|$0||:8000|"));
+    assert!(node.reply_to("CLUSTER SHARDS").contains("|$4|port|:7000|$8|tls-port|:8000|"));
     let me = node.cluster.topology().myself().clone();
     assert_eq!((me.endpoint_for(true), me.endpoint_for(false)), (":8000", ":7000"));
 }
 
-/// The integers of a RESP reply that are slots: those that come in pairs before a nested array or a bulk.
+/// Returns the slots covered by a CLUSTER SLOTS reply, reading each pair of adjacent integers as a range.
 fn slots_in(reply: &str) -> Vec<bool> {
     let mut covered = vec![false; 16384];
     let tokens: Vec<&str> = reply.split('|').collect();
@@ -535,21 +535,21 @@ proptest! {
         let mut node = Node::with(if cores { core_ports() } else { Options::default() });
         let mut owned = vec![false; 16384];
         let listed: Vec<String> = numbers.iter().map(u16::to_string).collect();
-        node.says(&format!("CLUSTER ADDSLOTS {}", listed.join(" ")));
+        node.reply_to(&format!("CLUSTER ADDSLOTS {}", listed.join(" ")));
         numbers.into_iter().for_each(|number| owned[usize::from(number)] = true);
-        prop_assert_eq!(&slots_in(&node.says("CLUSTER SLOTS")), &owned);
-        // Ranges of one shard follow each other, so that windows over them would also see the gaps as pairs.
-        let shards = node.says("CLUSTER SHARDS");
-        let told: usize = shards.split("|slots|").skip(1).map(|shard| {
+        prop_assert_eq!(&slots_in(&node.reply_to("CLUSTER SLOTS")), &owned);
+        // A shard's ranges form one flat list, so `slots_in` would mistake the gaps between them for ranges.
+        let shards = node.reply_to("CLUSTER SHARDS");
+        let reported: usize = shards.split("|slots|").skip(1).map(|shard| {
             let numbers: Vec<usize> = shard.split('|').skip(1).map_while(number).filter_map(Result::ok).collect();
             numbers.chunks(2).map(|pair| owned[pair[0]..=pair[1]].iter().filter(|owned| **owned).count()).sum::<usize>()
         }).sum();
-        prop_assert_eq!(told, owned.iter().filter(|owned| **owned).count());
+        prop_assert_eq!(reported, owned.iter().filter(|owned| **owned).count());
         let line = node.text_of("CLUSTER NODES");
         let on_line: usize = line.split(" connected").nth(1).unwrap().split_ascii_whitespace().map(|range| {
             let (start, end) = range.trim_end_matches('\n').split_once('-').unwrap_or((range, range));
             end.parse::<usize>().unwrap() - start.parse::<usize>().unwrap() + 1
         }).sum();
-        prop_assert_eq!(on_line, told);
+        prop_assert_eq!(on_line, reported);
     }
 }

@@ -39,15 +39,15 @@ pub struct View {
 /// The lease and failover status that every outgoing header reflects. Each field is written by one module.
 #[derive(Debug, Default)]
 pub struct OwnStatus {
-    /// From `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends when this node leaves its shard.
+    /// Set by `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends when this node leaves its shard.
     pub is_strict: bool,
     pub lapses: bool,
-    /// From `lease`: the time of the last tick or packet.
+    /// Set by `lease`: the time of the last tick or packet.
     pub clock: Option<Now>,
-    /// From `election`: the number of the last ping before the current attempt, and whether that has requested votes.
+    /// Set by `election`: the number of the last ping before the current attempt, and whether the attempt has requested votes.
     pub election_ping: Option<u64>,
     pub is_candidate: bool,
-    /// From `manual`: whether a manual failover is in progress, and whether its election may start.
+    /// Set by `manual`: whether a manual failover is in progress, and whether its election may start.
     pub in_manual_failover: bool,
     pub force_ack: bool,
 }
@@ -188,7 +188,7 @@ impl View {
             self.slots.close_all(); // Only primaries have open slots.
         }
         if self.myself().replicaof != Some(primary) {
-            // It is adopted again if the new primary is strict.
+            // Strict mode is adopted again if the new primary is strict.
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
             self.replication = self.replication.without_link();
@@ -247,7 +247,7 @@ impl View {
         Some(grand)
     }
 
-    /// Stops defending all arrivals, because this node may have been replaced.
+    /// Stops defending newly imported slots, because this node may have been replaced.
     pub fn forget_arrivals(&mut self) {
         let all: Vec<Slot> = self.slots.arrivals().map(|(slot, _)| slot).collect();
         self.pending.write_later |= !all.is_empty();

@@ -4,7 +4,7 @@ use super::Call;
 use crate::cluster::view::View;
 use crate::resp::{Error, Reply};
 
-/// Redis 7.0's lines.
+/// The help text, based on Redis 7.0's.
 const LINES: &[&str] = &[
     "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ADDSLOTS <slot> [<slot> ...]",

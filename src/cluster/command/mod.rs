@@ -31,11 +31,11 @@ pub struct Facts {
     pub reached: String,
     /// Whether the client uses TLS, which selects the ports to report.
     pub tls: bool,
-    /// Keys of the whole node.
+    /// The number of keys on this node.
     pub keys: u64,
-    /// Keys in the slot that [`Query::KeysInSlot`] named.
+    /// The number of keys in the slot given by [`Query::KeysInSlot`].
     pub keys_in_slot: u64,
-    /// This node's replication offset: as a primary what it has sent, as a replica what it has received.
+    /// This node's replication offset: bytes sent by a primary, or received by a replica.
     pub replication_offset: u64,
 }
 
@@ -48,11 +48,11 @@ impl Facts {
 /// The [`Facts`] that a command requires in addition to the replication offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// None.
+    /// No key count is needed.
     Nothing,
-    /// How many keys the node has.
+    /// The number of keys on the node.
     Keys,
-    /// How many keys it has in this slot.
+    /// The number of keys in this slot.
     KeysInSlot(Slot),
 }
 
@@ -82,7 +82,7 @@ impl<'a> Call<'a> {
         &self.args[2..]
     }
 
-    /// Returns whether parameter `index` is `word`, in any case.
+    /// Returns whether parameter `index` is `word`, ignoring case.
     fn is(&self, index: usize, word: &str) -> bool {
         self.parameters().get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_taken_as_redis_takes_them() {
+    fn integers_parse_as_in_redis() {
         let cases: [(&str, Option<i64>); 9] = [
             ("0", Some(0)),
             ("-1", Some(-1)),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_cores_are_asked_only_for_what_a_call_depends_on() {
+    fn commands_query_only_required_key_counts() {
         let of = |line: &str| Query::of(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         assert_eq!(of("CLUSTER RESET HARD"), Query::Keys);
         assert_eq!(of("cluster flushslots"), Query::Keys);
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_in_order() {
+    fn subcommand_table_is_sorted() {
         assert!(SUBCOMMANDS.is_sorted_by_key(|(name, ..)| name));
     }
 }

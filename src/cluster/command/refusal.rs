@@ -4,7 +4,7 @@ use crate::resp::Error;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
-    /// Redis 7.0 exits instead.
+    /// nodes.conf cannot be saved. Redis 7.0 exits in this case.
     #[error("ERR the cluster configuration file can't be written, so nothing is changed; see the log")]
     NotSaved,
     #[error("ERR unknown subcommand '{0}'. Try CLUSTER HELP.")]

@@ -79,7 +79,7 @@ fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
 struct Piece {
     start: Slot,
     end: Slot,
-    /// The port at which their owner serves them, when it is not its canonical one.
+    /// The core port that serves the range, or `None` for the owner's canonical port.
     port: Option<u16>,
 }
 
@@ -99,7 +99,7 @@ struct NodeWriter<'c> {
 }
 
 impl NodeWriter<'_> {
-    /// Cuts a run of slots where its owner's core port changes.
+    /// Splits a slot range wherever its owner's core port changes.
     fn pieces(&self, run: &Run) -> impl Iterator<Item = Piece> {
         let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
         let from = move |start: Slot| {

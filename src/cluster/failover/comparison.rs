@@ -4,9 +4,9 @@
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
 //! failover. The waits are normally bounded, because Redis replicas ignore the request.
 //!
-//! In a strict shard the replicas may have confirmed writes, and it may be the primary that is cut off. It therefore keeps trying
-//! until the majority has either marked them FAIL or had the time to replace it. No election can succeed without a majority, so
-//! that time does not count while it knows of a replica that is ahead.
+//! In a strict shard (see `eligibility.rs`), the replicas may hold confirmed writes, and the primary may be the partitioned node.
+//! The primary therefore keeps trying until the majority has either marked the replicas FAIL or had time to elect one. Elections
+//! need a majority, so this timer restarts while a replica is known to be ahead and no majority is reachable.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
@@ -21,12 +21,12 @@ const REFUSED_MS: u64 = 500;
 /// The timeout for the chosen replica to request votes.
 const SILENT_MS: u64 = 1000;
 
-/// What a primary has loaded.
+/// The data that a primary loaded at startup.
 #[derive(Clone, Copy, Debug)]
 pub enum Dataset {
-    /// A snapshot at this offset, or nothing.
+    /// A snapshot at this offset, or an empty dataset.
     Snapshot(u64),
-    /// An AOF that reaches at least this offset. It lacks at most the last moments, so a replica with another primary's history
+    /// An AOF that reaches at least this offset. It lacks at most the latest writes, so a replica with another primary's history
     /// must not replace it.
     Log(u64),
 }
@@ -47,17 +47,17 @@ impl OffsetComparison {
             *began = now;
         }
         let began = *began;
-        let insists =
+        let keeps_trying =
             view.is_in_strict_shard() && now.since(began) <= view.options.node_timeout_ms + COLLECT_TIMEOUT_MS;
         let timeout_ms = if is_electing { view.options.manual_failover_timeout_ms } else { SILENT_MS };
         match requested {
             _ if !view.is_voter(view.me) => *self = Self::Done,
             Some(at) if now.since(at) <= timeout_ms => {}
-            Some(_) if !insists => {
+            Some(_) if !keeps_trying => {
                 log::warn!("No replica took over: serving the local dataset.");
                 *self = Self::Done;
             }
-            _ if awaits_replicas(view, now.since(began), insists) => {}
+            _ if awaits_replicas(view, now.since(began), keeps_trying) => {}
             _ => {
                 let replica = replica_ahead_of(view, dataset);
                 *self = replica.map_or(Self::Done, |_| Self::Running { dataset, began, requested: Some(now) });
@@ -75,9 +75,9 @@ impl OffsetComparison {
     }
 }
 
-fn awaits_replicas(view: &View, waited_ms: u64, insists: bool) -> bool {
-    let patience_ms = |node: &Node| if node.dialing.refused.is_some() { REFUSED_MS } else { COLLECT_TIMEOUT_MS };
-    candidates(view).any(|(_, node)| !has_reported(node) && (insists || waited_ms <= patience_ms(node)))
+fn awaits_replicas(view: &View, waited_ms: u64, keeps_trying: bool) -> bool {
+    let max_wait_ms = |node: &Node| if node.dialing.refused.is_some() { REFUSED_MS } else { COLLECT_TIMEOUT_MS };
+    candidates(view).any(|(_, node)| !has_reported(node) && (keeps_trying || waited_ms <= max_wait_ms(node)))
 }
 
 fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {

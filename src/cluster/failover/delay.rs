@@ -31,11 +31,11 @@ struct ElectionDelay {
     fixed: u64,
     /// The maximum jitter.
     random: u64,
-    /// Per sibling with a higher offset.
+    /// Added per sibling with a higher offset.
     rank: u64,
-    /// Per sibling with an equal offset and a lower ID.
+    /// Added per sibling with an equal offset and a lower ID.
     tie: u64,
-    /// Per failed shard that goes first.
+    /// Added per failed shard that goes first.
     turn: u64,
     /// Added while a sibling has not reported its offset.
     silence: u64,
@@ -44,7 +44,7 @@ struct ElectionDelay {
 impl ElectionDelay {
     /// Source: Redis 7.0 `clusterHandleSlaveFailover`.
     const REDIS: ElectionDelay = ElectionDelay { fixed: 500, random: 500, rank: 1000, tie: 0, turn: 0, silence: 0 };
-    /// The primary is known to have stopped serving.
+    /// The delays for a primary that is known to have stopped serving.
     const DEAD: ElectionDelay =
         ElectionDelay { fixed: 15, random: 35, rank: 200, tie: 100, turn: TURN_MS, silence: 150 };
 
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_known_death_is_never_waited_for_longer_than_a_doubtful_one() {
+    fn crash_delay_does_not_exceed_timeout_delay() {
         for node_timeout_ms in [0, 50, 500, 2000, 15_000, 1_000_000] {
             let scaled = ElectionDelay::scaled(node_timeout_ms);
             let dead = ElectionDelay::DEAD.at_most(scaled);
@@ -191,7 +191,7 @@ mod tests {
             assert!(scaled.fixed <= ElectionDelay::REDIS.fixed && scaled.rank <= ElectionDelay::REDIS.rank);
             assert!(
                 dead.random < dead.turn.min(dead.tie) && scaled.random <= scaled.turn.min(scaled.tie),
-                "chance does not change who goes first"
+                "jitter must not change the order"
             );
         }
     }

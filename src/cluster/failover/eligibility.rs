@@ -3,7 +3,8 @@
 //! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe.
 //! Manual failovers bypass it. Rankings skip replicas marked FAIL ([`Node::is_electable`]) even while they may be eligible.
 //!
-//! In a *strict* shard, where some node has used a policy, the winner must also have the highest offset:
+//! A shard is *strict* once any of its nodes has used `ack-policy` or `read-policy`. The winner must then also have the highest
+//! offset among its *siblings*, the replicas of the same primary:
 //!
 //! 1. Only acknowledgements from replicas with failover enabled count. A replica that marks its primary FAIL is *fenced*: it
 //!    stops sending them, and reports that with its offset.
@@ -97,7 +98,8 @@ impl View {
         self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some()
     }
 
-    /// Returns whether a node of this shard has used a policy, or this one is configured to wait for replicas.
+    /// Returns whether a node of this shard has used `ack-policy` or `read-policy`, or this one is configured to wait for
+    /// replicas.
     pub fn is_in_strict_shard(&self) -> bool {
         self.own.is_strict || self.options.ack_replicas > 0
     }
@@ -107,7 +109,8 @@ impl View {
         Evidence::of_peer(self, node, now).check().is_ok()
     }
 
-    /// Checks rule 2, using only replies to pings sent during the current election attempt.
+    /// Returns whether every sibling is fenced and not ahead (rule 2). Uses only replies to pings of the current election
+    /// attempt.
     pub fn is_freshest(&self) -> bool {
         let Some((primary, last_ping)) = self.myself().replicaof.zip(self.own.election_ping) else { return false };
         !awaits_lost_siblings(self, primary, self.own.clock.unwrap_or_default())
@@ -136,7 +139,8 @@ impl View {
     }
 }
 
-/// Implements rule 4. Holds the recovered primary, and the last ping number and the time at its recovery.
+/// Keeps a replica fenced after its primary recovers (rule 4). Holds the primary's ID, and the last ping number and the time when
+/// it recovered.
 #[derive(Debug, Default)]
 pub struct Fence(Option<(NodeId, u64, Now)>);
 
@@ -161,7 +165,8 @@ impl Fence {
     }
 }
 
-/// Returns whether enough siblings to confirm a write fell silent with the primary, and the partition may still heal.
+/// Returns whether to wait for siblings that became unreachable together with the primary. This applies if there are enough of
+/// them to have confirmed a write, and the partition may still heal.
 fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
     let last_packet = view.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
     let is_recent = |at: Now| at.mono_ms > last_packet && now.since(at) < view.vote_timeout_ms();
@@ -170,7 +175,7 @@ fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
     (1..=view.nodes.replicas_of(primary).filter(may_have_writes).count()).contains(&view.options.ack_replicas.into())
 }
 
-/// Checks rule 3.
+/// Returns whether a voter can accept `candidate` as the most up-to-date replica (rule 3).
 pub fn may_be_freshest(view: &View, candidate: NodeIx, primary: NodeIx) -> bool {
     let (node, is_strict) = (&view.nodes[candidate], view.nodes[primary].terms().is_strict);
     let Some(terms) = node.lease.terms.filter(|terms| terms.is_strict || is_strict) else { return true };

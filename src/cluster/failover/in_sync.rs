@@ -15,7 +15,8 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Contact, GossipKind, Header};
 use crate::contract::topology::NodeFlags;
 
-/// The voters per report. They can block an election among up to 34 primaries; larger clusters need several ticks.
+/// The number of voters that receive each report. This many can block an election among up to 34 primaries; larger clusters need
+/// several ticks.
 const FANOUT: usize = 16;
 
 impl SyncEvidence {
@@ -71,8 +72,8 @@ impl View {
 
 /// Returns the offset that a replica needs to be in sync, if it is known.
 ///
-/// A short lease gives up the writes of a partitioned primary. One that can send but not receive still reports those, so
-/// only its replies count.
+/// With a short lease, the writes of a partitioned primary may be discarded. A primary that can send but not receive still
+/// announces them, so only the offsets in its replies count.
 fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
     let node = &view.nodes[primary];
     let is_partitioned = node.terms().lapses && view.contact(primary) != Contact::Closed;
@@ -95,7 +96,7 @@ fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) ->
     must_wait
 }
 
-/// The voter's check.
+/// Returns whether a voter must defer its vote until the node timeout, because `candidate` is not in sync.
 pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
     let node = &view.nodes[candidate];
     let offset = (!node.sync.missed_restart).then_some(node.replication_offset);
@@ -128,7 +129,7 @@ impl LinkWatch {
         }
     }
 
-    /// The candidate's check.
+    /// Returns whether this replica must defer its election until the node timeout, because it is not in sync.
     pub fn must_wait(&self, view: &mut View, primary: NodeIx, now: Now) -> bool {
         !view.own.force_ack && must_wait(view, primary, self.offset(view, primary), now)
     }
@@ -159,7 +160,7 @@ impl OffsetReports {
         }
     }
 
-    /// Returns whether a replica at `offset` could pass for being in sync.
+    /// Returns whether a replica at `offset` could still be considered in sync.
     pub fn admits(&self, view: &View, offset: u64) -> bool {
         offset >= self.urgent && view.is_voter(view.me)
     }

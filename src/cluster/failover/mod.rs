@@ -220,8 +220,8 @@ impl Failover {
 }
 
 impl View {
-    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. It replaces a coordinated
-    /// failover, whose offset was lost in that restart.
+    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. The request overrides any coordinated
+    /// failover, whose target offset was lost in that restart.
     pub fn accept_take_over(&self, primary: NodeIx) -> bool {
         let is_able = !self.replication.data_missing && !self.own.force_ack && self.slots.count(primary) > 0;
         if is_able {

@@ -1,4 +1,4 @@
-//! The offset comparison of a restarted primary, on a network in memory.
+//! Tests of the offset comparison after a primary restarts, on an in-memory network.
 
 use super::tests::{all_agree, is_primary, settle, three_shards};
 use crate::cluster::Replication;
@@ -7,7 +7,7 @@ use crate::cluster::stats::MessageKind;
 use crate::cluster::testing::{Machine, Network};
 
 /// Restarts a primary immediately, with data at this offset.
-fn start_again(network: &mut Network, member: usize, offset: u64) {
+fn restart_at(network: &mut Network, member: usize, offset: u64) {
     network.set(member, Machine::Dead);
     network.run(20);
     network.set(member, Machine::Up);
@@ -17,29 +17,29 @@ fn start_again(network: &mut Network, member: usize, offset: u64) {
 }
 
 #[test]
-fn a_primary_that_starts_with_less_data_than_its_replica_has_it_take_over() {
+fn restarted_primary_yields_to_replica_with_more_data() {
     let mut network = three_shards(Options::default());
-    start_again(&mut network, 0, 99);
+    restart_at(&mut network, 0, 99);
     assert!(network.members[0].cluster.compares_data());
     network.run_until(1000, |network| all_agree(network, 3) && !network.members[0].cluster.compares_data());
     assert!(!is_primary(&network, 0));
 }
 
 #[test]
-fn a_replica_that_still_waits_for_the_offset_of_a_manual_failover_takes_over() {
+fn take_over_overrides_pending_manual_failover() {
     let mut network = three_shards(Options::default());
-    assert_eq!(network.says(3, "CLUSTER FAILOVER"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER"), "+OK|");
     network.run(100);
     network.members[0].cluster.replication(Replication { offset: 200, writes_paused: true, ..Replication::default() });
     network.run(200);
-    start_again(&mut network, 0, 99);
+    restart_at(&mut network, 0, 99);
     network.run_until(1000, |network| all_agree(network, 3));
 }
 
 #[test]
-fn a_primary_that_starts_with_as_much_data_as_its_replica_serves_soon() {
+fn up_to_date_primary_serves_soon_after_restart() {
     let mut network = three_shards(Options::default());
-    start_again(&mut network, 0, 100);
+    restart_at(&mut network, 0, 100);
     network.run_until(300, |network| !network.members[0].cluster.compares_data());
     network.run(3000);
     assert!(is_primary(&network, 0) && all_agree(&network, 0));
@@ -50,7 +50,7 @@ fn an_unreachable_replica_does_not_stop_its_sibling_from_taking_over() {
     let mut network = Network::cluster(3, 2, Options::default());
     settle(&mut network);
     network.set(6, Machine::Isolated);
-    start_again(&mut network, 0, 99);
+    restart_at(&mut network, 0, 99);
     network.run_until(3500, |network| is_primary(network, 3));
 }
 
@@ -113,27 +113,27 @@ fn a_replica_does_not_carry_strict_mode_to_another_shard() {
     network.members[0].cluster.want_lease(now);
     network.run(10_000);
     assert!(network.members[3].cluster.is_in_strict_shard());
-    assert_eq!(network.says(3, &format!("CLUSTER REPLICATE {}", network.id(1))), "+OK|");
+    assert_eq!(network.reply_to(3, &format!("CLUSTER REPLICATE {}", network.id(1))), "+OK|");
     network.run(10_000);
     assert!([1, 3].iter().all(|member| !network.members[*member].cluster.is_in_strict_shard()));
 }
 
 #[test]
-fn a_primary_does_not_wait_long_for_replicas_that_are_not_there() {
+fn comparison_times_out_on_unreachable_replicas() {
     for machine in [Machine::Dead, Machine::Isolated] {
         let mut network = three_shards(Options::default());
         network.set(3, machine);
-        start_again(&mut network, 0, 0);
+        restart_at(&mut network, 0, 0);
         network.run_until(2200, |network| !network.members[0].cluster.compares_data());
         assert!(is_primary(&network, 0));
     }
 }
 
 #[test]
-fn a_primary_does_not_wait_long_for_a_replica_that_does_not_know_the_request() {
+fn comparison_times_out_if_take_over_is_ignored() {
     let mut network = three_shards(Options::default());
     network.members[3].cluster.drop_kind(Some(MessageKind::Module));
-    start_again(&mut network, 0, 0);
+    restart_at(&mut network, 0, 0);
     network.run_until(1500, |network| !network.members[0].cluster.compares_data());
     assert!(is_primary(&network, 0) && all_agree(&network, 0));
 }

@@ -21,7 +21,7 @@ pub struct Move {
 /// The effect of a migration on zones (index 0) and on machines (index 1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Cost {
-    /// How many of the two shards it confines to a single failure domain.
+    /// How many of the two shards (donor and orphan) the move confines to a single failure domain.
     confined_shards: [u8; 2],
     /// Whether the donor loses its only copy in a failure domain.
     narrows_donor: [bool; 2],
@@ -43,7 +43,7 @@ impl Location {
 }
 
 impl Cost {
-    /// `remaining` holds the donor's other copies.
+    /// Computes the cost of moving `replica` to `orphan`. `remaining` holds the other nodes of the shard that it leaves.
     fn of(replica: Location, remaining: &[Location], orphan: Location) -> Cost {
         let narrows_donor = [0, 1].map(|level| !remaining.iter().any(|copy| copy.shares(replica, level)));
         let confined_shards = [0, 1].map(|level| {
@@ -93,7 +93,7 @@ mod tests {
     use crate::cluster::wire::Terms;
 
     #[test]
-    fn addresses_stand_for_machines_unless_the_cluster_is_mixed() {
+    fn addresses_identify_machines_unless_cluster_is_mixed() {
         let mut view = view_of(3);
         for (number, host) in (0..).zip([1, 2, 3, 2, 3]) {
             let node = &mut view.nodes[NodeIx(number)];

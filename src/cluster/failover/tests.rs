@@ -1,4 +1,4 @@
-//! The rules of failover, each on a network in memory.
+//! Failover tests on an in-memory network.
 
 use crate::cluster::options::Options;
 use crate::cluster::testing::{Machine, Network};
@@ -7,22 +7,22 @@ use crate::cluster::{Action, Cluster, Replication};
 use crate::contract::topology::{DownReason, NodeFlags};
 use crate::slot::Slot;
 
-/// Three primaries 0, 1, 2, and replicas 3, 4, 5 of them in this order.
+/// Creates primaries 0, 1 and 2, with replicas 3, 4 and 5 respectively.
 pub fn three_shards(options: Options) -> Network {
     let mut network = Network::cluster(3, 1, options);
     settle(&mut network);
     network
 }
 
-/// Every replica has its primary's data.
+/// Puts every replica in sync with its primary, and waits for gossip to propagate that.
 pub(in crate::cluster) fn settle(network: &mut Network) {
     for member in 0..network.members.len() {
-        tell(network, member, 100, 0);
+        set_replication(network, member, 100, 0);
     }
     network.run(2000);
 }
 
-fn tell(network: &mut Network, member: usize, offset: u64, silent_ms: u64) {
+fn set_replication(network: &mut Network, member: usize, offset: u64, silent_ms: u64) {
     let known = Replication { offset, primary_silent_ms: Some(silent_ms), link_up: true, ..Replication::default() };
     network.members[member].cluster.replication(known);
 }
@@ -59,11 +59,11 @@ fn a_killed_primary_is_replaced_within_a_second() {
 }
 
 #[test]
-fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
+fn earlier_votes_do_not_delay_next_failover() {
     let mut network = Network::cluster(3, 2, Options::default());
     for (failing, candidate) in [(0, 3), (3, 0), (0, 6)] {
         settle(&mut network);
-        tell(&mut network, candidate, 200, 0);
+        set_replication(&mut network, candidate, 200, 0);
         network.set(failing, Machine::Dead);
         network.run_until(2000, |network| all_agree(network, candidate));
         network.set(failing, Machine::Up);
@@ -72,7 +72,7 @@ fn votes_about_an_earlier_failure_do_not_hold_up_the_next() {
 }
 
 #[test]
-fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
+fn demotion_is_broadcast_unless_cluster_has_redis_nodes() {
     for foreign_nodes in [0, 1] {
         let mut network = three_shards(Options::default());
         let (successor, now) = (network.id(3), network.now);
@@ -87,11 +87,11 @@ fn a_primary_that_is_replaced_tells_all_at_once_unless_redis_is_among_them() {
 }
 
 #[test]
-fn a_silent_primary_is_found_by_its_lease_as_soon_as_its_replica_has_the_data() {
+fn short_lease_applies_once_replica_is_synced() {
     let mut network = Network::cluster(3, 1, Options { lease_time_ms: 3000, ..Options::default() });
     for (primary, replica) in [(0, 3), (1, 4), (2, 5)] {
         network.run(3000);
-        tell(&mut network, replica, 100, 0);
+        set_replication(&mut network, replica, 100, 0);
         network.run(300);
         network.set(primary, Machine::Stopped);
         network.run_until(5000, |network| is_primary(network, replica));
@@ -99,7 +99,7 @@ fn a_silent_primary_is_found_by_its_lease_as_soon_as_its_replica_has_the_data() 
 }
 
 #[test]
-fn two_replicas_that_split_the_votes_soon_have_a_winner() {
+fn split_vote_resolves_quickly() {
     let mut network = Network::cluster(3, 2, Options::default());
     settle(&mut network);
     for (voter, candidate) in [(1, 3), (2, 6)] {
@@ -111,12 +111,12 @@ fn two_replicas_that_split_the_votes_soon_have_a_winner() {
 }
 
 #[test]
-fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_back() {
+fn isolated_primary_is_replaced_and_rejoins_as_replica() {
     let options = Options { node_timeout_ms: 2000, ..Options::default() };
     let mut network = three_shards(options);
     network.set(0, Machine::Isolated);
     network.run(1000);
-    assert!(all_agree(&network, 0), "not yet");
+    assert!(all_agree(&network, 0), "no failover before the node timeout");
     network.run_until(6000, |network| (1..6).all(|member| owner_of_slot_0(network, member) == Some(3)));
     network.set(0, Machine::Up);
     network.run_until(6000, |network| !is_primary(network, 0) && all_agree(network, 3));
@@ -125,7 +125,7 @@ fn a_silent_primary_is_replaced_after_the_node_timeout_and_follows_when_it_is_ba
 }
 
 #[test]
-fn the_winner_holds_the_greatest_epoch_and_saved_it_before_anyone_heard() {
+fn winner_persists_greatest_epoch() {
     let mut network = three_shards(Options::default());
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_agree(network, 3));
@@ -139,7 +139,7 @@ fn the_winner_holds_the_greatest_epoch_and_saved_it_before_anyone_heard() {
 }
 
 #[test]
-fn a_vote_is_saved_before_it_is_sent_and_given_once_an_epoch() {
+fn vote_is_persisted_first_and_cast_once_per_epoch() {
     let mut network = three_shards(Options::default());
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| network.view(1, 0).unwrap().has_failed());
@@ -150,7 +150,7 @@ fn a_vote_is_saved_before_it_is_sent_and_given_once_an_epoch() {
     let saved = actions.iter().position(|action| matches!(action, Action::SaveConfig));
     let sent = actions.iter().position(is_vote);
     assert!(saved.unwrap() < sent.unwrap());
-    assert!(!ask(&mut network, 1, 3, request).iter().any(is_vote), "one vote an epoch");
+    assert!(!ask(&mut network, 1, 3, request).iter().any(is_vote), "one vote per epoch");
     let newer = request_of(&network, 3, |packet| packet.header.current_epoch = epoch + 1);
     assert!(ask(&mut network, 1, 3, newer).iter().any(is_vote), "the same candidate may ask again in a newer epoch");
 }
@@ -193,28 +193,28 @@ fn a_vote_counts_once_and_only_in_its_epoch() {
     network.set(2, Machine::Isolated);
     network.run_until(3000, |network| votes(network, 3) == 1);
     let mut ack = vote_of(&network, 1, 3);
-    let hand = |network: &mut Network, packet: Packet| {
+    let deliver = |network: &mut Network, packet: Packet| {
         let ip = network.members[1].ip.clone();
         network.inject(3, packet, &ip);
     };
-    hand(&mut network, ack.clone());
+    deliver(&mut network, ack.clone());
     assert_eq!(votes(&network, 3), 1, "the same voter");
     ack.header.sender = network.id(2);
     let mut old = ack.clone();
     old.header.current_epoch -= 1;
-    hand(&mut network, old);
+    deliver(&mut network, old);
     assert_eq!(votes(&network, 3), 1, "an older epoch");
     assert!(!is_primary(&network, 3));
-    hand(&mut network, ack);
+    deliver(&mut network, ack);
     assert!(is_primary(&network, 3));
 }
 
 #[test]
-fn the_replica_with_most_data_goes_first_and_others_follow_it() {
+fn replica_with_highest_offset_wins() {
     let mut network = Network::cluster(3, 2, Options::default());
     settle(&mut network);
-    tell(&mut network, 3, 500, 0);
-    tell(&mut network, 6, 501, 0);
+    set_replication(&mut network, 3, 500, 0);
+    set_replication(&mut network, 6, 501, 0);
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_agree(network, 6));
     network.run(1000);
@@ -223,7 +223,7 @@ fn the_replica_with_most_data_goes_first_and_others_follow_it() {
 }
 
 #[test]
-fn a_replica_that_has_not_told_what_it_has_is_waited_for_a_little() {
+fn election_waits_briefly_for_sibling_offset() {
     let mut network = Network::cluster(3, 2, Options::default());
     settle(&mut network);
     network.set(6, Machine::Stopped);
@@ -235,7 +235,7 @@ fn a_replica_that_has_not_told_what_it_has_is_waited_for_a_little() {
 }
 
 #[test]
-fn a_replica_with_old_or_no_data_does_not_stand() {
+fn replica_with_stale_or_no_data_is_ineligible() {
     let cases = [
         (Replication { data_missing: true, primary_silent_ms: Some(0), ..Replication::default() }, 10, false),
         (Replication { data_missing: true, primary_silent_ms: Some(0), ..Replication::default() }, 0, false),
@@ -245,7 +245,7 @@ fn a_replica_with_old_or_no_data_does_not_stand() {
         (Replication { offset: 9, primary_silent_ms: Some(21_000), ..Replication::default() }, 10, true),
         (Replication { offset: 0, primary_silent_ms: None, ..Replication::default() }, 0, true),
     ];
-    for (data, factor, stands) in cases {
+    for (data, factor, is_eligible) in cases {
         let mut network =
             three_shards(Options { replica_validity_factor: factor, node_timeout_ms: 1000, ..Options::default() });
         network.members[3].cluster.replication(data);
@@ -253,7 +253,7 @@ fn a_replica_with_old_or_no_data_does_not_stand() {
         network.run(1000);
         assert!(!is_primary(&network, 3), "elected before the node timeout: {data:?}");
         network.run(500);
-        assert_eq!(is_primary(&network, 3), stands, "{data:?}");
+        assert_eq!(is_primary(&network, 3), is_eligible, "{data:?}");
     }
 }
 
@@ -261,8 +261,8 @@ fn a_replica_with_old_or_no_data_does_not_stand() {
 fn only_a_replica_that_missed_an_immediate_report_waits() {
     for (offset, is_elected) in [(199, false), (200, true)] {
         let mut network = three_shards(Options::default());
-        tell(&mut network, 0, 200, 0);
-        tell(&mut network, 3, offset, 0);
+        set_replication(&mut network, 0, 200, 0);
+        set_replication(&mut network, 3, offset, 0);
         network.set(3, Machine::Stopped);
         let primary = &mut network.members[0].cluster;
         assert!(primary.must_report_beyond(199));
@@ -278,18 +278,18 @@ fn only_a_replica_that_missed_an_immediate_report_waits() {
 }
 
 #[test]
-fn a_replica_told_not_to_does_not_stand() {
+fn no_failover_replica_needs_forced_failover() {
     let mut network = three_shards(Options { replica_no_failover: true, ..Options::default() });
     network.set(0, Machine::Dead);
     network.run(3000);
     assert!(!is_primary(&network, 3));
     assert!(network.view(3, 0).unwrap().has_failed());
-    assert_eq!(network.says(3, "CLUSTER FAILOVER FORCE"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER FORCE"), "+OK|");
     network.run_until(500, |network| all_agree(network, 3));
 }
 
 #[test]
-fn a_minority_elects_nobody_and_tries_ever_more_rarely() {
+fn election_without_quorum_backs_off() {
     let mut network = three_shards(Options { node_timeout_ms: 1000, ..Options::default() });
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| network.view(3, 0).unwrap().has_failed());
@@ -320,12 +320,12 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
     let mut epochs: Vec<_> = (9..13).map(|member| network.members[member].cluster.view.myself().config_epoch).collect();
     epochs.sort();
     epochs.dedup();
-    assert_eq!(epochs.len(), 4, "each has an epoch of its own");
-    assert_eq!(epochs[3] - epochs[0], 3, "and nobody has asked twice");
+    assert_eq!(epochs.len(), 4, "the epochs are distinct");
+    assert_eq!(epochs[3] - epochs[0], 3, "no election was retried");
 }
 
 #[test]
-fn of_many_replicas_with_the_same_data_one_asks() {
+fn tied_replicas_start_one_election() {
     let mut network = Network::cluster(3, 5, Options::default());
     settle(&mut network);
     let before = network.members[1].cluster.view.epochs.current;
@@ -337,7 +337,7 @@ fn of_many_replicas_with_the_same_data_one_asks() {
 }
 
 #[test]
-fn a_shard_whose_replica_does_not_ask_holds_up_nobody_for_longer_than_a_turn() {
+fn stalled_shard_delays_others_by_one_turn() {
     let mut network = Network::cluster(9, 1, Options::default());
     settle(&mut network);
     let first = (0..3).min_by_key(|member| network.id(*member)).unwrap();
@@ -353,7 +353,7 @@ fn a_shard_whose_replica_does_not_ask_holds_up_nobody_for_longer_than_a_turn() {
 }
 
 #[test]
-fn a_stopped_process_does_not_take_writes_when_it_goes_on() {
+fn resumed_primary_rejects_writes() {
     let mut network = three_shards(Options::default());
     network.set(0, Machine::Stopped);
     network.run(60_000);
@@ -373,21 +373,21 @@ fn a_stopped_process_does_not_take_writes_when_it_goes_on() {
 #[test]
 fn a_manual_failover_waits_for_the_offset_of_the_paused_primary() {
     let mut network = three_shards(Options::default());
-    assert_eq!(network.says(0, "CLUSTER FAILOVER"), "-ERR You should send CLUSTER FAILOVER to a replica|");
-    assert_eq!(network.says(3, "CLUSTER FAILOVER NOW"), "-ERR syntax error|");
-    assert_eq!(network.says(3, "CLUSTER FAILOVER"), "+OK|");
+    assert_eq!(network.reply_to(0, "CLUSTER FAILOVER"), "-ERR You should send CLUSTER FAILOVER to a replica|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER NOW"), "-ERR syntax error|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER"), "+OK|");
     network.run(300);
     let until = network.members[0].data.iter().find_map(|action| match action {
         Action::PauseWrites(Some(until)) => Some(*until),
         _ => None,
     });
     assert!(until.unwrap() > network.now.mono_ms + 9000);
-    assert!(all_agree(&network, 0), "the writes are not held back yet");
+    assert!(all_agree(&network, 0), "writes are not paused yet");
     let paused = Replication { offset: 200, writes_paused: true, ..Replication::default() };
     network.members[0].cluster.replication(paused);
     network.run(300);
     assert!(all_agree(&network, 0), "the replica has yet to receive the last writes");
-    tell(&mut network, 3, 200, 0);
+    set_replication(&mut network, 3, 200, 0);
     network.run_until(300, |network| all_agree(network, 3));
     network.run(300);
     assert!(!is_primary(&network, 0));
@@ -403,18 +403,18 @@ fn a_manual_failover_requested_before_the_bus_link_opens_completes() {
     let (primary, now) = (network.id(0).to_string(), network.now);
     let actions = network.members[3].cluster.kill_links(primary.as_bytes(), b"all", now).unwrap();
     network.act(3, actions);
-    assert_eq!(network.says(3, "CLUSTER FAILOVER"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER"), "+OK|");
     network.run(300);
     network.members[0].cluster.replication(Replication { offset: 100, writes_paused: true, ..Replication::default() });
     network.run_until(500, |network| all_agree(network, 3));
 }
 
 #[test]
-fn writes_that_were_held_back_go_on_when_they_are_sent_to_the_new_primary_not_before() {
+fn paused_writes_resume_after_topology_is_published() {
     let mut network = three_shards(Options::default());
-    network.says(3, "CLUSTER FAILOVER");
+    network.reply_to(3, "CLUSTER FAILOVER");
     network.run(300);
-    tell(&mut network, 3, 1, 0);
+    set_replication(&mut network, 3, 1, 0);
     let (now, me) = (network.now, &mut network.members[0].cluster);
     let successor =
         me.view.nodes.iter().find(|(_, node)| node.replicaof == Some(me.view.me)).map(|(ix, _)| ix).unwrap();
@@ -422,17 +422,17 @@ fn writes_that_were_held_back_go_on_when_they_are_sent_to_the_new_primary_not_be
     me.become_replica_of(successor);
     let actions = me.settle(now);
     let place = |wanted: fn(&Action) -> bool| actions.iter().position(wanted);
-    let told = place(|action| matches!(action, Action::PublishTopology(_)));
+    let reported = place(|action| matches!(action, Action::PublishTopology(_)));
     let released = place(|action| matches!(action, Action::PauseWrites(None)));
-    assert!(told.is_some() && told < released, "{actions:?}");
+    assert!(reported.is_some() && reported < released, "{actions:?}");
 }
 
 #[test]
-fn a_manual_failover_that_takes_too_long_is_given_up_by_both() {
+fn manual_failover_times_out_on_both_sides() {
     let mut network = three_shards(Options::default());
-    network.says(3, "CLUSTER FAILOVER");
+    network.reply_to(3, "CLUSTER FAILOVER");
     network.run(5200);
-    tell(&mut network, 3, 1000, 0);
+    set_replication(&mut network, 3, 1000, 0);
     network.run(1000);
     assert!(all_agree(&network, 0));
     assert!(network.members[0].data.iter().any(|action| matches!(action, Action::PauseWrites(None))));
@@ -444,15 +444,15 @@ fn a_forced_failover_needs_votes_and_a_takeover_none() {
     network.set(0, Machine::Dead);
     network.run(500);
     assert_eq!(
-        network.says(3, "CLUSTER FAILOVER"),
+        network.reply_to(3, "CLUSTER FAILOVER"),
         "-ERR Master is down or failed, please use CLUSTER FAILOVER FORCE|"
     );
-    assert_eq!(network.says(3, "CLUSTER FAILOVER FORCE"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER FORCE"), "+OK|");
     network.run_until(300, |network| all_agree(network, 3));
 
     let mut network = three_shards(Options::default());
     [0, 1, 2].into_iter().for_each(|member| network.set(member, Machine::Dead));
-    assert_eq!(network.says(3, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.run_until(300, |network| all_agree(network, 3));
     assert!(network.members[3].cluster.view.myself().config_epoch > 3);
 }
@@ -474,11 +474,11 @@ fn an_orphaned_primary_gets_a_replica_from_one_that_can_spare_it() {
     assert_eq!(replicas_of_0(&network), 0);
     network.run_until(6000, |network| replicas_of_0(network) == 1);
     network.run(10_000);
-    assert_eq!(replicas_of_0(&network), 1, "one is enough");
+    assert_eq!(replicas_of_0(&network), 1, "only one replica migrates");
 }
 
 #[test]
-fn replicas_stay_where_they_are_below_the_barrier_or_when_told_so() {
+fn replica_migration_respects_barrier_and_setting() {
     for options in [
         Options { migration_barrier: 2, ..Options::default() },
         Options { allow_replica_migration: false, ..Options::default() },
@@ -525,12 +525,12 @@ fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -
 }
 
 #[test]
-fn a_primary_that_is_back_leaves_its_slots_to_who_was_elected_in_the_epoch_that_it_took() {
+fn returning_primary_loses_epoch_tie_to_successor() {
     for smaller_comes_back in [true, false] {
         let mut network = three_shards(Options::default());
         let pair = (0..3).find(|old| (network.id(*old) < network.id(old + 3)) == smaller_comes_back);
         let Some((old, candidate)) = pair.map(|old| (old, old + 3)) else { continue };
-        // It bumps and persists its epoch, then crashes before announcing it.
+        // The old primary bumps and persists its epoch, then crashes before announcing it.
         let cluster = &mut network.members[old].cluster;
         cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
         let taken = cluster.view.epochs.current;

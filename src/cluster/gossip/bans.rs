@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ban_holds_for_a_minute() {
+    fn ban_expires_after_its_ttl() {
         let mut bans = Bans::default();
         let id = NodeId::parse(&[b'a'; 40]).unwrap();
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn when_there_are_too_many_bans_the_oldest_ends() {
+    fn full_ban_table_evicts_oldest() {
         let mut bans = Bans::default();
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
         let id = |number: usize| NodeId::parse(format!("{number:040}").as_bytes()).unwrap();

@@ -24,7 +24,7 @@ const REFUSED_MS: u64 = 200;
 const RANDOM_WITNESSES: usize = 3;
 
 impl View {
-    /// Returns whether all evidence so far says that the process of `node` is gone.
+    /// Returns whether all evidence so far indicates that `node` has crashed.
     pub fn looks_crashed(&self, node: NodeIx) -> bool {
         let entry = &self.nodes[node];
         // A peer that was down before this process started had no connection to close.
@@ -93,7 +93,7 @@ impl Bus {
         self.connection_refused(view, node, now);
     }
 
-    /// Replies as a witness.
+    /// Replies with the state of this node's connections to the node `id`.
     pub fn contact_requested(&mut self, view: &mut View, link: LinkId, id: NodeId) {
         let contact = view.nodes.find(id).map_or(Contact::Lost, |node| view.contact(node));
         self.send(view, &[link], view.packet(Body::ContactReply(id, contact)));

@@ -19,7 +19,7 @@ const CHOICES: usize = 5;
 const FANOUT: usize = 4;
 
 impl Bus {
-    /// Runs the timers that precede those of the `peers`. Returns true once after a partition has healed.
+    /// Runs the bus-wide timers, before the per-peer ones. Returns true once after a partition has healed.
     pub fn begin_tick(&mut self, view: &mut View, peers: &[NodeIx], now: Now) -> bool {
         self.bans.refresh(&view.nodes, now);
         self.ping_a_random_node(view, peers, now);

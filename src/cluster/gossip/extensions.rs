@@ -53,7 +53,8 @@ impl View {
             node.hostname = hostname;
             self.pending.config_changed();
         }
-        // A peer omits extensions until it knows this node's dialect. Only a reply from one that does proves their absence.
+        // A peer omits extensions until it knows this node's dialect. Missing extensions therefore count only in a reply from a
+        // peer that has connected to this node.
         if shard.is_some() || !link.is_inbound() && node.inbound_link.is_some() {
             self.pending.publish |= node.attributes != attributes;
             (node.shard, node.attributes) = (shard.map_or(ShardId::Unsupported, ShardId::Known), attributes);

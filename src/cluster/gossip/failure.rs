@@ -22,7 +22,7 @@ const UNDO_TIMEOUTS: u64 = 2;
 /// A node is unresponsive once a reply is outstanding for this long.
 const UNANSWERED_MS: u64 = 1000;
 
-/// All connections are back this soon after a partition heals: attempts are a second apart.
+/// The time for all links to reconnect after a partition heals. Attempts are one second apart.
 const RECONNECT_MS: u64 = 1200;
 
 /// How long a FAIL message waits to be verified.

@@ -60,7 +60,7 @@ impl Bus {
             view.pending.write_later = true;
         }
         if is_newer && header.replicaof.is_none() {
-            // Slots that it has released must not be advertised under its new epoch.
+            // Slots that the sender has released must not be advertised under its new epoch.
             view.slots.disclaim_others(sender, &header.slots);
         }
         if is_newer || has_new_port {
@@ -179,7 +179,7 @@ impl View {
         }
     }
 
-    /// Postpones the next ping to a node that replies to others.
+    /// Postpones the next ping to a node that has recently replied to another node.
     fn record_indirect_pong(&mut self, node: NodeIx, entry: &GossipEntry, now: Now) {
         let unix_ms = u64::from(entry.pong_received) * 1000;
         let is_later = self.nodes[node].pong_received.is_none_or(|known| known.unix_ms < unix_ms);

@@ -27,7 +27,7 @@ const MIN_DIALING_MS: u64 = 500;
 /// A link that closes sooner than this is reconnected on the next tick instead of immediately.
 const SHORT_LIVED_MS: u64 = 1000;
 
-/// How long a node is unreachable before its hostname is probed, and how long each probe has.
+/// How long a node is unreachable before its hostname is probed, and the timeout of each probe.
 const PROBE_AFTER_MS: u64 = 500;
 const PROBE_MS: u64 = 2000;
 
@@ -35,12 +35,12 @@ const PROBE_MS: u64 = 2000;
 #[derive(Debug)]
 pub enum Peer {
     Outbound(NodeIx),
-    /// See [`Links::probe_hostname`].
+    /// A temporary connection to a node's hostname; see [`Links::probe_hostname`].
     Probe,
     Inbound {
         /// `None` until a known node identifies itself.
         node: Option<NodeIx>,
-        /// The address of this node that it connected to, if known.
+        /// The local address of the connection, if known.
         local_ip: Option<String>,
     },
 }
@@ -95,7 +95,7 @@ impl Links {
         }
     }
 
-    /// Removes a closed link. Returns its node if that refused a connection attempt.
+    /// Removes a closed link. Returns the peer if it refused a connection attempt.
     pub fn closed(&mut self, view: &mut View, link: LinkId, end: LinkEnd, now: Now) -> Option<NodeIx> {
         let peer = self.remove(link)?;
         let (Peer::Outbound(node) | Peer::Inbound { node: Some(node), .. }) = peer else { return None };
@@ -123,8 +123,8 @@ impl Links {
             return;
         }
         let dialing = entry.dialing;
-        let rests = dialing.last.is_some_and(|last| now.since(last) < SLOW_RETRY_MS);
-        if dialing.failures <= QUICK_RETRIES || !rests {
+        let is_backing_off = dialing.last.is_some_and(|last| now.since(last) < SLOW_RETRY_MS);
+        if dialing.failures <= QUICK_RETRIES || !is_backing_off {
             let link = self.add_outbound(Peer::Outbound(node));
             let entry = &mut view.nodes[node];
             entry.dialing.attempt = Some((link, now));
@@ -199,7 +199,7 @@ impl Links {
         // The node is up, so reset the backoff.
         view.nodes[node].dialing.failures = 0;
         self.connect_if_due(view, node, now);
-        // It may have dropped the other connection too, which only sending reveals.
+        // The peer may have dropped the outbound link too, which only sending reveals.
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 

@@ -3,13 +3,13 @@
 //! A migration completes on the target first, but the source may have a higher epoch after another import, a collision or a
 //! failover. Under Redis's rules, the target would then give the slot back and delete the only copy of its keys.
 //!
-//! The slot therefore stays Arrived, also across restarts, until the source and then each of its eligible replicas has sent a
-//! fresh reply without the claim. In the meantime:
+//! The slot therefore stays in `Phase::Arrived`, also across restarts, until the source and then each of its eligible replicas
+//! has sent a fresh reply without the claim. In the meantime:
 //!
 //! - No claim takes the slot. This node responds with a higher epoch, which Redis nodes also accept.
 //! - The slot cannot migrate again, so a target only ever defends against one shard.
 //!
-//! A replaced node must not defend slots. It takes no epoch during the rejoin delay, and drops its arrivals when it loses a
+//! A replaced node must not defend slots. It does not bump its epoch during the rejoin delay, and stops defending when it loses a
 //! replica or slots that were not migrating.
 
 use crate::cluster::Action;

@@ -19,13 +19,13 @@ impl CatchUp {
         self.0.insert(slot, u64::MAX);
     }
 
-    /// Takes a header of the primary. Its offset decreases only if it restarts, and the lower one counts then.
+    /// Records the offset in a header from the primary. The offset decreases only after a restart; the lower value then applies.
     pub fn primary_reported(&mut self, header: &Header) {
         let claimed = self.0.iter_mut().filter(|(slot, _)| has_slot(&header.slots, **slot));
         claimed.for_each(|(_, offset)| *offset = header.offset.min(*offset));
     }
 
-    /// Forgets the slots that have arrived or moved on. Returns whether there were any.
+    /// Removes the slots that are now replicated or have changed owner. Returns whether there were any.
     pub fn update(&mut self, view: &View) -> bool {
         let (before, primary) = (self.0.len(), view.myself().replicaof);
         let reached = view.replication.link_up.then_some(view.replication.offset);

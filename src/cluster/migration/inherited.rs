@@ -69,8 +69,8 @@ impl Inherited {
         self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
     }
 
-    /// Returns the slots whose keys may already be on another node, and that node. This includes an offer, because the
-    /// primary's deletions can arrive before the news of the handover.
+    /// Returns the slots whose keys may already be on another node, and that node. This includes an offer, because the primary's
+    /// deletions can arrive before this replica learns of the handover.
     pub fn exports(&self) -> BTreeMap<Slot, NodeId> {
         self.departed.clone().into_iter().chain(self.open.leaving()).collect()
     }

@@ -132,7 +132,7 @@ impl ReplicaSync {
 }
 
 impl View {
-    /// Checks that the confirmation of each eligible replica `is_enough`.
+    /// Checks that the latest confirmation of each eligible replica satisfies `is_enough`.
     fn check_replicas(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Result<(), Error> {
         let replicas = self.nodes.replicas_of(self.me).filter(|_| self.is_voter(self.me));
         let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_be_elected(*ix, now));
@@ -158,7 +158,7 @@ impl View {
         }
     }
 
-    /// Takes the greatest epoch, unless this node has it. Returns whether it did.
+    /// Bumps this node's config epoch, unless it is already the highest. Returns whether it changed.
     pub fn bump_epoch(&mut self, now: Now) -> Result<bool, Error> {
         if self.epochs.is_greatest(&self.nodes, self.me) {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! What Redis wrote is read; what it would not write is refused; nothing panics.
+//! Tests that the parser accepts Redis's files, rejects corrupt ones and never panics.
 
 use super::*;
 use crate::cluster::Cluster;
@@ -26,7 +26,7 @@ fn problem(text: &str) -> Problem {
 }
 
 #[test]
-fn a_cluster_of_redis_is_read_and_written_back() {
+fn redis_file_round_trips() {
     let text = format!(
         "{A} 127.0.0.1:30004@40004,host-1 myself,master - 0 99 4 connected 0-5460 5462 [93-<-{C}] [5462->-{B}]\n\
          {B} 2001:db8::7:30002@31002 master - 0 99 2 disconnected 5461 5463-10922\n\
@@ -40,12 +40,12 @@ fn a_cluster_of_redis_is_read_and_written_back() {
 }
 
 #[test]
-fn the_forms_of_other_versions_are_read() {
+fn address_formats_of_other_versions_parse() {
     let line = |address: &str| format!("{A} {address} myself,master - 0 0 0 connected\n");
     let address = |text: &str| NodesConf::parse(&line(text)).unwrap().nodes.remove(0).address;
     assert_eq!(address("10.0.0.1:6379").bus_port, 16379, "Redis 3 has no bus port");
     let valkey = address("10.0.0.1:6379@16379,name,shard-id=69bc080733d1355567173199cff4a6a039a2f024");
-    assert_eq!(valkey.hostname, "name", "Redis 7.2 and Valkey tell more");
+    assert_eq!(valkey.hostname, "name", "Redis 7.2 and Valkey append fields");
     assert_eq!(address("10.0.0.1:6379@16379,,shard-id=69").hostname, "");
 }
 
@@ -56,7 +56,7 @@ fn blank_lines_and_unknown_vars_are_skipped() {
 }
 
 #[test]
-fn slots_that_change_hands_as_a_whole_are_remembered() {
+fn atomic_migration_state_is_persisted() {
     let text = format!(
         "{A} 127.0.0.1:30004@40004 myself,master - 0 99 4 connected 0-99 200\n\
          {B} 127.0.0.1:30002@31002 master - 0 99 2 disconnected 300\n\
@@ -65,11 +65,11 @@ fn slots_that_change_hands_as_a_whole_are_remembered() {
     assert_eq!(load(&text).unwrap().nodes_conf(), text);
     assert_eq!(problem(&text.replace("7-8", "8-7")), Problem::Slot);
     let of_others = text.replace("7-8", "300-300");
-    assert!(!load(&of_others).unwrap().nodes_conf().contains("arrived"), "what is not here has not arrived");
+    assert!(!load(&of_others).unwrap().nodes_conf().contains("arrived"), "only owned slots can be arrivals");
 }
 
 #[test]
-fn slots_that_their_owner_has_let_go_of_are_remembered() {
+fn disclaimed_slots_are_persisted() {
     let text = format!(
         "{A} 127.0.0.1:30004@40004 myself,master - 0 99 4 connected 0-99\n\
          {B} 127.0.0.1:30002@31002 master - 0 99 2 disconnected 300-310\n\
@@ -79,7 +79,7 @@ fn slots_that_their_owner_has_let_go_of_are_remembered() {
 }
 
 #[test]
-fn strict_mode_is_remembered() {
+fn strict_mode_is_persisted() {
     let text = format!(
         "{A} 127.0.0.1:30004@40004 myself,master - 0 99 4 connected 0-99\nvars currentEpoch 6 lastVoteEpoch 5 strict 1\n"
     );
@@ -88,7 +88,7 @@ fn strict_mode_is_remembered() {
 }
 
 #[test]
-fn a_node_that_is_only_named_is_known_by_its_name() {
+fn referenced_node_gets_placeholder_entry() {
     let text = format!("{A} :1@1 myself,slave {B} 0 0 9 connected\nvars currentEpoch 9 lastVoteEpoch 0\n");
     let written = load(&text).unwrap().nodes_conf();
     assert!(written.contains(&format!("{B} :0@0 noflags - 0 0 0 disconnected\n")));
@@ -96,7 +96,7 @@ fn a_node_that_is_only_named_is_known_by_its_name() {
 }
 
 #[test]
-fn a_damaged_file_is_refused_with_the_reason() {
+fn corrupt_file_is_rejected_with_reason() {
     let me = format!("{A} :1@1 myself,master - 0 0 0 connected");
     let b = format!("{B} :2@2 master - 0 0 0 connected");
     let cases = [
@@ -131,7 +131,7 @@ fn a_damaged_file_is_refused_with_the_reason() {
 }
 
 #[test]
-fn the_reason_names_the_line() {
+fn error_includes_line_number() {
     let text = format!("\n{A} :1@1 myself,master - 0 0 0 connected 99999");
     assert_eq!(
         load(&text).map(|_| ()).unwrap_err().to_string(),
@@ -141,12 +141,12 @@ fn the_reason_names_the_line() {
 
 proptest! {
     #[test]
-    fn no_text_makes_it_panic(text in "\\PC{0,200}") {
+    fn arbitrary_text_does_not_panic(text in "\\PC{0,200}") {
         let _ = load(&text);
     }
 
     #[test]
-    fn no_damage_to_a_good_file_makes_it_panic(at in 0usize..260, insert in "[ -~\n]{0,8}", cut in 0usize..20) {
+    fn mutated_file_does_not_panic(at in 0usize..260, insert in "[ -~\n]{0,8}", cut in 0usize..20) {
         let mut text = format!(
             "{A} 127.0.0.1:1@2,host myself,master - 0 99 4 connected 0-5460 5462 [93-<-{C}] [5462->-{B}]\n\
              {C} 127.0.0.1:3@4 slave,fail {B} 99 99 2 disconnected\n\
@@ -156,7 +156,7 @@ proptest! {
         text.replace_range(at..(at + cut).min(text.len()), &insert);
         if let Ok(cluster) = load(&text) {
             let written = cluster.nodes_conf();
-            prop_assert_eq!(load(&written).unwrap().nodes_conf(), written, "what is written can be read");
+            prop_assert_eq!(load(&written).unwrap().nodes_conf(), written, "the file must round-trip");
         }
     }
 }

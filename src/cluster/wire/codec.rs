@@ -1,4 +1,4 @@
-//! Packets as bytes: Redis 7.0's layout, all integers big-endian. Pure functions.
+//! Encodes and decodes bus packets in Redis 7.0's layout, without I/O. All integers are big-endian.
 //!
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
@@ -26,13 +26,13 @@ use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::owner::CorePorts;
 
-/// Bytes from the beginning of a packet to its body.
+/// The size of the header in bytes.
 const HEADER: usize = 2256;
 
 /// The protocol's version.
 const VERSION: u16 = 1;
 
-/// Bytes of an address, padded with zeros. Source: Redis 7.0 `NET_IP_STR_LEN`.
+/// The size of a zero-padded address field. Source: Redis 7.0 `NET_IP_STR_LEN`.
 const IP: usize = 46;
 
 /// The module ID and packet types of coreslot's protocol extensions.
@@ -42,7 +42,7 @@ const TAKE_OVER: u8 = 1;
 const OPEN_SLOTS_KNOWN: u8 = 2;
 /// An offer's target ID and slot bitmap, followed by the open slots.
 const OFFER_AND_OPEN_SLOTS: u8 = 3;
-/// A node's name, followed in the reply by one byte of [`Contact`].
+/// The payload is a node ID, followed in the reply by one byte of [`Contact`].
 const CONTACT_REQUEST: u8 = 4;
 const CONTACT_REPLY: u8 = 5;
 const PUBLISH_BATCH: u8 = 6;
@@ -51,7 +51,7 @@ const STEP_DOWN: u8 = 7;
 /// The magic bytes of the header extras.
 const EXTRAS: &[u8; 2] = b"cs";
 
-/// Bytes of an open slot: its number 2, its direction 1, reserved 1, the other node's name.
+/// The encoded size of an open slot: slot number (2 bytes), direction (1), reserved (1) and the peer's ID.
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 
 /// Other flags, which newer peers may set, are ignored.
@@ -65,7 +65,7 @@ const EXTENSIONS: u8 = 4;
 /// A framing error, which closes the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotBus {
-    /// It does not begin with `RCmb`.
+    /// The packet does not begin with `RCmb`.
     #[error("invalid cluster bus signature")]
     Signature,
     /// The length is out of range.
@@ -73,7 +73,7 @@ pub enum NotBus {
     Length(u32),
 }
 
-/// A packet to be dropped.
+/// The reason for dropping an invalid packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// Unsupported protocol version.
@@ -337,7 +337,7 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// Returns what is before the first zero, if it is text.
+/// Returns the bytes before the first NUL, if they are valid UTF-8.
 fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes.split(|byte| *byte == 0).next()?).ok()
 }

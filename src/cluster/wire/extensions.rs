@@ -4,7 +4,7 @@ use crate::cluster::attributes::{Attributes, Label, MachineId};
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname};
 use crate::contract::topology::NodeId;
 
-/// Bytes of an extension before its content.
+/// The size of an extension's header in bytes.
 pub(super) const EXTENSION: usize = 8;
 
 const HOSTNAME: u16 = 0;
@@ -16,7 +16,7 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 8;
-/// Far from the types that Redis and Valkey assign in sequence.
+/// A coreslot type, chosen far from those that Redis and Valkey assign sequentially.
 const MACHINE: u16 = u16::from_be_bytes(*b"cs");
 
 /// The extension types that a peer accepts. Redis logs a warning for each unknown one.
@@ -52,7 +52,7 @@ impl Extensions {
         Box::new(Extensions { hostname: hostname.map(str::to_owned), ..Extensions::default() })
     }
 
-    /// Removes what `dialect` lacks.
+    /// Removes the extensions that `dialect` does not support.
     pub fn restrict(&mut self, dialect: Dialect) {
         match dialect {
             Dialect::Redis70 => *self = Extensions { hostname: self.hostname.take(), ..Extensions::default() },

@@ -81,7 +81,7 @@ pub struct Extras {
     pub secondary_port: u16,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
-    /// A hash of its `availability-zone`; 0: none.
+    /// A hash of its `availability-zone`, or 0 if unset.
     pub zone: u32,
     /// Its lease and election state.
     pub terms: Terms,
@@ -94,7 +94,7 @@ pub struct Extras {
 pub struct Terms {
     /// How long its leases last.
     pub lease_ms: u32,
-    /// Its shard has confirmed replies under a policy.
+    /// Its shard has confirmed replies under `ack-policy` or `read-policy`.
     pub is_strict: bool,
     /// It stops serving when its lease lapses, so it may be suspected then.
     pub lapses: bool,
@@ -119,11 +119,11 @@ pub struct Terms {
 /// `mflags` of a packet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageFlags {
-    /// The sender's clients are paused for a manual failover (1).
+    /// The sender's clients are paused for a manual failover (mask 1).
     pub paused: bool,
-    /// Vote even though the primary has not failed (2).
+    /// Vote even though the primary has not failed (mask 2).
     pub force_ack: bool,
-    /// The sender understands ping extensions (4).
+    /// The sender understands ping extensions (mask 4).
     pub extensions: bool,
     /// The sender understands [`Body::PublishBatch`]: bit 0 of `mflags[2]`, valid only together with [`Extras`].
     pub batches: bool,
@@ -143,9 +143,9 @@ pub enum Body {
     },
     /// The given node has failed.
     Fail(NodeId),
-    /// PUBLISH or, `sharded`, SPUBLISH.
+    /// PUBLISH or SPUBLISH.
     Publish {
-        /// Whether for subscribers of shard channels.
+        /// True for SPUBLISH.
         sharded: bool,
         /// The channel.
         channel: Vec<u8>,
@@ -171,26 +171,26 @@ pub enum Body {
     ManualFailoverStart,
     /// A primary's migration state, for its replicas. A module packet, which Redis ignores.
     OpenSlots(OpenSlots),
-    /// A replica's confirmation of that state. A module packet.
+    /// A replica's confirmation of `OpenSlots`. A module packet.
     OpenSlotsKnown,
     /// A restarted primary asks a replica with more data to take over. A module packet.
     TakeOver,
-    /// A primary that is shutting down asks its replica to start a manual failover. Also a module packet.
+    /// A primary that is shutting down asks its replica to start a manual failover. A module packet.
     StepDown,
-    /// Asks whether the receiver is still connected to this node (`gossip/crash.rs`). Also a module packet.
+    /// Asks whether the receiver is still connected to the given node (`gossip/crash.rs`). A module packet.
     ContactRequest(NodeId),
-    /// The reply to that.
+    /// The reply to `ContactRequest`.
     ContactReply(NodeId, Contact),
 }
 
 /// The state of one node's connections with another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// At least one is open.
+    /// At least one connection is open.
     Connected = 0,
-    /// None is open, and the other node closed one.
+    /// No connection is open, and the peer closed one with a FIN.
     Closed = 1,
-    /// None is open.
+    /// No connection is open, and no FIN was received.
     Lost = 2,
 }
 
@@ -245,7 +245,7 @@ pub struct GossipEntry {
     pub bus_port: u16,
     /// Its flags, as the sender sees it.
     pub flags: NodeFlags,
-    /// As [`Header::secondary_port`].
+    /// Its secondary client port; see [`Header::secondary_port`].
     pub secondary_port: u16,
 }
 
@@ -259,7 +259,7 @@ impl Packet {
 }
 
 impl Body {
-    /// Passes its kind to `count`; for a batch, that of each message.
+    /// Calls `count` with the message kind, once per message for a batch.
     pub fn count(&self, mut count: impl FnMut(MessageKind)) {
         let Body::PublishBatch(batch) = self else { return count(self.kind()) };
         batch.iter().for_each(|one| count(if one.sharded { MessageKind::PublishShard } else { MessageKind::Publish }));

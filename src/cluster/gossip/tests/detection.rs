@@ -1,6 +1,6 @@
 //! Failure detection and recovery.
 
-use super::{line, patient, quick};
+use super::{line, quick, redis_timing};
 use crate::cluster::failover::tests::settle;
 use crate::cluster::options::Options;
 use crate::cluster::stats::MessageKind;
@@ -12,58 +12,62 @@ fn has(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool 
     network.view(member, other).unwrap().flags.any(flag)
 }
 
-fn all_say(network: &Network, of: usize, flag: NodeFlags) -> bool {
+fn all_flagged(network: &Network, of: usize, flag: NodeFlags) -> bool {
     let others = (0..network.members.len()).filter(|member| *member != of && network.is_up(*member));
     others.into_iter().all(|member| has(network, member, of, flag))
 }
 
 #[test]
 fn a_silent_node_is_suspected_then_failed_by_a_majority() {
-    let mut network = Network::cluster(3, 1, patient());
+    let mut network = Network::cluster(3, 1, redis_timing());
     network.set(0, Machine::Isolated);
     let down = NodeFlags::PFAIL.with(NodeFlags::FAIL);
     let suspected = network.run_until(5000, |network| has(network, 1, 0, down));
     assert!((1000..4000).contains(&suspected), "{suspected} ms");
-    let failed = network.run_until(3000, |network| all_say(network, 0, NodeFlags::FAIL));
+    let failed = network.run_until(3000, |network| all_flagged(network, 0, NodeFlags::FAIL));
     assert!(failed < 2000, "{failed} ms");
     assert!(line(&mut network, 4, 0).contains(" master,fail - "));
     assert!(
         network
-            .says(1, "CLUSTER INFO")
+            .reply_to(1, "CLUSTER INFO")
             .contains("cluster_slots_ok:10923|cluster_slots_pfail:0|cluster_slots_fail:5461|")
     );
-    assert!(network.says(1, "CLUSTER SHARDS").contains("|health|$4|fail|"));
+    assert!(network.reply_to(1, "CLUSTER SHARDS").contains("|health|$4|fail|"));
     assert_eq!(network.members[1].topology.as_ref().unwrap().down, Some(DownReason::SlotsUncovered));
     network.run(6000);
-    assert_eq!(network.members[0].topology.as_ref().unwrap().down, Some(DownReason::Minority), "cut off, it knows");
+    assert_eq!(
+        network.members[0].topology.as_ref().unwrap().down,
+        Some(DownReason::Minority),
+        "it detects its isolation"
+    );
 }
 
 #[test]
-fn the_dead_are_suspected_by_timeout_too() {
-    let mut network = Network::cluster(3, 0, patient());
+fn crash_is_also_detected_by_timeout() {
+    let mut network = Network::cluster(3, 0, redis_timing());
     network.set(0, Machine::Dead);
-    let took = network.run_until(6000, |network| all_say(network, 0, NodeFlags::FAIL));
+    let took = network.run_until(6000, |network| all_flagged(network, 0, NodeFlags::FAIL));
     assert!((2000..4500).contains(&took), "{took} ms");
 }
 
 #[test]
-fn who_refuses_connections_has_failed_within_half_a_second() {
+fn crash_is_detected_within_half_a_second() {
     for seed in 0..3 {
         let mut network = Network::cluster(3, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
         network.run(37 * seed);
         network.set(0, Machine::Dead);
-        let took = network.run_until(600, |network| all_say(network, 0, NodeFlags::FAIL));
+        let took = network.run_until(600, |network| all_flagged(network, 0, NodeFlags::FAIL));
         assert!((200..500).contains(&took), "{took} ms");
     }
 }
 
 #[test]
-fn a_lost_machine_is_found_out_by_all_soon_after_the_node_timeout_and_finds_itself_out() {
+fn both_sides_detect_partition_soon_after_node_timeout() {
     for lost in 0..3 {
         let mut network = Network::cluster(12, 1, Options { lease_time_ms: 15_000, ..Options::default() });
         network.run(2500 * lost as u64);
         network.set(lost, Machine::Isolated);
-        let took = network.run_until(19_500, |network| all_say(network, lost, NodeFlags::FAIL));
+        let took = network.run_until(19_500, |network| all_flagged(network, lost, NodeFlags::FAIL));
         assert!(took > 15_000, "{took} ms");
         network.run(19_500 - took);
         assert_eq!(network.members[lost].topology.as_ref().unwrap().down, Some(DownReason::Minority));
@@ -71,7 +75,7 @@ fn a_lost_machine_is_found_out_by_all_soon_after_the_node_timeout_and_finds_itse
 }
 
 #[test]
-fn an_interruption_that_ends_before_the_node_timeout_is_no_failure() {
+fn short_partition_causes_no_suspicion() {
     // The link reconnects after half a node timeout. If that attempt is lost, a retry must precede PFAIL.
     for interruption in (2500..=4000).step_by(250) {
         let mut network = Network::cluster(5, 0, Options { node_timeout_ms: 5000, ..Options::default() });
@@ -88,7 +92,7 @@ fn an_interruption_that_ends_before_the_node_timeout_is_no_failure() {
 }
 
 #[test]
-fn who_does_not_answer_one_node_is_asked_by_the_others_and_fails_no_sooner_for_it() {
+fn cooperative_probing_does_not_shorten_timeout() {
     let mut network = Network::cluster(5, 0, Options { lease_time_ms: 15_000, ..Options::default() });
     network.set(0, Machine::Stopped);
     let asked = |network: &Network| (1..5).all(|member| network.view(member, 0).unwrap().ping_sent.is_some());
@@ -100,7 +104,7 @@ fn who_does_not_answer_one_node_is_asked_by_the_others_and_fails_no_sooner_for_i
 }
 
 #[test]
-fn a_suspicion_is_told_to_a_few_who_tell_all() {
+fn suspicions_are_sent_to_few_aggregators() {
     let mut network = Network::cluster(12, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
     let pongs = |network: &Network| -> u64 {
         let sent = network.members.iter().map(|member| member.cluster.bus.stats.sent);
@@ -111,29 +115,29 @@ fn a_suspicion_is_told_to_a_few_who_tell_all() {
     };
     let before = pongs(&network);
     network.set(0, Machine::Dead);
-    network.run_until(600, |network| all_say(network, 0, NodeFlags::FAIL));
-    let told = pongs(&network) - before;
-    assert!((6..80).contains(&told), "{told}: eleven voters told each other");
+    network.run_until(600, |network| all_flagged(network, 0, NodeFlags::FAIL));
+    let reported = pongs(&network) - before;
+    assert!((6..80).contains(&reported), "{reported} pongs: reports must go only to the aggregators");
 }
 
 #[test]
-fn of_several_failures_at_once_each_is_told_to_all_by_a_few() {
+fn simultaneous_failures_cause_few_broadcasts() {
     let mut network = Network::cluster(16, 1, Options { node_timeout_ms: 15_000, ..Options::default() });
-    let told = |network: &Network| -> u64 {
+    let reported = |network: &Network| -> u64 {
         let sent =
             network.members.iter().flat_map(|member| member.cluster.bus.stats.sent.by_kind().collect::<Vec<_>>());
         sent.filter(|(kind, _)| *kind == MessageKind::Fail).map(|(_, count)| count).sum()
     };
-    let before = told(&network);
+    let before = reported(&network);
     (0..6).for_each(|member| network.set(member, Machine::Dead));
-    network.run_until(600, |network| (0..6).all(|member| all_say(network, member, NodeFlags::FAIL)));
-    let (broadcasts, links) = ((told(&network) - before) as f64, 25.0);
+    network.run_until(600, |network| (0..6).all(|member| all_flagged(network, member, NodeFlags::FAIL)));
+    let (broadcasts, links) = ((reported(&network) - before) as f64, 25.0);
     // Four aggregators and one replica for each of six failures, instead of ten each.
     assert!((6.0..40.0).contains(&(broadcasts / links)), "{}", broadcasts / links);
 }
 
 #[test]
-fn a_quick_restart_is_no_failure() {
+fn quick_restart_causes_no_suspicion() {
     let mut network = Network::cluster(3, 1, quick());
     network.set(0, Machine::Dead);
     network.run(150);
@@ -176,7 +180,7 @@ fn crashes_stop_other_shards_only_after_the_node_timeout() {
 }
 
 #[test]
-fn a_minority_fails_nobody() {
+fn minority_cannot_mark_fail() {
     let mut network = Network::cluster(3, 0, quick());
     network.set(0, Machine::Isolated);
     network.set(1, Machine::Isolated);
@@ -186,7 +190,7 @@ fn a_minority_fails_nobody() {
 }
 
 #[test]
-fn a_primary_without_slots_has_no_say() {
+fn slotless_primary_does_not_count_toward_quorum() {
     let mut network = Network::cluster(3, 0, quick());
     (0..4).for_each(|_| network.add());
     (3..7).for_each(|member| network.meet(0, member));
@@ -198,11 +202,11 @@ fn a_primary_without_slots_has_no_say() {
 }
 
 #[test]
-fn a_failed_replica_is_back_with_its_first_pong() {
+fn first_pong_clears_fail_on_replica() {
     let mut network = Network::cluster(3, 1, quick());
     network.set(3, Machine::Dead);
-    network.run_until(1000, |network| all_say(network, 3, NodeFlags::FAIL));
-    assert!(network.members[1].topology.as_ref().unwrap().cluster_ok(), "replicas cover nothing");
+    network.run_until(1000, |network| all_flagged(network, 3, NodeFlags::FAIL));
+    assert!(network.members[1].topology.as_ref().unwrap().cluster_ok(), "replicas do not affect coverage");
     network.set(3, Machine::Up);
     let took = network.run_until(2000, |network| (0..3).all(|member| !has(network, member, 3, NodeFlags::FAIL)));
     assert!(took < 700, "{took} ms");
@@ -216,15 +220,15 @@ fn with_data(mut network: Network) -> Network {
 }
 
 #[test]
-fn by_redis_rules_a_failed_primary_that_nobody_replaced_is_back_after_two_timeouts() {
-    let mut network = with_data(Network::cluster(3, 1, patient()));
+fn redis_rules_clear_fail_after_two_timeouts() {
+    let mut network = with_data(Network::cluster(3, 1, redis_timing()));
     // Its replica is eligible, but the vote requests are dropped.
     (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
-    network.run_until(6000, |network| all_say(network, 0, NodeFlags::FAIL));
+    network.run_until(6000, |network| all_flagged(network, 0, NodeFlags::FAIL));
     network.set(0, Machine::Up);
     network.run(3500);
-    assert!(all_say(&network, 0, NodeFlags::FAIL));
+    assert!(all_flagged(&network, 0, NodeFlags::FAIL));
     network.run(3000);
     assert!(!has(&network, 1, 0, NodeFlags::FAIL) && !has(&network, 2, 0, NodeFlags::FAIL));
     network.run(3000);
@@ -232,12 +236,12 @@ fn by_redis_rules_a_failed_primary_that_nobody_replaced_is_back_after_two_timeou
 }
 
 #[test]
-fn a_failed_primary_that_nobody_can_replace_is_back_with_its_first_pong() {
+fn first_pong_clears_fail_without_eligible_replicas() {
     for (replicas, replica_no_failover, dead) in [(0, false, &[0][..]), (1, true, &[0]), (1, false, &[0, 3])] {
         let mut network =
             with_data(Network::cluster(3, replicas, Options { replica_no_failover, ..Options::default() }));
         dead.iter().for_each(|member| network.set(*member, Machine::Dead));
-        network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
+        network.run_until(1000, |network| all_flagged(network, 0, NodeFlags::FAIL));
         network.run(500);
         network.set(0, Machine::Up);
         network.run(3000);
@@ -246,10 +250,10 @@ fn a_failed_primary_that_nobody_can_replace_is_back_with_its_first_pong() {
 }
 
 #[test]
-fn failures_survive_a_restart_of_those_who_saw_them() {
+fn fail_flags_survive_restart() {
     let mut network = Network::cluster(3, 0, quick());
     network.set(0, Machine::Dead);
-    network.run_until(1000, |network| all_say(network, 0, NodeFlags::FAIL));
+    network.run_until(1000, |network| all_flagged(network, 0, NodeFlags::FAIL));
     network.run(100);
     network.set(1, Machine::Dead);
     network.set(1, Machine::Up);
@@ -257,11 +261,11 @@ fn failures_survive_a_restart_of_those_who_saw_them() {
 }
 
 #[test]
-fn a_process_that_was_stopped_blames_nobody_else() {
+fn resumed_process_suspects_no_peers() {
     let mut network = Network::cluster(3, 0, quick());
     network.set(2, Machine::Stopped);
     network.run(10_000);
-    assert!(all_say(&network, 2, NodeFlags::FAIL));
+    assert!(all_flagged(&network, 2, NodeFlags::FAIL));
     network.set(2, Machine::Up);
     for _ in 0..30 {
         network.run(100);
@@ -270,17 +274,17 @@ fn a_process_that_was_stopped_blames_nobody_else() {
 }
 
 #[test]
-fn one_node_of_many_that_is_gone_is_noticed_by_all() {
-    let mut network = Network::cluster(11, 0, patient());
+fn all_nodes_detect_isolated_node() {
+    let mut network = Network::cluster(11, 0, redis_timing());
     network.set(3, Machine::Isolated);
-    let took = network.run_until(8000, |network| all_say(network, 3, NodeFlags::FAIL));
+    let took = network.run_until(8000, |network| all_flagged(network, 3, NodeFlags::FAIL));
     assert!(took < 6000, "{took} ms");
 }
 
 #[test]
-fn a_link_over_which_no_answer_comes_is_made_again_though_the_node_is_heard() {
-    let mut network = Network::cluster(3, 0, patient());
-    let timeout = patient().node_timeout_ms;
+fn unresponsive_link_reconnects_despite_inbound_traffic() {
+    let mut network = Network::cluster(3, 0, redis_timing());
+    let timeout = redis_timing().node_timeout_ms;
     let link = |network: &Network| network.view(0, 1).unwrap().link.unwrap().id;
     let before = link(&network);
     network.members[1].cluster.drop_kind(Some(MessageKind::Ping));

@@ -38,13 +38,13 @@ fn entry(id: NodeId, ip: &str, flags: NodeFlags) -> GossipEntry {
     GossipEntry { id, ping_sent: 0, pong_received: 0, ip: Ip::from(ip).unwrap(), port, bus_port, flags, secondary_port }
 }
 
-fn stranger() -> NodeId {
+fn unknown_id() -> NodeId {
     NodeId::parse(&[b'z'; 40]).unwrap()
 }
 
 fn open_slots() -> Body {
-    let open = OpenSlot { slot: Slot::new(1).unwrap(), direction: Direction::Importing, other: stranger() };
-    Body::OpenSlots(OpenSlots { per_key: vec![open], offer: Some((stranger(), Box::new([1; 2048]))) })
+    let open = OpenSlot { slot: Slot::new(1).unwrap(), direction: Direction::Importing, other: unknown_id() };
+    Body::OpenSlots(OpenSlots { per_key: vec![open], offer: Some((unknown_id(), Box::new([1; 2048]))) })
 }
 
 fn conf(network: &Network) -> String {
@@ -52,14 +52,15 @@ fn conf(network: &Network) -> String {
 }
 
 #[test]
-fn a_stranger_changes_nothing() {
+fn unknown_sender_changes_nothing() {
     let mut network = Network::cluster(3, 0, quick());
     let (before, victim) = (conf(&network), network.id(1));
-    let told = vec![entry(stranger(), "10.9.9.9", NodeFlags::PRIMARY), entry(victim, "10.9.9.9", NodeFlags::FAIL)];
-    let claim = Header { config_epoch: 99, current_epoch: 99, slots: Box::new([255; 2048]), ..header(stranger()) };
+    let reported =
+        vec![entry(unknown_id(), "10.9.9.9", NodeFlags::PRIMARY), entry(victim, "10.9.9.9", NodeFlags::FAIL)];
+    let claim = Header { config_epoch: 99, current_epoch: 99, slots: Box::new([255; 2048]), ..header(unknown_id()) };
     let bodies = [
-        gossip(GossipKind::Ping, told.clone()),
-        gossip(GossipKind::Pong, told),
+        gossip(GossipKind::Ping, reported.clone()),
+        gossip(GossipKind::Pong, reported),
         Body::Fail(victim),
         Body::Update { config_epoch: 99, node: victim, slots: Box::new([255; 2048]) },
         Body::AuthRequest,
@@ -73,34 +74,34 @@ fn a_stranger_changes_nothing() {
     }
     assert_eq!(conf(&network), before);
     assert!(network.members[0].data.is_empty());
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_stats_messages_ignored:9|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_stats_messages_ignored:9|"));
 }
 
 #[test]
-fn a_meet_is_believed_as_far_as_an_address_goes() {
+fn meet_only_starts_handshake() {
     let mut network = Network::cluster(2, 0, quick());
     let before = conf(&network);
-    let told = vec![entry(NodeId::parse(&[b'y'; 40]).unwrap(), "10.9.9.8", NodeFlags::PRIMARY)];
-    let header = Header { config_epoch: 99, slots: Box::new([255; 2048]), ..header(stranger()) };
-    network.inject(0, Packet { header, body: gossip(GossipKind::Meet, told) }, "10.9.9.9");
+    let reported = vec![entry(NodeId::parse(&[b'y'; 40]).unwrap(), "10.9.9.8", NodeFlags::PRIMARY)];
+    let header = Header { config_epoch: 99, slots: Box::new([255; 2048]), ..header(unknown_id()) };
+    network.inject(0, Packet { header, body: gossip(GossipKind::Meet, reported) }, "10.9.9.9");
     assert_eq!(conf(&network), before);
-    assert!(network.says(0, "CLUSTER NODES").contains(" 10.9.9.9:7000@17000 handshake "));
+    assert!(network.reply_to(0, "CLUSTER NODES").contains(" 10.9.9.9:7000@17000 handshake "));
     network.run(3000);
-    assert!(!network.says(0, "CLUSTER NODES").contains("handshake"));
+    assert!(!network.reply_to(0, "CLUSTER NODES").contains("handshake"));
 }
 
 #[test]
-fn many_meets_make_only_so_many_handshakes() {
+fn handshakes_are_bounded() {
     let mut network = Network::of(1, quick());
     for number in 0..3000u32 {
         let ip = format!("10.1.{}.{}", number / 250, number % 250);
-        network.inject(0, Packet { header: header(stranger()), body: gossip(GossipKind::Meet, vec![]) }, &ip);
+        network.inject(0, Packet { header: header(unknown_id()), body: gossip(GossipKind::Meet, vec![]) }, &ip);
     }
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:1025|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:1025|"));
 }
 
 #[test]
-fn links_of_strangers_are_bounded() {
+fn unidentified_links_are_bounded() {
     let mut network = Network::of(1, quick());
     let mut refused = 0;
     for number in 0..5000 {
@@ -118,20 +119,20 @@ fn links_of_strangers_are_bounded() {
 }
 
 #[test]
-fn ones_own_name_from_elsewhere_is_nobodys() {
+fn packets_with_own_id_are_ignored() {
     let mut network = Network::cluster(3, 1, quick());
     let (before, me) = (conf(&network), network.id(0));
     let mine = Header { config_epoch: 99, current_epoch: 99, replicaof: Some(network.id(1)), ..header(me) };
     for kind in [GossipKind::Meet, GossipKind::Ping, GossipKind::Pong] {
-        let told = vec![entry(me, "10.9.9.9", NodeFlags::FAIL)];
-        network.inject(0, Packet { header: mine.clone(), body: gossip(kind, told) }, "10.9.9.9");
+        let reported = vec![entry(me, "10.9.9.9", NodeFlags::FAIL)];
+        network.inject(0, Packet { header: mine.clone(), body: gossip(kind, reported) }, "10.9.9.9");
     }
     assert_eq!(conf(&network), before);
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:6|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:6|"));
 }
 
 #[test]
-fn known_nodes_can_say_the_oddest_things_of_me_and_themselves() {
+fn inconsistent_packets_from_peers_are_harmless() {
     let mut network = Network::cluster(3, 1, quick());
     let (me, peer) = (network.id(0), network.id(1));
     let odd = Header { replicaof: Some(peer), slots: Box::new([255; 2048]), config_epoch: 50, ..header(peer) };
@@ -139,8 +140,8 @@ fn known_nodes_can_say_the_oddest_things_of_me_and_themselves() {
         gossip(GossipKind::Ping, vec![entry(me, "10.9.9.9", NodeFlags::FAIL)]),
         Body::Fail(me),
         Body::Update { config_epoch: 99, node: me, slots: Box::new([0; 2048]) },
-        Body::Fail(stranger()),
-        Body::Update { config_epoch: 99, node: stranger(), slots: Box::new([255; 2048]) },
+        Body::Fail(unknown_id()),
+        Body::Update { config_epoch: 99, node: unknown_id(), slots: Box::new([255; 2048]) },
         Body::ManualFailoverStart,
         open_slots(),
     ];
@@ -150,7 +151,7 @@ fn known_nodes_can_say_the_oddest_things_of_me_and_themselves() {
     let myself = network.view(0, 0).unwrap();
     assert!(myself.is_primary() && !myself.has_failed());
     network.run(5000);
-    assert!((0..6).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_state:ok|")));
+    assert!((0..6).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_state:ok|")));
 }
 
 #[test]
@@ -171,25 +172,28 @@ fn a_replica_claims_no_slots() {
 }
 
 #[test]
-fn addresses_that_would_spoil_the_file_are_not_learnt() {
+fn invalid_addresses_are_ignored() {
     let mut network = Network::cluster(2, 0, quick());
     let other = NodeId::parse(&[b'y'; 40]).unwrap();
-    let told = ["a b", "1,2", "x@y", "", "1\n2"].map(|ip| entry(other, ip, NodeFlags::PRIMARY)).to_vec();
+    let reported = ["a b", "1,2", "x@y", "", "1\n2"].map(|ip| entry(other, ip, NodeFlags::PRIMARY)).to_vec();
     let peer = header(network.id(1));
     let peer = Header {
         config_epoch: 2,
         slots: Box::new(*network.members[1].cluster.view.slots.bits(network.members[1].cluster.view.me)),
         ..peer
     };
-    let body =
-        Body::Gossip { kind: GossipKind::Pong, entries: told, extensions: Extensions::with_hostname(Some("a,b c")) };
+    let body = Body::Gossip {
+        kind: GossipKind::Pong,
+        entries: reported,
+        extensions: Extensions::with_hostname(Some("a,b c")),
+    };
     network.inject(0, Packet { header: peer, body }, "10.0.0.2");
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
     assert!(crate::cluster::nodes_conf::NodesConf::parse(&conf(&network)).is_ok());
 }
 
 #[test]
-fn what_is_heard_on_a_closed_link_is_dropped() {
+fn packets_on_closed_link_are_dropped() {
     let mut network = Network::cluster(2, 0, quick());
     let packet = Packet { header: header(network.id(1)), body: Body::Fail(network.id(0)) };
     let link = network.inject(0, packet.clone(), "10.0.0.2");
@@ -199,7 +203,7 @@ fn what_is_heard_on_a_closed_link_is_dropped() {
     assert!(network.members[0].cluster.opened(LinkId(77_777), "10.0.0.2", network.now).is_empty());
 }
 
-/// Anything a codec could let through, from and about nodes that may be known.
+/// Generates arbitrary well-formed packets from and about the nodes in `ids`.
 fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
     let id = prop::sample::select(ids);
     let flags = any::<u16>().prop_map(NodeFlags);
@@ -222,11 +226,11 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
             }
         });
     let ip = prop::sample::select(vec!["", "10.0.0.1", "10.0.0.2", "10.9.9.9", "x y"]);
-    let told = (id.clone(), ip, flags, any::<u32>())
+    let reported = (id.clone(), ip, flags, any::<u32>())
         .prop_map(|(id, ip, flags, pong_received)| GossipEntry { pong_received, ..entry(id, ip, flags) });
     let kind = prop::sample::select(vec![GossipKind::Ping, GossipKind::Pong, GossipKind::Meet]);
     let body = prop_oneof![
-        6 => (kind, prop::collection::vec(told, 0..4)).prop_map(|(kind, entries)| gossip(kind, entries)),
+        6 => (kind, prop::collection::vec(reported, 0..4)).prop_map(|(kind, entries)| gossip(kind, entries)),
         1 => id.clone().prop_map(Body::Fail),
         1 => (id, 0u64..20, slots).prop_map(|(node, config_epoch, slots)| Body::Update { config_epoch, node, slots }),
         1 => Just(Body::AuthRequest),
@@ -240,7 +244,7 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
 
 fn names() -> Vec<NodeId> {
     let network = Network::of(4, quick());
-    (0..4).map(|member| network.id(member)).chain([stranger()]).collect()
+    (0..4).map(|member| network.id(member)).chain([unknown_id()]).collect()
 }
 
 proptest! {
@@ -251,8 +255,8 @@ proptest! {
         for (member, packet, from) in packets {
             network.inject(member, packet, &format!("10.0.0.{from}"));
             network.run(30);
-            network.says(member, "CLUSTER SHARDS");
-            network.says(member, "CLUSTER SLOTS");
+            network.reply_to(member, "CLUSTER SHARDS");
+            network.reply_to(member, "CLUSTER SLOTS");
         }
         network.set(1, Machine::Dead);
         network.run(500);

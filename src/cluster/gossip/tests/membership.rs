@@ -7,12 +7,12 @@ use crate::cluster::{Action, LinkStats};
 use crate::contract::topology::NodeFlags;
 
 #[test]
-fn nodes_that_one_of_them_meets_all_know_each_other() {
+fn membership_propagates_by_gossip() {
     let mut network = Network::of(6, quick());
     (1..6).for_each(|other| network.meet(0, other));
     network.run(5000);
     for member in 0..6 {
-        let nodes = network.says(member, "CLUSTER NODES");
+        let nodes = network.reply_to(member, "CLUSTER NODES");
         assert_eq!(nodes.matches(" connected").count(), 6, "{nodes}");
         assert!(!nodes.contains("handshake"));
         assert!((0..6).all(|other| nodes.contains(&format!("{} 10.0.0.{}:7000@17000 ", network.id(other), other + 1))));
@@ -23,13 +23,13 @@ fn nodes_that_one_of_them_meets_all_know_each_other() {
 fn a_cluster_forms() {
     let mut network = Network::cluster(3, 1, quick());
     for member in 0..6 {
-        let info = network.says(member, "CLUSTER INFO");
+        let info = network.reply_to(member, "CLUSTER INFO");
         assert!(info.contains("cluster_state:ok|cluster_slots_assigned:16384|cluster_slots_ok:16384|"), "{info}");
         assert!(info.contains("cluster_known_nodes:6|cluster_size:3|cluster_current_epoch:"), "{info}");
     }
     for replica in 3..6 {
         let primary = network.id(replica - 3);
-        let replicas = network.says(0, &format!("CLUSTER REPLICAS {primary}"));
+        let replicas = network.reply_to(0, &format!("CLUSTER REPLICAS {primary}"));
         assert!(replicas.contains(&network.id(replica).to_string()), "{replicas}");
         let data = &network.members[replica].data;
         let ip = &network.members[replica - 3].ip;
@@ -38,7 +38,7 @@ fn a_cluster_forms() {
 }
 
 #[test]
-fn a_node_that_starts_again_hears_from_the_others_at_which_ports_they_speak_no_tls() {
+fn restarted_node_relearns_plaintext_ports() {
     let tls = Options { tls_port: 8000, tls_cluster: true, bus_port: 17000, ..quick() };
     let mut network = Network::cluster(2, 1, tls.clone());
     let ports = |network: &Network| {
@@ -50,7 +50,7 @@ fn a_node_that_starts_again_hears_from_the_others_at_which_ports_they_speak_no_t
     assert!(matches!(&data[..], [Action::Replicate { port: 7000, .. }]), "tls-replication is off: {data:?}");
     network.set(0, Machine::Dead);
     network.set(0, Machine::Up);
-    assert_eq!(ports(&network), (8000, 8000), "nodes.conf does not have it");
+    assert_eq!(ports(&network), (8000, 8000), "nodes.conf omits the secondary port");
     network.run(1000);
     assert_eq!(ports(&network), (8000, 7000));
 }
@@ -82,36 +82,36 @@ fn a_quiet_cluster_saves_nothing() {
 }
 
 #[test]
-fn a_node_that_meets_itself_comes_to_its_senses() {
+fn meeting_self_adds_no_node() {
     let mut network = Network::of(1, quick());
     network.meet(0, 0);
     network.run(1000);
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
     network.run(3000);
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
 }
 
 #[test]
-fn a_handshake_with_nobody_ends_after_the_node_timeout() {
+fn unanswered_handshake_times_out() {
     let mut network = Network::of(1, quick());
-    assert_eq!(network.says(0, "CLUSTER MEET 10.9.9.9 7000"), "+OK|");
-    assert_eq!(network.says(0, "CLUSTER MEET 10.9.9.9 7000"), "+OK|");
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
-    assert!(network.says(0, "CLUSTER NODES").contains(" 10.9.9.9:7000@17000 handshake - 0 0 0 disconnected"));
+    assert_eq!(network.reply_to(0, "CLUSTER MEET 10.9.9.9 7000"), "+OK|");
+    assert_eq!(network.reply_to(0, "CLUSTER MEET 10.9.9.9 7000"), "+OK|");
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
+    assert!(network.reply_to(0, "CLUSTER NODES").contains(" 10.9.9.9:7000@17000 handshake - 0 0 0 disconnected"));
     assert!(!network.members[0].cluster.nodes_conf().contains("handshake"));
     network.run(1999);
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
     network.run(200);
-    assert!(network.says(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
+    assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
 }
 
 #[test]
-fn a_node_met_again_at_a_known_address_stays_one_node() {
+fn repeated_meet_adds_no_duplicate() {
     let mut network = Network::cluster(3, 0, quick());
     network.meet(0, 1);
     network.meet(1, 0);
     network.run(1000);
-    assert!((0..3).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_known_nodes:3|")));
+    assert!((0..3).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_known_nodes:3|")));
     assert!(line(&mut network, 0, 1).contains(" connected "));
 }
 
@@ -119,22 +119,22 @@ fn a_node_met_again_at_a_known_address_stays_one_node() {
 fn a_forgotten_node_stays_forgotten_everywhere() {
     let mut network = Network::cluster(4, 0, quick());
     let forget = format!("CLUSTER FORGET {}", network.id(3));
-    assert_eq!(network.says(0, &forget), "+OK|");
+    assert_eq!(network.reply_to(0, &forget), "+OK|");
     network.run(50_000);
-    assert_eq!(network.says(1, &forget), "+OK|");
+    assert_eq!(network.reply_to(1, &forget), "+OK|");
     network.run(20_000);
     assert!((0..3).all(|member| network.view(member, 3).is_none()));
-    assert!(network.says(1, &forget).starts_with("-ERR Unknown node"));
+    assert!(network.reply_to(1, &forget).starts_with("-ERR Unknown node"));
 }
 
 #[test]
 fn gossip_about_a_ban_does_not_undo_a_later_meet() {
     let mut network = Network::cluster(4, 0, quick());
     let id = network.id(3);
-    network.says(0, &format!("CLUSTER FORGET {id}"));
+    network.reply_to(0, &format!("CLUSTER FORGET {id}"));
     network.run(2000);
     let port = network.members[3].cluster.view.myself().port;
-    network.says(1, &format!("CLUSTER MEET 10.0.0.4 {port}"));
+    network.reply_to(1, &format!("CLUSTER MEET 10.0.0.4 {port}"));
     network.run(50_000);
     assert!(network.view(1, 3).is_some() && network.view(0, 3).is_none());
     network.run(20_000);
@@ -142,37 +142,37 @@ fn gossip_about_a_ban_does_not_undo_a_later_meet() {
 }
 
 #[test]
-fn a_node_that_all_forget_at_once_is_gone() {
+fn forget_on_all_nodes_removes_node() {
     let mut network = Network::cluster(4, 0, quick());
     let id = network.id(3);
     for member in 0..3 {
-        network.says(member, &format!("CLUSTER FORGET {id}"));
+        network.reply_to(member, &format!("CLUSTER FORGET {id}"));
     }
-    assert_eq!(network.says(3, "CLUSTER RESET HARD"), "+OK|");
+    assert_eq!(network.reply_to(3, "CLUSTER RESET HARD"), "+OK|");
     network.run(80_000);
-    assert!((0..3).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_known_nodes:3|")));
-    assert!(network.says(3, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
+    assert!((0..3).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_known_nodes:3|")));
+    assert!(network.reply_to(3, "CLUSTER INFO").contains("cluster_known_nodes:1|"));
 }
 
 #[test]
-fn ones_own_primary_is_not_forgotten() {
+fn replica_cannot_forget_its_primary() {
     let mut network = Network::cluster(1, 1, quick());
     let primary = network.id(0);
-    assert_eq!(network.says(1, &format!("CLUSTER FORGET {primary}")), "-ERR Can't forget my master!|");
+    assert_eq!(network.reply_to(1, &format!("CLUSTER FORGET {primary}")), "-ERR Can't forget my master!|");
     let replica = network.id(1);
     assert_eq!(
-        network.says(0, &format!("CLUSTER REPLICATE {replica}")),
+        network.reply_to(0, &format!("CLUSTER REPLICATE {replica}")),
         "-ERR I can only replicate a master, not a replica.|"
     );
 }
 
 #[test]
-fn a_node_under_a_new_name_leaves_its_old_one_without_an_address() {
+fn hard_reset_leaves_old_id_without_address() {
     let mut network = Network::cluster(2, 0, quick());
     let before = network.id(1).to_string();
-    network.says(1, "CLUSTER RESET HARD");
+    network.reply_to(1, "CLUSTER RESET HARD");
     network.run(1000);
-    let nodes = network.says(0, "CLUSTER NODES");
+    let nodes = network.reply_to(0, "CLUSTER NODES");
     assert!(nodes.contains(&format!("{before} :0@0 master,fail?,noaddr ")), "{nodes}");
 }
 
@@ -194,7 +194,7 @@ fn a_node_that_moved_is_found_at_its_new_address() {
 }
 
 #[test]
-fn an_announced_address_goes_before_the_sockets() {
+fn announced_address_overrides_socket_address() {
     let mut network = Network::cluster(2, 0, quick());
     let announced = Options {
         port: 7000,
@@ -210,12 +210,12 @@ fn an_announced_address_goes_before_the_sockets() {
 }
 
 #[test]
-fn host_names_reach_those_who_understand_them() {
+fn hostnames_propagate() {
     let mut network = Network::cluster(2, 0, quick());
     let named = Options { port: 7000, announce_hostname: Some("here".into()), ..quick() };
     let actions = network.members[1].cluster.reconfigure(named, network.now).unwrap();
     network.act(1, actions);
-    network.run(10); // It is told at once.
+    network.run(10); // The change is broadcast immediately.
     assert!(line(&mut network, 0, 1).contains(" 10.0.0.2:7000@17000,here master "));
     let actions = network.members[1].cluster.reconfigure(Options { port: 7000, ..quick() }, network.now).unwrap();
     network.act(1, actions);
@@ -224,7 +224,7 @@ fn host_names_reach_those_who_understand_them() {
 }
 
 #[test]
-fn a_replica_that_is_not_to_fail_over_says_so() {
+fn nofailover_flag_propagates() {
     let mut network = Network::cluster(1, 1, quick());
     let options = Options { port: 7000, replica_no_failover: true, ..quick() };
     let actions = network.members[1].cluster.reconfigure(options, network.now).unwrap();
@@ -234,22 +234,22 @@ fn a_replica_that_is_not_to_fail_over_says_so() {
 }
 
 #[test]
-fn each_node_tells_its_offset() {
+fn replication_offset_propagates() {
     let mut network = Network::cluster(1, 1, quick());
     let replication = crate::cluster::Replication { offset: 77, ..Default::default() };
     network.members[1].cluster.replication(replication);
     network.run(3000);
-    assert!(network.says(0, "CLUSTER SHARDS").contains("|replication-offset|:77|$6|health|$6|online|"));
+    assert!(network.reply_to(0, "CLUSTER SHARDS").contains("|replication-offset|:77|$6|health|$6|online|"));
     assert!(network.view(0, 1).unwrap().replication_offset == 77);
 }
 
 #[test]
-fn links_are_told_with_their_figures() {
+fn cluster_links_reports_buffer_stats() {
     let mut network = Network::cluster(2, 0, quick());
     let link = network.view(0, 1).unwrap().link.unwrap().id;
     let figures = LinkStats { writing: true, send_buffer_allocated: 9, send_buffer_used: 3 };
     network.members[0].cluster.link_stats(link, figures);
-    let links = network.says(0, "CLUSTER LINKS");
+    let links = network.reply_to(0, "CLUSTER LINKS");
     let to = format!("|$2|to|$4|node|$40|{}|", network.id(1));
     assert!(links.starts_with("*2|") && links.contains(&to) && links.contains("|$4|from|"), "{links}");
     assert!(links.contains("|$2|rw|$21|send-buffer-allocated|:9|$16|send-buffer-used|:3|"), "{links}");
@@ -272,7 +272,7 @@ fn a_restarted_node_finds_the_others_again() {
 }
 
 #[test]
-fn messages_of_publishers_reach_all_nodes_or_those_of_the_shard() {
+fn published_messages_reach_cluster_or_shard() {
     let mut network = Network::cluster(2, 1, quick());
     let received = |network: &mut Network, sharded: bool| -> Vec<usize> {
         network.members.iter_mut().for_each(|member| member.data.clear());
@@ -290,15 +290,15 @@ fn messages_of_publishers_reach_all_nodes_or_those_of_the_shard() {
 }
 
 #[test]
-fn a_primary_that_had_replicas_is_one_they_may_migrate_to() {
+fn migrate_to_flag_tracks_replicas() {
     let mut network = Network::cluster(2, 1, quick());
     let may = |network: &Network, of: usize| network.view(1, of).unwrap().flags.any(NodeFlags::MIGRATE_TO);
     assert!(may(&network, 0));
     assert!(!may(&network, 2));
     let other = network.id(1);
-    network.says(2, &format!("CLUSTER REPLICATE {other}"));
+    network.reply_to(2, &format!("CLUSTER REPLICATE {other}"));
     network.run(3000);
-    assert!(!may(&network, 0), "its replica went of its own accord");
+    assert!(!may(&network, 0), "its replica left without failing");
 }
 
 #[test]

@@ -13,13 +13,13 @@ fn quick() -> Options {
 }
 
 /// Disables fast failure detection, so that Redis's timing applies.
-fn patient() -> Options {
+fn redis_timing() -> Options {
     Options { fast_failure_detection: false, ..quick() }
 }
 
-/// The line of `other` in CLUSTER NODES of `member`.
+/// Returns the line for `other` in the CLUSTER NODES output of `member`.
 fn line(network: &mut Network, member: usize, other: usize) -> String {
     let id = network.id(other).to_string();
-    let nodes = network.says(member, "CLUSTER NODES");
+    let nodes = network.reply_to(member, "CLUSTER NODES");
     nodes.split(['|', '\n']).find(|line| line.starts_with(&id)).unwrap_or_default().to_string()
 }

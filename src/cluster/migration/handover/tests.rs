@@ -13,7 +13,7 @@ fn slots(numbers: &[u16]) -> SlotSet {
     numbers.iter().copied().filter_map(Slot::new).collect()
 }
 
-/// Three primaries, the first of which has offered the second these slots.
+/// Creates three primaries. Member 0 has offered the given slots to member 1.
 fn offered(numbers: &[u16]) -> Network {
     let mut network = Network::cluster(3, 0, Options { node_timeout_ms: 2000, ..Options::default() });
     let (target, now) = (network.id(1), network.now);
@@ -22,7 +22,7 @@ fn offered(numbers: &[u16]) -> Network {
     network
 }
 
-/// The same, and they were granted.
+/// Like `offered`, but also grants the slots.
 fn granted(numbers: &[u16]) -> Network {
     let mut network = offered(numbers);
     let (target, now) = (network.id(1), network.now);
@@ -36,19 +36,19 @@ fn take(network: &mut Network, numbers: &[u16]) {
     network.act(1, actions);
 }
 
-/// Returns whether member 0 takes no writes to its slot.
+/// Returns whether member 0 owns `slot` but rejects writes to it.
 fn is_held(network: &Network, slot: u16) -> bool {
     let topology = network.members[0].topology.as_ref().unwrap();
     Slot::new(slot).is_some_and(|slot| topology.is_mine(slot) && topology.is_held(slot))
 }
 
 fn ends(network: &Network) -> Vec<bool> {
-    let told = network.members[0].data.iter();
-    told.filter_map(|action| if let Action::HandedOver(_, moved) = action { Some(*moved) } else { None }).collect()
+    let reported = network.members[0].data.iter();
+    reported.filter_map(|action| if let Action::HandedOver(_, moved) = action { Some(*moved) } else { None }).collect()
 }
 
 #[test]
-fn granted_slots_leave_when_they_are_claimed() {
+fn claim_completes_handover() {
     let mut network = granted(&[7, 8]);
     take(&mut network, &[7, 8]);
     network.run(10);
@@ -58,7 +58,7 @@ fn granted_slots_leave_when_they_are_claimed() {
 }
 
 #[test]
-fn a_source_that_starts_again_asks_before_it_takes_writes() {
+fn restarted_source_queries_target_before_accepting_writes() {
     for is_taken in [false, true] {
         let mut network = granted(&[7, 9]);
         assert!(network.members[0].saved.ends_with(&format!(" handover {}:7-7,9-9\n", network.id(1))));
@@ -81,7 +81,7 @@ fn a_source_that_starts_again_asks_before_it_takes_writes() {
 }
 
 #[test]
-fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
+fn claim_that_predates_grant_is_ignored() {
     let mut network = granted(&[7]);
     let mut claimed = Box::new([0; 2048]);
     claimed[0] = 1 << 7;
@@ -111,25 +111,25 @@ fn an_overtaken_claim_of_slots_that_were_the_targets_before_is_not_believed() {
 }
 
 #[test]
-fn who_administers_by_hand_does_not_touch_granted_slots() {
+fn slot_commands_reject_granted_slots() {
     let mut network = granted(&[7]);
     let third = network.id(2);
     for line in
         [&format!("SETSLOT 7 MIGRATING {third}"), &format!("SETSLOT 7 NODE {third}"), "DELSLOTS 7", "FLUSHSLOTS"]
     {
         assert_eq!(
-            network.says(0, &format!("CLUSTER {line}")),
+            network.reply_to(0, &format!("CLUSTER {line}")),
             "-ERR Hash slot 7 is being handed over to another node. Try again.|"
         );
     }
-    assert_eq!(network.says(0, &format!("CLUSTER SETSLOT 8 MIGRATING {third}")), "+OK|");
+    assert_eq!(network.reply_to(0, &format!("CLUSTER SETSLOT 8 MIGRATING {third}")), "+OK|");
 }
 
 #[test]
-fn what_has_left_meanwhile_is_not_granted() {
+fn reassigned_slot_voids_offer() {
     let mut network = offered(&[7, 8]);
     let (target, third, now) = (network.id(1), network.id(2), network.now);
-    network.says(0, &format!("CLUSTER SETSLOT 8 NODE {third}"));
+    network.reply_to(0, &format!("CLUSTER SETSLOT 8 NODE {third}"));
     network.run(200);
     assert!(network.members[0].cluster.grant(target, now).is_err());
     assert!(!is_held(&network, 7));

@@ -8,11 +8,11 @@ use crate::cluster::testing::{Machine, Network};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-fn on_its_way() -> Network {
-    on_its_way_with(Options::default())
+fn migrating() -> Network {
+    migrating_with(Options::default())
 }
 
-fn on_its_way_with(options: Options) -> Network {
+fn migrating_with(options: Options) -> Network {
     let mut network = three_shards(options);
     let (source, target) = (network.id(0), network.id(1));
     ok(&mut network, 1, &format!("CLUSTER SETSLOT 0 IMPORTING {source}"));
@@ -22,12 +22,12 @@ fn on_its_way_with(options: Options) -> Network {
 }
 
 fn ok(network: &mut Network, member: usize, line: &str) {
-    assert_eq!(network.says(member, line), "+OK|", "{line}");
+    assert_eq!(network.reply_to(member, line), "+OK|", "{line}");
 }
 
 /// Returns a member's open slots from CLUSTER NODES.
 fn open(network: &mut Network, member: usize) -> String {
-    let nodes = network.says(member, "CLUSTER NODES");
+    let nodes = network.reply_to(member, "CLUSTER NODES");
     nodes.split_once('[').map_or(String::new(), |(_, rest)| rest[..rest.find(']').unwrap()].to_owned())
 }
 
@@ -38,10 +38,10 @@ fn kill(network: &mut Network, member: usize, candidate: usize) {
 }
 
 #[test]
-fn the_successor_of_a_source_goes_on_sending() {
-    let mut network = on_its_way();
+fn source_successor_resumes_migration() {
+    let mut network = migrating();
     kill(&mut network, 0, 3);
-    assert!(all_agree(&network, 3), "the target too");
+    assert!(all_agree(&network, 3), "the target also learns the new owner");
     assert_eq!(open(&mut network, 3), format!("0->-{}", network.id(1)));
     assert_eq!(open(&mut network, 1), format!("0-<-{}", network.id(3)));
     network.set(0, Machine::Up);
@@ -49,12 +49,12 @@ fn the_successor_of_a_source_goes_on_sending() {
     assert_eq!(open(&mut network, 0), "");
     assert_eq!(open(&mut network, 1), format!("0-<-{}", network.id(3)));
     network.run(6000);
-    assert!((0..6).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_state:ok|")));
+    assert!((0..6).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_state:ok|")));
 }
 
 #[test]
-fn the_successor_of_a_target_goes_on_importing() {
-    let mut network = on_its_way();
+fn target_successor_resumes_import() {
+    let mut network = migrating();
     kill(&mut network, 1, 4);
     assert!(all_agree(&network, 0));
     assert_eq!(open(&mut network, 0), format!("0->-{}", network.id(4)));
@@ -63,7 +63,7 @@ fn the_successor_of_a_target_goes_on_importing() {
 
 #[test]
 fn both_ends_may_fail() {
-    let mut network = on_its_way();
+    let mut network = migrating();
     kill(&mut network, 0, 3);
     network.set(0, Machine::Up);
     network.run(6000);
@@ -80,9 +80,9 @@ fn both_ends_may_fail() {
 }
 
 #[test]
-fn who_takes_over_by_hand_inherits_as_well() {
+fn manual_failover_inherits_open_slots() {
     for mode in ["FORCE", "TAKEOVER"] {
-        let mut network = on_its_way();
+        let mut network = migrating();
         ok(&mut network, 3, &format!("CLUSTER FAILOVER {mode}"));
         network.run_until(1000, |network| !is_primary(network, 0) && all_agree(network, 3));
         let seen = [3, 1, 0].map(|member| open(&mut network, member));
@@ -92,16 +92,16 @@ fn who_takes_over_by_hand_inherits_as_well() {
 }
 
 #[test]
-fn what_has_arrived_or_was_given_up_is_not_opened_again() {
-    let mut network = on_its_way();
+fn finished_or_aborted_migration_is_not_reopened() {
+    let mut network = migrating();
     let target = network.id(1);
     ok(&mut network, 1, &format!("CLUSTER SETSLOT 0 NODE {target}"));
     network.run(2);
     kill(&mut network, 0, 3);
-    assert_eq!(open(&mut network, 3), "", "the source has not heard that all is done, but its successor");
+    assert_eq!(open(&mut network, 3), "", "the successor knows that the migration is complete");
     assert!(all_agree(&network, 1));
 
-    let mut network = on_its_way();
+    let mut network = migrating();
     (0..2).for_each(|member| ok(&mut network, member, "CLUSTER SETSLOT 0 STABLE"));
     network.run(2);
     kill(&mut network, 0, 3);
@@ -109,12 +109,12 @@ fn what_has_arrived_or_was_given_up_is_not_opened_again() {
 }
 
 #[test]
-fn a_replica_that_was_cut_off_is_told_when_it_is_back() {
+fn reconnected_replica_receives_open_slots() {
     let mut network = three_shards(Options::default());
     network.bar(0, 3);
     let target = network.id(1);
     let command = format!("CLUSTER SETSLOT 0 MIGRATING {target}");
-    assert!(network.says(0, &command).starts_with("-NOREPLICAS"), "it refuses connections, but could be elected");
+    assert!(network.reply_to(0, &command).starts_with("-NOREPLICAS"), "it refuses connections, but could be elected");
     network.unbar();
     ok(&mut network, 0, &command);
     kill(&mut network, 0, 3);
@@ -122,8 +122,8 @@ fn a_replica_that_was_cut_off_is_told_when_it_is_back() {
 }
 
 #[test]
-fn a_new_replica_is_told_and_forgets_what_its_former_primary_had() {
-    let mut network = on_its_way();
+fn changing_primary_replaces_inherited_state() {
+    let mut network = migrating();
     let (other, target) = (network.id(2), network.id(1));
     ok(&mut network, 3, &format!("CLUSTER REPLICATE {other}"));
     ok(&mut network, 2, &format!("CLUSTER SETSLOT 16000 MIGRATING {target}"));
@@ -136,7 +136,7 @@ fn a_new_replica_is_told_and_forgets_what_its_former_primary_had() {
 /// The target claimed a slot just before crashing, under the epoch of its successor's election. The source queried
 /// the successor and resumed serving.
 #[test]
-fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
+fn replaced_target_loses_unannounced_claim() {
     for options in [Options::default(), Options { node_timeout_ms: 2000, ..Options::default() }] {
         let mut network = three_shards(options);
         let slots: SlotSet = Slot::new(0).into_iter().collect();
@@ -159,10 +159,10 @@ fn a_replaced_target_does_not_come_back_with_a_slot_that_nobody_heard_of() {
 }
 
 /// Makes member 1 claim slot 0 and crash before announcing it. Its replica is elected.
-fn taken_with_the_last_breath(options: Options) -> Network {
-    let mut network = on_its_way_with(options);
+fn claimed_before_crash(options: Options) -> Network {
+    let mut network = migrating_with(options);
     let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
-    assert!(network.says_within(1, &line, 1).starts_with("-NOREPLICAS"));
+    assert!(network.reply_within(1, &line, 1).starts_with("-NOREPLICAS"));
     network.run(2);
     network.set(1, Machine::Isolated);
     ok(&mut network, 1, &line);
@@ -171,46 +171,46 @@ fn taken_with_the_last_breath(options: Options) -> Network {
 }
 
 #[test]
-fn the_successor_of_a_target_has_the_slot_that_was_about_to_arrive() {
+fn target_successor_completes_pending_import() {
     for allow_replica_migration in [true, false] {
-        let mut network = taken_with_the_last_breath(Options { allow_replica_migration, ..Options::default() });
+        let mut network = claimed_before_crash(Options { allow_replica_migration, ..Options::default() });
         assert!(all_agree(&network, 4));
         network.set(1, Machine::Up);
         network.run(3000);
         assert!(all_agree(&network, 4));
         assert_eq!(network.view(1, 1).unwrap().replicaof, network.members[1].cluster.view.nodes.find(network.id(4)));
         assert!((0..6).all(|member| open(&mut network, member).is_empty()));
-        assert!((0..6).all(|member| network.says(member, "CLUSTER INFO").contains("cluster_state:ok|")));
+        assert!((0..6).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_state:ok|")));
     }
 }
 
 #[test]
-fn no_slot_arrives_while_a_silent_replica_could_be_elected() {
-    let mut network = on_its_way();
+fn unreachable_eligible_replica_blocks_import() {
+    let mut network = migrating();
     network.set(4, Machine::Isolated);
     let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
-    assert!(network.says(1, &line).starts_with("-NOREPLICAS Replica "));
+    assert!(network.reply_to(1, &line).starts_with("-NOREPLICAS Replica "));
     assert_eq!(owner_of_slot_0(&network, 1), Some(0));
     network.set(4, Machine::Up);
     ok(&mut network, 1, &line);
 }
 
 #[test]
-fn a_target_that_took_the_epoch_of_its_successor_learns_of_that_one_though_it_is_down() {
-    let mut network = taken_with_the_last_breath(Options::default());
+fn target_loses_epoch_tie_to_failed_successor() {
+    let mut network = claimed_before_crash(Options::default());
     assert_eq!(network.view(1, 1).unwrap().config_epoch, network.view(4, 4).unwrap().config_epoch);
     network.set(4, Machine::Dead);
     network.run(2000);
     network.set(1, Machine::Up);
     network.run(10_000);
-    assert!(!is_primary(&network, 1), "it lacks what its successor was given");
+    assert!(!is_primary(&network, 1), "it lacks its successor's writes");
     assert_eq!(owner_of_slot_0(&network, 2), Some(4));
 }
 
 #[test]
 fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
     for allow_replica_migration in [true, false] {
-        let mut network = on_its_way_with(Options { allow_replica_migration, ..Options::default() });
+        let mut network = migrating_with(Options { allow_replica_migration, ..Options::default() });
         network.set(0, Machine::Isolated);
         let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
         ok(&mut network, 1, &line);
@@ -220,9 +220,12 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
         network.set(0, Machine::Up);
         network.members[0].cluster.drop_kind(Some(MessageKind::Update));
         network.run(500);
-        assert_eq!(owner_of_slot_0(&network, 0), Some(0), "it has heard its successor, and not the target");
+        assert_eq!(owner_of_slot_0(&network, 0), Some(0), "only the successor's claim has arrived");
         network.run(1800);
-        assert!(network.says(0, "CLUSTER INFO").contains("cluster_state:fail|"), "it does not serve what it has left");
+        assert!(
+            network.reply_to(0, "CLUSTER INFO").contains("cluster_state:fail|"),
+            "its remaining slot is not served"
+        );
         network.set(1, Machine::Up);
         network.run(3000);
         assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.view.nodes.find(network.id(3)));
@@ -231,7 +234,7 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
 
 #[test]
 fn lagging_replica_withholds_a_new_slot() {
-    let mut network = on_its_way();
+    let mut network = migrating();
     let set_offset = |network: &mut Network, member: usize, offset| {
         let cluster = &mut network.members[member].cluster;
         cluster.replication(crate::cluster::Replication { offset, link_up: true, ..cluster.view.replication });

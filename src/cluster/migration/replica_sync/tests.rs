@@ -1,4 +1,5 @@
-//! Slots that move while a replica is out of reach, or is elected. Slot 0 goes from member 0 to member 1; their replicas are 5 and 6.
+//! Slot migration while a replica is unreachable or being elected. Slot 0 moves from member 0 to member 1, whose replicas are
+//! members 5 and 6.
 
 use crate::cluster::Action;
 use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, settle};
@@ -25,7 +26,7 @@ fn slot_0() -> Slot {
 
 fn set_slot(network: &mut Network, member: usize, what: &str, other: usize) -> String {
     let other = network.id(other);
-    network.says(member, &format!("CLUSTER SETSLOT 0 {what} {other}"))
+    network.reply_to(member, &format!("CLUSTER SETSLOT 0 {what} {other}"))
 }
 
 fn offer(network: &mut Network) -> SlotSet {
@@ -46,11 +47,11 @@ fn has_dropped(network: &Network, member: usize) -> bool {
 }
 
 #[test]
-fn no_slot_sets_out_while_a_silent_replica_could_be_elected() {
+fn unreachable_eligible_replica_blocks_migration() {
     let mut network = five_shards();
     network.set(CANDIDATE, Machine::Isolated);
     assert!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET).starts_with("-NOREPLICAS Replica "));
-    assert!(!network.says(SOURCE, "CLUSTER NODES").contains('['), "a refusal changes nothing");
+    assert!(!network.reply_to(SOURCE, "CLUSTER NODES").contains('['), "a rejected command changes nothing");
     offer(&mut network);
     assert!(grant(&mut network).unwrap_err().starts_with("NOREPLICAS"));
     network.run(35_000);
@@ -58,27 +59,27 @@ fn no_slot_sets_out_while_a_silent_replica_could_be_elected() {
 }
 
 #[test]
-fn a_replica_whose_process_is_gone_is_not_waited_for() {
+fn crashed_replica_does_not_block_migration() {
     let mut network = five_shards();
     network.set(CANDIDATE, Machine::Dead);
     assert_eq!(set_slot(&mut network, SOURCE, "MIGRATING", TARGET), "+OK|");
 }
 
 #[test]
-fn a_primary_takes_one_epoch_at_most_that_its_replica_does_not_know() {
+fn at_most_one_epoch_bump_is_unconfirmed() {
     let mut network = five_shards();
     network.set(CANDIDATE, Machine::Isolated);
     for member in [SOURCE, TARGET] {
-        assert!(network.says(member, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
+        assert!(network.reply_to(member, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
         network.run(2000);
     }
-    assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("-NOREPLICAS"));
+    assert!(network.reply_to(SOURCE, "CLUSTER BUMPEPOCH").starts_with("-NOREPLICAS"));
     network.set(CANDIDATE, Machine::Up);
-    assert!(network.says(SOURCE, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
+    assert!(network.reply_to(SOURCE, "CLUSTER BUMPEPOCH").starts_with("+BUMPED"));
 }
 
 #[test]
-fn the_successor_of_a_source_takes_no_write_to_granted_slots_until_their_target_has_answered() {
+fn source_successor_rejects_writes_until_target_replies() {
     let mut network = five_shards();
     let slots = offer(&mut network);
     grant(&mut network).unwrap();
@@ -98,7 +99,7 @@ fn the_successor_of_a_source_takes_no_write_to_granted_slots_until_their_target_
 }
 
 #[test]
-fn a_source_suspects_a_silent_target_however_often_it_asks() {
+fn repeated_queries_do_not_delay_failure_detection() {
     let mut network = Network::cluster(3, 0, Options::default());
     offer(&mut network);
     grant(&mut network).unwrap();
@@ -107,7 +108,7 @@ fn a_source_suspects_a_silent_target_however_often_it_asks() {
 }
 
 #[test]
-fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
+fn target_defends_slot_until_source_replicas_release_it() {
     let mut network = five_shards();
     set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
     set_slot(&mut network, SOURCE, "MIGRATING", TARGET);
@@ -117,14 +118,14 @@ fn a_target_guards_a_slot_until_the_replicas_of_its_source_have_let_go_of_it() {
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     // The uninformed replica replaces the source, with all its slots and the highest epoch.
     network.members[CANDIDATE].cluster.view.epochs.current += 5;
-    assert_eq!(network.says(CANDIDATE, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    assert_eq!(network.reply_to(CANDIDATE, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.set(CANDIDATE, Machine::Up);
     network.run(10_000);
     assert!(all_agree(&network, TARGET) && !has_dropped(&network, TARGET));
 }
 
 #[test]
-fn keys_are_not_deleted_on_hearsay() {
+fn third_party_update_deletes_no_keys() {
     let mut network = five_shards();
     let mut slots = network.members[TARGET].cluster.view.packet(Body::AuthAck).header.slots;
     slots[0] = 1;
@@ -133,7 +134,7 @@ fn keys_are_not_deleted_on_hearsay() {
     network.inject(SOURCE, update, "10.0.0.3");
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     network.run(2000);
-    assert!(!has_dropped(&network, SOURCE), "its new owner knows nothing of it");
+    assert!(!has_dropped(&network, SOURCE), "the new owner has not claimed the slot");
     network.members[TARGET].cluster.view.epochs.current = 99;
     set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
     set_slot(&mut network, TARGET, "NODE", TARGET);
@@ -141,24 +142,24 @@ fn keys_are_not_deleted_on_hearsay() {
 }
 
 #[test]
-fn what_a_node_says_of_its_slots_counts_for_more_than_hearsay_of_the_same_epoch() {
+fn direct_claim_overrides_update_with_same_epoch() {
     let mut network = five_shards();
-    let mut told = network.members[TARGET].cluster.view.packet(Body::AuthAck).header;
-    assert!(told.config_epoch > network.members[SOURCE].cluster.view.myself().config_epoch);
-    told.slots[0] = 1;
-    let update = Body::Update { config_epoch: told.config_epoch, node: network.id(TARGET), slots: told.slots };
+    let mut reported = network.members[TARGET].cluster.view.packet(Body::AuthAck).header;
+    assert!(reported.config_epoch > network.members[SOURCE].cluster.view.myself().config_epoch);
+    reported.slots[0] = 1;
+    let update = Body::Update { config_epoch: reported.config_epoch, node: network.id(TARGET), slots: reported.slots };
     network.inject(SOURCE, network.members[2].cluster.view.packet(update), "10.0.0.3");
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(SOURCE));
 }
 
 #[test]
-fn two_operators_who_open_one_slot_take_turns() {
+fn conflicting_setslot_commands_are_serialized() {
     let mut network = five_shards();
     let mut waiting = vec![TARGET, 2];
     for _ in 0..3 {
         waiting.retain(|target| {
-            let words = format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(*target));
-            network.says_within(SOURCE, &words, 0) != "+OK|"
+            let command = format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(*target));
+            network.reply_within(SOURCE, &command, 0) != "+OK|"
         });
         network.run(200);
     }
@@ -168,9 +169,9 @@ fn two_operators_who_open_one_slot_take_turns() {
 #[test]
 fn a_replica_of_an_older_release_is_not_waited_for() {
     let mut network = five_shards();
-    let (candidate, words) = (network.id(CANDIDATE), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
+    let (candidate, command) = (network.id(CANDIDATE), format!("CLUSTER SETSLOT 0 MIGRATING {}", network.id(TARGET)));
     let nodes = &mut network.members[SOURCE].cluster.view.nodes;
     let candidate = nodes.find(candidate).unwrap();
     nodes[candidate].lease.terms.as_mut().unwrap().confirms = false;
-    assert_eq!(network.says_within(SOURCE, &words, 0), "+OK|");
+    assert_eq!(network.reply_within(SOURCE, &command, 0), "+OK|");
 }

@@ -52,7 +52,7 @@ fn bytes(packet: &Packet) -> Vec<u8> {
 }
 
 #[test]
-fn fields_lie_where_redis_has_them() {
+fn field_offsets_match_redis() {
     let bytes = bytes(&ping(2, Some("host")));
     assert_eq!(bytes.len(), 2256 + 2 * 104 + 16);
     assert_eq!(bytes[..4], *b"RCmb");
@@ -74,25 +74,25 @@ fn fields_lie_where_redis_has_them() {
 }
 
 #[test]
-fn packets_have_the_lengths_of_redis() {
+fn packet_lengths_match_redis() {
     let length = |body| bytes(&packet(body)).len();
     assert_eq!(length(Body::Fail(id(b'a'))), 2296);
     assert_eq!(length(Body::Update { config_epoch: 1, node: id(b'a'), slots: Box::new([0; 2048]) }), 4352);
     assert_eq!(length(Body::AuthRequest), 2256);
     assert_eq!(length(Body::Publish { sharded: false, channel: b"ab".into(), message: b"cde".into() }), 2256 + 8 + 5);
     let open = OpenSlot { slot: Slot::new(258).unwrap(), direction: Direction::Importing, other: id(b'a') };
-    let told = |count, offer| Body::OpenSlots(OpenSlots { per_key: vec![open; count], offer });
-    assert_eq!(length(told(3, None)), 2256 + 13 + 3 * 44, "as a module's");
-    assert_eq!(length(told(1, Some((id(b'a'), Box::new([0; 2048]))))), 2256 + 13 + 40 + 2048 + 44);
+    let reported = |count, offer| Body::OpenSlots(OpenSlots { per_key: vec![open; count], offer });
+    assert_eq!(length(reported(3, None)), 2256 + 13 + 3 * 44, "encoded as a module packet");
+    assert_eq!(length(reported(1, Some((id(b'a'), Box::new([0; 2048]))))), 2256 + 13 + 40 + 2048 + 44);
     assert_eq!(length(Body::TakeOver), 2256 + 13);
-    let bytes = bytes(&packet(told(1, None)));
+    let bytes = bytes(&packet(reported(1, None)));
     assert_eq!(bytes[2256..2273], *b"coreslot\0\0\0\x2c\0\x01\x02\x01\0");
     let with = |at: usize, byte: u8| {
         let mut bad = bytes.clone();
         bad[at] = byte;
         decode(&bad).unwrap_err()
     };
-    assert_eq!(with(2256, b'x'), Malformed::Kind(9), "another module's");
+    assert_eq!(with(2256, b'x'), Malformed::Kind(9), "unknown module ID");
     assert_eq!(with(2267, 45), Malformed::Length);
     assert_eq!(with(2269, 0x40), Malformed::OpenSlot);
     assert_eq!(with(2271, 2), Malformed::OpenSlot);
@@ -100,7 +100,7 @@ fn packets_have_the_lengths_of_redis() {
 }
 
 #[test]
-fn a_stream_is_cut_by_the_lengths_it_tells() {
+fn framing_uses_length_prefix() {
     let bytes = bytes(&ping(1, None));
     assert_eq!(need(b""), Ok(8));
     assert_eq!(need(b"RCmb\0\0\0"), Ok(8));
@@ -111,7 +111,7 @@ fn a_stream_is_cut_by_the_lengths_it_tells() {
 }
 
 #[test]
-fn what_makes_no_sense_is_dropped_with_its_reason() {
+fn malformed_packets_are_rejected_with_reason() {
     let good = bytes(&ping(1, Some("host")));
     let with = |at: usize, byte: u8| {
         let mut bad = good.clone();
@@ -120,17 +120,17 @@ fn what_makes_no_sense_is_dropped_with_its_reason() {
     };
     assert_eq!(with(9, 2), Malformed::Version(2));
     assert_eq!(with(12, 0x80), Malformed::Kind(0x8000));
-    assert_eq!(with(13, 9), Malformed::Kind(9), "other modules have no home here");
+    assert_eq!(with(13, 9), Malformed::Kind(9), "other modules are unsupported");
     assert_eq!(with(13, 3), Malformed::Length);
     assert_eq!(with(15, 2), Malformed::Length);
-    assert_eq!(with(15, 0), Malformed::Extension, "an entry is no extension");
+    assert_eq!(with(15, 0), Malformed::Extension, "a gossip entry is not a valid extension");
     assert_eq!(with(40, b'A'), Malformed::Name);
     assert_eq!(with(2168, b' '), Malformed::Address);
     assert_eq!(with(2256 + 48, b'\n'), Malformed::Address);
     assert_eq!(with(2256 + 104 + 3, 9), Malformed::Extension, "not a multiple of 8");
     assert_eq!(with(2256 + 104 + 3, 0), Malformed::Extension);
     assert_eq!(with(2256 + 104 + 3, 24), Malformed::Length);
-    assert_eq!(with(good.len() - 1, b'x'), Malformed::Extension, "no zero at the end");
+    assert_eq!(with(good.len() - 1, b'x'), Malformed::Extension, "missing NUL terminator");
     assert_eq!(decode(&good[..good.len() - 1]).unwrap_err(), Malformed::Length);
     let mut no_port = good.clone();
     no_port[2248..2250].fill(0);
@@ -258,7 +258,7 @@ fn any_packet() -> impl Strategy<Value = Packet> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_again(packet in any_packet()) {
+    fn packets_round_trip(packet in any_packet()) {
         let bytes = bytes(&packet);
         prop_assert_eq!(need(&bytes[..8]), Ok(bytes.len()));
         prop_assert_eq!(kind(&bytes), Some(packet.body.kind()));
@@ -266,7 +266,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_packet_is_read_or_refused(packet in any_packet(), at in any::<prop::sample::Index>(), byte: u8) {
+    fn corrupt_packet_round_trips_or_is_rejected(packet in any_packet(), at in any::<prop::sample::Index>(), byte: u8) {
         let mut bytes = bytes(&packet);
         let at = at.index(bytes.len());
         bytes[at] = byte;
