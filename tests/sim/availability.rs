@@ -1,4 +1,4 @@
-//! Availability under one network fault: who may stop serving, who may be replaced, and how soon every shard is back.
+//! Availability under one network fault: which nodes may stop serving or be replaced, and how soon every shard recovers.
 
 use crate::chance::Chance;
 use crate::net::{HostIx, Verdict};
@@ -37,13 +37,13 @@ enum Cut {
     Primary,
     Replica,
     Shard,
-    /// With two replicas, the other one may lack confirmed writes.
+    /// The primary and one replica are isolated together. A second replica may lack confirmed writes.
     PrimaryAndReplica,
     PrimaryFromVoters,
     PrimaryFromOneVoter,
     PacketsToPrimary,
     PacketsFromPrimary,
-    /// Bus connections to the primary. Its own work.
+    /// Only bus connections to the primary fail. Its outbound connections still work.
     BusPort,
     /// A proxy for all of the primary's bus connections exits. Replication works.
     BusProxy,
@@ -157,7 +157,7 @@ impl Scenario {
         matches!(self.cut, TwoSites | Primary | PrimaryFromVoters | PacketsToPrimary | PacketsFromPrimary | BusProxy)
     }
 
-    /// Returns whether `shard` may reject writes because of a fault that has lasted so long.
+    /// Returns whether `shard` may reject writes because of a fault that has lasted `elapsed_ms`.
     fn may_be_down(self, shard: usize, elapsed_ms: u64) -> bool {
         match self.cut {
             Cut::Replica | Cut::PrimaryFromOneVoter => false,
@@ -172,14 +172,14 @@ impl Scenario {
     /// Returns the hosts that accept writes for `shard`. With `confirmed`, a strict client also needs a replica's acknowledgement.
     fn writable(self, world: &mut World, shard: usize, confirmed: bool) -> Vec<HostIx> {
         let mut hosts = world.owners(share(shard, self.primaries).0 as u16);
-        hosts.retain(|host| world.hosts[*host].takes_writes());
+        hosts.retain(|host| world.hosts[*host].accepts_writes());
         hosts.retain(|host| {
             self.mode != Mode::Strict || holds_lease(world, *host) && (!confirmed || is_acknowledged(world, *host))
         });
         hosts
     }
 
-    /// Runs for `ms`, during which each shard must accept writes unless it is `excused` after so many of them.
+    /// Runs for `ms`. Each shard must accept writes at every step, unless `excused(shard, elapsed_ms)` is true.
     fn observe(
         self,
         world: &mut World,
@@ -257,7 +257,7 @@ fn is_acknowledged(world: &World, primary: HostIx) -> bool {
 }
 
 #[test]
-fn shards_stop_and_fail_over_only_when_they_must_and_recover_promptly() {
+fn shards_stay_available_and_recover_promptly() {
     let minutes = number("SIM_HOURS").map_or(40, |hours| hours * 10);
     trials(minutes * 60_000, |seed| Scenario::random(&mut Chance::new(seed)).run(seed));
 }
@@ -272,7 +272,7 @@ fn failure_reports_delayed_by_a_four_second_partition_have_no_effect() {
 }
 
 #[test]
-fn a_killed_primary_is_replaced_within_half_a_second_while_other_shards_serve() {
+fn killed_primary_is_replaced_while_other_shards_serve() {
     trials(number("SIM_HOURS").map_or(10, |_| 500) * 10_000, |seed| {
         let scenario = Scenario::random(&mut Chance::new(seed));
         let mut world = scenario.start(seed);
@@ -296,5 +296,5 @@ fn the_last_replica_takes_over_if_the_primary_and_its_sibling_stay_lost() {
     world.run_for(44_000);
     assert_eq!(world.checker.failovers, 0);
     world.run_for(6000);
-    assert!(world.hosts[6].takes_writes());
+    assert!(world.hosts[6].accepts_writes());
 }

@@ -1,11 +1,18 @@
-//! The checker: what must hold at every step, and what must hold once a healed cluster has had time to settle.
+//! Checks the invariants that hold at every step, and that a healed cluster converges.
 //!
-//! - A voter votes once in an epoch.
-//! - An epoch elects one node.
-//! - On each node, the configuration epoch of a slot never falls, a restart included. (Unless nobody ever had the slot under the
-//!   higher one: a node that was down still takes a slot for one's who has lost it, and has won another with a new epoch since. Nor where somebody took over without votes whom this node has
-//!   put out: as in Redis, slots whose new owner is not known are nobody's, and go to any claim until it is heard of again.)
-//! - In the end all agree on who owns what, under epochs that differ, and serve.
+//! - A voter votes at most once per epoch.
+//! - Each epoch elects at most one node.
+//! - On each node, the config epoch of a slot never decreases, even across a restart.
+//! - Eventually all nodes serve and agree on the slot owners, whose epochs are distinct.
+//!
+//! The third rule has two exceptions:
+//!
+//! - The slot was never claimed under the higher epoch. A node that was down may still attribute it to a former owner, which has
+//!   since won another slot under a new epoch.
+//! - The node has forgotten a peer that took over without votes. As in Redis, that peer's slots become unassigned, and any claim
+//!   wins them until the peer is known again.
+//!
+//! A *share* is the slot range initially assigned to one primary.
 
 use crate::host::Host;
 use crate::net::HostIx;
@@ -15,24 +22,24 @@ use coreslot::cluster::wire::{Body, Packet};
 use coreslot::contract::topology::{NodeId, Topology};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// What was seen so far.
+/// The events observed so far.
 pub struct Checker {
-    /// In which epochs each host voted.
+    /// The epochs in which each host voted.
     votes: HashSet<(HostIx, u64)>,
-    /// Who was elected in each epoch.
+    /// The host elected in each epoch.
     winners: HashMap<u64, HostIx>,
-    /// On each host: whether it last was a primary, and of each share of the slots the epoch and whose it is.
+    /// Each host's last published role, and its view of the epoch and owner of each share.
     seen: Vec<Seen>,
-    /// Who took which share for its own, under which epoch.
+    /// Every claim so far, as (node, epoch, share).
     claims: HashSet<(NodeId, u64, usize)>,
     pub primaries: usize,
-    /// Whether somebody took over without votes, which may give one epoch to two nodes for a while.
-    pub lawless: bool,
+    /// Whether a node took over without votes, after which two nodes may briefly share an epoch.
+    pub had_takeover: bool,
     pub failovers: u64,
     pub elections: u64,
-    /// Who was declared failed.
+    /// The nodes named in FAIL messages.
     pub declared_failed: HashSet<NodeId>,
-    /// The first thing that must not be.
+    /// The first invariant violation.
     pub violation: Option<String>,
 }
 
@@ -51,7 +58,7 @@ impl Checker {
             seen: (0..hosts).map(seen).collect(),
             claims: HashSet::new(),
             primaries,
-            lawless: false,
+            had_takeover: false,
             failovers: 0,
             elections: 0,
             declared_failed: HashSet::new(),
@@ -59,7 +66,7 @@ impl Checker {
         }
     }
 
-    /// A host has forgotten everything.
+    /// Clears the epochs recorded for a host that was reset.
     pub fn forget(&mut self, host: HostIx) {
         self.seen[host].epochs.fill((0, None));
     }
@@ -68,7 +75,7 @@ impl Checker {
         self.violation.get_or_insert(what);
     }
 
-    /// Looks at what a host is about to do.
+    /// Checks an action before the host executes it.
     pub fn action(&mut self, host: HostIx, time: u64, action: &Action) {
         match action {
             Action::Send(_, packet) => self.sent(host, time, packet),
@@ -100,14 +107,14 @@ impl Checker {
             self.failovers += 1;
             let epoch = myself.config_epoch;
             let other = self.winners.insert(epoch, host).filter(|other| *other != host);
-            if let Some(other) = other.filter(|_| !self.lawless) {
+            if let Some(other) = other.filter(|_| !self.had_takeover) {
                 self.violated(format!("{time}: hosts {other} and {host} both win epoch {epoch}"));
             }
         }
         for part in 0..self.primaries {
             let owner = topology.owners[share(part, self.primaries).0];
             let Some(node) = topology.nodes.get(usize::from(owner)) else {
-                if self.lawless {
+                if self.had_takeover {
                     self.seen[host].epochs[part] = (0, None);
                 }
                 continue;
@@ -123,13 +130,13 @@ impl Checker {
         }
     }
 
-    /// Returns what is wrong with a cluster that should have settled.
+    /// Returns the first inconsistency in a cluster that should have converged.
     pub fn disagreement(&self, hosts: &[Host]) -> Option<String> {
         let mut first: Option<(HostIx, Vec<NodeId>)> = None;
         for (ix, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_running()) {
             let Some(topology) = &host.topology else { return Some(format!("host {ix} has published nothing")) };
             if let Some(reason) = topology.down {
-                return Some(format!("host {ix} takes the cluster for down: {reason:?}"));
+                return Some(format!("host {ix} reports the cluster as down: {reason:?}"));
             }
             let owners = match self.owners(topology) {
                 Ok(owners) => owners,
@@ -149,9 +156,9 @@ impl Checker {
             let myself = &topology.nodes[usize::from(topology.me)];
             let primary = topology.nodes.get(usize::from(myself.replicaof)).map(|node| node.id);
             match (owners.contains(&host.id), myself.is_replica()) {
-                (true, true) => Some(format!("host {ix} owns slots, but takes itself for a replica")),
+                (true, true) => Some(format!("host {ix} owns slots, but considers itself a replica")),
                 (false, true) if primary.is_none_or(|primary| !owners.contains(&primary)) => {
-                    Some(format!("host {ix} replicates one that owns nothing"))
+                    Some(format!("host {ix} replicates a node without slots"))
                 }
                 (false, false) => Some(format!("host {ix} is a primary without slots")),
                 _ => None,
@@ -159,7 +166,7 @@ impl Checker {
         })
     }
 
-    /// Returns who owns each share, and its last slot, which may be moved; their epochs must differ.
+    /// Returns the owners of each share and of its last slot, which may have migrated. Fails if two owners share an epoch.
     fn owners(&self, topology: &Topology) -> Result<Vec<NodeId>, String> {
         let mut epochs = BTreeMap::new();
         let mut owners = Vec::new();

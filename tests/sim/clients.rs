@@ -1,8 +1,8 @@
-//! Clients that write, and the ledger of what they were told is written.
+//! Simulated clients, and the ledger of their acknowledged writes.
 //!
-//! A client goes where MOVED and ASK send it, as each node has published the topology. A key that was acknowledged has to be
-//! with the owner of its slot in the end, unless a failover lost it: replication is asynchronous, so that a successor need not
-//! have what its primary was given last, nor what that one was given after it had been replaced.
+//! A client follows MOVED and ASK according to each node's published topology. Every acknowledged key must end up on the owner of
+//! its slot, unless a failover lost it. Replication is asynchronous, so a promoted replica may lack the old primary's last
+//! writes, and any writes that the old primary accepted after it was replaced.
 
 use crate::host::Host;
 use crate::net::HostIx;
@@ -11,17 +11,17 @@ use coreslot::contract::topology::{NodeId, Topology};
 use coreslot::slot::Slot;
 use std::collections::BTreeSet;
 
-/// So many redirections, and a client gives up.
+/// A client gives up after this many redirections.
 const HOPS: usize = 6;
 
-/// What was acknowledged.
+/// The acknowledged writes.
 #[derive(Default)]
 pub struct Ledger {
-    /// By key.
+    /// Indexed by key.
     writes: Vec<Write>,
-    /// What failovers may have lost.
+    /// Keys that may legitimately be missing, for example after a failover.
     excused: BTreeSet<u32>,
-    /// The most replicas that the first shard had lost in one of its failovers.
+    /// The highest number of lost replicas at any failover of the first shard.
     pub most_lost: usize,
 }
 
@@ -34,7 +34,7 @@ struct Write {
 }
 
 impl Ledger {
-    /// Tells of keys that are lost, if there are any.
+    /// Describes the lost keys, if there are any.
     fn describe(&self, lost: &[u32]) -> Option<String> {
         let [first, last] = [lost.first()?, lost.last()?].map(|key| self.writes[*key as usize]);
         let place = |write: Write| format!("host {} at {} ms", write.host, write.time);
@@ -43,7 +43,7 @@ impl Ledger {
 }
 
 impl World {
-    /// A client writes a new key of `slot`, wherever it is sent. It may be refused.
+    /// Writes a new key to `slot`, following redirections. The write may be rejected.
     pub fn write(&mut self, slot: u16) {
         let mut host = self.chance.below(self.hosts.len() as u64) as HostIx;
         let mut asking = false;
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Writes a key that this ledger does not answer for. Returns it.
+    /// Writes and returns a key that is exempt from the ledger's loss check.
     pub fn write_unacknowledged(&mut self, host: HostIx, slot: u16) -> u32 {
         let key = self.ledger.writes.len() as u32;
         self.ledger.excused.insert(key);
@@ -74,7 +74,7 @@ impl World {
         self.arrive(host, slot, key);
     }
 
-    /// A key gets to a host, from a client or from another host.
+    /// Stores a key that a client wrote or another host migrated.
     fn arrive(&mut self, host: HostIx, slot: u16, key: u32) {
         let data = &mut self.hosts[host].data;
         data.add(slot, key);
@@ -83,14 +83,14 @@ impl World {
         }
     }
 
-    /// MIGRATE: some keys of `slot` go from one host to another. Returns whether all are there; none: an error.
+    /// Simulates MIGRATE for some keys of `slot`. Returns whether all keys have now moved, or `None` on error.
     pub fn migrate(&mut self, slot: u16, source: HostIx, target: HostIx) -> Option<bool> {
         let is_cut = self.net.is_blocked(source, target) || self.net.is_blocked(target, source);
         let takes = |host: &Host| {
-            let seen = host.topology.as_deref().filter(|_| host.takes_writes())?;
+            let seen = host.topology.as_deref().filter(|_| host.accepts_writes())?;
             Some(is_mine(seen, slot) || importing(seen, slot).is_some())
         };
-        if is_cut || !self.hosts[source].takes_writes() || takes(&self.hosts[target]) != Some(true) {
+        if is_cut || !self.hosts[source].accepts_writes() || takes(&self.hosts[target]) != Some(true) {
             return None;
         }
         let keys: Vec<u32> =
@@ -103,8 +103,8 @@ impl World {
         Some(count == keys.len())
     }
 
-    /// A replica is about to lead: what its primary has and it has not is lost by the failover.
-    pub fn succeed(&mut self, host: HostIx) {
+    /// Records the promotion of a replica. Keys that it has not replicated yet are allowed to be lost.
+    pub fn record_promotion(&mut self, host: HostIx) {
         let Some(following) = self.hosts[host].data.following else { return };
         if host.is_multiple_of(self.checker.primaries) {
             self.ledger.most_lost = self.ledger.most_lost.max(self.lost_replicas());
@@ -118,7 +118,7 @@ impl World {
         self.hosts[primary].data.succeeded_by = Some(host);
     }
 
-    /// A host learns what is so: if somebody has taken its place, it knows now.
+    /// Clears `succeeded_by` once the host's topology shows its successor as a primary.
     pub fn note_successor(&mut self, host: HostIx, seen: &Topology) {
         let Some(successor) = self.hosts[host].data.succeeded_by else { return };
         let id = self.hosts[successor].id;
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// A host deletes its keys of these slots. Whoever does so has to have lost them to somebody who has their keys.
+    /// Deletes a host's keys in the selected slots. Deleting the last copy of an acknowledged key is a violation.
     pub fn delete(&mut self, host: HostIx, is_deleted: impl Fn(u16) -> bool) {
         let mut deleted = std::mem::take(&mut self.hosts[host].data.keys);
         self.hosts[host].data.keys = deleted.extract_if(.., |slot, _| !is_deleted(*slot)).collect();
@@ -135,13 +135,13 @@ impl World {
             let is_elsewhere = |key: &u32| self.hosts.iter().any(|other| other.data.has(slot, *key));
             let lost = keys.iter().copied().filter(|key| !is_elsewhere(key) && !self.ledger.excused.contains(key));
             if let Some(lost) = self.ledger.describe(&lost.collect::<Vec<_>>()) {
-                let what = format!("{}: host {host} deletes what nobody else has: {lost}", self.time);
+                let what = format!("{}: host {host} deletes the only copy of {lost}", self.time);
                 self.checker.violation.get_or_insert(what);
             }
         }
     }
 
-    /// Tells which keys of `slot` are lost if `owner` is whose they are.
+    /// Describes the acknowledged keys of `slot` that `owner` lacks.
     pub fn missing(&self, slot: u16, owner: HostIx) -> Option<String> {
         let keys = self.ledger.writes.iter().zip(0u32..).filter(|(write, _)| write.slot == slot).map(|(_, key)| key);
         let lost = keys.filter(|key| !self.hosts[owner].data.has(slot, *key) && !self.ledger.excused.contains(key));
@@ -149,7 +149,7 @@ impl World {
     }
 }
 
-/// What a node says to a write.
+/// A node's reply to a write.
 enum Answer {
     Written,
     Refused,
@@ -163,7 +163,7 @@ impl Host {
             return Answer::Refused;
         };
         if is_mine(seen, slot) {
-            // A new key is not here.
+            // The key is new, so a migrating slot always redirects with ASK.
             return match migrating(seen, slot) {
                 _ if self.data.paused || Slot::new(slot).is_some_and(|slot| seen.is_held(slot)) => Answer::Refused,
                 Some(target) => Answer::Ask(target),
@@ -178,17 +178,17 @@ impl Host {
     }
 }
 
-/// Returns whether a node has the slot for its own.
+/// Returns whether the node owns `slot` according to its own topology.
 pub fn is_mine(seen: &Topology, slot: u16) -> bool {
     seen.owners[usize::from(slot)] == seen.me
 }
 
-/// Returns to whom a slot of this node is on its way.
+/// Returns the target to which this primary is migrating `slot`.
 pub fn migrating(seen: &Topology, slot: u16) -> Option<NodeId> {
     other_end(seen, &seen.migrating, slot).filter(|_| !seen.myself().is_replica())
 }
 
-/// Returns from whom a slot is on its way to this node.
+/// Returns the source from which this node is importing `slot`.
 pub fn importing(seen: &Topology, slot: u16) -> Option<NodeId> {
     other_end(seen, &seen.importing, slot)
 }

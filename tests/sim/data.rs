@@ -1,9 +1,9 @@
-//! The data of a host, as far as the control plane cares: how much of it there is, and how it is replicated.
+//! A minimal model of a host's dataset and its replication.
 //!
-//! A primary's offset grows while it serves. A replica that reaches its primary copies everything first, which takes
-//! some time, and then follows a moment behind.
+//! A primary's offset grows while it serves. A replica first performs a full sync, which takes some time, and then follows its
+//! primary with a small lag.
 //!
-//! Where clients write, there are keys too. Each is written once, so that its number says all of it.
+//! Trials with clients also store keys. Each key is written once, so it is represented by a number and has no value.
 
 use crate::net::HostIx;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,11 @@ use std::sync::Arc;
 /// Keys by slot. A replica's copy shares them with its primary until one of the two changes.
 pub type Keys = BTreeMap<u16, Arc<BTreeSet<u32>>>;
 
-/// What a replica follows.
+/// A replica's primary and sync progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Following {
     pub primary: HostIx,
-    /// When the copy will be complete; none before the primary was reached.
+    /// When the full sync completes; `None` until the replica has connected.
     complete_at: Option<u64>,
 }
 
@@ -33,37 +33,37 @@ pub enum LinkFault {
 pub struct Data {
     pub offset: u64,
     pub following: Option<Following>,
-    pub heard_primary: Option<u64>,
+    pub last_contact: Option<u64>,
     pub link_up: bool,
     pub link_fault: Option<LinkFault>,
     /// The primary's offset and keys as of the unread input in this replica's socket.
     pub unread: Option<(u64, Keys)>,
     pub paused: bool,
     pub keys: Keys,
-    /// What this primary's heirs have acknowledged.
+    /// The offsets acknowledged by this primary's eligible replicas.
     pub acks: BTreeMap<HostIx, u64>,
-    /// Who has taken this primary's place, if it does not know yet: what it is given now is lost.
+    /// The host that replaced this primary, until this primary learns of it. Writes accepted meanwhile are lost.
     pub succeeded_by: Option<HostIx>,
 }
 
 impl Data {
-    /// Begins to follow a primary.
+    /// Starts replicating from `primary`.
     pub fn follow(&mut self, primary: HostIx) {
         if self.following.is_none_or(|following| following.primary != primary) {
             self.following = Some(Following { primary, complete_at: None });
-            (self.link_up, self.heard_primary) = (false, None);
+            (self.link_up, self.last_contact) = (false, None);
         }
     }
 
-    /// Ceases to follow.
-    pub fn lead(&mut self) {
+    /// Stops replicating and becomes a primary.
+    pub fn promote(&mut self) {
         self.following = None;
         self.acks.clear();
         self.offset += 1;
-        (self.link_up, self.heard_primary) = (false, None);
+        (self.link_up, self.last_contact) = (false, None);
     }
 
-    /// The process has started again: a replica's data is what its file has, but it has not heard its primary.
+    /// Simulates a restart: keeps the persisted data and resets the replication state.
     pub fn restart(&mut self) {
         *self = Data {
             offset: self.offset,
@@ -73,8 +73,9 @@ impl Data {
         };
     }
 
-    /// A replica's turn to hear its primary, whose offset and keys are given if it can be reached and is one.
-    pub fn hear(&mut self, primary: Option<(u64, Keys)>, now: u64, copy_ms: u64) {
+    /// Runs one replication step on a replica. `primary` holds its primary's offset and keys, or `None` if that host is
+    /// unreachable or no longer a primary.
+    pub fn sync_from(&mut self, primary: Option<(u64, Keys)>, now: u64, copy_ms: u64) {
         let Some(following) = &mut self.following else { return };
         if let Some(unread) = self.unread.take().filter(|_| self.link_up) {
             (self.offset, self.keys) = unread;
@@ -90,9 +91,9 @@ impl Data {
             return;
         };
         let complete_at = *following.complete_at.get_or_insert(now + copy_ms);
-        self.heard_primary = Some(now);
+        self.last_contact = Some(now);
         self.link_up = now >= complete_at;
-        // A copy that is not complete is no data.
+        // The dataset is empty until the full sync completes.
         (self.offset, self.keys) = if self.link_up { (offset, keys) } else { (0, Keys::new()) };
     }
 
@@ -101,7 +102,7 @@ impl Data {
         self.keys.get(&slot).map_or(0, |keys| keys.len())
     }
 
-    /// Returns whether a key is here.
+    /// Returns whether the key exists.
     pub fn has(&self, slot: u16, key: u32) -> bool {
         self.keys.get(&slot).is_some_and(|keys| keys.contains(&key))
     }
@@ -111,7 +112,7 @@ impl Data {
         Arc::make_mut(self.keys.entry(slot).or_default()).insert(key);
     }
 
-    /// Takes a key out.
+    /// Removes a key.
     pub fn remove(&mut self, slot: u16, key: u32) {
         if let Some(keys) = self.keys.get_mut(&slot) {
             Arc::make_mut(keys).remove(&key);

@@ -1,9 +1,8 @@
-//! A host's nodes.conf, and what waits for it: as in `node/controller/cluster.rs`, a list of actions that has come to a save
-//! goes on when that is done, and all later lists behind it. One text at a time is written; it holds all that was decided
-//! until then.
+//! Simulates saving nodes.conf, as in `node/controller/cluster.rs`. A list of actions that reaches a save waits for it to
+//! complete, and later lists queue behind it. Only one save runs at a time, and it includes all changes made before it started.
 //!
-//! The end of a process leaves what was written, and perhaps what was being written. The end of a machine leaves what was
-//! on the disk, or anything later.
+//! A process crash preserves the last completed write, or possibly the one in progress. A power loss preserves the last fsynced
+//! version, or any later one.
 
 use crate::chance::Chance;
 use crate::host::Condition;
@@ -12,30 +11,30 @@ use crate::world::{Event, World};
 use coreslot::cluster::Action;
 use std::collections::VecDeque;
 
-/// How long a text that need not outlive the machine stays without the disk having it.
+/// The delay before a write without fsync reaches the disk.
 const SYNC_AFTER_MS: u64 = 1000;
 
-/// Whose end a text has to survive.
+/// The kind of crash that a save must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outlives {
+pub enum Durability {
     Process,
     Machine,
 }
 
-/// The file, and the lists.
+/// A host's nodes.conf and its queued action lists.
 #[derive(Default)]
 pub struct Driver {
-    /// What outlives the machine, and later texts that outlive the process only.
+    /// The last fsynced version of the file, followed by later versions that survive only a process crash.
     texts: VecDeque<String>,
     saving: Option<Saving>,
-    unsaved: Option<Outlives>,
+    unsaved: Option<Durability>,
     lists: VecDeque<(u64, VecDeque<Action>)>,
     last: u64,
     written: u64,
     saved: u64,
-    /// The last list that was dropped, as what it decided could not be saved.
+    /// The number of the last list that was dropped because its save failed.
     dropped: u64,
-    /// Whether the process dies when it saves next.
+    /// Whether the process crashes during its next save.
     pub dies: bool,
     /// Whether its next save fails: the disk is full.
     pub fails: bool,
@@ -44,7 +43,7 @@ pub struct Driver {
 struct Saving {
     text: String,
     through: u64,
-    outlives: Outlives,
+    durability: Durability,
 }
 
 impl Driver {
@@ -52,25 +51,25 @@ impl Driver {
         Driver { texts: VecDeque::from([text]), ..Driver::default() }
     }
 
-    /// Returns what a process starts from.
+    /// Returns the nodes.conf that a starting process would load.
     pub fn text(&self) -> &str {
-        self.texts.back().expect("there is always one")
+        self.texts.back().expect("nodes.conf has at least one version")
     }
 
-    /// The process ends, or the machine.
+    /// Simulates a process crash or a power loss.
     pub fn end(&mut self, how: Condition, chance: &mut Chance) {
         self.texts.extend(self.saving.take().map(|saving| saving.text).filter(|_| chance.once_in(2)));
         if how == Condition::Gone {
             let survive = 1 + chance.below(self.texts.len() as u64) as usize;
             self.texts.truncate(survive);
         }
-        let text = self.texts.pop_back().expect("there is always one");
+        let text = self.texts.pop_back().expect("nodes.conf has at least one version");
         *self = Driver::new(text);
     }
 
     fn add(&mut self, actions: Vec<Action>) {
         self.last += 1;
-        self.unsaved = self.unsaved.max(actions.iter().filter_map(wants).max());
+        self.unsaved = self.unsaved.max(actions.iter().filter_map(required_durability).max());
         self.lists.push_back((self.last, actions.into()));
     }
 
@@ -79,18 +78,18 @@ impl Driver {
         self.last
     }
 
-    /// Returns whether this list is done: then who had it made is answered. None: not yet.
+    /// Returns whether the list succeeded, or `None` while it is queued. The client receives its reply only after that.
     pub fn has_done(&self, number: u64) -> Option<bool> {
         let waits = self.lists.front().is_some_and(|(first, _)| *first <= number);
         (!waits).then_some(self.dropped != number)
     }
 
-    /// Returns whether a save is still to come in the list that is being done.
+    /// Returns whether the current list still contains a save.
     fn saves_next(&self) -> bool {
-        self.lists.front().is_some_and(|(_, list)| list.iter().any(|action| wants(action).is_some()))
+        self.lists.front().is_some_and(|(_, list)| list.iter().any(|action| required_durability(action).is_some()))
     }
 
-    /// The next action that may be done by now.
+    /// Returns the next action, unless it must wait for a save.
     fn next(&mut self) -> Option<Action> {
         loop {
             let (number, list) = self.lists.front_mut()?;
@@ -98,32 +97,32 @@ impl Driver {
                 self.lists.pop_front();
                 continue;
             };
-            let done = match wants(action) {
-                Some(Outlives::Machine) => self.saved,
-                Some(Outlives::Process) => self.written,
+            let done = match required_durability(action) {
+                Some(Durability::Machine) => self.saved,
+                Some(Durability::Process) => self.written,
                 None => *number,
             };
             if done < *number {
                 return None;
             }
-            let action = list.pop_front().expect("it was just seen");
-            if wants(&action).is_none() {
+            let action = list.pop_front().expect("the queue is not empty");
+            if required_durability(&action).is_none() {
                 return Some(action);
             }
         }
     }
 }
 
-fn wants(action: &Action) -> Option<Outlives> {
+fn required_durability(action: &Action) -> Option<Durability> {
     match action {
-        Action::SaveConfig => Some(Outlives::Machine),
-        Action::WriteConfig => Some(Outlives::Process),
+        Action::SaveConfig => Some(Durability::Machine),
+        Action::WriteConfig => Some(Durability::Process),
         _ => None,
     }
 }
 
 impl World {
-    /// Does what a node wants done.
+    /// Queues a node's actions and executes those that are ready.
     pub fn perform(&mut self, host: HostIx, actions: Vec<Action>) {
         // The check is linear in the number of nodes, so measurements of large clusters skip it.
         if let (Some(cluster), None) = (&self.hosts[host].cluster, &self.meter) {
@@ -136,15 +135,15 @@ impl World {
         self.schedule_wake(host);
     }
 
-    /// Goes on with what was decided, as far as it may be done by now.
+    /// Executes queued actions until one has to wait for a save.
     fn proceed(&mut self, host: HostIx) {
         self.save_if_due(host);
         while let Some(action) = self.hosts[host].driver.next() {
-            // A topology that goes ahead of its save promises nothing: a crash takes it back.
+            // A topology published before its save is not checked, because a crash can revert it.
             if !matches!(action, Action::PublishTopology(_)) || !self.hosts[host].driver.saves_next() {
                 self.checker.action(host, self.time, &action);
             }
-            self.carry_out(host, action);
+            self.execute(host, action);
         }
     }
 
@@ -153,30 +152,30 @@ impl World {
         if driver.saving.is_some() {
             return;
         }
-        let Some(outlives) = driver.unsaved.take() else { return };
+        let Some(durability) = driver.unsaved.take() else { return };
         let cluster = self.hosts[host].cluster.as_ref().expect("a running host has a node");
         let text = match &mut self.meter {
             Some(meter) => meter.save(|| cluster.nodes_conf()),
             None => cluster.nodes_conf(),
         };
         let driver = &mut self.hosts[host].driver;
-        driver.saving = Some(Saving { text, through: driver.last, outlives });
-        let takes = match outlives {
-            Outlives::Process => 0,
-            Outlives::Machine => self.net.disk(&mut self.chance),
+        driver.saving = Some(Saving { text, through: driver.last, durability });
+        let takes = match durability {
+            Durability::Process => 0,
+            Durability::Machine => self.net.disk(&mut self.chance),
         };
         self.schedule(self.time + takes, host, Event::Saved);
     }
 
-    /// A text is written.
+    /// Handles the completion of a save.
     pub fn saved(&mut self, host: HostIx) {
         let driver = &mut self.hosts[host].driver;
         if std::mem::take(&mut driver.dies) {
             return self.kill(host);
         }
-        let Saving { text, through, outlives } = driver.saving.take().expect("it was being written");
+        let Saving { text, through, durability } = driver.saving.take().expect("a save is in progress");
         if std::mem::take(&mut driver.fails) {
-            // The list that waited is not done.
+            // Drop the list that was waiting for this save.
             if let Some((number, _)) = driver.lists.pop_front_if(|(number, _)| *number <= through) {
                 driver.dropped = number;
             }
@@ -185,7 +184,7 @@ impl World {
             self.hosts[host].cluster.as_mut().expect("a running host has a node").saved();
             let driver = &mut self.hosts[host].driver;
             driver.written = through;
-            if outlives == Outlives::Machine {
+            if durability == Durability::Machine {
                 driver.saved = through;
                 driver.texts.clear();
             } else if driver.texts.len() == 1 {
@@ -196,7 +195,7 @@ impl World {
         self.proceed(host);
     }
 
-    /// The disk has everything that was written.
+    /// Marks all completed writes as durable.
     pub fn synced(&mut self, host: HostIx) {
         let texts = &mut self.hosts[host].driver.texts;
         texts.drain(..texts.len() - 1);

@@ -13,7 +13,7 @@ const NODE_TIMEOUT_MS: u64 = 8000;
 
 type Checked = Result<(), &'static str>;
 
-/// Runs `scenario` on healthy clusters with random settings. It gets the first replica of the primary.
+/// Runs `scenario` on healthy clusters with random settings. Its second argument is the primary's first replica.
 fn with_any_settings(replicas: usize, scenario: impl Fn(&mut World, HostIx) -> Checked + Sync) {
     trials(number("SIM_HOURS").map_or(8, |_| 400) * 20_000, |seed| {
         let mut chance = Chance::new(seed);
@@ -77,7 +77,7 @@ fn stale_replica_waits_for_a_restart() {
         world.run_for(down_ms);
         restart(world);
         world.run_for(2 * NODE_TIMEOUT_MS);
-        ensure(world.checker.failovers == 0 && world.hosts[0].takes_writes(), "the primary was replaced")
+        ensure(world.checker.failovers == 0 && world.hosts[0].accepts_writes(), "the primary was replaced")
     });
 }
 
@@ -88,7 +88,7 @@ fn stale_replica_is_elected_after_the_node_timeout() {
         world.run_for(NODE_TIMEOUT_MS - 100);
         ensure(world.checker.failovers == 0, "a stale replica was elected early")?;
         world.run_for(4000);
-        ensure(world.hosts[replica].takes_writes(), "the replica was not elected")
+        ensure(world.hosts[replica].accepts_writes(), "the replica was not elected")
     });
 }
 
@@ -97,7 +97,7 @@ fn stale_sibling_does_not_block_an_early_failover() {
     with_any_settings(2, |world, replica| {
         kill_ahead_of(world, replica);
         world.run_for(3000);
-        ensure(world.hosts[2 * replica].takes_writes(), "the replica that is in sync was not elected")
+        ensure(world.hosts[2 * replica].accepts_writes(), "the replica that is in sync was not elected")
     });
 }
 
@@ -139,7 +139,7 @@ fn primary_is_replaced_when_another_node_takes_its_address() {
         world.checker.forget(0);
         world.start(0);
         world.run_for(2000);
-        ensure(world.hosts[replica].takes_writes(), "the replica was not elected")
+        ensure(world.hosts[replica].accepts_writes(), "the replica was not elected")
     });
 }
 

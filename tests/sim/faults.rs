@@ -1,60 +1,60 @@
-//! Faults: what goes wrong in a simulation, drawn by chance, and healed some time later.
+//! Injects random faults and repairs them later.
 
 use crate::host::Condition;
 use crate::net::{HostIx, Verdict};
 use crate::world::World;
 use coreslot::contract::topology::NodeId;
 
-/// How many seconds a healed cluster is given to let in again whom it had put out.
-const EMPLOYED_WITHIN: usize = 20;
+/// How many seconds removed nodes have to rejoin a healed cluster.
+const REJOIN_SECONDS: usize = 20;
 
-/// By then a node has saved what it was told, and answered.
+/// The time that a node needs to persist a command's effect and reply.
 const ANSWERED_WITHIN_MS: u64 = 200;
 
-/// Faults under way are undone at these times.
+/// The active faults and their scheduled repairs.
 #[derive(Default)]
 pub struct Faults {
-    cures: Vec<(u64, Cure)>,
-    /// Who was taken out of the cluster, and has to come back.
-    dismissed: Vec<HostIx>,
-    /// Slots that were opened, and may still be on nodes that were down when they were closed.
+    repairs: Vec<(u64, Repair)>,
+    /// Hosts that were removed from the cluster and must rejoin.
+    removed: Vec<HostIx>,
+    /// Slots whose migration was started. They may still be open on nodes that were down when it ended.
     opened: Vec<u16>,
     pub count: u64,
 }
 
 #[derive(Clone, Debug)]
-enum Cure {
+enum Repair {
     Start(HostIx),
     Resume(HostIx),
-    /// A machine that is suspended since this time wakes up.
+    /// Resumes a machine that was suspended at the given time.
     Wake(HostIx, u64),
-    /// The way from one host to the other is free again.
+    /// Unblocks these (from, to) network paths.
     Unblock(Vec<(HostIx, HostIx)>),
-    /// Packets take as long as ever.
-    Hurry(crate::net::Delays),
-    /// A slot arrives, or does not, and is closed.
+    /// Restores the normal latency.
+    RestoreLatency(crate::net::Delays),
+    /// Completes or aborts the migration of a slot.
     Close(u16),
-    /// All hear where it has arrived.
+    /// Sends the slot's new owner to all other nodes.
     Spread(u16, NodeId),
-    /// A node that was taken out is let in again.
+    /// Adds a removed node back with CLUSTER MEET.
     Meet(HostIx),
-    /// No packet is lost any more.
-    LoseNone,
+    /// Stops packet loss.
+    StopPacketLoss,
 }
 
 impl Faults {
-    /// Lets time pass, in which what is due is undone.
+    /// Advances the simulation by `ms`, repairing faults as they expire.
     pub fn run_for(&mut self, world: &mut World, ms: u64) {
         let end = world.time + ms;
-        while let Some(next) = self.cures.iter().map(|(at, _)| *at).min().filter(|at| *at <= end) {
+        while let Some(next) = self.repairs.iter().map(|(at, _)| *at).min().filter(|at| *at <= end) {
             world.run_until(next.max(world.time));
-            self.cure(world);
+            self.repair(world);
         }
         world.run_until(end);
     }
 
-    /// Lets one thing go wrong.
-    pub fn strike(&mut self, world: &mut World) {
+    /// Injects one random fault.
+    pub fn inject_any(&mut self, world: &mut World) {
         self.count += 1;
         let host = world.chance.below(world.hosts.len() as u64) as HostIx;
         let timeout = world.hosts[0].options.node_timeout_ms;
@@ -73,7 +73,7 @@ impl Faults {
             11 => self.lose_packets(world, until),
             12 => world.leave_links_half_open(host),
             13 => self.move_slot(world, until),
-            14 => self.dismiss(world, host, until),
+            14 => self.remove_node(world, host, until),
             15 if world.chance.once_in(4) => world.take_over(host),
             _ => self.harmless(world, host),
         }
@@ -84,20 +84,20 @@ impl Faults {
         let (part, other) = (world.chance.below(primaries) as usize, world.chance.below(primaries) as usize);
         if let Some(slot) = world.open_slot(part, other) {
             self.opened.push(slot);
-            self.until(world, until, Cure::Close(slot));
+            self.until(world, until, Repair::Close(slot));
         }
     }
 
-    fn dismiss(&mut self, world: &mut World, host: HostIx, until: u64) {
-        if world.dismiss(host) {
-            self.dismissed.push(host);
-            self.until(world, until, Cure::Meet(host));
+    fn remove_node(&mut self, world: &mut World, host: HostIx, until: u64) {
+        if world.remove_node(host) {
+            self.removed.push(host);
+            self.until(world, until, Repair::Meet(host));
         }
     }
 
-    /// Those that were taken out and met somebody become replicas again, until all are.
-    fn employ(&mut self, world: &mut World) {
-        self.dismissed.retain(|host| world.employ(*host));
+    /// Retries making each removed node a replica, until it has rejoined.
+    fn rejoin(&mut self, world: &mut World) {
+        self.removed.retain(|host| world.rejoin(*host));
     }
 
     fn end(&mut self, world: &mut World, host: HostIx, how: Condition, until: u64) {
@@ -107,46 +107,46 @@ impl Faults {
             } else {
                 world.kill(host)
             }
-            self.until(world, until, Cure::Start(host));
+            self.until(world, until, Repair::Start(host));
         }
     }
 
-    fn until(&mut self, world: &World, until: u64, cure: Cure) {
-        crate::trace::fault(world.time, format_args!("until {until}: {cure:?}"));
-        self.cures.push((until, cure));
+    fn until(&mut self, world: &World, until: u64, repair: Repair) {
+        crate::trace::fault(world.time, format_args!("until {until}: {repair:?}"));
+        self.repairs.push((until, repair));
     }
 
-    /// The process dies in its next save: what it starts with is what it had saved before, or what it was saving.
+    /// Crashes the process during its next save. It restarts with either the old or the new nodes.conf.
     fn die_saving(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.hosts[host].is_running() {
             crate::trace::fault(world.time, format_args!("host {host} dies in its next save"));
             world.hosts[host].driver.dies = true;
-            self.until(world, until, Cure::Start(host));
+            self.until(world, until, Repair::Start(host));
         }
     }
 
     fn stop(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.hosts[host].is_running() {
             world.stop(host);
-            self.until(world, until, Cure::Resume(host));
+            self.until(world, until, Repair::Resume(host));
         }
     }
 
     fn isolate(&mut self, world: &mut World, host: HostIx, until: u64) {
         let others = (0..world.hosts.len()).filter(|other| *other != host);
-        let ways = others.flat_map(|other| [(host, other), (other, host)]).collect();
-        self.block(world, ways, until);
+        let paths = others.flat_map(|other| [(host, other), (other, host)]).collect();
+        self.block(world, paths, until);
     }
 
     fn block_one_way(&mut self, world: &mut World, host: HostIx, until: u64) {
-        let mut ways = Vec::new();
+        let mut paths = Vec::new();
         let once_in = world.chance.pick(&[1, 2, 4]);
         for other in (0..world.hosts.len()).filter(|other| *other != host) {
             if world.chance.once_in(once_in) {
-                ways.push(if world.chance.once_in(2) { (host, other) } else { (other, host) });
+                paths.push(if world.chance.once_in(2) { (host, other) } else { (other, host) });
             }
         }
-        self.block(world, ways, until);
+        self.block(world, paths, until);
     }
 
     fn split(&mut self, world: &mut World, until: u64) {
@@ -156,36 +156,36 @@ impl Faults {
         }
         let [left, right] = &halves;
         let pairs = left.iter().flat_map(|a| right.iter().map(|b| (*a, *b)));
-        let ways =
+        let paths =
             if world.chance.once_in(3) { pairs.collect() } else { pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect() };
-        self.block(world, ways, until);
+        self.block(world, paths, until);
     }
 
-    fn block(&mut self, world: &mut World, ways: Vec<(HostIx, HostIx)>, until: u64) {
+    fn block(&mut self, world: &mut World, paths: Vec<(HostIx, HostIx)>, until: u64) {
         let rejects = world.chance.once_in(4);
-        for (from, to) in &ways {
+        for (from, to) in &paths {
             world.net.block(*from, *to);
             world.net.firewall.extend(rejects.then_some(((*from, *to), Verdict::Reject)));
         }
-        self.until(world, until, Cure::Unblock(ways));
+        self.until(world, until, Repair::Unblock(paths));
     }
 
     fn slow_down(&mut self, world: &mut World, until: u64) {
-        if self.cures.iter().any(|(_, cure)| matches!(cure, Cure::Hurry(_))) {
+        if self.repairs.iter().any(|(_, repair)| matches!(repair, Repair::RestoreLatency(_))) {
             return;
         }
-        self.until(world, until, Cure::Hurry(world.net.delays));
+        self.until(world, until, Repair::RestoreLatency(world.net.delays));
         world.net.delays.jitter += world.chance.pick(&[20, 200, 1000]);
     }
 
     fn lose_packets(&mut self, world: &mut World, until: u64) {
         world.net.loses_once_in = world.chance.pick(&[2, 10, 100]);
-        self.until(world, until, Cure::LoseNone);
+        self.until(world, until, Repair::StopPacketLoss);
     }
 
-    /// Lets something happen that is no failure of a primary: if it is an interruption, it is over within `slack`.
-    pub fn annoy(&mut self, world: &mut World, primaries: usize, slack: u64) {
-        /// What was sent on a blocked way is sent again within this time after it is free.
+    /// Injects a fault that must not cause a failover. Any interruption ends within `slack` milliseconds.
+    pub fn inject_transient(&mut self, world: &mut World, primaries: usize, slack: u64) {
+        /// Data sent on a blocked path is retransmitted within this time after the path is restored.
         const RETRANSMISSION_MS: u64 = 1000;
         self.count += 1;
         let host = world.chance.below(world.hosts.len() as u64) as HostIx;
@@ -206,8 +206,8 @@ impl Faults {
         }
     }
 
-    /// Lets something go wrong that costs no host its data, and that nobody can gain by who has none.
-    pub fn hinder(&mut self, world: &mut World) {
+    /// Injects a fault that loses no data and cannot promote a node without data.
+    pub fn inject_lossless(&mut self, world: &mut World) {
         self.count += 1;
         let host = world.chance.below(world.hosts.len() as u64) as HostIx;
         let timeout = world.hosts[0].options.node_timeout_ms;
@@ -227,8 +227,8 @@ impl Faults {
         }
     }
 
-    /// Lets something befall a host that a lease has to bear.
-    pub fn unsettle(&mut self, world: &mut World, host: HostIx) {
+    /// Injects a fault that leases must tolerate, usually on `host`.
+    pub fn inject_lease_fault(&mut self, world: &mut World, host: HostIx) {
         let until = world.time + 50 + world.chance.below(12_000);
         match world.chance.below(12) {
             0 => self.end(world, host, Condition::Dead, until),
@@ -236,7 +236,7 @@ impl Faults {
             2 => self.stop(world, host, until),
             3 if world.hosts[host].is_running() => {
                 world.stop(host);
-                self.until(world, until, Cure::Wake(host, world.time));
+                self.until(world, until, Repair::Wake(host, world.time));
             }
             4 => self.isolate(world, host, until),
             5 => self.block_one_way(world, host, until),
@@ -244,12 +244,12 @@ impl Faults {
                 world.hosts[host].clock_error = world.chance.within(0..=60_000) as i64 - 30_000;
                 world.run_for(100);
             }
-            _ => return self.hinder(world),
+            _ => return self.inject_lossless(world),
         }
         self.count += 1;
     }
 
-    /// Applies a fault that a node has to bear without any consequence, or with one that an administrator wants.
+    /// Triggers a manual failover, a connection reset or a wall clock jump. None of them may harm the cluster.
     fn harmless(&mut self, world: &mut World, host: HostIx) {
         let step = world.chance.within(0..=7_200_000) as i64 - 3_600_000;
         let what = world.chance.below(4);
@@ -262,58 +262,60 @@ impl Faults {
         }
     }
 
-    /// Undoes what is due to be undone.
-    fn cure(&mut self, world: &mut World) {
+    /// Repairs the faults that have expired.
+    fn repair(&mut self, world: &mut World) {
         let now = world.time;
-        let (due, later) = std::mem::take(&mut self.cures).into_iter().partition(|(at, _)| *at <= now);
-        self.cures = later;
+        let (due, later) = std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
+        self.repairs = later;
         self.undo(world, due);
-        self.employ(world);
+        self.rejoin(world);
     }
 
-    /// Undoes everything.
-    pub fn cure_all(&mut self, world: &mut World) {
-        let all = std::mem::take(&mut self.cures);
+    /// Repairs all faults.
+    pub fn repair_all(&mut self, world: &mut World) {
+        let all = std::mem::take(&mut self.repairs);
         self.undo(world, all);
         for host in &mut world.hosts {
             (host.driver.dies, host.driver.fails) = (false, false);
         }
         world.net.unblock_all();
         self.opened.drain(..).for_each(|slot| world.close_slot(slot));
-        for _ in 0..EMPLOYED_WITHIN {
-            self.employ(world);
+        for _ in 0..REJOIN_SECONDS {
+            self.rejoin(world);
             world.run_for(1000);
         }
     }
 
-    fn undo(&mut self, world: &mut World, cures: Vec<(u64, Cure)>) {
-        for (_, cure) in cures {
-            match cure {
-                Cure::Start(host) if !world.hosts[host].is_up() => world.start(host),
-                Cure::Start(host) => world.hosts[host].driver.dies = false,
-                Cure::Resume(host) if world.hosts[host].condition == Condition::Stopped => world.resume(host),
-                Cure::Resume(_) => {}
-                Cure::Wake(host, since) => {
+    fn undo(&mut self, world: &mut World, repairs: Vec<(u64, Repair)>) {
+        for (_, repair) in repairs {
+            match repair {
+                Repair::Start(host) if !world.hosts[host].is_up() => world.start(host),
+                Repair::Start(host) => world.hosts[host].driver.dies = false,
+                Repair::Resume(host) if world.hosts[host].condition == Condition::Stopped => world.resume(host),
+                Repair::Resume(_) => {}
+                Repair::Wake(host, since) => {
                     world.hosts[host].was_suspended(world.time - since);
                     world.resume(host);
                 }
-                Cure::Unblock(ways) => {
-                    ways.into_iter().for_each(|(from, to)| world.net.unblock(from, to));
+                Repair::Unblock(paths) => {
+                    paths.into_iter().for_each(|(from, to)| world.net.unblock(from, to));
                 }
-                Cure::Hurry(delays) => world.net.delays = delays,
-                Cure::Close(slot) => {
+                Repair::RestoreLatency(delays) => world.net.delays = delays,
+                Repair::Close(slot) => {
                     let arrives = world.chance.once_in(2);
                     match arrives.then(|| world.hand_over(slot)).flatten() {
-                        Some(target) => self.until(world, world.time + ANSWERED_WITHIN_MS, Cure::Spread(slot, target)),
+                        Some(target) => {
+                            self.until(world, world.time + ANSWERED_WITHIN_MS, Repair::Spread(slot, target))
+                        }
                         None => world.close_slot(slot),
                     }
                 }
-                Cure::Spread(slot, target) => {
+                Repair::Spread(slot, target) => {
                     world.spread(slot, target);
                     world.close_slot(slot);
                 }
-                Cure::Meet(host) => world.meet_somebody(host),
-                Cure::LoseNone => world.net.loses_once_in = 0,
+                Repair::Meet(host) => world.meet_random_node(host),
+                Repair::StopPacketLoss => world.net.loses_once_in = 0,
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A host: one machine with one node on it, which can be killed, started again and stopped.
+//! A simulated machine that runs one node, which can be killed, restarted and suspended.
 
 use crate::chance::Chance;
 use crate::data::Data;
@@ -12,43 +12,43 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The port of every node's clients; hosts differ by address.
+/// The client port of every node. Hosts differ by IP address.
 pub const PORT: u16 = 7000;
 
-/// What a host is doing.
+/// The run state of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     Running,
-    /// Stopped, as by SIGSTOP: the kernel still takes connections and packets for it.
+    /// Stopped, as by SIGSTOP: the kernel still accepts connections and packets for it.
     Stopped,
-    /// Its process is gone: connections are refused.
+    /// The process has exited: connections are refused.
     Dead,
-    /// The machine is gone: nothing answers.
+    /// The machine is powered off: packets are dropped.
     Gone,
 }
 
-/// The host.
+/// A machine and its node.
 pub struct Host {
     pub id: NodeId,
     pub condition: Condition,
     pub cluster: Option<Cluster>,
     pub options: Options,
-    /// Counts the starts; whatever belongs to an earlier life is void.
-    pub life: u32,
+    /// Incremented when the process exits, which invalidates its timers and connections.
+    pub incarnation: u32,
     pub driver: Driver,
     pub links: HashMap<LinkId, (ConnIx, usize)>,
     next_inbound: u64,
-    /// What waits for a stopped process.
+    /// Events queued while the process is stopped.
     pub inbox: Vec<crate::world::Event>,
-    /// How wrong the wall clock is.
+    /// The wall clock's skew in milliseconds.
     pub clock_error: i64,
-    /// What the monotonic clock said at the start of the simulation.
+    /// The value of the monotonic clock at the start of the simulation.
     mono_base: u64,
     pub data: Data,
     pub topology: Option<Arc<Topology>>,
-    /// When the node wants to be woken between two ticks.
+    /// The time of the wakeup that the node has requested between ticks.
     pub wake_at: Option<u64>,
-    /// Commands that wait for its replicas, and until when.
+    /// Commands that wait for replica confirmation, with their deadlines.
     pub postponed: Vec<(u64, Vec<String>)>,
 }
 
@@ -59,7 +59,7 @@ impl Host {
             condition: Condition::Dead,
             cluster: None,
             options,
-            life: 0,
+            incarnation: 0,
             driver: Driver::new(text),
             links: HashMap::new(),
             next_inbound: 0,
@@ -77,28 +77,28 @@ impl Host {
         self.condition == Condition::Running
     }
 
-    /// Returns whether there is a process, be it stopped.
+    /// Returns whether the process exists, even if it is stopped.
     pub fn is_up(&self) -> bool {
         matches!(self.condition, Condition::Running | Condition::Stopped)
     }
 
-    /// The time as this host has it.
+    /// Converts simulation time to this host's clocks.
     pub fn now(&self, time: u64) -> Now {
         const START: u64 = 1_700_000_000_000;
         Now { unix_ms: (START + time).saturating_add_signed(self.clock_error), mono_ms: self.mono_base + time }
     }
 
-    /// The simulation's time of a moment of this host's monotonic clock.
+    /// Converts this host's monotonic time to simulation time.
     pub fn time_of(&self, mono_ms: u64) -> u64 {
         mono_ms.saturating_sub(self.mono_base)
     }
 
-    /// Takes the time for which the machine was suspended off its monotonic clock.
+    /// Subtracts the duration of a machine suspension from the monotonic clock.
     pub fn was_suspended(&mut self, ms: u64) {
         self.mono_base -= ms;
     }
 
-    /// Starts the process from its file.
+    /// Starts the process from its nodes.conf.
     pub fn start(&mut self, random: Xoshiro256PlusPlus, time: u64) {
         let now = self.now(time);
         let cluster = Cluster::load(self.options.clone(), random, self.driver.text(), now);
@@ -108,12 +108,12 @@ impl Host {
         self.data.restart();
     }
 
-    /// Ends the process or, with it, the machine.
+    /// Kills the process or powers off the machine. Returns the connections that were open.
     pub fn end(&mut self, condition: Condition, chance: &mut Chance) -> Vec<(ConnIx, usize)> {
         self.condition = condition;
         self.driver.end(condition, chance);
         self.cluster = None;
-        self.life += 1;
+        self.incarnation += 1;
         self.inbox.clear();
         self.wake_at = None;
         self.topology = None;
@@ -122,21 +122,21 @@ impl Host {
         conns.into_iter().map(|(_, conn)| conn).collect()
     }
 
-    /// The connections that it made, in that order.
+    /// Returns the outbound connections in order of creation.
     pub fn outbound(&self) -> Vec<(ConnIx, usize)> {
         let mut links: Vec<_> = self.links.iter().filter(|(link, _)| !link.is_inbound()).collect();
         links.sort_by_key(|(link, _)| **link);
         links.into_iter().map(|(_, conn)| *conn).collect()
     }
 
-    /// A name for a connection that another host made.
+    /// Allocates a link ID for an inbound connection.
     pub fn accept(&mut self) -> LinkId {
         self.next_inbound += 1;
         LinkId(self.next_inbound)
     }
 
-    /// Returns whether it serves writes as a primary with slots, as far as it knows.
-    pub fn takes_writes(&self) -> bool {
+    /// Returns whether the node accepts writes as a primary, according to its own topology.
+    pub fn accepts_writes(&self) -> bool {
         self.is_running()
             && !self.data.paused
             && self
@@ -146,12 +146,12 @@ impl Host {
     }
 }
 
-/// The address of a host.
+/// Returns the initial IP address of a host.
 pub fn address(host: HostIx) -> String {
     format!("10.0.{}.{}", host / 250, host % 250 + 1)
 }
 
-/// The host of an address.
+/// Returns the host whose initial address is `ip`.
 pub fn host_at(ip: &str) -> HostIx {
     let mut parts = ip.split('.').skip(2).map(|part| part.parse::<HostIx>().expect("a simulated address"));
     let (third, fourth) = (parts.next().expect("four parts"), parts.next().expect("four parts"));

@@ -1,11 +1,10 @@
-//! How the control plane fares in large clusters: what a node spends at rest, how soon all know of a failure, and how soon
-//! all slots are served again after a tenth of the primaries have failed at once: first their processes, which are refused
-//! connections to; then the machines of another tenth, which are silent. Moments are of virtual time; what nodes spend is
-//! real.
+//! Measures the control plane in large clusters: the cost of an idle node, the time to detect a failure, and the time until all
+//! slots are served after a tenth of the primaries fail at once. One tenth is killed, so that connections are refused; then
+//! another tenth loses power, so that packets are dropped. Latencies are in virtual time; CPU time and memory are real.
 //!
-//! `SIM_CLUSTERS="500+500 1000+0" cargo test --profile quick --test sim large -- --ignored --nocapture`: clusters of so many
-//! primaries and replicas. 1000 nodes take some minutes and 4 GB. `500+500:lost` loses machines only. `SIM_SEED` is another
-//! history of the same.
+//! Run `SIM_CLUSTERS="500+500 1000+0" cargo test --profile quick --test sim large -- --ignored --nocapture`. Each size is
+//! primaries+replicas. 1000 nodes take several minutes and 4 GB. `500+500:lost` tests only the power loss. `SIM_SEED` selects
+//! another seed.
 
 use crate::host::Host;
 use crate::meter::{Meter, resident_bytes};
@@ -16,15 +15,15 @@ use coreslot::contract::topology::{NO_NODE, NodeId, Topology};
 
 /// A data centre's network and disks.
 const DELAYS: Delays = Delays { usual: 1, jitter: 1, long_once_in: 1000, long: 20, disk: 10, slow_disk_once_in: 0 };
-/// How exactly moments are told.
+/// The resolution of the reported times.
 const STEP_MS: u64 = 10;
-/// So long after its start a cluster is at rest: all have been pinged again.
+/// The time from startup to steady state, by which every node has been pinged again.
 const SETTLED_MS: u64 = 10_000;
 const REST_MS: u64 = 15_000;
-/// What one failure stirs up is over after that.
+/// The time for the traffic caused by a failure to subside.
 const CALM_MS: u64 = 3000;
 
-/// Tries these clusters, and prints an object of JSON for each, line by line as it gets to know it.
+/// Measures each cluster size and prints a JSON object for it, one line per result.
 pub fn trials(clusters: &str) {
     clusters.split_whitespace().for_each(trial);
 }
@@ -49,7 +48,7 @@ fn trial(name: &str) {
     let before = resident_bytes();
     let mut world = World::new(&shape, crate::number("SIM_SEED").unwrap_or(1));
     let (up, meter) = measured(&mut world, |world| until(world, |host| sees(host, |seen| seen.down.is_none())));
-    println!(" \"start\": {{\"all_up_ms\": {}, {}}},", told(up), spent(&meter, nodes));
+    println!(" \"start\": {{\"all_up_ms\": {}, {}}},", json_ms(up), spent(&meter, nodes));
     world.run_for(SETTLED_MS);
     let (_, rest) = measured(&mut world, |world| world.run_for(REST_MS));
     let memory = resident_bytes().saturating_sub(before) as f64 / nodes;
@@ -62,21 +61,21 @@ fn trial(name: &str) {
     println!(" \"tenth_of_machines_lost\": {lost}}}");
 }
 
-/// One process ends, then those of a tenth of the primaries.
+/// Kills one primary, then a tenth of the primaries.
 fn processes_die(world: &mut World, tenth: usize, replicated: bool, nodes: f64) {
     let (known, meter) = measured(world, |world| {
         world.kill(0);
         until_known(world, 0..=0)
     });
-    println!(" \"one_process_killed\": {{\"all_agree_ms\": {}, {}}},", told(known), spent(&meter, nodes));
+    println!(" \"one_process_killed\": {{\"all_agree_ms\": {}, {}}},", json_ms(known), spent(&meter, nodes));
     world.run_for(CALM_MS);
     let killed = several_fail(world, 1..=tenth, replicated, World::kill);
     println!(" \"tenth_killed\": {killed},");
     world.run_for(CALM_MS);
 }
 
-/// Has some primaries fail at once. How soon all agree on the first of them, and on all, and how soon, if that can be,
-/// all slots are served.
+/// Fails several primaries at once. Reports the time until all nodes mark the first one FAIL, until they mark all of them FAIL,
+/// and, if there are replicas, until all slots are served.
 fn several_fail(
     world: &mut World,
     primaries: std::ops::RangeInclusive<HostIx>,
@@ -99,15 +98,15 @@ fn several_fail(
     format!(
         "{{\"primaries\": {}, \"all_agree_on_one_ms\": {}, \"all_agree_on_all_ms\": {}, \"all_served_ms\": {}, \"failovers\": {}, {}}}",
         primaries.count(),
-        told(known),
-        told(all_known),
-        told(served),
+        json_ms(known),
+        json_ms(all_known),
+        json_ms(served),
         world.checker.failovers - failovers,
         spent(&meter, world.hosts.iter().filter(|host| host.is_running()).count() as f64),
     )
 }
 
-/// Until all nodes that run take these for failed.
+/// Runs until all running nodes have marked these hosts FAIL. Returns the elapsed time.
 fn until_known(world: &mut World, failed: std::ops::RangeInclusive<HostIx>) -> Option<u64> {
     let ids: Vec<NodeId> = world.hosts[failed].iter().map(|host| host.id).collect();
     until(world, |host| host.cluster.as_ref().is_some_and(|cluster| ids.iter().all(|id| cluster.has_failed(*id))))
@@ -129,7 +128,7 @@ fn at_rest(meter: &Meter, nodes: f64, memory: f64) -> String {
     )
 }
 
-/// Returns what a node spent and sent meanwhile.
+/// Formats the CPU time, traffic and saves per node.
 fn spent(meter: &Meter, nodes: f64) -> String {
     format!(
         "\"cpu_ms_per_node\": {:.2}, \"packets_per_node\": {:.0}, \"kbytes_per_node\": {:.0}, \"saves_per_node\": {:.1}",
@@ -140,30 +139,30 @@ fn spent(meter: &Meter, nodes: f64) -> String {
     )
 }
 
-fn told(ms: Option<u64>) -> String {
+fn json_ms(ms: Option<u64>) -> String {
     ms.map_or("null".into(), |ms| ms.to_string())
 }
 
 fn measured<T>(world: &mut World, run: impl FnOnce(&mut World) -> T) -> (T, Meter) {
     world.meter = Some(Meter::new());
     let done = run(world);
-    let mut meter = world.meter.take().expect("it was just set");
+    let mut meter = world.meter.take().expect("the meter was set above");
     meter.stop();
     (done, meter)
 }
 
-/// Returns how long it takes until all running nodes see it like this; none: longer than ten node timeouts.
+/// Runs until `wanted` holds on all running hosts. Returns the elapsed time, or `None` after ten node timeouts.
 fn until(world: &mut World, wanted: impl Fn(&Host) -> bool) -> Option<u64> {
     let began = world.time;
-    let mut hesitant: HostIx = 0;
+    let mut lagging: HostIx = 0;
     while world.time - began < 10 * world.hosts[0].options.node_timeout_ms {
         world.run_for(STEP_MS);
         let lags = |host: &Host| host.is_running() && !wanted(host);
-        if lags(&world.hosts[hesitant]) {
+        if lags(&world.hosts[lagging]) {
             continue;
         }
         match world.hosts.iter().position(lags) {
-            Some(host) => hesitant = host,
+            Some(host) => lagging = host,
             None => return Some(world.time - began),
         }
     }

@@ -33,18 +33,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use world::{Shape, World};
 
-/// So many trials that failed are enough to go on with.
-const ENOUGH_PROBLEMS: usize = 10;
+/// A run stops after this many failed trials.
+const MAX_FAILURES: usize = 10;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// How far a long run is, is told after so many trials.
-const TELL_EVERY: u64 = 250;
+/// The number of trials between progress reports.
+const REPORT_EVERY: u64 = 250;
 
 /// A local network.
 const QUICK: Delays = Delays { usual: 1, jitter: 2, long_once_in: 1000, long: 50, disk: 10, slow_disk_once_in: 50 };
 
-/// How much was simulated.
+/// Totals over one or more trials.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     time: u64,
@@ -62,11 +62,10 @@ impl Sum {
     }
 }
 
-/// What a trial comes to: how much was simulated, or what was wrong.
+/// A trial's totals, or its failure message.
 type Outcome = Result<Sum, String>;
 
-/// Runs trials of consecutive seeds on all cores until the sum of their virtual times is reached, and tells of all that
-/// failed.
+/// Runs trials with consecutive seeds on all cores until their total virtual time reaches `time`. Reports every failure.
 fn trials(time: u64, trial: impl Fn(u64) -> Outcome + Sync) -> Sum {
     if let Some(seed) = number("SIM_SEED") {
         trace::begin();
@@ -78,13 +77,13 @@ fn trials(time: u64, trial: impl Fn(u64) -> Outcome + Sync) -> Sum {
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while sum.lock().unwrap().time < time && problems.lock().unwrap().len() < ENOUGH_PROBLEMS {
+                while sum.lock().unwrap().time < time && problems.lock().unwrap().len() < MAX_FAILURES {
                     let seed = seeds.fetch_add(1, Ordering::Relaxed);
                     match trial(seed) {
                         Ok(done) => {
                             let mut sum = sum.lock().unwrap();
                             sum.add(done);
-                            if (seed - first + 1).is_multiple_of(TELL_EVERY) {
+                            if (seed - first + 1).is_multiple_of(REPORT_EVERY) {
                                 println!("{:.1} cluster-hours: {sum:?}", sum.time as f64 / HOUR_MS as f64);
                             }
                         }
@@ -104,10 +103,10 @@ fn trials(time: u64, trial: impl Fn(u64) -> Outcome + Sync) -> Sum {
 }
 
 fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Returns what is wrong with a world, which is printed if it is the only one.
+/// Fails a trial. When a single seed is replayed, also prints the state of every host.
 fn failed(world: &World, problem: &str) -> Outcome {
     for host in world.hosts.iter().filter(|_| number("SIM_SEED").is_some()) {
         let nodes = host.cluster.as_ref().map(|cluster| cluster.nodes_conf()).unwrap_or_default();
@@ -116,11 +115,11 @@ fn failed(world: &World, problem: &str) -> Outcome {
     Err(format!("at {} ms: {problem}", world.time))
 }
 
-/// An hour of a cluster in which something goes wrong every now and then, and heals; after each bad quarter of an hour
-/// everything is healed, and ten node timeouts later all must agree.
-fn bad_hour(seed: u64) -> Outcome {
+/// Simulates an hour of random faults. Every 15 minutes all faults are repaired, and the nodes must agree ten node timeouts
+/// later.
+fn random_faults(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
-    // Mostly small ones: an hour of 30 nodes takes the time of ten hours of 6.
+    // Prefer small clusters: 30 nodes take ten times as long to simulate as 6.
     let primaries = if chance.once_in(16) { chance.pick(&[4, 5, 7, 10]) } else { 3 };
     let replicas = if chance.once_in(8) { 2 } else { 1 };
     let options = Options {
@@ -141,12 +140,12 @@ fn bad_hour(seed: u64) -> Outcome {
         while world.time < end {
             let calm = world.chance.below(pace);
             faults.run_for(&mut world, calm);
-            faults.strike(&mut world);
+            faults.inject_any(&mut world);
             if let Some(violation) = &world.checker.violation {
                 return failed(&world, violation);
             }
         }
-        faults.cure_all(&mut world);
+        faults.repair_all(&mut world);
         world.run_for(settled);
         let violation = world.checker.violation.clone();
         if let Some(problem) = violation.or_else(|| world.checker.disagreement(&world.hosts)) {
@@ -157,20 +156,19 @@ fn bad_hour(seed: u64) -> Outcome {
 }
 
 #[test]
-fn a_cluster_survives_whatever_goes_wrong() {
+fn cluster_survives_random_faults() {
     let hours = number("SIM_HOURS").unwrap_or(2);
-    let sum = trials(hours * HOUR_MS, bad_hour);
+    let sum = trials(hours * HOUR_MS, random_faults);
     assert!(sum.failovers > 0 || number("SIM_SEED").is_some());
 }
 
-/// Everything that is no failure: packets that take long, processes that are stopped, ways that are blocked and
-/// connections that break, all for less than the node timeout; and replicas that really die. No primary may be taken
-/// for failed.
+/// Checks that no healthy primary is marked FAIL. Injects replica crashes, and also delays, process pauses, partitions and
+/// connection resets that last less than the node timeout.
 fn false_alarms(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let options = Options { node_timeout_ms: 5000, ..Options::default() };
     let timeout = options.node_timeout_ms;
-    // A ping and its pong, and what goes before them on their connections, together within the timeout.
+    // A ping's round trip, including queueing on the connection, stays within the node timeout.
     let slow = Delays { usual: chance.below(100), jitter: chance.below(400), long_once_in: 20, long: 1500, ..QUICK };
     let delays = if chance.once_in(2) { slow } else { QUICK };
     let shape = Shape { primaries: chance.pick(&[3, 5]), replicas: 1, spares: 0, options, delays, slow_once_in: 0 };
@@ -179,12 +177,12 @@ fn false_alarms(seed: u64) -> Outcome {
     let mut faults = Faults::default();
     while world.time < TRIAL_MS {
         let slack = timeout - 2 * (delays.usual + delays.jitter + delays.long);
-        faults.annoy(&mut world, shape.primaries, slack);
+        faults.inject_transient(&mut world, shape.primaries, slack);
         faults.run_for(&mut world, 2 * timeout + chance.below(timeout));
     }
     let alarm = world.hosts[..shape.primaries].iter().any(|host| world.checker.declared_failed.contains(&host.id));
     if alarm || world.checker.elections > 0 {
-        return failed(&world, "a primary that was up was taken for failed");
+        return failed(&world, "a healthy primary was marked FAIL");
     }
     Ok(Sum { time: world.time, faults: faults.count, packets: world.net.packets, ..Sum::default() })
 }
@@ -192,14 +190,14 @@ fn false_alarms(seed: u64) -> Outcome {
 const TRIAL_MS: u64 = 120_000;
 
 #[test]
-fn nobody_is_failed_over_who_has_not_failed() {
+fn healthy_primary_is_not_failed_over() {
     let times = number("SIM_HOURS").map_or(20, |_| 1000);
     trials(times * TRIAL_MS, false_alarms);
 }
 
-/// Slots that move, whatever goes wrong and wherever a move is stopped. Without replicas nobody can take a node's place, so that
-/// no key may ever be lost; three clusters in four have some.
-fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
+/// Migrates slots under faults, interrupting migrations at any step. One cluster in four has no replicas and hence no failovers,
+/// so it must not lose any key.
+fn moving_slots(seed: u64, is_atomic: bool) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let options = Options {
         node_timeout_ms: chance.pick(&[2000, 5000]),
@@ -221,13 +219,13 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
             let slot = world.chance.pick(&slots);
             match world.chance.below(100) {
                 0..=9 => world.write(slot),
-                10 if as_whole && !world.chance.once_in(8) => handovers.begin(&mut world, slot),
+                10 if is_atomic && !world.chance.once_in(8) => handovers.begin(&mut world, slot),
                 10 => moves.begin(&mut world, slot),
-                11 if world.chance.once_in(4) => faults.hinder(&mut world),
+                11 if world.chance.once_in(4) => faults.inject_lossless(&mut world),
                 _ => {}
             }
-            moves.go_on(&mut world);
-            handovers.go_on(&mut world);
+            moves.advance(&mut world);
+            handovers.advance(&mut world);
             let step = 1 + world.chance.below(8);
             faults.run_for(&mut world, step);
             if let Some(violation) = &world.checker.violation {
@@ -235,14 +233,14 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
             }
         }
         moves.stop();
-        faults.cure_all(&mut world);
+        faults.repair_all(&mut world);
         let end = world.time + settled;
         while world.time < end {
-            handovers.go_on(&mut world);
+            handovers.advance(&mut world);
             world.run_for(10);
         }
         for slot in &slots {
-            if let Some(problem) = moves.trouble_with(&world, *slot) {
+            if let Some(problem) = moves.check_slot(&world, *slot) {
                 return failed(&world, &format!("slot {slot} {problem}"));
             }
         }
@@ -259,25 +257,25 @@ fn moving_slots(seed: u64, as_whole: bool) -> Outcome {
     Ok(Sum { time: world.time, faults: faults.count, failovers: world.checker.failovers, packets: world.net.packets })
 }
 
-/// Returns how many trials of moves are played. `SIM_MOVES` says it for those who hunt.
-fn trials_of_moves() -> u64 {
+/// Returns the number of migration trials. Set `SIM_MOVES` for a longer search.
+fn migration_trials() -> u64 {
     number("SIM_MOVES").unwrap_or(number("SIM_HOURS").map_or(8, |_| 600))
 }
 
 #[test]
-fn a_slot_that_moves_loses_no_key() {
-    let times = trials_of_moves();
+fn per_key_migration_loses_no_keys() {
+    let times = migration_trials();
     trials(times * TRIAL_MS, |seed| moving_slots(seed, false));
 }
 
 #[test]
-fn a_slot_that_moves_as_a_whole_loses_no_key_and_takes_writes_again() {
-    let times = trials_of_moves();
+fn atomic_migration_loses_no_keys_and_resumes_writes() {
+    let times = migration_trials();
     trials(times * TRIAL_MS, |seed| moving_slots(seed, true));
 }
 
-/// Clients under strict policies, while things befall their primary above all. A trial ends early when a failover has more losses
-/// than its policy bears.
+/// Runs clients with strict policies under faults that mostly hit their primary. A trial ends early if more replicas are lost at
+/// a failover than the policy tolerates.
 fn strict_clients(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let node_timeout_ms = chance.pick(&[2000, 15_000]);
@@ -296,9 +294,9 @@ fn strict_clients(seed: u64) -> Outcome {
     while healed.is_none_or(|(writes, reads)| history.writes.len() == writes || history.reads == reads) {
         if world.time < TRIAL_MS && world.chance.once_in(100) {
             let host = world.owners(0).first().copied().unwrap_or(0);
-            faults.unsettle(&mut world, host);
+            faults.inject_lease_fault(&mut world, host);
         } else if world.time >= TRIAL_MS && healed.is_none() {
-            faults.cure_all(&mut world);
+            faults.repair_all(&mut world);
             healed = Some((history.writes.len(), history.reads));
         } else if world.time > 2 * TRIAL_MS {
             return failed(&world, "nothing is confirmed any more");
@@ -332,10 +330,10 @@ fn a_silent_primary_is_replaced_within_five_seconds_and_a_slow_one_is_not() {
         world.run_for(2500);
         world.resume(0);
         world.run_for(5000 + 53 * seed);
-        assert!(world.checker.elections == 0 && world.hosts[0].takes_writes(), "seed {seed}");
+        assert!(world.checker.elections == 0 && world.hosts[0].accepts_writes(), "seed {seed}");
         world.unplug(0);
         world.run_for(5000);
-        assert!(world.hosts[3].takes_writes(), "seed {seed}");
+        assert!(world.hosts[3].accepts_writes(), "seed {seed}");
     }
 }
 

@@ -1,8 +1,7 @@
-//! What nodes cost: the time that their control planes and the codec of their packets take, and the bytes they send.
+//! Measures the CPU time of the control plane and the packet codec, and the bytes sent.
 //!
-//! What is measured is short and the machine may be busy, so that a clock on the wall tells too much; the thread's own
-//! clock costs too much to be asked twice a call. So the calls' part of the whole is measured on the wall, and the whole
-//! by the thread's.
+//! Wall time overestimates on a busy machine, and the thread's CPU clock is too expensive to read twice per short call. Calls are
+//! therefore timed with the wall clock, then scaled by the ratio of CPU time to wall time over the whole measurement.
 
 use coreslot::cluster::wire::{Body, Packet, codec};
 use std::time::{Duration, Instant};
@@ -12,26 +11,26 @@ use std::time::{Duration, Instant};
 pub struct Meter {
     pub packets: u64,
     pub bytes: u64,
-    /// What the control planes took.
+    /// Time spent in the control planes.
     pub planes: Duration,
-    /// How often they had nodes.conf written.
+    /// The number of nodes.conf saves.
     pub saves: u64,
-    /// What writing every packet and reading it took.
+    /// Time spent encoding and decoding packets.
     pub codec: Duration,
     scratch: Vec<u8>,
     began: (Instant, Duration),
 }
 
-/// The time that this thread has run.
+/// Returns this thread's CPU time.
 fn thread_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("the kernel counts");
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("procfs is readable");
     Duration::from_nanos(text.split(' ').next().and_then(|ns| ns.parse().ok()).expect("a number"))
 }
 
-/// One packet in so many is encoded.
+/// Only one in this many packets is encoded.
 const SAMPLED: u64 = 16;
 
-/// Returns how long a packet is on the wire.
+/// Returns the encoded size of a packet.
 fn length(packet: &Packet) -> u64 {
     2256 + match &packet.body {
         Body::Gossip { entries, .. } => 104 * entries.len() as u64,
@@ -45,9 +44,9 @@ fn length(packet: &Packet) -> u64 {
     }
 }
 
-/// The memory that this process has.
+/// Returns the resident set size of this process.
 pub fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").expect("the kernel counts");
+    let text = std::fs::read_to_string("/proc/self/statm").expect("procfs is readable");
     4096 * text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
 }
 
@@ -66,7 +65,7 @@ impl Meter {
         self.codec = self.codec.mul_f64(ran.min(1.0));
     }
 
-    /// Times a call of a control plane.
+    /// Times a call into a control plane.
     pub fn time<T>(&mut self, call: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let done = call();
@@ -74,18 +73,18 @@ impl Meter {
         done
     }
 
-    /// Times the making of a nodes.conf.
+    /// Counts and times the serialization of nodes.conf.
     pub fn save<T>(&mut self, call: impl FnOnce() -> T) -> T {
         self.saves += 1;
         self.time(call)
     }
 
-    /// All that was spent.
+    /// Returns the total time measured.
     pub fn spent(&self) -> Duration {
         self.planes + self.codec
     }
 
-    /// Counts a packet. Each sixteenth is written and read for it, and stands for sixteen.
+    /// Counts a packet. Estimates the codec's time by encoding and decoding one packet in `SAMPLED`.
     pub fn sent(&mut self, packet: &Packet) {
         self.packets += 1;
         self.bytes += length(packet);
@@ -97,7 +96,7 @@ impl Meter {
         codec::encode(packet, &mut self.scratch);
         let read = codec::decode(&self.scratch);
         self.codec += began.elapsed() * SAMPLED as u32;
-        assert!(read.is_ok(), "a packet survives the wire");
+        assert!(read.is_ok(), "an encoded packet must decode");
         assert_eq!(self.scratch.len() as u64, length(packet));
     }
 }

@@ -1,5 +1,5 @@
-//! Slots that move while things go wrong: `redis-cli --cluster reshard`, which can be stopped at any step, take a step twice or
-//! some in another order, and `redis-cli --cluster fix`, which closes what was left open.
+//! Key-by-key slot migration under faults. Models `redis-cli --cluster reshard`, whose steps may be interrupted, repeated or
+//! reordered, and `redis-cli --cluster fix`, which closes the slots left open.
 
 use crate::clients::{importing, is_mine, migrating};
 use crate::net::HostIx;
@@ -8,14 +8,14 @@ use coreslot::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use coreslot::contract::topology::Topology;
 use std::collections::{BTreeSet, VecDeque};
 
-/// An operator's program sends its next command within this time after an answer.
+/// The maximum delay between a reply and the resharding tool's next command.
 const NEXT_WITHIN_MS: u64 = 20;
 
-/// How often `fix` is run, at most, until nothing is open any more.
+/// The maximum number of `fix` runs needed to close all slots.
 const FIXES: usize = 12;
 
-/// What a command does is known to all by then.
-const TOLD_WITHIN_MS: u64 = 3000;
+/// The time for a command's effect to reach all nodes.
+const PROPAGATION_MS: u64 = 3000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
@@ -33,40 +33,39 @@ enum Step {
     Known,
 }
 
-/// A command that a host may not have answered yet: in which life it was given, and the list of actions to wait for.
+/// A command awaiting its reply: the process that received it, and the action list that must complete first.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct PendingCommand {
     host: HostIx,
-    life: u32,
+    incarnation: u32,
     list: u64,
 }
 
-/// A slot on its way.
+/// A slot migration in progress.
 #[derive(Debug)]
 struct Move {
     slot: u16,
     source: HostIx,
     target: HostIx,
     steps: VecDeque<Step>,
-    asked: Option<Asked>,
+    asked: Option<PendingCommand>,
     next: u64,
-    /// Since when the next step waits for replicas.
+    /// When the next step started waiting for replica confirmation.
     waits_since: Option<u64>,
 }
 
-/// All moves under way, each of another slot.
+/// The migrations in progress, at most one per slot.
 #[derive(Default)]
 pub struct Moves {
-    under_way: Vec<Move>,
-    /// Slots that `fix` has given to a node, or closed, by views that may have been old. Their keys can be anywhere until it is run again.
+    in_progress: Vec<Move>,
+    /// Slots that `fix` assigned or closed based on possibly stale views. Their keys may be on any node until it runs again.
     overruled: BTreeSet<u16>,
 }
 
 impl Moves {
-    /// Begins to move a slot. As redis-cli does, it has what was left open fixed first, and neither is done while it can't ask
-    /// all nodes.
+    /// Starts migrating a slot, or fixes it first if it was left open. Like redis-cli, does nothing unless all nodes are running.
     pub fn begin(&mut self, world: &mut World, slot: u16) {
-        if self.is_under_way(slot) || world.hosts.iter().any(|host| !host.is_running() || host.topology.is_none()) {
+        if self.is_in_progress(slot) || world.hosts.iter().any(|host| !host.is_running() || host.topology.is_none()) {
             return;
         }
         let Some(source) = self.fix_once(world, slot) else { return };
@@ -80,34 +79,34 @@ impl Moves {
 
     fn add(&mut self, world: &World, slot: u16, source: HostIx, target: HostIx, steps: VecDeque<Step>) {
         crate::trace::fault(world.time, format_args!("slot {slot}: {source} to {target}: {steps:?}"));
-        self.under_way.push(Move { slot, source, target, steps, asked: None, next: world.time, waits_since: None });
+        self.in_progress.push(Move { slot, source, target, steps, asked: None, next: world.time, waits_since: None });
     }
 
-    fn is_under_way(&self, slot: u16) -> bool {
-        self.under_way.iter().any(|other| other.slot == slot)
+    fn is_in_progress(&self, slot: u16) -> bool {
+        self.in_progress.iter().any(|other| other.slot == slot)
     }
 
-    /// Takes the steps that are due.
-    pub fn go_on(&mut self, world: &mut World) {
+    /// Executes the steps that are due.
+    pub fn advance(&mut self, world: &mut World) {
         let now = world.time;
-        self.under_way.retain_mut(|one| {
+        self.in_progress.retain_mut(|one| {
             one.next > now || {
                 one.next = now + world.chance.below(NEXT_WITHIN_MS);
-                one.go_on(world)
+                one.advance(world)
             }
         });
     }
 
-    /// Nobody goes on with them.
+    /// Abandons all migrations.
     pub fn stop(&mut self) {
-        self.under_way.clear();
+        self.in_progress.clear();
     }
 }
 
 /// The steps of redis-cli.
 const STEPS: [Step; 6] = [Step::Importing, Step::Migrating, Step::Keys, Step::Arrived, Step::Left, Step::Known];
 
-/// The steps of a program that moves a slot. Some begin at the source, or end there, and any can be stopped.
+/// Returns the steps of one migration, randomly reordered, repeated or truncated.
 fn steps(world: &mut World) -> VecDeque<Step> {
     let mut steps = STEPS.to_vec();
     if world.chance.once_in(4) {
@@ -127,11 +126,11 @@ fn steps(world: &mut World) -> VecDeque<Step> {
 }
 
 impl Move {
-    /// Takes the next step if the last one was answered. Returns whether there is more to do.
-    fn go_on(&mut self, world: &mut World) -> bool {
+    /// Executes the next step once the previous one has been answered. Returns whether the migration continues.
+    fn advance(&mut self, world: &mut World) -> bool {
         if let Some(asked) = self.asked {
             let host = &world.hosts[asked.host];
-            match if host.life == asked.life { host.driver.has_done(asked.list) } else { Some(false) } {
+            match if host.incarnation == asked.incarnation { host.driver.has_done(asked.list) } else { Some(false) } {
                 None => return true,
                 Some(true) => {}
                 Some(false) => return false,
@@ -171,15 +170,15 @@ impl Move {
         };
         self.waits_since = None;
         if done {
-            let host_is = &world.hosts[host];
-            self.asked = Some(Asked { host, life: host_is.life, list: host_is.driver.last() });
+            let receiver = &world.hosts[host];
+            self.asked = Some(PendingCommand { host, incarnation: receiver.incarnation, list: receiver.driver.last() });
         }
         done
     }
 }
 
 impl World {
-    /// The slots that move: the last one of each share.
+    /// Returns the slots to migrate: the last one of each primary's initial range.
     pub fn moving_slots(&self) -> Vec<u16> {
         (0..self.checker.primaries).map(|part| share(part, self.checker.primaries).1 as u16).collect()
     }
@@ -192,7 +191,7 @@ impl World {
         (0..self.hosts.len()).filter(sees).collect()
     }
 
-    /// Returns who takes a slot for its own.
+    /// Returns the running hosts that claim `slot`.
     pub fn owners(&self, slot: u16) -> Vec<HostIx> {
         self.seen_by(|seen| is_mine(seen, slot))
     }
@@ -211,10 +210,10 @@ impl World {
 }
 
 impl Moves {
-    /// Returns what is wrong with a slot of a cluster that has settled, though nobody has run `fix` yet.
-    pub fn trouble_with(&self, world: &World, slot: u16) -> Option<String> {
+    /// Returns any inconsistency of `slot` after the cluster has converged, but before `fix` has run.
+    pub fn check_slot(&self, world: &World, slot: u16) -> Option<String> {
         if world.is_held(slot) {
-            return Some("still takes no writes".to_owned());
+            return Some("still rejects writes".to_owned());
         }
         let owner = match world.owners(slot)[..] {
             [] => return None,
@@ -222,16 +221,17 @@ impl Moves {
             ref owners => return Some(format!("has several owners: {owners:?}")),
         };
         let id = world.hosts[owner].id;
-        let told = |seen: &Topology| seen.nodes.get(usize::from(seen.owners[usize::from(slot)])).map(|node| node.id);
-        if let Some(host) = world.seen_by(|seen| told(seen) != Some(id)).first() {
-            return Some(format!("is of host {owner}, but not for host {host}"));
+        let owner_in =
+            |seen: &Topology| seen.nodes.get(usize::from(seen.owners[usize::from(slot)])).map(|node| node.id);
+        if let Some(host) = world.seen_by(|seen| owner_in(seen) != Some(id)).first() {
+            return Some(format!("is owned by host {owner}, but host {host} disagrees"));
         }
         let is_whole = !world.seen_by(|seen| migrating(seen, slot).is_some()).contains(&owner);
         let lost = world.missing(slot, owner).filter(|_| is_whole && !self.overruled.contains(&slot));
         lost.map(|lost| format!("is served by host {owner} without {lost}"))
     }
 
-    /// `redis-cli --cluster fix`, as often as there is something to do, in a cluster whose nodes are all up. Returns the owners.
+    /// Repeats `redis-cli --cluster fix` until nothing is left to fix. All nodes must be up. Returns the owners of `slots`.
     pub fn fix(&mut self, world: &mut World, slots: &[u16]) -> Result<Vec<HostIx>, String> {
         for _ in 0..FIXES {
             let owners: Vec<Option<HostIx>> = slots.iter().map(|slot| self.fix_once(world, *slot)).collect();
@@ -239,22 +239,22 @@ impl Moves {
                 self.overruled.clear();
                 return Ok(owners);
             }
-            let end = world.time + TOLD_WITHIN_MS;
-            while world.time < end || !self.under_way.is_empty() {
-                self.go_on(world);
+            let end = world.time + PROPAGATION_MS;
+            while world.time < end || !self.in_progress.is_empty() {
+                self.advance(world);
                 world.run_for(NEXT_WITHIN_MS);
             }
         }
         Err("the slots can't be fixed".to_owned())
     }
 
-    /// Takes the next step to close a slot. Returns whose it is if there is nothing to do.
+    /// Performs one repair step on `slot`. Returns its owner if it needs no repair.
     fn fix_once(&mut self, world: &mut World, slot: u16) -> Option<HostIx> {
         let owners = world.owners(slot);
         let keys = |world: &World, host: HostIx| world.hosts[host].data.count(slot);
         let fullest = |world: &World, hosts: &[HostIx]| hosts.iter().copied().max_by_key(|host| keys(world, *host));
         let Some(owner) = fullest(world, &owners) else {
-            // Nobody has it: whoever has most keys is to.
+            // The slot is unassigned: give it to the primary with the most keys.
             let owner = fullest(world, &world.primaries())?;
             world.own(owner, slot);
             self.overruled.insert(slot);

@@ -10,10 +10,10 @@ use coreslot::cluster::wire::Packet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A host's number.
+/// The index of a host.
 pub type HostIx = usize;
 
-/// What travels over a connection.
+/// A unit of transmission on a connection.
 #[derive(Clone, Debug)]
 pub enum Item {
     Packet(Arc<Packet>),
@@ -31,7 +31,7 @@ pub enum Verdict {
     Reject,
 }
 
-/// Linux's retransmission timeouts, and when it gives up.
+/// Linux's bounds for the retransmission timeout, and the time after which it drops the connection.
 const MIN_RTO_MS: u64 = 200;
 const MAX_RTO_MS: u64 = 120_000;
 const GIVE_UP_MS: u64 = 924_000;
@@ -47,54 +47,54 @@ struct Stall {
 #[derive(Clone, Copy, Debug)]
 pub struct Side {
     pub host: HostIx,
-    /// Which life of the host.
-    pub life: u32,
-    /// What the host calls the connection; none before it has accepted it.
+    /// The incarnation of the process that owns this side.
+    pub incarnation: u32,
+    /// The host's ID for the connection; `None` until it is accepted.
     pub link: Option<LinkId>,
     pub open: bool,
-    /// When the last item arrives or arrived here.
+    /// The latest arrival time scheduled for this side, which keeps delivery in order.
     last_arrival: u64,
 }
 
-/// A connection; side 0 asked for it.
+/// A connection, initiated by side 0.
 #[derive(Debug)]
 pub struct Conn {
     pub sides: [Side; 2],
-    /// What waits for the way from side 0 to side 1, and back.
+    /// Data awaiting retransmission, indexed by the sending side.
     stalled: [Option<Stall>; 2],
 }
 
-/// A connection's number, which is never used again.
+/// A connection handle, which is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnIx {
     place: u32,
     serial: u32,
 }
 
-/// What happens to one side of a connection, and when.
+/// An event scheduled for one side of a connection.
 #[derive(Debug)]
 pub struct InTransit {
     pub at: u64,
     pub conn: ConnIx,
     pub side: usize,
-    /// What arrives; none: its retransmission timer expires.
+    /// The item that arrives, or `None` when the retransmission timer expires.
     pub item: Option<Item>,
 }
 
-/// How long things take, in milliseconds.
+/// Network and disk latencies, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Delays {
     pub usual: u64,
     pub jitter: u64,
-    /// Once in so many packets, it takes up to `long` more.
+    /// One in this many packets is delayed by up to `long` more.
     pub long_once_in: u64,
     pub long: u64,
-    /// A disk takes up to so much; once in so many times, up to twenty times as much.
+    /// The maximum fsync latency. One fsync in `slow_disk_once_in` takes up to twenty times as long.
     pub disk: u64,
     pub slow_disk_once_in: u64,
 }
 
-/// All connections, and which ways are blocked.
+/// All connections and blocked paths.
 pub struct Net {
     conns: Vec<(u32, Option<Conn>)>,
     free: Vec<u32>,
@@ -104,7 +104,7 @@ pub struct Net {
     /// Machines without power.
     pub unplugged: BTreeSet<HostIx>,
     pub delays: Delays,
-    /// Once in so many packets, one is lost; 0: never.
+    /// One in this many packets is lost; 0 disables packet loss.
     pub loses_once_in: u64,
     pub packets: u64,
 }
@@ -146,10 +146,10 @@ impl Net {
         self.firewall.remove(&(from, to));
     }
 
-    /// A connection of which only the asking side exists so far.
-    pub fn dial(&mut self, host: HostIx, life: u32, link: LinkId, to: HostIx) -> ConnIx {
-        let side = |host, life, link, open| Side { host, life, link, open, last_arrival: 0 };
-        let sides = [side(host, life, Some(link), true), side(to, 0, None, false)];
+    /// Creates a connection that the peer has not accepted yet.
+    pub fn dial(&mut self, host: HostIx, incarnation: u32, link: LinkId, to: HostIx) -> ConnIx {
+        let side = |host, incarnation, link, open| Side { host, incarnation, link, open, last_arrival: 0 };
+        let sides = [side(host, incarnation, Some(link), true), side(to, 0, None, false)];
         let conn = Conn { sides, stalled: Default::default() };
         match self.free.pop() {
             Some(place) => {
@@ -172,7 +172,7 @@ impl Net {
         self.firewall.get(&(dialer, listener)).copied().or((is_cut || is_gone).then_some(Verdict::Drop))
     }
 
-    /// Sends from a side. Returns the arrival and the timer that this causes.
+    /// Sends `item` from side `from`. Returns the resulting arrival and retransmission timer, if any.
     pub fn send(
         &mut self,
         ix: ConnIx,
@@ -189,7 +189,7 @@ impl Net {
         let (obstacle, arrival) = (self.obstacle(hosts[0], hosts[1]), now + self.delay(chance));
         let loses_only_acks =
             self.is_blocked(hosts[1 - from], hosts[from]) && !self.is_blocked(hosts[from], hosts[1 - from]);
-        let stalled = &mut self.conn(ix).expect("it was just there").stalled[from];
+        let stalled = &mut self.conn(ix).expect("the connection exists").stalled[from];
         match (stalled.as_mut(), obstacle) {
             (Some(stall), _) => {
                 stall.waiting.push(item);
@@ -218,7 +218,7 @@ impl Net {
             }
             Some(Verdict::Drop) if now < deadline => {
                 let at = deadline.min(now + MAX_RTO_MS.min(now - stall.since + MIN_RTO_MS));
-                self.conn(ix).expect("it was just there").stalled[from] = Some(stall);
+                self.conn(ix).expect("the connection exists").stalled[from] = Some(stall);
                 vec![InTransit { at, conn: ix, side: from, item: None }]
             }
             _ => vec![InTransit { at: now, conn: ix, side: from, item: Some(Item::Reset) }],
@@ -239,14 +239,14 @@ impl Net {
         usual + chance.below(jitter + 1) + long
     }
 
-    /// Returns how long a disk takes.
+    /// Returns a random fsync latency.
     pub fn disk(&self, chance: &mut Chance) -> u64 {
         let Delays { disk, slow_disk_once_in, .. } = self.delays;
         let slow = slow_disk_once_in > 0 && chance.once_in(slow_disk_once_in);
         chance.below(if slow { 20 * disk } else { disk } + 1)
     }
 
-    /// Forgets a connection both of whose sides are closed.
+    /// Frees a connection if both sides are closed.
     pub fn reap(&mut self, ix: ConnIx) {
         if self.conn(ix).is_some_and(|conn| !conn.sides[0].open && !conn.sides[1].open) {
             self.conns[ix.place as usize].1 = None;

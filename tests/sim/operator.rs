@@ -1,5 +1,4 @@
-//! What an administrator does to a cluster in which things go wrong: takes over by force, moves slots, takes nodes out and
-//! in again.
+//! Administrator actions during faults: forced takeovers, slot migrations, and removing and re-adding nodes.
 
 use crate::host::{PORT, address};
 use crate::net::HostIx;
@@ -7,13 +6,13 @@ use crate::world::{World, share};
 use coreslot::contract::topology::{NO_NODE, NodeId, Topology};
 
 impl World {
-    /// A replica takes over without asking anybody, so that its epoch may be another's too, for a while.
+    /// Promotes a replica without an election, so its epoch may briefly collide with another node's.
     pub fn take_over(&mut self, host: HostIx) {
-        self.checker.lawless = true;
+        self.checker.had_takeover = true;
         self.command(host, &["CLUSTER", "FAILOVER", "TAKEOVER"]);
     }
 
-    /// The last slot of a share sets out from its owner to another one. Returns the slot.
+    /// Starts migrating the last slot of initial range `part` to the owner of range `other`. Returns the slot.
     pub fn open_slot(&mut self, part: usize, other: usize) -> Option<u16> {
         let (start, slot) = share(part, self.checker.primaries);
         let seen = self.hosts.iter().find(|host| host.is_running())?.topology.clone()?;
@@ -25,7 +24,7 @@ impl World {
         Some(slot as u16)
     }
 
-    /// The slot has arrived: the one that imports it hears so first, as by redis-cli. Returns who that is, if it agrees.
+    /// Sends SETSLOT NODE to the importing node first, as redis-cli does. Returns that node if the command succeeds.
     pub fn hand_over(&mut self, slot: u16) -> Option<NodeId> {
         let importing = |host: &&crate::host::Host| {
             host.topology.as_ref().is_some_and(|seen| seen.importing.iter().any(|(open, _)| open.number() == slot))
@@ -35,7 +34,7 @@ impl World {
         self.setslot(first, slot.into(), "NODE", Some(target)).then_some(target)
     }
 
-    /// The others hear it too, if the new owner has answered: what it answers it has saved.
+    /// Sends SETSLOT NODE to the other nodes, provided that the new owner has persisted and published its claim.
     pub fn spread(&mut self, slot: u16, target: NodeId) {
         let Some(first) = self.host_of(target) else { return };
         let has = |seen: &Topology| owner(seen, slot.into()) == Some(target);
@@ -47,21 +46,21 @@ impl World {
         });
     }
 
-    /// Nobody moves the slot any more.
+    /// Sends SETSLOT STABLE to all nodes.
     pub fn close_slot(&mut self, slot: u16) {
         (0..self.hosts.len()).for_each(|host| _ = self.setslot(host, slot.into(), "STABLE", None));
     }
 
     pub fn setslot(&mut self, host: HostIx, slot: usize, what: &str, node: Option<NodeId>) -> bool {
         let (slot, node) = (slot.to_string(), node.map(|node| node.to_string()));
-        let words = ["CLUSTER", "SETSLOT", &slot, what];
-        let words: Vec<&str> = words.into_iter().chain(node.as_deref()).collect();
-        self.command(host, &words)
+        let args = ["CLUSTER", "SETSLOT", &slot, what];
+        let args: Vec<&str> = args.into_iter().chain(node.as_deref()).collect();
+        self.command(host, &args)
     }
 
-    /// A replica is taken out: it forgets all, and some forget it. Returns whether that is done: not while somebody lacks a node,
-    /// which this one could be the only one to know.
-    pub fn dismiss(&mut self, host: HostIx) -> bool {
+    /// Removes a replica: resets it and makes some peers forget it. Returns whether it was removed. Does nothing while any node
+    /// table is incomplete, because this replica may be the only one that knows the missing node.
+    pub fn remove_node(&mut self, host: HostIx) -> bool {
         let lacks_some = |seen: &Topology| seen.nodes.len() < self.hosts.len();
         if self.hosts.iter().any(|host| host.topology.as_deref().is_some_and(lacks_some)) {
             return false;
@@ -81,30 +80,30 @@ impl World {
         true
     }
 
-    /// It is introduced to somebody.
-    pub fn meet_somebody(&mut self, host: HostIx) {
+    /// Makes `host` meet a random node.
+    pub fn meet_random_node(&mut self, host: HostIx) {
         let other = self.chance.below(self.hosts.len() as u64) as HostIx;
         self.command(host, &["CLUSTER", "MEET", &address(other), &PORT.to_string()]);
     }
 
-    /// Makes a dismissed node a replica again. Returns true until every node knows it.
-    pub fn employ(&mut self, host: HostIx) -> bool {
+    /// Makes a removed node a replica again. Returns true until every node knows it.
+    pub fn rejoin(&mut self, host: HostIx) -> bool {
         let (Some(cluster), Some(seen)) = (&self.hosts[host].cluster, self.hosts[host].topology.clone()) else {
             return true;
         };
         if cluster.is_replica() || seen.owners.contains(&seen.me) {
-            // A peer that restarts, or hears of the ban only after the MEET, forgets the node again (docs/cluster.md).
+            // A peer that restarts, or learns of the ban only after the MEET, forgets the node again (docs/cluster.md).
             let views = self.hosts.iter().filter_map(|other| other.topology.as_ref());
             let known_by = views.filter(|view| view.nodes.iter().any(|node| node.id == self.hosts[host].id)).count();
             if known_by == 1 {
-                self.meet_somebody(host);
+                self.meet_random_node(host);
             }
             return known_by < self.hosts.len();
         }
         let part = self.chance.below(self.checker.primaries as u64) as usize;
         match owner(&seen, share(part, self.checker.primaries).0) {
             Some(primary) => _ = self.command(host, &["CLUSTER", "REPLICATE", &primary.to_string()]),
-            None => self.meet_somebody(host),
+            None => self.meet_random_node(host),
         }
         true
     }

@@ -15,7 +15,7 @@ fn configure(world: &mut World, host: HostIx, change: impl FnOnce(&mut Options))
     world.feed(host, |cluster, now| cluster.reconfigure(options, now).unwrap());
 }
 
-/// Starts three shards. Each argument has a word per shard and a letter per copy, primary first, or is empty.
+/// Starts three shards. `zones` and `machines` are empty, or have one word per shard and one letter per node, primary first.
 fn cluster(replicas: usize, zones: &str, machines: &str, seed: u64) -> World {
     let options = Options { node_timeout_ms: 3000, ..Options::default() };
     let mut world =

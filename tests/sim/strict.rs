@@ -1,5 +1,5 @@
-//! Clients with `ack-policy replicas N` and `read-policy lease`, and the history that they are held to: a confirmed read has every
-//! write that was confirmed before it began, on whichever node.
+//! Clients with `ack-policy replicas N` and `read-policy lease`. Checks that a confirmed read sees every write that any node
+//! confirmed before the read began.
 //!
 //! The control plane is the real one. Replies are confirmed as in `node/controller/replication/confirmations.rs`.
 
@@ -9,16 +9,16 @@ use coreslot::cluster::lease::LeaseState;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The slot of all these keys.
+/// The slot that these clients use.
 const SLOT: u16 = 0;
 
 /// Longer than the default, so that replies outlast failovers.
 const TIMEOUT_MS: u64 = 20_000;
 
-/// A reply that waits.
+/// A reply that awaits confirmation.
 struct Waiting {
     host: HostIx,
-    life: u32,
+    incarnation: u32,
     offset: u64,
     replicas: usize,
     deadline: u64,
@@ -27,11 +27,11 @@ struct Waiting {
 
 enum Access {
     Write(u32),
-    /// What it has seen, and how many writes were confirmed when it began.
+    /// The keys read, and the number of writes that were confirmed when the read began.
     Read(Arc<BTreeSet<u32>>, usize),
 }
 
-/// What clients were told.
+/// The pending and confirmed client operations.
 #[derive(Default)]
 pub struct History {
     waiting: Vec<Waiting>,
@@ -40,10 +40,10 @@ pub struct History {
 }
 
 impl History {
-    /// Has a client write or read at a node that serves the slot, by what its data cores were told last.
+    /// Issues a write or a read on a node that serves the slot according to its last published topology.
     pub fn access(&mut self, world: &mut World, replicas: usize) {
         let serving: Vec<HostIx> =
-            world.owners(SLOT).into_iter().filter(|host| world.hosts[*host].takes_writes()).collect();
+            world.owners(SLOT).into_iter().filter(|host| world.hosts[*host].accepts_writes()).collect();
         if serving.is_empty() {
             return;
         }
@@ -51,21 +51,22 @@ impl History {
         let (what, replicas) = if world.chance.once_in(2) {
             (Access::Write(world.write_unacknowledged(host, SLOT)), replicas)
         } else {
-            // Without replicas: the lease alone has to keep it fresh.
+            // Reads wait for no replicas, so the lease alone must prevent stale results.
             (Access::Read(world.hosts[host].data.keys.get(&SLOT).cloned().unwrap_or_default(), self.writes.len()), 0)
         };
         world
             .feed(host, |cluster, now| if cluster.want_lease(now) { cluster.renew_lease_now(now) } else { Vec::new() });
-        let (life, offset) = (world.hosts[host].life, world.hosts[host].data.offset);
-        self.waiting.push(Waiting { host, life, offset, replicas, deadline: world.time + TIMEOUT_MS, what });
+        let (incarnation, offset) = (world.hosts[host].incarnation, world.hosts[host].data.offset);
+        self.waiting.push(Waiting { host, incarnation, offset, replicas, deadline: world.time + TIMEOUT_MS, what });
     }
 
-    /// Confirms what can be, and tells of a read that lacks a write.
+    /// Confirms the replies that are ready. Fails if a read misses a confirmed write.
     pub fn confirm(&mut self, world: &mut World) -> Result<(), String> {
         for one in std::mem::take(&mut self.waiting) {
             let host = &mut world.hosts[one.host];
             let (now, is_running) = (host.now(world.time), host.is_running());
-            let Some(cluster) = host.cluster.as_mut().filter(|_| host.life == one.life && world.time < one.deadline)
+            let Some(cluster) =
+                host.cluster.as_mut().filter(|_| host.incarnation == one.incarnation && world.time < one.deadline)
             else {
                 continue;
             };
@@ -92,7 +93,7 @@ impl World {
         let shard = || (0..self.hosts.len()).step_by(self.checker.primaries).map(|host| &self.hosts[host]);
         let has_failed = |id| shard().any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.has_failed(id)));
         let is_unlinked =
-            |data: &crate::data::Data| data.following.is_some() && (data.heard_primary.is_none() || data.offset == 0);
+            |data: &crate::data::Data| data.following.is_some() && (data.last_contact.is_none() || data.offset == 0);
         shard().filter(|host| has_failed(host.id) || is_unlinked(&host.data)).count().saturating_sub(1)
     }
 }

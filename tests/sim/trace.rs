@@ -1,4 +1,4 @@
-//! The log of a trial that is run again, each line with the virtual time and the host that it is of.
+//! Logging for a replayed trial. Each line shows the virtual time and the host.
 
 use std::cell::Cell;
 
@@ -29,12 +29,12 @@ pub fn begin() {
     }
 }
 
-/// Says where the simulation is.
+/// Sets the time and host for subsequent log lines.
 pub fn set(time: u64, host: usize) {
     AT.set((time, host));
 }
 
-/// Notes what is done to a host.
+/// Logs an injected fault or an administrator action.
 pub fn fault(time: u64, what: std::fmt::Arguments<'_>) {
     if log::max_level() != log::LevelFilter::Off {
         println!("{time:>9} ---- {what}");

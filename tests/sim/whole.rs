@@ -1,5 +1,5 @@
-//! Slots that move as a whole while things go wrong: what is said between source and target comes late or never, and either
-//! can end, stop, or be cut off at any step. What is checked is the rule of `cluster/migration/handover.rs`.
+//! Checks the atomic slot migration protocol of `cluster/migration/handover.rs` under faults. Messages between source and target
+//! may be delayed or lost, and either node may crash, pause or be partitioned at any step.
 
 use crate::clients::is_mine;
 use crate::net::HostIx;
@@ -12,55 +12,55 @@ use coreslot::slot::set::SlotSet;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What one end says is with the other within this time, most often.
-const SAID_WITHIN_MS: u64 = 10;
+/// The usual maximum delay of a message between source and target.
+const MESSAGE_DELAY_MS: u64 = 10;
 
-/// Who comes next.
+/// The next step of a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The source, whose disk has by now what may be taken, holds its writes: the target has everything.
+    /// The source pauses writes once its offer is persisted. The target then has all keys.
     Hold,
-    /// The target, which has everything, asks for the slot.
+    /// The target requests the slot.
     Ask,
-    /// The source grants it.
+    /// The source grants the slot.
     Grant,
-    /// The target takes it.
+    /// The target claims the slot.
     Take,
 }
 
-/// A slot on its way.
+/// An atomic migration in progress.
 struct Handover {
     slot: u16,
     source: HostIx,
     target: HostIx,
-    /// The processes that know of it.
-    lives: [u32; 2],
-    /// The list of actions with which the source noted it.
+    /// The incarnations of the source and target processes when the migration began.
+    incarnations: [u32; 2],
+    /// The number of the source's action list that persists the offer.
     offer: u64,
-    /// What the target has.
+    /// The keys copied to the target.
     keys: Arc<BTreeSet<u32>>,
     step: Step,
     next: u64,
-    /// When the target asked, by its clock.
+    /// When the target requested the slot, on its monotonic clock.
     asked: u64,
 }
 
-/// All that are under way.
+/// All atomic migrations in progress.
 #[derive(Default)]
 pub struct Handovers {
-    under_way: Vec<Handover>,
-    /// How many slots were taken.
+    in_progress: Vec<Handover>,
+    /// The number of slots that targets have claimed.
     pub taken: u64,
 }
 
 impl Handovers {
-    /// A source has sent about all of a slot to another primary.
+    /// Offers `slot` to a random primary, as if nearly all its keys had already been copied.
     pub fn begin(&mut self, world: &mut World, slot: u16) {
         let [source] = world.owners(slot)[..] else { return };
         let targets = world.primaries();
         let target = world.chance.pick(&targets);
-        let is_busy = self.under_way.iter().any(|other| other.source == source);
-        if target == source || is_busy || !world.hosts[source].takes_writes() {
+        let is_busy = self.in_progress.iter().any(|other| other.source == source);
+        if target == source || is_busy || !world.hosts[source].accepts_writes() {
             return;
         }
         let slots: SlotSet = Slot::new(slot).into_iter().collect();
@@ -69,19 +69,19 @@ impl Handovers {
         let Some(Ok(actions)) = offered else { return };
         world.perform(source, actions);
         let offer = world.hosts[source].driver.last();
-        let lives = [world.hosts[source].life, world.hosts[target].life];
+        let incarnations = [world.hosts[source].incarnation, world.hosts[target].incarnation];
         crate::trace::fault(world.time, format_args!("slot {slot}: {source} to {target} as a whole"));
         let (keys, step, next, asked) = (Arc::default(), Step::Hold, world.time, 0);
-        self.under_way.push(Handover { slot, source, target, lives, offer, keys, step, next, asked });
+        self.in_progress.push(Handover { slot, source, target, incarnations, offer, keys, step, next, asked });
     }
 
-    /// Takes the steps that are due.
-    pub fn go_on(&mut self, world: &mut World) {
+    /// Executes the steps that are due.
+    pub fn advance(&mut self, world: &mut World) {
         let (now, mut taken) = (world.time, 0);
-        self.under_way.retain_mut(|one| {
+        self.in_progress.retain_mut(|one| {
             one.next > now || {
-                one.next = now + 1 + world.delay_of_words();
-                one.go_on(world, &mut taken)
+                one.next = now + 1 + world.message_delay();
+                one.advance(world, &mut taken)
             }
         });
         self.taken += taken;
@@ -89,16 +89,16 @@ impl Handovers {
 }
 
 impl Handover {
-    /// Takes the next step. Returns whether there is another.
-    fn go_on(&mut self, world: &mut World, taken: &mut u64) -> bool {
+    /// Executes the next step. Returns whether the handover continues.
+    fn advance(&mut self, world: &mut World, taken: &mut u64) -> bool {
         let (source, target) = (self.source, self.target);
-        if [world.hosts[source].life, world.hosts[target].life] != self.lives {
+        if [world.hosts[source].incarnation, world.hosts[target].incarnation] != self.incarnations {
             return self.give_up(world);
         }
         let is_cut = world.net.is_blocked(source, target) || world.net.is_blocked(target, source);
         let actor = if matches!(self.step, Step::Hold | Step::Grant) { source } else { target };
         if is_cut || !world.hosts[actor].is_running() {
-            // It comes when that is over, if the connection lasts so long.
+            // The message is delivered after the fault ends, unless the connection breaks first.
             return !world.chance.once_in(50) || self.give_up(world);
         }
         let slots: SlotSet = Slot::new(self.slot).into_iter().collect();
@@ -153,11 +153,11 @@ impl Handover {
         }
     }
 
-    /// The connection is lost. A source that has granted nothing goes on; another waits for the target's word.
+    /// Handles a lost connection. The source resumes writes, unless it has granted the slot and must wait for the outcome.
     fn give_up(&self, world: &mut World) -> bool {
         let host = &mut world.hosts[self.source];
         let hands_over = host.cluster.as_ref().is_some_and(|cluster| cluster.hands_over());
-        if host.life == self.lives[0] && !hands_over {
+        if host.incarnation == self.incarnations[0] && !hands_over {
             host.data.paused &= self.step == Step::Hold;
             host.cluster.iter_mut().for_each(Cluster::withdraw);
         }
@@ -166,12 +166,12 @@ impl Handover {
 }
 
 impl World {
-    fn delay_of_words(&mut self) -> u64 {
-        let longest = if self.chance.once_in(20) { 2 * LEASE_MS } else { SAID_WITHIN_MS };
+    fn message_delay(&mut self) -> u64 {
+        let longest = if self.chance.once_in(20) { 2 * LEASE_MS } else { MESSAGE_DELAY_MS };
         self.chance.below(longest)
     }
 
-    /// Returns whether somebody takes no writes to a slot of its own.
+    /// Returns whether any host has paused writes, or owns `slot` but rejects writes to it.
     pub fn is_held(&self, slot: u16) -> bool {
         let holds = |host: &crate::host::Host| {
             let seen = host.topology.as_deref().filter(|seen| is_mine(seen, slot));

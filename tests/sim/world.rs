@@ -1,5 +1,4 @@
-//! The world: hosts, the network between them, and virtual time. Does what the nodes' actions say, and has the
-//! [`Checker`] look at each.
+//! The simulated hosts, network and clock. Executes the nodes' actions and passes each one to the [`Checker`].
 
 use crate::chance::Chance;
 use crate::checker::Checker;
@@ -18,38 +17,38 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-/// How often a node is ticked.
+/// The interval between a node's ticks.
 const TICK_MS: u64 = 100;
 
 /// How often a SYN is repeated, as `cores/bus/socket.rs` arranges.
 const SYN_INTERVAL_MS: u64 = 1000;
 
-/// Something that happens to a host.
+/// An event on a host.
 #[derive(Debug)]
 pub enum Event {
-    /// Its regular work is due.
+    /// The periodic timer fires.
     Tick,
-    /// It wanted to be woken.
+    /// A wakeup that the node requested is due.
     Wake,
-    /// Its nodes.conf is written.
+    /// A save of nodes.conf completes.
     Saved,
-    /// Its disk has all that was written.
+    /// All completed writes reach the disk.
     Synced,
-    /// Somebody's connection arrives.
+    /// An inbound connection arrives.
     Dialed(ConnIx),
-    /// A connection of its own is there, or refused.
+    /// An outbound connection is established (true) or refused (false).
     Answer(ConnIx, bool),
-    /// Its kernel repeats a SYN.
+    /// The kernel retransmits a SYN.
     Redial(ConnIx),
-    /// A retransmission timer of its kernel expires.
+    /// A TCP retransmission timer expires.
     Retransmit(ConnIx, usize),
-    /// Something arrives over a connection.
+    /// A packet, FIN or reset arrives on a connection.
     Arrival(ConnIx, usize, Item),
 }
 
 impl Event {
-    /// Returns whether it is of one life of the process and means nothing to the next.
-    fn is_its_own(&self) -> bool {
+    /// Returns whether the event is discarded when the process exits.
+    fn is_process_local(&self) -> bool {
         matches!(self, Event::Tick | Event::Wake | Event::Saved | Event::Synced | Event::Redial(_))
     }
 }
@@ -58,7 +57,7 @@ struct Due {
     at: u64,
     order: u64,
     host: HostIx,
-    life: u32,
+    incarnation: u32,
     event: Event,
 }
 
@@ -89,11 +88,11 @@ pub struct Shape {
     pub spares: usize,
     pub options: Options,
     pub delays: Delays,
-    /// Once in so many nodes, one follows Redis's rules where there are quicker ones; 0: none does.
+    /// One in this many nodes has fast failover and fast failure detection disabled; 0 means none.
     pub slow_once_in: u64,
 }
 
-/// The world.
+/// The complete state of a simulation.
 pub struct World {
     pub time: u64,
     pub hosts: Vec<Host>,
@@ -107,12 +106,12 @@ pub struct World {
     pub is_busy: bool,
     queue: BinaryHeap<Reverse<Due>>,
     order: u64,
-    /// What the nodes cost, if that is of interest.
+    /// Measures the nodes' resource usage, if set.
     pub meter: Option<Meter>,
 }
 
 impl World {
-    /// A cluster that knows itself, whose nodes all start now.
+    /// Creates and starts a cluster whose nodes already know each other.
     pub fn new(shape: &Shape, seed: u64) -> World {
         let mut chance = Chance::new(seed);
         let texts = nodes_confs(shape, &mut chance);
@@ -150,15 +149,15 @@ impl World {
         world
     }
 
-    /// Goes on until `time`.
+    /// Processes events until `time`.
     pub fn run_until(&mut self, time: u64) {
         while self.queue.peek().is_some_and(|Reverse(due)| due.at <= time) {
-            let Reverse(Due { at, host, life, event, .. }) = self.queue.pop().expect("it was just seen");
+            let Reverse(Due { at, host, incarnation, event, .. }) = self.queue.pop().expect("the queue is not empty");
             self.time = at;
-            if event.is_its_own() && life != self.hosts[host].life {
+            if event.is_process_local() && incarnation != self.hosts[host].incarnation {
                 continue;
             }
-            self.happen(host, event);
+            self.handle_event(host, event);
         }
         self.time = time;
     }
@@ -169,11 +168,11 @@ impl World {
 
     pub fn schedule(&mut self, at: u64, host: HostIx, event: Event) {
         self.order += 1;
-        let life = self.hosts[host].life;
-        self.queue.push(Reverse(Due { at, order: self.order, host, life, event }));
+        let incarnation = self.hosts[host].incarnation;
+        self.queue.push(Reverse(Due { at, order: self.order, host, incarnation, event }));
     }
 
-    /// Starts a node that does not run.
+    /// Starts a node that is down.
     pub fn start(&mut self, host: HostIx) {
         crate::trace::set(self.time, host);
         let random = self.chance.fork();
@@ -181,13 +180,13 @@ impl World {
         self.net.unplugged.remove(&host);
         // Replication links to the previous process are closed, however quick the restart.
         let replicas = self.hosts.iter_mut().filter(|other| other.data.following.is_some_and(|it| it.primary == host));
-        replicas.for_each(|replica| replica.data.hear(None, self.time, 0));
+        replicas.for_each(|replica| replica.data.sync_from(None, self.time, 0));
         self.hosts[host].postponed.clear();
         self.hosts[host].start(random, self.time);
         self.schedule(at, host, Event::Tick);
     }
 
-    /// Ends a process: its kernel tells the others.
+    /// Kills a process. Its kernel closes its connections.
     pub fn kill(&mut self, host: HostIx) {
         crate::trace::fault(self.time, format_args!("host {host} is killed"));
         for (conn, side) in self.hosts[host].end(Condition::Dead, &mut self.chance) {
@@ -195,7 +194,7 @@ impl World {
         }
     }
 
-    /// Ends a machine: nobody is told.
+    /// Powers off a machine without closing its connections.
     pub fn unplug(&mut self, host: HostIx) {
         self.net.unplugged.insert(host);
         self.hosts[host].end(Condition::Gone, &mut self.chance);
@@ -205,15 +204,15 @@ impl World {
         self.hosts[host].condition = Condition::Stopped;
     }
 
-    /// A stopped process goes on: what came meanwhile is before it, in order.
+    /// Resumes a stopped process and delivers its queued events in order.
     pub fn resume(&mut self, host: HostIx) {
         self.hosts[host].condition = Condition::Running;
         for event in std::mem::take(&mut self.hosts[host].inbox) {
-            self.happen(host, event);
+            self.handle_event(host, event);
         }
     }
 
-    /// Cuts the connections that a host made.
+    /// Resets a host's outbound connections at both ends.
     pub fn cut_links(&mut self, host: HostIx) {
         for (conn, side) in self.hosts[host].outbound() {
             self.send(conn, 1 - side, Item::Reset);
@@ -221,11 +220,11 @@ impl World {
         }
     }
 
-    /// Has a host believe that its connections are cut, of which the other side learns nothing: it soon has two of this
-    /// host, and what is on its way over the old one comes late.
+    /// Resets a host's outbound connections at its own end only. After it reconnects, each peer has two connections from it, and
+    /// packets in flight on the old one arrive late.
     pub fn leave_links_half_open(&mut self, host: HostIx) {
         for (conn, side) in self.hosts[host].outbound() {
-            self.happen(host, Event::Arrival(conn, side, Item::Reset));
+            self.handle_event(host, Event::Arrival(conn, side, Item::Reset));
         }
     }
 
@@ -263,7 +262,7 @@ impl World {
         self.net.reap(conn);
     }
 
-    fn happen(&mut self, host: HostIx, event: Event) {
+    fn handle_event(&mut self, host: HostIx, event: Event) {
         crate::trace::set(self.time, host);
         match (self.hosts[host].condition, event) {
             (_, Event::Retransmit(conn, side)) => {
@@ -286,13 +285,13 @@ impl World {
         }
     }
 
-    /// Tells a node something, and does what it wants done.
-    pub fn feed(&mut self, host: HostIx, tell: impl FnOnce(&mut Cluster, Now) -> Vec<Action>) {
+    /// Calls into a node's control plane and executes the resulting actions.
+    pub fn feed(&mut self, host: HostIx, call: impl FnOnce(&mut Cluster, Now) -> Vec<Action>) {
         let now = self.hosts[host].now(self.time);
         let cluster = self.hosts[host].cluster.as_mut().expect("a running host has a node");
         let actions = match &mut self.meter {
-            Some(meter) => meter.time(|| tell(cluster, now)),
-            None => tell(cluster, now),
+            Some(meter) => meter.time(|| call(cluster, now)),
+            None => call(cluster, now),
         };
         self.perform(host, actions);
     }
@@ -308,7 +307,7 @@ impl World {
         let replication = Replication {
             offset: data.offset,
             data_missing: data.offset == 0,
-            primary_silent_ms: data.heard_primary.map(|at| self.time - at),
+            primary_silent_ms: data.last_contact.map(|at| self.time - at),
             link_up: data.link_up || data.following.is_none() && data.acks.keys().any(is_replica_online),
             writes_paused: data.paused,
         };
@@ -326,11 +325,11 @@ impl World {
         self.retry_postponed(host);
     }
 
-    /// A tick's worth of writes, or of copying.
+    /// Simulates one tick of writes on a primary, or of replication on a replica.
     fn replicate(&mut self, host: HostIx) {
         let Some(following) = self.hosts[host].data.following else {
             let is_burst = self.time % 10_000 < 1000 && self.meter.is_none() || self.hosts[host].data.offset == 0;
-            if self.hosts[host].takes_writes() && (self.is_busy || is_burst) {
+            if self.hosts[host].accepts_writes() && (self.is_busy || is_burst) {
                 self.hosts[host].data.offset += 1 + self.chance.below(1000);
             }
             return self.feed_replicas(host);
@@ -344,7 +343,7 @@ impl World {
         let leads = reachable && is_verified && seen.data.following.is_none();
         let primary = leads.then(|| (seen.data.offset, seen.data.keys.clone()));
         let copy_ms = self.chance.within(50..=3000);
-        self.hosts[host].data.hear(primary, self.time, copy_ms);
+        self.hosts[host].data.sync_from(primary, self.time, copy_ms);
         let Host { data, cluster, .. } = &self.hosts[host];
         if data.link_up && cluster.as_ref().is_some_and(Cluster::acks_as_eligible) {
             let offset = data.offset;
@@ -376,9 +375,9 @@ impl World {
     fn accept(&mut self, host: HostIx, conn: ConnIx) {
         let Some(dialer) = self.net.conn(conn).map(|conn| conn.sides[0]) else { return };
         let link = self.hosts[host].accept();
-        let life = self.hosts[host].life;
-        let side = &mut self.net.conn(conn).expect("it was just there").sides[1];
-        (side.link, side.life, side.open) = (Some(link), life, true);
+        let incarnation = self.hosts[host].incarnation;
+        let side = &mut self.net.conn(conn).expect("the connection exists").sides[1];
+        (side.link, side.incarnation, side.open) = (Some(link), incarnation, true);
         self.hosts[host].links.insert(link, (conn, 1));
         let (remote, local) = (self.address_of(dialer.host), self.address_of(host));
         self.feed(host, |cluster, now| {
@@ -394,19 +393,19 @@ impl World {
         self.schedule(at, dialer.host, Event::Answer(conn, false));
     }
 
-    /// Tells the other side that there is no such connection any more.
+    /// Sends a TCP reset to the other side.
     fn reset(&mut self, conn: ConnIx, side: usize) {
         self.send(conn, side, Item::Reset);
     }
 
     fn answered(&mut self, host: HostIx, conn: ConnIx, is_open: bool) {
         let Some(side) = self.net.conn(conn).map(|conn| conn.sides[0]) else { return };
-        if !side.open || side.life != self.hosts[host].life {
+        if !side.open || side.incarnation != self.hosts[host].incarnation {
             return;
         }
-        let link = side.link.expect("who dials names the link");
+        let link = side.link.expect("the connecting side has a link ID");
         if is_open {
-            let peer = self.net.conn(conn).expect("it was just there").sides[1].host;
+            let peer = self.net.conn(conn).expect("the connection exists").sides[1].host;
             let ip = self.address_of(peer);
             self.feed(host, |cluster, now| cluster.opened(link, &ip, now));
         } else {
@@ -415,17 +414,17 @@ impl World {
         }
     }
 
-    /// A side of a connection is no more.
+    /// Closes one side of a connection without notifying the peer.
     fn lose(&mut self, host: HostIx, conn: ConnIx, side: usize, link: LinkId) {
         self.hosts[host].links.remove(&link);
-        self.net.conn(conn).expect("it was just there").sides[side].open = false;
+        self.net.conn(conn).expect("the connection exists").sides[side].open = false;
         self.net.reap(conn);
     }
 
     fn arrived(&mut self, host: HostIx, conn: ConnIx, side: usize, item: Item) {
         let Some(sides) = self.net.conn(conn).map(|conn| conn.sides) else { return };
         let (mine, other) = (sides[side], sides[1 - side]);
-        let is_here = mine.open && mine.life == self.hosts[host].life;
+        let is_here = mine.open && mine.incarnation == self.hosts[host].incarnation;
         let Some(link) = mine.link.filter(|_| is_here) else {
             if matches!(item, Item::Packet(_)) {
                 self.reset(conn, side);
@@ -434,7 +433,7 @@ impl World {
         };
         match item {
             Item::Packet(packet) => {
-                // What a node gets is its own, made by the codec.
+                // The receiver owns its copy of the packet, as if it had decoded it.
                 let (packet, ip) = (Arc::unwrap_or_clone(packet), self.address_of(other.host));
                 self.feed(host, |cluster, now| cluster.received(link, packet, &ip, now));
             }
@@ -451,7 +450,7 @@ impl World {
 
     fn dial(&mut self, host: HostIx, link: LinkId, ip: &str) {
         let to = self.host_at(ip);
-        let conn = self.net.dial(host, self.hosts[host].life, link, to);
+        let conn = self.net.dial(host, self.hosts[host].incarnation, link, to);
         self.hosts[host].links.insert(link, (conn, 0));
         self.send_syn(conn);
     }
@@ -471,8 +470,8 @@ impl World {
         }
     }
 
-    /// Does one thing that a node wants done.
-    pub fn carry_out(&mut self, host: HostIx, action: Action) {
+    /// Executes one action of a node.
+    pub fn execute(&mut self, host: HostIx, action: Action) {
         match action {
             Action::PublishTopology(topology) => {
                 self.note_successor(host, &topology);
@@ -493,7 +492,7 @@ impl World {
                 }
             }
             Action::Replicate { ip, .. } => {
-                // A replica's keys are its primary's as soon as it has reached it.
+                // A demoted primary loses its own keys in the full sync.
                 if self.hosts[host].data.following.is_none() {
                     self.delete(host, |_| true);
                 }
@@ -501,13 +500,13 @@ impl World {
                 self.hosts[host].data.follow(primary);
             }
             Action::StopReplication => {
-                self.succeed(host);
-                self.hosts[host].data.lead();
+                self.record_promotion(host);
+                self.hosts[host].data.promote();
             }
             Action::HandedOver(number, _) => {
                 let host = &mut self.hosts[host];
-                let is_news = host.cluster.as_mut().is_some_and(|cluster| cluster.handover_noted(number));
-                host.data.paused &= !is_news;
+                let is_new = host.cluster.as_mut().is_some_and(|cluster| cluster.handover_noted(number));
+                host.data.paused &= !is_new;
             }
             Action::HandoverIsLate => self.hosts[host].data.paused = false,
             Action::PauseWrites(until) => self.hosts[host].data.paused = until.is_some(),
@@ -528,34 +527,34 @@ impl World {
         }
     }
 
-    /// Runs a CLUSTER command on a host; false: the host is down, or refuses.
-    pub fn command(&mut self, host: HostIx, words: &[&str]) -> bool {
-        let done = self.try_command(host, words);
+    /// Runs a CLUSTER command. Returns false if the host is down, or the command is rejected or postponed.
+    pub fn command(&mut self, host: HostIx, argv: &[&str]) -> bool {
+        let done = self.try_command(host, argv);
         if done.is_none() {
-            let words = words.iter().map(ToString::to_string).collect();
-            self.hosts[host].postponed.push((self.time + CONFIRMED_WITHIN_MS, words));
+            let argv = argv.iter().map(ToString::to_string).collect();
+            self.hosts[host].postponed.push((self.time + CONFIRMED_WITHIN_MS, argv));
         }
         done == Some(true)
     }
 
-    /// Tries the commands again that wait for replicas, as the controller does.
+    /// Retries the commands that wait for replica confirmation, as the controller does.
     fn retry_postponed(&mut self, host: HostIx) {
-        for (until, words) in std::mem::take(&mut self.hosts[host].postponed) {
-            let args: Vec<&str> = words.iter().map(String::as_str).collect();
+        for (until, argv) in std::mem::take(&mut self.hosts[host].postponed) {
+            let args: Vec<&str> = argv.iter().map(String::as_str).collect();
             if self.time <= until && self.try_command(host, &args).is_none() {
-                self.hosts[host].postponed.push((until, words));
+                self.hosts[host].postponed.push((until, argv));
             }
         }
     }
 
-    /// Runs a CLUSTER command once; none: it waits for the host's replicas.
-    pub fn try_command(&mut self, host: HostIx, words: &[&str]) -> Option<bool> {
-        let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    /// Runs a CLUSTER command once. Returns whether it succeeded, or `None` if it must wait for replica confirmation.
+    pub fn try_command(&mut self, host: HostIx, argv: &[&str]) -> Option<bool> {
+        let args: Vec<&[u8]> = argv.iter().map(|arg| arg.as_bytes()).collect();
         let (mut out, now) = (Vec::new(), self.hosts[host].now(self.time));
         let mut reply = coreslot::resp::Reply::new(&mut out, coreslot::resp::Proto::Resp2);
         crate::trace::set(self.time, host);
         let data = &self.hosts[host].data;
-        let slot = words.get(2).and_then(|word| word.parse().ok());
+        let slot = argv.get(2).and_then(|arg| arg.parse().ok());
         let facts = Facts {
             keys: data.keys.keys().map(|slot| data.count(*slot) as u64).sum(),
             keys_in_slot: slot.map_or(0, |slot| data.count(slot) as u64),
@@ -564,7 +563,7 @@ impl World {
         let Some(cluster) = &mut self.hosts[host].cluster else { return Some(false) };
         match cluster.command(&args, now, facts, &mut reply) {
             Ok(actions) => {
-                crate::trace::fault(self.time, format_args!("host {host}: {words:?}"));
+                crate::trace::fault(self.time, format_args!("host {host}: {argv:?}"));
                 self.perform(host, actions);
                 Some(true)
             }
@@ -577,7 +576,7 @@ impl World {
     }
 }
 
-/// The files of a cluster whose nodes all know each other: `primaries` with equal shares of the slots, then the replicas.
+/// Returns each node's ID and nodes.conf: first the primaries, with equal slot ranges, then the replicas and spares.
 fn nodes_confs(shape: &Shape, chance: &mut Chance) -> Vec<(NodeId, String)> {
     let members = shape.primaries * (1 + shape.replicas);
     let count = members + shape.spares;
@@ -603,7 +602,7 @@ fn nodes_confs(shape: &Shape, chance: &mut Chance) -> Vec<(NodeId, String)> {
     (0..count).map(|me| (ids[me], text(me))).collect()
 }
 
-/// The first and the last slot of a primary at the start.
+/// Returns the first and last slot initially assigned to a primary.
 pub fn share(primary: usize, primaries: usize) -> (usize, usize) {
     const SLOTS: usize = 16384;
     (primary * SLOTS / primaries, (primary + 1) * SLOTS / primaries - 1)
