@@ -19,8 +19,8 @@ pub(crate) const AT_ONCE: usize = 512;
 /// Descriptors that data cores leave free for snapshots, the AOF, nodes.conf and the server log.
 pub const SPARE_DESCRIPTORS: u64 = 32;
 
-/// Returns whether a new socket has taken a spare descriptor, and must be closed. The kernel assigns the lowest free number, so
-/// this holds whatever else has used up the rest.
+/// Returns whether a new socket uses one of the reserved descriptors, and must be closed. The kernel assigns the lowest free
+/// number, so the number alone shows that the unreserved descriptors are all in use.
 pub(crate) fn is_spare(fd: &impl AsRawFd) -> bool {
     getrlimit(Resource::Nofile).current.is_some_and(|limit| fd.as_raw_fd() as u64 + SPARE_DESCRIPTORS >= limit)
 }
@@ -94,12 +94,12 @@ impl Acceptor {
     }
 }
 
-/// Accepts up to `most` connections. Returns whether more may be pending.
-pub(crate) fn accept(listener: &OwnedFd, most: usize, mut on_accept: impl FnMut(OwnedFd)) -> io::Result<bool> {
-    for _ in 0..most {
+/// Accepts up to `max_count` connections. Returns whether more may be pending.
+pub(crate) fn accept(listener: &OwnedFd, max_count: usize, mut on_accept: impl FnMut(OwnedFd)) -> io::Result<bool> {
+    for _ in 0..max_count {
         match SockRef::from(listener).accept() {
             Ok((socket, _)) => on_accept(socket.into()),
-            Err(error) if ended_before_accepted(&error) => {}
+            Err(error) if is_transient_accept_error(&error) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error),
         }
@@ -110,7 +110,7 @@ pub(crate) fn accept(listener: &OwnedFd, most: usize, mut on_accept: impl FnMut(
 /// Returns whether an error affects only one connection, so that accepting can continue. Such connections must not lock
 /// out other clients (CVE-2025-48367). Persistent errors are excluded, because they would cause a busy loop. Source:
 /// accept(2), "Error handling".
-pub(crate) fn ended_before_accepted(error: &io::Error) -> bool {
+pub(crate) fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),
         Some(
@@ -133,12 +133,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_ends_one_connection_is_told_from_what_lasts() {
+    fn classifies_accept_errors() {
         let error = |errno: Errno| io::Error::from(errno);
-        assert!(ended_before_accepted(&error(Errno::CONNABORTED)));
-        assert!(ended_before_accepted(&error(Errno::HOSTUNREACH)));
-        assert!(!ended_before_accepted(&error(Errno::MFILE)));
-        assert!(!ended_before_accepted(&error(Errno::PERM)));
-        assert!(!ended_before_accepted(&error(Errno::AGAIN)));
+        assert!(is_transient_accept_error(&error(Errno::CONNABORTED)));
+        assert!(is_transient_accept_error(&error(Errno::HOSTUNREACH)));
+        assert!(!is_transient_accept_error(&error(Errno::MFILE)));
+        assert!(!is_transient_accept_error(&error(Errno::PERM)));
+        assert!(!is_transient_accept_error(&error(Errno::AGAIN)));
     }
 }

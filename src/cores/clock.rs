@@ -1,4 +1,4 @@
-//! The system clocks, which the drivers read and inject into the planes.
+//! The system clocks. The event loops read them and pass the time to the data and control planes.
 
 use std::sync::OnceLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};

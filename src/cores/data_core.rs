@@ -1,8 +1,8 @@
 //! The event loop of a data core.
 //!
-//! Each turn handles mesh messages, then client input (see [`mesh`](crate::mesh) for why), runs background work and
-//! flushes messages. At most one `io_uring_enter` then sends all replies and waits. The thread sleeps only when idle,
-//! and first marks itself parked in the mesh so that senders wake it.
+//! Each iteration, or *turn*, handles mesh messages, then client input (see [`mesh`](crate::mesh) for why), runs background work
+//! and flushes messages. At most one `io_uring_enter` then sends all replies and waits. The thread sleeps only when idle, and
+//! first marks itself parked in the mesh so that senders wake it.
 
 use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
@@ -51,9 +51,10 @@ pub struct DataCore {
     completions: VecDeque<Completion>,
     fresh: Vec<Completion>,
     input_budget: input_budget::InputBudget,
-    /// Messages that found a full queue.
+    /// Messages to retry because their mesh queue was full.
     backlog: VecDeque<(ThreadId, Message)>,
-    /// Whether unsent messages include a round or lock requests. A full queue or the reply gate can delay it for several turns.
+    /// Whether unsent messages need an ordered flush, because they include a round of cross-core commands or lock requests. A
+    /// full queue or the reply gate can delay them for several turns.
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
@@ -66,13 +67,13 @@ pub struct DataCore {
     next_tick_ns: u64,
     /// When the last turn's work was done.
     idle_since: u64,
-    /// A time by which the writes behind this turn's replies were in the core's log, or `u64::MAX` if they are not yet.
+    /// A time by which the writes acknowledged in this turn had been logged, or `u64::MAX` if they have not been yet.
     logged_by: u64,
     stopping: bool,
     /// This core's part of the node's client count.
     clients_counted: usize,
     policy: WaitPolicy,
-    /// Sockets to close once this turn's replies have left.
+    /// Sockets to close once this turn's replies are sent.
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
     secure: TlsSessions,
@@ -87,9 +88,9 @@ pub struct Parts {
     pub ring: Ring,
     /// Shared with the other cores.
     pub group_commit: Arc<GroupCommit>,
-    /// Its ends of the mesh.
+    /// This core's mesh endpoint.
     pub port: Endpoint<Message>,
-    /// The listeners it accepts on.
+    /// This core's listeners.
     pub acceptor: Acceptor,
     /// The rings of all data cores.
     pub rings: Vec<RawFd>,
@@ -226,7 +227,7 @@ impl DataCore {
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
-        // A hold that was lifted late in this turn has waiters, and no event will wake the core for them.
+        // Clients that were unblocked late in this turn still need to run, and no event will wake the core for them.
         self.send_and_wait(more || self.plane.has_end_of_turn_work())?;
         if self.bump.allocated_bytes() > limits::KEEP_ARENA {
             self.bump = Bump::new();
@@ -284,7 +285,7 @@ impl DataCore {
                             self.plane.input_ended(client.index);
                         }
                     }
-                    Err(_) => self.peer_is_gone(socket),
+                    Err(_) => self.connection_lost(socket),
                 }
             }
             Completion::Sent(socket, bytes, result) => {
@@ -293,7 +294,7 @@ impl DataCore {
                 if let Some(client) = self.plane.clients.get_mut(client) {
                     client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
-                        // Its remaining input must still be read.
+                        // Discard the client's output, but still read its remaining input.
                         client.silence();
                     } else {
                         self.send_rest(socket);
@@ -314,7 +315,7 @@ impl DataCore {
     }
 
     /// Handles a connection that is broken in both directions.
-    fn peer_is_gone(&mut self, socket: Socket) {
+    fn connection_lost(&mut self, socket: Socket) {
         let client = client_of(socket);
         if self.plane.clients.get(client).is_some() {
             self.plane.clients[client.index].silence();
@@ -340,7 +341,7 @@ impl DataCore {
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
                 Message::Hop(_) | Message::HopDone(_) => self.policy.activity.had_long_batch(),
-                _ if from != ThreadId::BUS => self.policy.activity.was_asked(),
+                _ if from != ThreadId::BUS => self.policy.activity.record_core_request(),
                 _ => {}
             }
             match message {
@@ -431,7 +432,7 @@ impl DataCore {
         if self.has_round {
             self.port.order_next_flush();
         }
-        // The bus core needs to hear of applied windows only when a whole group is done.
+        // Replicated batches are applied in groups. The bus core needs a wakeup only when a whole group is applied.
         let (mut groups, mut is_lazy) = (SmallVec::<[_; 4]>::new(), true);
         for (_, message) in self.backlog.iter_mut().filter(|(to, _)| *to == bus) {
             match message {
@@ -451,7 +452,7 @@ impl DataCore {
                 None => waker.ring(),
             }
         });
-        // A full queue may hold only messages that woke nobody.
+        // Also wake it if a queue is full, because none of the queued messages may have triggered a wakeup.
         let is_due = groups
             .into_iter()
             .fold(!fits, |is_due, group| is_due | group.is_none_or(|it| Arc::into_inner(it).is_some()));

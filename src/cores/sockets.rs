@@ -14,7 +14,7 @@ struct State {
     receiving: bool,
     /// Whether the receive is single-shot or has been cancelled.
     ends_soon: bool,
-    /// Whether the last bytes were of a long argument.
+    /// Whether the last bytes received were part of a long argument.
     sends_long: bool,
     sending: bool,
     closing: bool,
@@ -55,7 +55,7 @@ impl Sockets {
         self.states.get_mut(socket.slot as usize).filter(|state| state.open && state.generation == socket.generation)
     }
 
-    /// Starts receiving, unless the socket is being closed, paused, or receives already.
+    /// Starts receiving, unless the socket is closing, paused or already receiving.
     pub fn receive(&mut self, ring: &mut Ring, socket: Socket) {
         self.receive_or_land(ring, socket, || None);
     }

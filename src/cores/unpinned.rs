@@ -1,4 +1,4 @@
-//! Places background threads. They would otherwise inherit the bus core's CPU, and compete with gossip for it.
+//! Sets the CPU affinity of background threads. They would otherwise inherit the bus core's CPU, and compete with gossip.
 
 use crate::base::lock::lock;
 use rustix::thread::{CpuSet, sched_setaffinity};
@@ -8,9 +8,9 @@ use std::sync::Mutex;
 /// The CPUs for background threads. An empty list leaves a thread's affinity as it is.
 #[derive(Debug, PartialEq)]
 pub struct Placement {
-    /// For any thread.
+    /// The default CPUs.
     pub general: Vec<usize>,
-    /// For each data core, those of its NUMA node.
+    /// The CPUs of each data core's NUMA node.
     pub near: Vec<Vec<usize>>,
 }
 
@@ -21,7 +21,7 @@ pub fn configure(placement: Placement) {
     *lock(&PLACEMENT) = placement;
 }
 
-/// Makes the calling thread a background thread.
+/// Moves the calling thread to the background CPUs.
 pub fn enter() {
     restrict(&lock(&PLACEMENT).general);
 }
@@ -38,7 +38,7 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
     std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
 }
 
-/// Starts one on the NUMA node of a data core, which then holds the memory that it touches first.
+/// Starts a background thread on a data core's NUMA node, so that its allocations are local to that core.
 ///
 /// # Errors
 /// If the thread cannot be created.

@@ -5,11 +5,11 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
-/// The end that is written to.
+/// The sending end of a wakeup socket pair.
 #[derive(Debug)]
 pub struct Waker(UnixStream);
 
-/// The end that becomes readable.
+/// The receiving end of a wakeup socket pair.
 #[derive(Debug)]
 pub struct WakeSocket(UnixStream);
 

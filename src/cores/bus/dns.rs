@@ -11,7 +11,7 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// One for each node of the largest cluster.
+/// Maximum concurrent lookups: one for each node of the largest supported cluster.
 const MAX_LOOKUPS: usize = 1024;
 const STACK: usize = 256 * 1024;
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -95,9 +95,10 @@ pub trait ControlPlane {
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
-    /// Runs after every event, once short messages to replicas are sent, and before packets are.
+    /// Runs after every event, between sending short messages to replicas and sending cluster bus packets.
     fn streams_flushed(&mut self, _outgoing: &mut Outgoing) {}
-    /// Returns whether something waits for the data cores to apply a part of a stream, besides the replication offset.
+    /// Returns whether an operation is waiting for the data cores to apply streamed commands. Merely advancing the replication
+    /// offset does not count.
     fn awaits_applies(&self) -> bool;
     /// Handles a new cluster bus link between `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
@@ -143,7 +144,7 @@ pub struct BusResources {
     pub listeners: Vec<std::net::TcpListener>,
     /// The initial link settings.
     pub links: LinkSettings,
-    /// Each gets a byte for every signal of its kind.
+    /// One socket per handled signal. It receives a byte each time the signal is delivered.
     pub signals: Vec<(Signal, std::os::unix::net::UnixStream)>,
     /// The backend of the data cores.
     pub backend: ring::Backend,
@@ -248,7 +249,7 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             runtime::yield_if_needed().await;
             continue;
         }
-        // Between rare wakeups, a short wait would only time out.
+        // If wakeups are infrequent, a short wait would only time out.
         let (waits_briefly, idle_since) = (runtime::prefers_short_waits() && is_busy, Instant::now());
         if waits_briefly {
             // Let tasks with pending output run before blocking.
@@ -333,7 +334,8 @@ impl Bus {
         self.backlog.is_empty() && !self.streams.has_input() && self.port.prepare_park()
     }
 
-    /// Passes on what the streams' threads have done. This must start an event, when no stream command is pending.
+    /// Passes the stream threads' input and write progress to the controller. Call only at the start of an event, when no stream
+    /// command is pending.
     fn poll_streams(&mut self) {
         debug_assert!(self.outgoing.streams.is_empty());
         for (link, input) in self.streams.take_input() {
@@ -430,7 +432,7 @@ impl Bus {
         });
     }
 
-    /// Executes the stream commands, including those that immediate writes give rise to.
+    /// Executes the stream commands, including any that the controller issues when a write completes immediately.
     fn send_streams(&mut self) {
         while !self.outgoing.streams.is_empty() {
             for command in std::mem::take(&mut self.outgoing.streams) {

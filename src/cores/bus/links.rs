@@ -10,7 +10,7 @@
 use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
 use crate::cluster::{LinkEnd, LinkId};
-use crate::cores::acceptor::ended_before_accepted;
+use crate::cores::acceptor::is_transient_accept_error;
 use crate::cores::bus::channel::Channel;
 use crate::cores::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
 use crate::cores::bus::socket::{SharedStream, dial, ip_of};
@@ -132,7 +132,7 @@ impl Links {
         std::mem::take(&mut self.links).values().for_each(|link| link.queue.close());
     }
 
-    /// Returns whether the link was still registered.
+    /// Closes a link. Returns whether it was still registered.
     pub fn close(&mut self, link: LinkId) -> bool {
         self.links.remove(&link).inspect(|link| link.queue.close()).is_some()
     }
@@ -195,7 +195,7 @@ pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
     loop {
         match listening.accept().await {
             Ok(stream) => serve_inbound(stream, listener.clone()),
-            Err(error) if ended_before_accepted(&error) => yield_now().await,
+            Err(error) if is_transient_accept_error(&error) => yield_now().await,
             Err(error) => {
                 // File descriptors are probably exhausted. Peers stay in the listen backlog.
                 log::warn!("Error accepting cluster node: {error}");
@@ -221,7 +221,7 @@ async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: 
     listener.opened(id, ip, &local);
     let read = async {
         let result = read(&stream, input, id, ip, link, listener).await.inspect_err(|error| report(ip, error));
-        // That is how a TLS close_notify is reported.
+        // A TLS close_notify is reported as `ConnectionAborted`.
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
     };
     let write = async {

@@ -50,23 +50,23 @@ pub enum StreamCommand {
     Adopt(LinkId, Direction, OwnedFd, bool, Option<Box<Session>>),
     /// Send bytes, if the stream is open.
     Send(LinkId, Bytes),
-    /// Send the replication stream after everything so far.
+    /// Start sending the replication stream, after the bytes already queued.
     Follow(LinkId),
-    /// Spool that stream to disk until the replica has caught up.
+    /// Spool the replication stream to disk until the replica has caught up.
     Spool(LinkId, SpoolOptions),
-    /// Deliver frames from now on, starting on this database with these bytes.
+    /// Start splitting the input into frames, given the selected database and the bytes already received.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
     /// Change the framing.
     Reframe(LinkId, Framing),
     /// Pause or resume the input.
     Pause(LinkId, bool),
-    /// End an open connection when sent data stays unacknowledged for so many milliseconds.
+    /// Close the connection if sent data stays unacknowledged for this many milliseconds.
     SetStallTimeout(LinkId, Option<u64>),
     /// Pause or resume the input of all streams, independently of `Pause`.
     HoldAll(bool),
     /// Close the stream, if it is open.
     Close(LinkId),
-    /// Read all input in flight of an incoming stream, then close it and report that.
+    /// Read an incoming stream's remaining input, then close the stream and report the close.
     Drain(LinkId),
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct Streams {
 
 #[derive(Default)]
 struct Stream {
-    /// Carries no frames: it wakes and ends the task.
+    /// Used only to wake or cancel the stream's task. It never holds frames.
     signal: SendQueue,
     ends: OnceCell<Ends>,
     paused: Cell<bool>,
@@ -109,7 +109,7 @@ impl Ends {
         self.writer.close();
     }
 
-    /// Starts the threads of a connection. An incoming one has received `first`.
+    /// Starts the threads of a connection. `first` is the input already received, or `None` for an outgoing stream.
     fn start(
         link: LinkId,
         transport: Transport,
@@ -191,7 +191,7 @@ impl Streams {
             StreamCommand::Follow(link) => {
                 let stream = self.all.get(&link)?;
                 let writer = stream.ends.get()?.writer.clone();
-                // The stream can then follow without the writer's thread.
+                // With an empty queue, the replication stream can be sent without waking the writer thread.
                 writer.flush();
                 self.commit.commit(Effort::Send, |log| log.attach(link, writer));
             }
@@ -219,19 +219,19 @@ impl Streams {
         Some(())
     }
 
-    /// Starts sending what commands have queued. Returns the bytes that have left each stream.
+    /// Starts sending the queued output. Returns the number of bytes sent on each stream.
     pub fn flush(&self) -> Vec<(LinkId, usize)> {
         let sent = self.all.iter().filter_map(|(link, stream)| Some((*link, stream.flush()?)));
         sent.filter(|(_, count)| *count > 0).collect()
     }
 
-    /// Returns the queued bytes that the writers' threads have sent.
+    /// Returns the number of queued bytes that each writer thread has sent since the last call.
     pub fn take_sent(&self) -> Vec<(LinkId, usize)> {
         let sent = self.all.iter().filter_map(|(link, stream)| Some((*link, stream.ends.get()?.writer.take_sent())));
         sent.filter(|(_, count)| *count > 0).collect()
     }
 
-    /// Returns one input of each incoming stream that has any. The commands that answer it must run before the next call.
+    /// Returns at most one input per incoming stream. The resulting stream commands must be executed before the next call.
     pub fn take_input(&mut self) -> Vec<(LinkId, Input)> {
         self.has_input = false;
         let readable = self.all.iter().filter(|(_, stream)| stream.is_readable());
@@ -253,7 +253,7 @@ impl Streams {
         self.all.values().filter_map(|stream| stream.reader()).any(Reader::is_delaying)
     }
 
-    /// Returns whether the stream was still registered.
+    /// Closes a stream. Returns whether it was still registered.
     pub fn close(&mut self, link: LinkId) -> bool {
         self.all.remove(&link).inspect(|stream| stream.close()).is_some()
     }

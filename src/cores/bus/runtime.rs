@@ -1,6 +1,6 @@
 //! The bus core's async runtime: glommio with io_uring, and Tokio's single-threaded runtime with epoll.
 //!
-//! Only this module names either. Its functions work inside [`Runtime::run`].
+//! No other module uses either runtime directly. The functions here must be called inside [`Runtime::run`].
 #![allow(unsafe_code)] // Both runtimes take raw descriptors.
 
 use super::short_wait;

@@ -100,7 +100,7 @@ mod tests {
     use futures_lite::future::{block_on, poll_once};
 
     #[test]
-    fn frames_leave_in_order_and_count_until_they_have_left() {
+    fn frames_are_fifo_and_counted_until_sent() {
         let send_queue: SendQueue = SendQueue::default();
         send_queue.push(b"one".as_slice().into());
         send_queue.push(b"three".as_slice().into());
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_leaves_the_rest_to_the_task_and_does_not_overtake_it() {
+    fn partial_flush_preserves_order() {
         let send_queue: SendQueue = SendQueue::default();
         ["one", "three", "six"].into_iter().for_each(|frame| send_queue.push(frame.as_bytes().into()));
         let flush = || {

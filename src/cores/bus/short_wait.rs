@@ -20,11 +20,11 @@ thread_local! {
 /// Adds a socket to the epoll set until it is closed.
 pub(super) fn watch(socket: impl AsFd) {
     let name = epoll::EventData::new_u64(socket.as_fd().as_raw_fd() as u64);
-    // If that fails, the input is as late as a timer.
+    // If registration fails, the socket's input is only delayed until glommio next polls.
     let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::add(all, socket, name, epoll::EventFlags::IN)));
 }
 
-/// Removes a socket that outlives this descriptor.
+/// Removes a socket from the epoll set. Closing it does not do so while a duplicate descriptor is open.
 pub(super) fn unwatch(socket: impl AsFd) {
     let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::delete(all, socket)));
 }
@@ -45,7 +45,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn glommio_has_its_turn_when_another_socket_has_input_or_it_has_waited() {
+    fn yields_to_glommio_on_other_input_or_timeout() {
         let [(mut waker, wanted), (mut peer, link)] = [(); 2].map(|()| UnixStream::pair().unwrap());
         [&wanted, &link].into_iter().for_each(watch);
         let waits = || wait_for(wanted.as_raw_fd(), Instant::now() + Duration::from_secs(60));

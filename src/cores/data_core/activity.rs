@@ -20,12 +20,12 @@ const SHARE: usize = 2;
 /// The minimum batch size. Smaller batches were measured to cost more than they save.
 const MIN_BATCH: usize = 4;
 
-/// The most completions to wait for.
-const MOST: usize = 32;
+/// The maximum number of completions to wait for.
+const MAX_BATCH: usize = 32;
 
 /// Divides the timeout after recent lock requests or queries, because a core that waits for a shard stalls all its
 /// clients.
-const SHARE_IF_ASKED: u32 = 4;
+const CORE_REQUEST_DIVISOR: u32 = 4;
 
 /// Counts active sockets in the current and previous windows.
 #[derive(Default)]
@@ -35,9 +35,9 @@ pub struct Activity {
     before: usize,
     /// The window each socket was last seen in.
     seen: Vec<u64>,
-    /// The window in which another core last asked for something.
+    /// The last window with a request from another core.
     asked: u64,
-    /// The last window for which a long batch of hops counts.
+    /// The last window in which batching is disabled because of a long batch of forwarded commands.
     skip_wait_until: u64,
     /// The window's start time, and the thread's CPU time at that point.
     began_ns: u64,
@@ -73,31 +73,31 @@ impl Activity {
     }
 
     /// Records a request from another core.
-    pub fn was_asked(&mut self) {
+    pub fn record_core_request(&mut self) {
         self.asked = self.window;
     }
 
-    /// Records the arrival or return of a long hop batch.
+    /// Records the arrival or completion of a long batch of forwarded commands.
     pub fn had_long_batch(&mut self) {
         self.skip_wait_until = self.window + 1;
     }
 
-    /// Returns the number of completions to wait for and the timeout, which is `most` at full load.
-    pub fn gathers(&self, most: Duration) -> Option<(usize, Duration)> {
-        self.batch_limits((self.before.max(self.senders) / SHARE).min(MOST), self.load, most)
+    /// Returns the number of completions to wait for and the timeout, which is `max_wait` at full load.
+    pub fn gathers(&self, max_wait: Duration) -> Option<(usize, Duration)> {
+        self.batch_limits((self.before.max(self.senders) / SHARE).min(MAX_BATCH), self.load, max_wait)
             .filter(|_| self.window > self.skip_wait_until)
     }
 
     /// Like `gathers`, for `clients` that should share an fsync.
-    pub fn gathers_for_sync(&self, clients: usize, most: Duration) -> Option<(usize, Duration)> {
-        self.batch_limits(clients, (self.load * SYNC_FACTOR as f32).min(1.0), most * SYNC_FACTOR)
+    pub fn gathers_for_sync(&self, clients: usize, max_wait: Duration) -> Option<(usize, Duration)> {
+        self.batch_limits(clients, (self.load * SYNC_FACTOR as f32).min(1.0), max_wait * SYNC_FACTOR)
     }
 
-    fn batch_limits(&self, events: usize, load: f32, most: Duration) -> Option<(usize, Duration)> {
-        let is_asked = self.window <= self.asked + 1;
+    fn batch_limits(&self, events: usize, load: f32, max_wait: Duration) -> Option<(usize, Duration)> {
+        let has_core_request = self.window <= self.asked + 1;
         (events >= MIN_BATCH)
-            .then(|| (events, most.mul_f32(load * load) / if is_asked { SHARE_IF_ASKED } else { 1 }))
-            .filter(|(_, patience)| *patience >= Duration::from_micros(1))
+            .then(|| (events, max_wait.mul_f32(load * load) / if has_core_request { CORE_REQUEST_DIVISOR } else { 1 }))
+            .filter(|(_, timeout)| *timeout >= Duration::from_micros(1))
     }
 }
 
@@ -105,9 +105,9 @@ impl Activity {
 mod tests {
     use super::*;
 
-    const MOST_WAIT: Duration = Duration::from_micros(500);
+    const MAX_WAIT: Duration = Duration::from_micros(500);
 
-    /// A core whose `clients` each send once a window, and which works for `load` of the time.
+    /// Simulates a core with CPU utilization `load`, whose `clients` each send one request per window.
     fn core(clients: u32, load: f32) -> Activity {
         let mut busy = Activity::default();
         for window in 0..20 {
@@ -120,46 +120,46 @@ mod tests {
 
     #[test]
     fn a_busy_core_waits_for_half_of_its_clients() {
-        let (events, patience) = core(20, 1.0).gathers(MOST_WAIT).unwrap();
+        let (events, timeout) = core(20, 1.0).gathers(MAX_WAIT).unwrap();
         assert_eq!(events, 10);
-        assert!(patience > MOST_WAIT.mul_f32(0.9));
+        assert!(timeout > MAX_WAIT.mul_f32(0.9));
     }
 
     #[test]
-    fn a_core_with_time_to_spare_waits_less() {
-        let (_, patience) = core(20, 0.5).gathers(MOST_WAIT).unwrap();
-        assert!(patience > MOST_WAIT / 5 && patience < MOST_WAIT / 3, "{patience:?}");
-        let (_, patience) = core(20, 0.1).gathers(MOST_WAIT).unwrap();
-        assert!(patience < MOST_WAIT / 50, "{patience:?}");
+    fn low_load_shortens_timeout() {
+        let (_, timeout) = core(20, 0.5).gathers(MAX_WAIT).unwrap();
+        assert!(timeout > MAX_WAIT / 5 && timeout < MAX_WAIT / 3, "{timeout:?}");
+        let (_, timeout) = core(20, 0.1).gathers(MAX_WAIT).unwrap();
+        assert!(timeout < MAX_WAIT / 50, "{timeout:?}");
     }
 
     #[test]
     fn few_clients_are_not_kept_waiting() {
-        assert_eq!(core(7, 1.0).gathers(MOST_WAIT), None);
+        assert_eq!(core(7, 1.0).gathers(MAX_WAIT), None);
     }
 
     #[test]
-    fn what_other_cores_ask_for_waits_less() {
+    fn cross_core_requests_shorten_timeout() {
         let mut busy = core(20, 1.0);
-        busy.was_asked();
-        assert!(busy.gathers(MOST_WAIT).unwrap().1 <= MOST_WAIT / SHARE_IF_ASKED);
+        busy.record_core_request();
+        assert!(busy.gathers(MAX_WAIT).unwrap().1 <= MAX_WAIT / CORE_REQUEST_DIVISOR);
     }
 
     #[test]
-    fn a_core_does_not_wait_while_long_batches_come() {
+    fn long_batches_disable_waiting() {
         let mut busy = core(20, 1.0);
         busy.had_long_batch();
         for (window, waits) in [(20, false), (21, true)] {
             busy.at(window * WINDOW_NS, || window * WINDOW_NS);
             (0..20).for_each(|slot| busy.saw(slot));
-            assert_eq!(busy.gathers(MOST_WAIT).is_some(), waits);
+            assert_eq!(busy.gathers(MAX_WAIT).is_some(), waits);
         }
     }
 
     #[test]
-    fn who_was_silent_for_a_while_is_not_waited_for() {
+    fn idle_clients_are_not_counted() {
         let mut busy = core(20, 1.0);
         busy.at(100 * WINDOW_NS, || 20 * WINDOW_NS);
-        assert_eq!(busy.gathers(MOST_WAIT), None);
+        assert_eq!(busy.gathers(MAX_WAIT), None);
     }
 }

@@ -30,7 +30,7 @@ impl DataCore {
     pub(super) fn accept_pending(&mut self) {
         let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
         let result = self.acceptor.for_each_listener(|listener, kind| {
-            // Each request for help that is still queued holds a reference.
+            // Each queued `Message::Accept` holds a reference, so this bounds their number.
             let may_ask = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
             let most = if may_ask { Threshold::AcceptBurst.get() } else { AT_ONCE };
             if accept(listener, most, |fd| new.extend(screen(&mut self.plane, fd, kind)))? && may_ask {
@@ -158,7 +158,7 @@ pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
     let socket = socket2::SockRef::from(fd);
     let _ = socket.set_tcp_nodelay(true);
     if keepalive > 0 {
-        // As Redis: probes after the interval, then every third of it, three times.
+        // As in Redis: start probing after the interval, and send three probes a third of the interval apart.
         let interval = Duration::from_secs(u64::from(keepalive));
         let keepalive = socket2::TcpKeepalive::new()
             .with_time(interval)

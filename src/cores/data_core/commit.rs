@@ -21,11 +21,11 @@ impl DataCore {
                 Message::Notice(Notice::Confirm(ticket, policy)) => {
                     requests.push(ConfirmRequest { core, ticket, policy, made_ms })
                 }
-                _ => unreachable!("it has just matched"),
+                _ => unreachable!("only log messages were extracted"),
             }
         }
         if number.is_some() || !requests.is_empty() {
-            // An fsync here is only for a lone client: it would delay any other work.
+            // Fsync on this thread only when serving a single client, because it would delay any other work.
             let is_alone = self.inputs == 1 && self.completions.is_empty() && self.uncommitted.is_empty();
             let position = self.group_commit.commit(if is_alone { Effort::Sync } else { Effort::Write }, |log| {
                 batches.into_iter().for_each(|batch| log.submit(batch));

@@ -1,4 +1,4 @@
-//! The sockets of a core's [`links`](crate::data::plane::links) to other nodes. They share the ring with those of clients.
+//! The sockets of a core's [`links`](crate::data::plane::links) to other nodes. They use the same ring as client sockets.
 
 use super::DataCore;
 use super::admission::prepare;

@@ -14,7 +14,7 @@ impl DataCore {
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, wait: Wait) -> io::Result<()> {
         let awaited = self.plane.awaited_batch();
-        // A reply must not overtake the messages of its command: the client could ask another core that lacks them.
+        // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
         let mesh_is_full = !self.backlog.is_empty();
         if mesh_is_full || self.reply_gate.must_wait(awaited) {
             self.withhold(awaited);
@@ -113,12 +113,12 @@ impl DataCore {
         self.plane.output.replies.segments.clear();
     }
 
-    /// Sends a segment for a client with new (`attached` bytes) or queued attachments, in this turn if they are small
-    /// enough.
+    /// Sends a segment for a client that has attachments (long strings sent by reference), in this turn if they are small enough.
+    /// `attached` is the size of the new attachments in bytes.
     fn send_with_strings(&mut self, segment: &Segment, attachments: &mut Attachments, attached: usize) {
         let Segment { client, start, end } = *segment;
-        let (socket, is_owed_nothing) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
-        let is_free = is_owed_nothing && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
+        let (socket, backlog_is_empty) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
+        let is_free = backlog_is_empty && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
         if is_free && !self.secure.has(socket) && attached <= Threshold::AttachedFrom.scale(limits::ATTACHED_AT_ONCE) {
             let strings = attachments.take(client, end - start);
             return self.send_buffer.push_with_strings(PlannedSend { socket, start, end }, strings);
@@ -134,7 +134,7 @@ impl DataCore {
         self.send_rest(socket);
     }
 
-    /// Plans to send a part of the outbox's bytes.
+    /// Plans to send a range of the send buffer.
     pub(super) fn plan_send(&mut self, socket: Socket, mut part: Range<usize>) {
         let bytes = &mut self.send_buffer.bytes;
         if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
@@ -175,7 +175,7 @@ impl DataCore {
                 client.backlog.add_parcels(self.send_buffer.rest_of(index as usize, taken))
             }
             Ok(taken) => client.backlog.unsent.extend_from_slice(&self.send_buffer.bytes[send.start + taken..send.end]),
-            // Its remaining input must still be read.
+            // Discard the client's output, but still read its remaining input.
             Err(_) => return client.silence(),
         }
         self.plane.memory.clients.mark_changed(client.reference);
@@ -192,8 +192,8 @@ impl DataCore {
             let Some(piece) = client.backlog.take_piece() else { return };
             self.secure.seal_parcel(socket, piece)
         } else {
-            const MOST: usize = 1 << 30;
-            let rest = client.backlog.unsent.split_off(MOST.min(client.backlog.unsent.len()));
+            const MAX_SEND: usize = 1 << 30;
+            let rest = client.backlog.unsent.split_off(MAX_SEND.min(client.backlog.unsent.len()));
             std::mem::replace(&mut client.backlog.unsent, rest).into()
         };
         client.backlog.in_flight = bytes.len();

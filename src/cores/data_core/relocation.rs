@@ -1,5 +1,5 @@
-//! The sockets of connections that move to another data core ([`relocation`](crate::data::plane::reassign::relocation)). They
-//! leave the ring as those of replicas do (`replica_handoff.rs`).
+//! Moves sockets to another data core ([`relocation`](crate::data::plane::reassign::relocation)). They are detached from the ring
+//! in the same way as replica sockets (`replica_handoff.rs`).
 
 use super::DataCore;
 use crate::cores::sockets::{client_of, socket_of};

@@ -81,7 +81,7 @@ impl ReplyGate {
         self.replies.front().map(|(target, _)| target.since_ns)
     }
 
-    /// Returns whether messages wait.
+    /// Returns whether any messages are withheld.
     pub(crate) fn has_messages(&self) -> bool {
         !self.messages.is_empty()
     }
@@ -118,7 +118,7 @@ impl ReplyGate {
         Some(out)
     }
 
-    /// Moves earlier and then `new` messages to `leaving`, unless a log barrier delays them. Messages to the bus core
+    /// Moves the withheld messages, then the `new` ones, to `leaving`, unless a log barrier delays them. Messages to the bus core
     /// never wait, because it completes the barriers.
     pub(crate) fn messages(
         &mut self,
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_leave_in_order_when_the_log_has_their_batch() {
+    fn releases_replies_in_order_after_commit() {
         let mut reply_gate = ReplyGate::default();
         assert!(!reply_gate.must_wait(0) && reply_gate.must_wait(1));
         reply_gate.replies(1, out(1), 0);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_is_that_of_recent_replies() {
+    fn delay_tracks_recent_replies() {
         let (mut reply_gate, mut now) = (ReplyGate::default(), 0);
         for (delay_us, batches) in [(5000, 1..50), (200, 50..120)] {
             for batch in batches {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_words_leaves_when_they_are_written() {
+    fn log_barrier_delays_later_output() {
         let mut reply_gate = ReplyGate::default();
         reply_gate.replies(0, out(1), 0);
         assert_eq!((reply_gate.issue_barrier(), reply_gate.must_wait(0)), (1, true));

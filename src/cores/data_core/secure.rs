@@ -107,21 +107,21 @@ impl DataCore {
     pub(super) fn received_secure(&mut self, socket: Socket, buffer: &BufferId, length: usize) {
         let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
         let mut plain = std::mem::take(&mut self.secure.plain);
-        let was_greeting = session.is_handshaking();
+        let was_handshaking = session.is_handshaking();
         let result = session.receive(self.ring.buffer(buffer, length), &mut plain);
-        let (is_greeting, is_closed) = (session.is_handshaking(), session.is_closed());
+        let (in_handshake, is_closed) = (session.is_handshaking(), session.is_closed());
         if session.has_output() {
             self.secure.pending_output.push(socket);
         }
-        if was_greeting
-            && !is_greeting
+        if was_handshaking
+            && !in_handshake
             && let Some(field) = self.plane.settings.server.certificate_user
             && self.plane.clients.get(client_of(socket)).is_some()
         {
             let client = &mut self.plane.clients[client_of(socket).index];
             self.plane.access.authenticate_by_certificate(client, &session.peer_names(field), self.plane.now);
         }
-        if was_greeting && !is_greeting && self.denies(socket) {
+        if was_handshaking && !in_handshake && self.denies(socket) {
             return;
         }
         if !plain.is_empty() {
@@ -134,13 +134,13 @@ impl DataCore {
             return;
         }
         if let Err(error) = result {
-            if is_greeting {
+            if in_handshake {
                 log::warn!(
                     "Error accepting a client connection: {error} ({})",
                     self.plane.clients[client_of(socket).index].describe_for_log(self.plane.now.unix_ms)
                 );
             }
-            self.peer_is_gone(socket);
+            self.connection_lost(socket);
         } else if is_closed {
             self.plane.input_ended(client_of(socket).index);
         }

@@ -13,21 +13,21 @@ use std::time::Duration;
 
 /// A yield that takes longer than this has given the CPU to a busy thread.
 const LONGEST_YIELD_NS: u64 = 500_000;
-/// After that, the core does not stay awake for this long: unlike a sleeping thread, one that has yielded cannot be woken.
+/// How long a core sleeps instead of yielding after a slow yield. A sleeping thread can be woken; one that yielded cannot.
 const YIELD_BACKOFF_NS: u64 = 50_000_000;
 
-/// The most spins that are skipped after one has failed.
+/// The maximum number of spins to skip after an unsuccessful one.
 const MAX_SKIPPED_SPINS: u32 = 64;
 
 /// For how long a core yields to a thread whose queue is full, before it assumes that the thread is descheduled.
 const FULL_QUEUE_YIELD_NS: u64 = 200_000;
-/// The longest sleep between attempts after that.
+/// The maximum sleep between attempts to send to a full queue.
 const FULL_QUEUE_SLEEP_NS: u64 = 2_000_000;
 
 /// What a core is waiting for.
 #[derive(Default)]
 pub(super) struct Outstanding {
-    /// A short batch is on another core.
+    /// A short batch of forwarded commands is running on another core.
     pub short_hop: bool,
     /// A query is unanswered, or the shard is locked.
     pub query_or_lock: bool,
@@ -45,10 +45,10 @@ pub(super) struct WaitPolicy {
     pub activity: Activity,
     last_event: u64,
     no_yield_until: u64,
-    /// How many spins to skip now, and after the next one that fails.
+    /// The number of spins still to skip. `spin_backoff` is the number to skip after the next unsuccessful spin.
     skipped_spins: u32,
     spin_backoff: u32,
-    /// Since when messages have waited for room in the mesh.
+    /// When messages started waiting for a full mesh queue.
     full_since: Option<u64>,
 }
 
@@ -84,13 +84,13 @@ impl WaitPolicy {
         Some(Duration::from_nanos((waited / 2).min(FULL_QUEUE_SLEEP_NS)))
     }
 
-    /// Returns whether to poll and yield, if the plane wants the core awake `until` some time.
+    /// Returns whether to poll and yield instead of sleeping. The plane has asked to stay awake up to the time `until`.
     #[inline]
     pub fn stays_awake(&self, until: u64, now: u64) -> bool {
         (self.no_yield_until..until).contains(&now)
     }
 
-    /// Returns whether confirmation requests that have `waited` should wait for `missing` more clients.
+    /// Returns whether to delay confirmation requests further, so that `missing` more clients can share their fsync.
     pub fn postpones(&self, missing: usize, waited: Duration, settings: &Settings) -> bool {
         self.activity.gathers_for_sync(missing, batch_wait(settings)).is_some_and(|(_, patience)| waited < patience / 2)
     }
@@ -100,7 +100,7 @@ impl WaitPolicy {
     pub fn decide(&self, outstanding: &Outstanding, settings: &Settings, now: u64, timer: Duration) -> (u64, Wait) {
         let gather = match outstanding.sync {
             _ if outstanding.query_or_lock => None,
-            // If the disk is faster than the clients, it syncs for some while the others are served.
+            // Wait at most half an fsync: a fast disk can sync for some clients while the others are served.
             Some((clients, sync)) => self
                 .activity
                 .gathers_for_sync(clients, batch_wait(settings))

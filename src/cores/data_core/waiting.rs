@@ -1,4 +1,4 @@
-//! Feeds the [wait policy](super::wait_policy), and carries out its decision.
+//! Collects the inputs of the [wait policy](super::wait_policy), and applies its decision.
 
 use super::DataCore;
 use super::wait_policy::Outstanding;
@@ -23,7 +23,7 @@ impl DataCore {
         Ok(())
     }
 
-    /// Returns how this turn ends. Before a sleep, tells the mesh that this core has to be woken.
+    /// Decides how to wait at the end of this turn. Before a sleep, marks this core as parked in the mesh.
     fn plan_wait(&mut self, has_work: bool) -> Wait {
         if let Some(delay) = self.policy.retry_delay(!self.backlog.is_empty(), self.idle_since) {
             if !delay.is_zero() && !has_work && self.port.prepare_park() {

@@ -1,7 +1,7 @@
-//! The input of a connection that carries commands to apply: from a primary, or from the source of a slot migration.
+//! Reads a connection that carries commands to apply, from a primary or from the source of a slot migration.
 //!
-//! A thread reads the socket into a short queue, which the bus core takes from; when it does not, the socket fills up. The input is
-//! raw bytes during the handshake and the snapshot. After [`Reader::start_framing`] it is [frames](crate::replication::framer).
+//! A thread reads the socket into a short queue for the bus core. A full queue applies backpressure to the peer. The input is raw
+//! bytes during the handshake and the snapshot, and [frames](crate::replication::framer) after [`Reader::start_framing`].
 
 use super::transport::Transport;
 use crate::base::ids::Db;
@@ -21,13 +21,13 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// A dead peer's buffered data arrives without gaps of this length.
+/// A drain ends after this long without input. A dead peer's buffered data arrives with shorter gaps.
 const DRAIN_IDLE: Duration = Duration::from_millis(20);
 
-/// A peer whose gaps add up to this is alive and still sending.
+/// The limit on the total idle time of a drain. A peer that reaches it is alive and still sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The reason for the end of a drained connection.
+/// The close reason reported for a drained connection.
 pub const DRAINED: &str = "drained all input";
 
 /// Returns the size of a read while the stream is slow.
@@ -47,10 +47,10 @@ pub enum Input {
 
 #[derive(Default)]
 struct State {
-    /// Input for the bus core or, once there is a framing, input that has yet to be framed.
+    /// Raw input. It goes to the bus core until framing starts, and to the framer afterwards.
     raw: VecDeque<Bytes>,
     frames: VecDeque<QueuedFrame>,
-    /// The bytes that wait for the bus core.
+    /// The number of bytes queued for the bus core.
     queued: usize,
     framing: Option<Framing>,
     /// The database with which framing starts.
@@ -88,7 +88,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Starts reading after the bytes that came `first`.
+    /// Starts the reader thread. `first` is the input already received.
     ///
     /// # Errors
     /// If its thread or its waker cannot be created.
@@ -103,7 +103,7 @@ impl Reader {
         unpinned::spawn("link-reader", move || thread.run(source, &commit)).map(|()| reader)
     }
 
-    /// Returns the next input, and whether there is more. The bus core is woken only for the first.
+    /// Returns the next input, and whether more is queued. Input that is already queued causes no further wakeup.
     pub fn take(&self) -> Option<(Input, bool)> {
         let mut state = lock(&self.state);
         let had_room = state.has_room();
@@ -124,7 +124,7 @@ impl Reader {
         Some((input, state.has_input()))
     }
 
-    /// Delivers frames from now on, starting on database `db` with `first`, which the bus core has taken already.
+    /// Starts delivering frames, with database `db` selected. `first` is raw input that the bus core returns to be framed.
     pub fn start_framing(&self, framing: Framing, db: Db, first: Vec<Bytes>) {
         self.change(|state| {
             debug_assert!(state.framing.is_none());
@@ -143,7 +143,7 @@ impl Reader {
         self.change(|state| state.is_draining = true);
     }
 
-    /// Ends the thread.
+    /// Stops the reader thread.
     pub fn close(&self) {
         self.change(|state| state.is_closed = true);
     }
@@ -165,7 +165,7 @@ impl Reader {
             let has_work = |it: &State| it.is_closed || it.has_room() && (it.end.is_none() || it.unframed().is_some());
             let mut state = wait_until(&self.changed, lock(&self.state), None, has_work);
             if state.is_closed {
-                // The bus core may count on the wakeup after a delay.
+                // The bus core may be relying on the wakeup that follows a read delay.
                 return commit.wake_bus();
             }
             framer = state.start.take().map(Framer::new).or(framer);

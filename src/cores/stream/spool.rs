@@ -1,7 +1,7 @@
-//! Moves the stream that waits for a synchronizing replica from memory to unnamed files, until the replica has caught up.
+//! Buffers the replication stream in temporary files during a full sync, until the replica has caught up.
 //!
-//! The [commit log](crate::replication::commit) frees bytes only after they are in a file, and tells the link's writer which ones to
-//! read from there. Nothing is fsynced: the files end with the connection.
+//! The [commit log](crate::replication::commit) frees bytes only after they are in a file, and gives the link's writer the ranges
+//! to read back. Nothing is fsynced, because the files are deleted when the connection closes.
 
 use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(20);
-/// A full spool has about so many files. Each is deleted once it has been sent.
+/// The approximate number of files in a full spool. Each is deleted once it has been sent.
 const SEGMENTS: u64 = 8;
 
 /// Where and how much to spool.
@@ -26,9 +26,9 @@ const SEGMENTS: u64 = 8;
 pub struct SpoolOptions {
     /// The directory of the files.
     pub dir: PathBuf,
-    /// Their maximum size in bytes.
+    /// The maximum total size of the files in bytes.
     pub disk: u64,
-    /// The bytes that stay in memory.
+    /// The number of bytes to keep in memory.
     pub memory: u64,
 }
 
@@ -39,7 +39,7 @@ struct Segment {
     file: Arc<File>,
 }
 
-/// One thread appends and deletes, and another reads. The lock is not held during I/O.
+/// The spool files of one replica. One thread appends and deletes, and another reads. The lock is not held during I/O.
 #[derive(Default)]
 pub(super) struct Spool(Mutex<VecDeque<Segment>>);
 
@@ -60,8 +60,8 @@ impl Spool {
 
     fn follow(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
         let (mut chunks, mut has_warned) = (VecDeque::new(), false);
-        let most = (4 * Threshold::LinkOutput.get()).min(options.disk.div_ceil(SEGMENTS) as usize);
-        while let Some(unsent) = commit.update(|log| log.read_for_spool(link, options.memory, most, &mut chunks)) {
+        let max_bytes = (4 * Threshold::LinkOutput.get()).min(options.disk.div_ceil(SEGMENTS) as usize);
+        while let Some(unsent) = commit.update(|log| log.read_for_spool(link, options.memory, max_bytes, &mut chunks)) {
             let (used, size) = (self.delete_before(unsent.start), chunks.iter().map(|it| it.len() as u64).sum::<u64>());
             let limit = if used + size > 0 { options.disk.min(disk_share(used, free_space(options)?)?) } else { 0 };
             if size > 0 && used + size <= limit {
@@ -100,7 +100,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Deletes the files that end by `offset`. Returns the size of the others.
+    /// Deletes the files that end at or before `offset`. Returns the total size of the remaining files.
     fn delete_before(&self, offset: u64) -> u64 {
         let pop = || lock(&self.0).pop_front_if(|segment| segment.offsets.end <= offset);
         std::iter::from_fn(pop).for_each(drop);

@@ -16,7 +16,7 @@ use std::io::{self, IoSlice};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The most plaintext in a TLS record.
+/// The maximum plaintext size of a TLS record.
 const RECORD: usize = 16 * 1024;
 
 /// An established connection.
@@ -38,7 +38,7 @@ impl Transport {
         &self.socket
     }
 
-    /// Ends both directions, which also ends any wait. Input that has arrived can still be read.
+    /// Shuts down both directions, which interrupts any wait. Input that has arrived can still be read.
     pub fn shut_down(&self) {
         // It fails if the connection is already gone.
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
@@ -125,13 +125,13 @@ impl Transport {
         Ok(())
     }
 
-    /// Waits until the socket can take more, or has failed.
+    /// Waits until the socket is writable or has failed.
     pub(super) fn wait_for_room(&self) {
         // After an interruption the caller tries again.
         let _ = poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], None);
     }
 
-    /// Waits for input or a wakeup. Returns false if the time is up.
+    /// Waits for input or a wakeup. Returns false on timeout.
     pub(super) fn wait_for_input(&self, wake: &WakeSocket, timeout: Option<Duration>) -> bool {
         let mut fds = [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(wake, PollFlags::IN)];
         let ready = poll(&mut fds, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());

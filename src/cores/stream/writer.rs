@@ -1,10 +1,10 @@
-//! The output of a connection: first what the bus core has queued, then a replica's part of the
-//! [commit log](crate::replication::commit).
+//! Writes a connection's output: first the bytes that the bus core has queued, then a replica's part of the [commit
+//! log](crate::replication::commit).
 //!
 //! One thread at a time *drives* the writer. Any thread may send one small piece without blocking. The writer's own thread takes
 //! over if there is more, or if the socket is full.
 //!
-//! After a failed write, the socket is shut down. Whoever reads it reports the end, after the input that had arrived.
+//! After a failed write, the socket is shut down. The reading side delivers the remaining input, then reports the close.
 
 use super::spool::{Spool, SpoolOptions};
 use super::transport::Transport;
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-/// The most queued bytes that the bus core sends itself.
+/// The maximum number of queued bytes that the bus core sends on its own thread.
 const CONTROL_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Driver {
 #[derive(Default)]
 struct Piece {
     wire: VecDeque<Bytes>,
-    /// Their size before encryption if they were queued, or 0 if they are from the log.
+    /// The plaintext size if the bytes came from the queue, or 0 if they came from the commit log.
     queued: usize,
 }
 
@@ -43,9 +43,9 @@ struct Piece {
 struct State {
     driver: Driver,
     queue: VecDeque<Bytes>,
-    /// Whether the log may have more.
+    /// Whether the commit log may have more to send.
     has_log: bool,
-    /// What the socket has not taken of a caller's piece.
+    /// The remainder of a partial write by a calling thread.
     piece: Piece,
     /// Queued bytes that were sent, and not reported to the bus core yet.
     sent: usize,
@@ -120,7 +120,7 @@ impl Writer {
         std::mem::take(&mut lock(&self.state).sent)
     }
 
-    /// Discards what is unsent, shuts the socket down and ends the thread.
+    /// Discards unsent output, shuts the socket down and stops the thread.
     pub fn close(&self) {
         let mut state = lock(&self.state);
         (state.is_closed, state.queue) = (true, VecDeque::new());
@@ -161,20 +161,22 @@ impl Writer {
         }
     }
 
-    /// Sends the next piece, with the state unlocked meanwhile. Unless it `may_wait`, it leaves what the socket does not take.
+    /// Sends the next piece, releasing the lock during I/O. If the socket fills up and `may_wait` is false, stores the remainder.
     fn send_piece<'a>(&'a self, mut state: MutexGuard<'a, State>, may_wait: bool) -> MutexGuard<'a, State> {
-        let (mut piece, most) = (std::mem::take(&mut state.piece), Threshold::LinkOutput.get());
+        let (mut piece, max_bytes) = (std::mem::take(&mut state.piece), Threshold::LinkOutput.get());
         let is_new = piece.wire.is_empty();
         if is_new {
             piece.queued = 0;
-            while let Some(bytes) = state.queue.pop_front_if(|_| piece.queued < most && piece.wire.len() < MAX_CHUNKS) {
+            while let Some(bytes) =
+                state.queue.pop_front_if(|_| piece.queued < max_bytes && piece.wire.len() < MAX_CHUNKS)
+            {
                 piece.queued += bytes.len();
                 piece.wire.push_back(bytes);
             }
             state.has_log &= piece.queued > 0;
         }
         drop(state);
-        let pulled = if piece.wire.is_empty() { self.pull(most, may_wait, &mut piece.wire) } else { Ok(()) };
+        let pulled = if piece.wire.is_empty() { self.pull(max_bytes, may_wait, &mut piece.wire) } else { Ok(()) };
         let needs_thread = pulled.is_err();
         let is_from_log = piece.queued == 0 && !piece.wire.is_empty();
         let sealed = if is_new && !piece.wire.is_empty() { self.transport.seal(&mut piece.wire) } else { Ok(()) };
@@ -193,12 +195,12 @@ impl Writer {
         state
     }
 
-    /// Takes the next part of the stream. Fails with `WouldBlock` if that is on disk, unless the caller `may_wait`.
-    fn pull(&self, most: usize, may_wait: bool, wire: &mut VecDeque<Bytes>) -> io::Result<()> {
+    /// Takes the next part of the stream. Fails with `WouldBlock` if it must be read from disk and `may_wait` is false.
+    fn pull(&self, max_bytes: usize, may_wait: bool, wire: &mut VecDeque<Bytes>) -> io::Result<()> {
         let spooled = self.commit.update(|log| {
-            let spooled = log.pull_spooled(self.link, if may_wait { most } else { 0 });
+            let spooled = log.pull_spooled(self.link, if may_wait { max_bytes } else { 0 });
             if spooled.is_none() {
-                log.pull(self.link, most, wire);
+                log.pull(self.link, max_bytes, wire);
             }
             spooled
         });

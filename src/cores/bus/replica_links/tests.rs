@@ -24,7 +24,7 @@ impl Listener for NullListener {
     fn stream_ended(&self, _: LinkId, _: &str) {}
 }
 
-/// Stands in for the bus core. Like that, it polls the streams only when it is woken.
+/// A mock bus core. Like the real one, it polls the streams only when it is woken.
 struct Bus {
     streams: Streams,
     wakeups: UnixStream,
@@ -52,7 +52,7 @@ impl Bus {
         }
     }
 
-    /// Returns the raw input up to the end of the stream, and the reason for that.
+    /// Returns all remaining raw input, and the reason why the stream closed.
     fn read_to_end(&mut self) -> (Vec<u8>, String) {
         let mut all = Vec::new();
         loop {
@@ -82,7 +82,7 @@ fn with_stream(direction: Direction, session: Option<Session>, test: impl FnOnce
 }
 
 #[test]
-fn a_short_message_is_in_the_socket_when_its_event_ends() {
+fn short_message_is_sent_immediately() {
     with_stream(Direction::Out, None, |bus, mut replica| {
         bus.execute(StreamCommand::Send(LINK, "written".into()));
         assert_eq!(bus.streams.flush(), [(LINK, 7)]);
@@ -135,13 +135,13 @@ fn over_tls_the_queue_and_then_the_log_arrive_in_order() {
             let count = replica.read(&mut chunk).unwrap();
             theirs.receive(&chunk[..count], &mut received).unwrap();
         }
-        assert!(received == all, "something else arrived");
+        assert!(received == all, "the received bytes differ from those sent");
         assert_eq!(bus.streams.take_sent(), [(LINK, half)], "queued bytes count as plaintext");
     });
 }
 
 #[test]
-fn framing_covers_input_that_was_read_before_it_started_even_after_the_end() {
+fn buffered_input_is_framed_after_eof() {
     with_stream(Direction::In, None, |bus, mut primary| {
         primary.write_all(&SET[..9]).unwrap();
         let Input::Bytes(first) = bus.next_input() else { panic!("expected raw input") };
@@ -201,7 +201,7 @@ fn a_drain_delivers_all_input_and_ends_while_the_peer_stays_open() {
 #[test]
 fn a_failed_write_does_not_discard_input_that_has_arrived() {
     with_stream(Direction::In, None, |bus, mut primary| {
-        // The reader stops when its queue is full, so the end of this stays in the socket.
+        // The reader stops when its queue is full, so the last bytes stay in the socket.
         let written = vec![b'x'; limits::STREAM_READ];
         primary.write_all(&written).unwrap();
         std::thread::sleep(Duration::from_millis(100));
