@@ -9,7 +9,7 @@ use crate::node::config::Config;
 use crate::resp::Error;
 use std::io::Read;
 
-/// The most bits ACL GENPASS makes. Source: Redis 7.0 `GENPASS_MAX_BITS`.
+/// The maximum password size for ACL GENPASS. Source: Redis 7.0 `GENPASS_MAX_BITS`.
 const MAX_PASSWORD_BITS: i64 = 4096;
 
 const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via \

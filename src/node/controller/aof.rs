@@ -1,7 +1,7 @@
 //! Connects the AOF to the commit log, snapshots and replication.
 //!
 //! ```text
-//! Off -- appendonly yes --> Waiting (writes after the cut go to a temporary file) -- first rewrite --> On
+//! Off -- appendonly yes --> Waiting (writes after the snapshot point go to a temporary file) -- first rewrite --> On
 //! On  -- appendonly no  --> Off
 //! ```
 
@@ -47,7 +47,7 @@ impl Controller {
                  start when possible."
             );
         } else {
-            // For example, a transaction that enables it has to finish first.
+            // The rewrite may be delayed, for example until the transaction that enabled the AOF has finished.
             log::info!("AOF was enabled. An AOF background was scheduled to start with a rewrite");
         }
         self.aof.enable();

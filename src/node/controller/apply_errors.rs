@@ -67,7 +67,7 @@ impl ApplyErrors {
     }
 }
 
-/// A data core dropped a command because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
+/// Handles a command skipped because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
 pub fn write_skipped(name: &str, replication: &mut Replication) {
     if replication.is_replica() && replication.divergence_cause().is_none() {
         log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");

@@ -32,15 +32,15 @@ use std::sync::Arc;
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
 
-/// Messages for other nodes that wait for their rounds.
+/// Pub/sub messages for other nodes, held until the cross-core rounds that published them complete.
 pub(super) type Broadcasts = MessageOrder<Publications>;
 
 impl Controller {
     /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
         if let Some(driver) = &mut self.cluster {
-            // Update both together, so that a fenced replica reports an offset that covers all it acknowledged while
-            // eligible.
+            // Update the offset and failover eligibility together. A fenced replica must report an offset that covers every write
+            // it acknowledged while eligible.
             driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
@@ -67,7 +67,7 @@ impl Controller {
         }
     }
 
-    /// Reports the offset without waiting for a tick if a replica misses writes, or may do so when this node exits.
+    /// Reports the offset immediately if a replica is missing writes, or could be once this node exits.
     pub(super) fn report_lagging_replicas(&mut self, outgoing: &mut Outgoing) {
         let Some(cluster) = self.cluster() else { return };
         let interrupted_at = match self.shutdown.is_active() {
@@ -132,7 +132,7 @@ impl Controller {
         }
     }
 
-    /// Handles a data core that was suspended. It holds writes until it has received the consequences.
+    /// Handles a data core whose thread was suspended. The core holds writes until the resulting cluster actions have reached it.
     pub(crate) fn was_stopped(&mut self, core: ThreadId, number: u64, outgoing: &mut Outgoing) {
         let actions = self.cluster.as_mut().map(|driver| driver.cluster.was_stopped(now()));
         self.queue_actions(actions.unwrap_or_default(), Then::StopNoticed(core, number), outgoing);
@@ -146,7 +146,7 @@ impl Controller {
             Action::Replicate { ip, port } if current_primary(&self.replication) == Some((ip.clone(), port)) => {}
             Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),
             Action::FlushAll => {
-                // This precedes the reply. The logged FLUSHALL locks all shards, which a transaction cannot wait for.
+                // Flush now, before the reply. The replicated FLUSHALL locks all shards, which a transaction cannot wait for.
                 self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
                 self.with_replication(outgoing, |replication| replication.discard_data());
             }
@@ -163,7 +163,7 @@ impl Controller {
             }
             Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
-            // Unpause writes to the granted slots, which the cores reject by now.
+            // Unpause writes: the cores now reject those to the slots being handed over.
             Action::HandoverIsLate if self.migrations.has_granted() => {
                 self.cores.broadcast(&Query::PauseSlots(None), outgoing)
             }

@@ -103,7 +103,7 @@ impl Connection {
     }
 }
 
-/// Makes a connection that a data core has handed over the stream `link`.
+/// Takes over a connection from a data core, and registers it as stream `link`.
 pub fn adopt(handoff: &mut ReplicaHandoff, link: LinkId, direction: Direction, nodelay: bool, outgoing: &mut Outgoing) {
     let session = handoff.tls.take().and_then(|tls| tls.downcast().ok());
     outgoing.streams.extend(handoff.fd.take().map(|fd| StreamCommand::Adopt(link, direction, fd, nodelay, session)));

@@ -21,7 +21,7 @@ pub(crate) enum Then {
     Reply(Requester, Vec<u8>),
     /// Reply to a CLUSTER command, whose core may not have applied its changes yet.
     ReplyAfterChanges(Requester, Vec<u8>),
-    /// Evict clients until the sum of evictions equals the previous one, then reply OK.
+    /// Evict clients until the total eviction count stops changing, then reply OK.
     Evicted(Requester, Option<u64>),
     /// All cores have finished DEBUG SLEEP.
     Slept(Requester),
@@ -43,11 +43,11 @@ pub(crate) enum Then {
     WaitForDisks(u64, DiskWait),
     /// Fsync the AOF, which has the primary's stream up to this offset.
     SyncLog(u64),
-    /// The cores refuse writes, so the replies of the AOF's failed appends up to this number may leave.
+    /// The cores now reject writes, so release the replies withheld for failed AOF appends up to this number.
     Unwritten(u64),
     /// Check the save points; the sum is the change count.
     SavePoint,
-    /// Cut this snapshot; the sum is the change count.
+    /// Start this snapshot; the sum is the change count.
     Save(u64),
     /// Report the key count to replication.
     Counted,
@@ -171,14 +171,14 @@ impl Controller {
         }
     }
 
-    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is held here, not on the data cores, because
-    /// snapshots, role changes and shutdown wait for whatever those have received.
+    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is paused here, because snapshots, role changes
+    /// and shutdown wait for the data cores to apply everything sent to them.
     pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.stream_paused_until = until;
         self.throttle_streams(outgoing);
     }
 
-    /// Derives from CLIENT PAUSE and backpressure whether the primary's stream and slot imports have to wait.
+    /// Pauses or resumes the primary's stream and slot imports, according to CLIENT PAUSE and backpressure.
     pub(super) fn throttle_streams(&mut self, outgoing: &mut Outgoing) {
         let is_full = self.applies_backpressure();
         let is_paused = is_full || self.stream_paused_until.is_some();

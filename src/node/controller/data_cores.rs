@@ -1,4 +1,4 @@
-//! `CONFIG SET data-cores` and the balancer: moves slots between cores in short halts
+//! `CONFIG SET data-cores` and the balancer. Slots move between cores during a *halt*, a short pause of all data cores
 //! ([`reassign`](crate::data::plane::reassign)).
 //!
 //! A retired core gives up its slots and accepts no new clients. Its thread keeps serving the existing ones.

@@ -43,7 +43,8 @@ impl Controller {
         }
     }
 
-    /// A ready replica can take over, so a rolling restart that waits for readiness never leaves a shard without its data.
+    /// Checks readiness. A replica is ready only if it can take over, so that a rolling restart never leaves a shard without
+    /// data.
     fn readiness(&self) -> Result<(), &'static str> {
         if self.shutdown.is_active() {
             Err("The node is shutting down.")

@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_may_come_in_any_order_but_only_once() {
+    fn accepts_any_option_order_and_rejects_duplicates() {
         let options = read_line("timeout 100 FORCE to host 7000").unwrap();
         let target = Some(("host".to_owned(), 7000));
         assert_eq!(options, FailoverOptions { target, timeout: Some(100), force: true, abort: false });

@@ -83,7 +83,7 @@ impl<T: Default> FanOut<T> {
         if let Condition::Sequenced(position) = self.barriers.first_key_value()?.0.0 { Some(position) } else { None }
     }
 
-    /// Has the next core in turn route a frame.
+    /// Sends a frame to a data core for routing. Cores are chosen round-robin.
     pub fn route(&mut self, task: RouteTask, outgoing: &mut Outgoing) {
         self.last_router = (self.last_router + 1) % self.count;
         outgoing.push((ThreadId(self.last_router as u16), Message::Route(Box::new(|| task.run()))));
@@ -119,7 +119,7 @@ impl<T: Default> FanOut<T> {
         self.ask_all(&Query::Store(StoreQuery::Size), then, outgoing);
     }
 
-    /// Likewise for the number of changes.
+    /// Continues with `then` once every core has reported its change count.
     pub fn count_changes(&mut self, then: T, outgoing: &mut Outgoing) {
         self.ask_all(&Query::Stats(StatsQuery::Changes), then, outgoing);
     }

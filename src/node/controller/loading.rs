@@ -101,7 +101,7 @@ impl Controller {
         match self.loading.reload() {
             // Let a snapshot of the old data finish.
             Some((Reload::Aof, _)) if self.is_snapshotting() => {}
-            // Logging has stopped, but writes may be in flight. So may a base, even if the AOF is off.
+            // Logging has stopped, but the writer may still have queued writes, or a new base file even if the AOF is off.
             Some((Reload::Aof, _)) => {
                 self.loading.wait_for(Phase::Flushing);
                 self.aof.flush();
@@ -118,7 +118,7 @@ impl Controller {
         }
     }
 
-    /// A replica sets `keep_expired`: it expires keys only on its primary's command.
+    /// Returns the plan for a load. A replica sets `keep_expired`, because it expires keys only on its primary's command.
     pub(super) fn load_plan(&self, keep_expired: bool) -> Plan {
         let (cores, owners, now) = (self.cores.count(), self.owners.clone(), clock::unix_us());
         Plan { cores, owners, hasher: self.hasher, seed: now, now: now / 1000, keep_expired, replace: false }
@@ -192,7 +192,7 @@ impl Controller {
         slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // An AOF without an offset has lost it, or dates from before the shard was strict.
+        // An AOF without an offset has either lost it, or was written before the shard required confirmed writes.
         let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
         let (has_log, log_offset) =
             (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));

@@ -44,7 +44,7 @@ impl ProcessMemory {
 
 /// Reads the system and user time of a process or thread.
 fn cpu_seconds(path: &str) -> (f64, f64) {
-    // Fields 15 and 14, in ticks of 10 ms; the name before them may hold spaces.
+    // Fields 15 and 14, in ticks of 10 ms. Skip the process name first, because it may contain spaces.
     let stat = std::fs::read_to_string(path).unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let seconds = |index: usize| {

@@ -532,7 +532,7 @@ fn seconds() -> u64 {
     now().unix_ms / 1000
 }
 
-/// For timers, which must not be extended when the wall clock is set back.
+/// Returns monotonic seconds, for timers that must not be extended when the wall clock is set back.
 fn monotonic_seconds() -> u64 {
     now().mono_ms / 1000
 }

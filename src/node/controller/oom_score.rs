@@ -39,7 +39,7 @@ impl OomScore {
         Ok(())
     }
 
-    /// Sets the score. Logs a failure, and returns false for it.
+    /// Sets the score. On failure, logs the error and returns false.
     pub fn apply(&mut self, config: &Config, replica: bool) -> bool {
         self.try_apply(config, replica)
             .inspect_err(|error| log::warn!("Unable to write oom_score_adj: {error}"))

@@ -4,7 +4,8 @@
 //! count changes -> cut on all cores -> write chunks, a few per core in flight -> rename the file
 //! ```
 //!
-//! A core runs one snapshot at a time, so files, full syncs and slot exports exclude each other.
+//! The *cut* is the point in the commit log that the snapshot captures. A core runs one snapshot at a time, so saves, full syncs
+//! and slot exports are mutually exclusive.
 
 pub(super) mod header;
 pub(super) mod monitor;
@@ -93,7 +94,8 @@ impl Controller {
         self.rdb.current().is_some() || self.replication.has_snapshot() || self.migrations.is_exporting_snapshot()
     }
 
-    /// Returns whether the dataset is complete and no snapshot is running. Otherwise the files may be the only full copy.
+    /// Returns whether the dataset is complete and no snapshot is running. A partial dataset must not overwrite the files, which
+    /// may be the only full copy.
     pub(super) fn may_snapshot(&self) -> bool {
         !self.is_snapshotting() && !self.loading.is_loading() && !self.replication.is_emptied()
     }
@@ -103,8 +105,8 @@ impl Controller {
         self.aof.applies_backpressure() || self.snapshot.applies_backpressure()
     }
 
-    /// Frees the writers from a snapshot whose receiver has stalled.
-    fn cut_off_receiver(&mut self, number: u64, outgoing: &mut Outgoing) {
+    /// Aborts a snapshot whose receiver has stalled, so that client writes can resume.
+    fn abort_stalled_snapshot(&mut self, number: u64, outgoing: &mut Outgoing) {
         log::warn!(
             "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."
         );
@@ -119,7 +121,7 @@ impl Controller {
 
     pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
         if let Some(number) = self.snapshot.take_stalled(now().mono_ms) {
-            self.cut_off_receiver(number, outgoing);
+            self.abort_stalled_snapshot(number, outgoing);
         }
         if self.snapshot.take_progress() && self.shutdown.is_active() {
             service::extend_timeout(&self.config);
@@ -133,7 +135,7 @@ impl Controller {
     pub(crate) fn begin_save(&mut self, purpose: Purpose, outgoing: &mut Outgoing) {
         self.follow_renamed_dir();
         if self.is_over {
-            return; // Its files are removed already.
+            return; // Shutdown has already removed the temporary files.
         }
         self.replication.hold_snapshots(true);
         self.rdb.begin(purpose, &mut self.cores, outgoing);

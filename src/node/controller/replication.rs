@@ -203,7 +203,7 @@ impl Controller {
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
-                // After a promotion that is not saved yet, no other node is acceptable.
+                // Accept only the expected primary. After a promotion that is not saved yet, our own ID rejects every peer.
                 if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
                     self.replication.expect_primary(id);
                 }
@@ -216,8 +216,8 @@ impl Controller {
             Action::SpoolStream(link) => {
                 outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::Spool(link, it)))
             }
-            Action::ReadKept(link, from, count) => self.give_spool(spool::Task::Read(link, from, count)),
-            Action::Keep(bytes) => self.give_spool(spool::Task::Append(bytes)),
+            Action::ReadKept(link, from, count) => self.submit_spool_task(spool::Task::Read(link, from, count)),
+            Action::Keep(bytes) => self.submit_spool_task(spool::Task::Append(bytes)),
             Action::ForgetKept => self.spool = None,
             Action::Close(link) => {
                 self.connections.remove(link);
@@ -262,10 +262,10 @@ impl Controller {
         }
     }
 
-    /// Starts the save or the export that a cut belongs to, and lets the commit log continue.
+    /// Starts the save or export whose snapshot point the commit log has reached, then resumes the log.
     fn pass_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
         if self.migrations.slots_of_snapshot(number).is_some() {
-            // The snapshot contains them.
+            // Discard the changes collected so far: the snapshot contains them.
             self.replication.log().take_exported();
             let cores = self.cores.count();
             self.with_export(outgoing, |export, _, outgoing| Ok(export.on_cut(cores, outgoing)));
@@ -282,11 +282,11 @@ impl Controller {
         self.poll_load(outgoing);
     }
 
-    fn give_spool(&mut self, task: spool::Task) {
+    fn submit_spool_task(&mut self, task: spool::Task) {
         self.spool.get_or_insert_with(|| Spool::start(self.config.dir(), &self.waker)).give(task, &self.waker);
     }
 
-    /// Passes on what the spool has done. After an error, disconnects the replica, which would otherwise wait for that part.
+    /// Passes the spool's results to replication. A read error disconnects the replica, which would otherwise keep waiting.
     pub(super) fn poll_spool(&mut self, outgoing: &mut Outgoing) {
         while let Some(event) = self.spool.as_ref().and_then(Spool::event) {
             match event {
@@ -466,7 +466,7 @@ impl Controller {
         }
     }
 
-    /// Starts a wait for disks. The AOF writer is asked first, because the reply includes its answer.
+    /// Starts a WAITAOF-style wait. The local fsync is requested first, because the reply includes its result.
     pub(crate) fn await_local_sync(&mut self, ticket: u64, wait: DiskWait, outgoing: &mut Outgoing) {
         self.waits.await_sync(ticket, wait);
         match self.aof.is_off() {
@@ -503,7 +503,7 @@ impl Controller {
         }
         self.annotate_aof();
         for (mut request, offset) in requests {
-            // After a power loss of the whole shard, the replicas have no offsets and copy this node's AOF.
+            // Also fsync locally: after the whole shard loses power, the replicas have no offsets and resync from this node.
             request.policy.disk |=
                 request.policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
             needs_sync |= request.policy.disk;
@@ -535,7 +535,7 @@ fn spool_options(config: &Config) -> Option<SpoolOptions> {
     (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
 }
 
-/// Returns `repl-backlog-size`. Its minimum stands for one block.
+/// Returns `repl-backlog-size`. The minimum value means one backlog block, whatever the block size in effect.
 fn backlog_size(config: &Config) -> u64 {
     let size = config.number("repl-backlog-size");
     if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }

@@ -162,7 +162,7 @@ fn bgsave_replies_at_its_cut_unless_it_is_scheduled_or_in_a_transaction() {
 }
 
 #[test]
-fn only_force_overrides_the_obstacles_to_a_shutdown() {
+fn only_force_overrides_shutdown_checks() {
     use ShutdownStep::{Cancel, CloseAof, PauseWrites, Save};
     for (flag, expected) in [("now", [Cancel, Cancel, Cancel]), ("force", [PauseWrites, Save, CloseAof])] {
         let mut shutdown = Shutdown::default();

@@ -1,4 +1,4 @@
-//! Logs long holds, and decides whether the node is stuck.
+//! Logs long-lasting *holds* (conditions that delay commands), and decides whether the node is stuck.
 
 use crate::data::plane::holds::board::{ActiveHold, Cause};
 use crate::node::config::Config;

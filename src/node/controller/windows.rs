@@ -1,4 +1,5 @@
-//! Distributes windows of replicated, imported or loaded commands to the data cores, and tracks those in flight.
+//! Distributes *windows* (runs of consecutive replicated, imported or loaded commands) to the data cores, and tracks those in
+//! flight.
 
 use crate::base::ids::{CoreId, QueryId};
 use crate::contract::log::Share;
@@ -16,7 +17,7 @@ use std::sync::{Arc, Weak};
 /// Set in the numbers of windows that come from the AOF.
 pub(crate) const FROM_DISK: u64 = 1 << 63;
 
-/// Windows whose completion wakes the bus core only once.
+/// The number of windows in a group. The bus core is woken once per completed group.
 const GROUP: usize = 4;
 
 /// The windows of one stream that data cores are executing.
@@ -37,7 +38,7 @@ impl InFlightWindows {
         self.missing.contains_key(&window)
     }
 
-    /// Sends a window's messages. No later window delays the completion of one that `is_urgent`.
+    /// Sends a window's messages. An urgent window closes its group, so that later windows do not delay its completion.
     pub fn send(
         &mut self,
         window: u64,
@@ -79,7 +80,7 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
         return Target::Several;
     }
     if command.spec.group() == "pubsub" {
-        // Every core has subscribers, also of a shard channel.
+        // Any core may have subscribers, even for a shard channel.
         return Target::All;
     }
     let fits = command.spec.arity_fits(args.len());
@@ -114,8 +115,8 @@ pub(crate) fn spread(number: u64, window: Window) -> Vec<(ThreadId, Message)> {
     window.parts.into_iter().map(message).collect()
 }
 
-/// Makes the messages one round, so that this node's log keeps their order. Returns `None` for a window that locks all
-/// shards.
+/// Tags the messages as one commit log round, which preserves the order of their commands across cores. Returns `None` for a
+/// window that locks all shards.
 pub(crate) fn make_round(number: u64, messages: &mut [(ThreadId, Message)]) -> Option<Share> {
     let share = Share { sender: ThreadId::BUS.0, round: number, of: messages.len() as u32 };
     for (_, message) in messages {

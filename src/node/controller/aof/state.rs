@@ -30,7 +30,7 @@ enum State {
 
 pub struct AofState {
     writer: LogWriter,
-    /// Feeds the writer, once the AOF is open or its first rewrite has reached its cut.
+    /// Feeds the writer, once the AOF is open or its first rewrite has reached its snapshot point.
     log: SharedLog,
     state: State,
     /// Whether the cores are holding writes because the writer lags.
@@ -105,7 +105,7 @@ impl AofState {
         self.state == State::On && self.names.as_ref().is_some_and(|names| names.dir != config.dir())
     }
 
-    /// Returns whether a restart would miss the AOF, and a rewrite can still be expected to move it.
+    /// Returns whether the AOF is outside `dir`, where a restart would not find it, and no rewrite has failed to move it yet.
     pub fn is_misplaced(&self, config: &Config) -> bool {
         self.must_move(config) && self.facts.failures == 0
     }

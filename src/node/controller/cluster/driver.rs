@@ -91,7 +91,7 @@ impl ClusterDriver {
         if wanted.is_none() || wanted == current_primary(replication) { status } else { status.without_link() }
     }
 
-    /// Executes a command with the pipelined ones that `may_follow` it. Returns the actions and the reply.
+    /// Executes a command, and the following pipelined commands that `may_follow` accepts. Returns the actions and the reply.
     pub(crate) fn execute(
         &mut self,
         &ClusterCall { ref command, keys, .. }: &ClusterCall,
@@ -136,7 +136,7 @@ impl ClusterDriver {
         }
     }
 
-    /// Advances the writes. If the one that the oldest list waits for has failed, drops the actions that depend on it, and
+    /// Polls the writer of nodes.conf. If a write for the oldest action list failed, drops the actions that depend on it and
     /// returns the list's continuation.
     pub(crate) fn poll_failed_save(&mut self) -> Option<Then> {
         debug_assert!(self.saved <= self.written);

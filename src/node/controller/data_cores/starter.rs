@@ -47,9 +47,9 @@ pub struct CoreTemplate {
     pub may_fall_back: bool,
     /// Whether queues and buffers are tiny (`debug-tiny-io`).
     pub tiny_io: bool,
-    /// Where they commit their writes.
+    /// The shared group commit state.
     pub group_commit: Arc<GroupCommit>,
-    /// Their CPUs.
+    /// The CPU assignment of the data cores.
     pub pinning: Pinning,
     /// Wakes the bus core.
     pub bus_waker: Waker,

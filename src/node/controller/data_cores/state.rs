@@ -21,7 +21,7 @@ use crate::slot::owner::OwnerMap;
 use crate::slot::set::SlotSet;
 use std::collections::VecDeque;
 
-/// The interval between halts, and the backoff per aborted halt.
+/// The interval between halts. Each consecutive aborted halt adds `RETRY_MS`.
 const HALT_INTERVAL_MS: u64 = 2;
 
 const RETRY_MS: u64 = 20;

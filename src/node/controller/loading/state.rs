@@ -32,13 +32,13 @@ use std::sync::Arc;
 pub enum Phase {
     #[default]
     Idle,
-    /// In-flight writes, before a reload.
+    /// Waiting for in-flight writes, before a reload.
     Draining,
-    /// The AOF writer to take those writes. Loading stops the logging, which would release their replies early.
+    /// Waiting for the AOF writer to commit the drained writes. Loading stops logging, which would release their replies early.
     Committing,
-    /// All data cores to apply the loading state.
+    /// Waiting for all data cores to apply the loading state.
     Requested,
-    /// The AOF writer.
+    /// Waiting for the AOF writer to flush before its files are read.
     Flushing,
 }
 
@@ -102,11 +102,11 @@ pub struct LoadState {
     start: Startup,
     /// Whether an AOF was loaded.
     has_log: bool,
-    /// The last replication offset that it records.
+    /// The last replication offset recorded in the loaded AOF.
     log_offset: Option<u64>,
     /// The reload in progress. A load without one is the initial load.
     reload: Option<(Reload, Requester)>,
-    /// From the RDB file loaded at startup, until replication begins.
+    /// The replication state from the RDB file loaded at startup. It is kept until replication begins.
     resumption: Option<Resumption>,
     is_slow: bool,
     had_data: bool,
@@ -174,7 +174,7 @@ impl LoadState {
         matches!(self.phase, Phase::Requested | Phase::Flushing) || self.load.is_some() || self.start != Startup::Over
     }
 
-    /// Returns whether that also prevents reads.
+    /// Returns whether a load prevents reads. DEBUG RELOAD does not.
     pub fn is_loading_data(&self) -> bool {
         self.is_loading() && !matches!(self.reload, Some((Reload::Rdb { .. }, _)))
     }
@@ -199,7 +199,7 @@ impl LoadState {
         self.had_data
     }
 
-    /// Returns true for the first call.
+    /// Marks the node as ready. Returns true on the first call.
     pub fn mark_ready(&mut self) -> bool {
         !std::mem::replace(&mut self.is_ready, true)
     }

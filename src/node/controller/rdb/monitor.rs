@@ -4,20 +4,20 @@ use crate::base::simulation::RarePath;
 use crate::data::plane::message::ThreadId;
 use crate::node::progress::ProgressLog;
 
-/// A receiver that makes writers wait, and takes nothing for this long, is cut off.
+/// A snapshot is aborted if it blocks writes and its receiver makes no progress for this long.
 const STALL_MS: u64 = 5000;
 
-/// Times are monotonic milliseconds.
+/// The progress of the running snapshot. Times are monotonic milliseconds.
 #[derive(Default)]
 pub struct SnapshotMonitor {
-    /// The cores that exceed their budget.
+    /// The cores that exceed their snapshot memory budget.
     full: Vec<ThreadId>,
     /// The time of the last chunk, or the start of backpressure if that is later.
     quiet_since: u64,
     has_advanced: bool,
     number: u64,
     keys: u64,
-    /// 0 if it is unknown.
+    /// The number of keys to write, or 0 if unknown.
     total_keys: u64,
     log: Option<ProgressLog>,
 }
@@ -48,7 +48,7 @@ impl SnapshotMonitor {
         !self.full.is_empty()
     }
 
-    /// Takes a core's report. Returns whether it starts or ends backpressure.
+    /// Records whether a core exceeds its budget. Returns whether this starts or ends backpressure.
     pub fn set_full(&mut self, core: ThreadId, is_full: bool, now: u64) -> bool {
         let before = self.applies_backpressure();
         if !before {
@@ -60,7 +60,7 @@ impl SnapshotMonitor {
         before != self.applies_backpressure()
     }
 
-    /// Returns the snapshot's number if its receiver has to be cut off.
+    /// Returns the snapshot's number if it has stalled and must be aborted.
     pub fn take_stalled(&mut self, now: u64) -> Option<u64> {
         self.quiet_since =
             Some(now).filter(|now| self.applies_backpressure() && *now >= self.quiet_since + STALL_MS)?;

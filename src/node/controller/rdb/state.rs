@@ -148,7 +148,7 @@ impl RdbState {
         match purpose {
             Purpose::Command(_) => {}
             _ if is_busy => return Ok(Some("Background saving scheduled")),
-            // A transaction cannot wait for the cut, which needs the shards that it has locked.
+            // A transaction cannot wait for the snapshot to start, which needs the shards that the transaction has locked.
             _ if command.keys.is_some() => return Ok(Some("Background saving started")),
             _ => self.bgsave_clients.push(requester),
         }
@@ -328,7 +328,7 @@ impl RdbState {
         let save = self.save.take()?;
         cores.notify(|| Notice::EndSnapshot(save.number), outgoing);
         if save.purpose == Purpose::Background {
-            // BGSAVE did start, even if it never reached its cut.
+            // Reply that BGSAVE started, even if it ended before reaching its snapshot point.
             self.reply_to_bgsave(outgoing);
         }
         Some(save)

@@ -33,7 +33,7 @@ struct Confirmation {
 }
 
 impl Confirmer {
-    /// Makes a request wait for acknowledgements of `offset` and for the next fsync, for `timeout` milliseconds.
+    /// Queues a request until `offset` is acknowledged and the next fsync completes, or `timeout` milliseconds have passed.
     pub fn push(
         &mut self,
         ConfirmRequest { core, ticket, policy, made_ms }: ConfirmRequest,

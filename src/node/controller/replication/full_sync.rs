@@ -85,8 +85,8 @@ impl FullSync {
         self.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
     }
 
-    /// Sends the loaded stores to the data cores, unless a deletion is in flight. It takes another route to the cores, and
-    /// could arrive late and empty the new stores.
+    /// Sends the loaded stores to the data cores, unless a deletion is in flight. A deletion takes a different path to the cores,
+    /// so it could arrive later and empty the new stores.
     pub fn install(&mut self, rdb: &mut RdbState, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         let is_deletion = |then: &Then| matches!(then, Then::Emptied | Then::LostSlotsDropped);
         let Some((loaded, saved)) = self.loaded.take_if(|_| !cores.awaits(is_deletion)) else { return };

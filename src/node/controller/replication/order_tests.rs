@@ -1,4 +1,4 @@
-//! Wherever the log of several cores is cut, it has the writes of each client up to some point, and none behind that.
+//! Tests that any prefix of the merged log contains a prefix of each client's writes, treating transactions as atomic.
 
 use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, settings};
 use crate::contract::node_state::NodeState;
@@ -8,7 +8,7 @@ use crate::replication::commit::CommitLog;
 
 const CLIENTS: usize = 4;
 
-/// A write whose value is `mark`; not a `plain` one may borrow stores, or take many turns.
+/// Returns a random write with the value `mark`. Unless `plain` is set, it may lock shards or run for many turns.
 fn write(node: &mut Node, mark: &str, plain: bool) -> Vec<u8> {
     let (one, other) = (node.draw(8), node.draw(8));
     let in_cluster = node.planes[0].settings.cluster_enabled;
@@ -25,8 +25,8 @@ fn write(node: &mut Node, mark: &str, plain: bool) -> Vec<u8> {
     lines.split(';').flat_map(encode).collect()
 }
 
-/// Lets clients send pipelines of writes with values `@client:number`. Returns the node, and how many each has sent.
-fn play(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
+/// Sends random pipelines of writes with values `@client:number`. Returns the node and each client's write count.
+fn run_workload(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
     let cores = 2 + seed as usize % 7;
     let node = Node::slow(cores, seed, Settings { cluster_enabled: seed.is_multiple_of(3), ..settings() });
     let mut node = put_in_state(node, NodeState { log: true, ..NodeState::default() });
@@ -76,9 +76,9 @@ fn assert_in_order(stream: &[u8], sent: [usize; CLIENTS], seed: u64) {
 }
 
 #[test]
-fn the_logs_of_a_primary_and_of_its_replica_have_no_write_without_those_that_its_client_sent_before() {
+fn primary_and_replica_logs_preserve_client_order() {
     for seed in 0..200 {
-        let (mut primary, sent) = play(seed, false);
+        let (mut primary, sent) = run_workload(seed, false);
         let (stream, _) = sequenced(&mut primary, CommitLog::default());
         assert_in_order(&stream, sent, seed);
         let mut replica = logging_replica(3, seed);
@@ -89,9 +89,9 @@ fn the_logs_of_a_primary_and_of_its_replica_have_no_write_without_those_that_its
 }
 
 #[test]
-fn plain_pipelines_need_no_transaction_for_that() {
+fn plain_pipelines_stay_ordered_without_multi() {
     for seed in 0..100 {
-        let (mut primary, sent) = play(seed, true);
+        let (mut primary, sent) = run_workload(seed, true);
         let (stream, _) = sequenced(&mut primary, CommitLog::default());
         assert_in_order(&stream, sent, seed);
         assert!(!String::from_utf8_lossy(&stream).contains("MULTI"), "seed {seed}");

@@ -56,7 +56,8 @@ impl Role {
     }
 
     pub fn await_change(&mut self, requester: Requester, is_promotion: bool, outgoing: &mut Outgoing) {
-        // Draining the primary's stream needs the shards. Becoming a replica only needs a transaction's consent.
+        // A promotion drains the primary's stream, so a requesting transaction must release its shard locks. For any other
+        // change, the transaction only has to let the new role take effect.
         let notice = if is_promotion { Notice::ReleaseLocks(requester.id) } else { Notice::ChangesRole(requester.id) };
         outgoing.notify(requester.core, notice);
         self.reply_when_settled(requester);

@@ -10,16 +10,16 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SendError, Sender, channel};
 
-/// What the thread does, in order. Replication bounds the bytes in flight.
+/// A task for the spool thread. Tasks run in order, and replication bounds the bytes in flight.
 pub enum Task {
     Append(Bytes),
-    /// Read so many bytes from this position, for this replica.
+    /// Read a range, given as position and length, for this replica.
     Read(LinkId, u64, usize),
 }
 
 /// The result of a task.
 pub enum Event {
-    /// So many bytes have left memory. If they could not be written, all reads fail.
+    /// This many bytes were processed and freed. If the write failed, all later reads fail.
     Appended(usize),
     Read(LinkId, io::Result<Bytes>),
 }
@@ -32,7 +32,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Creates the file in `dir`. `waker` is rung for each event.
+    /// Creates the file in `dir`. Each event triggers `waker`.
     pub fn start(dir: &Path, waker: &Waker) -> Spool {
         let ((tasks, incoming), (results, events)) = (channel(), channel());
         let (dir, outgoing) = (dir.to_owned(), results.clone());
@@ -53,7 +53,7 @@ impl Spool {
 
     pub fn give(&self, task: Task, waker: &Waker) {
         if let Err(SendError(task)) = self.tasks.send(task) {
-            // There is no thread, and so no file.
+            // The thread is not running, so handle the task as if the file could not be created.
             _ = self.results.send(run(task, &mut None));
             waker.ring();
         }

@@ -1,5 +1,5 @@
-//! What several cores log, merged, makes the same data again; a snapshot and what is logged behind its point in time do
-//! too. With whole data planes, and no thread or socket.
+//! Tests that replaying the cores' merged log, or a snapshot and the log after it, reproduces the dataset. The tests use complete
+//! data planes, without threads or sockets.
 
 use crate::base::ids::{CoreId, Db, QueryId};
 use crate::base::lock::lock;
@@ -32,12 +32,12 @@ pub(super) fn settings() -> Settings {
     Settings { enable_debug_command: 2, ..Settings::default() }
 }
 
-/// A node that logs, or one that is a replica.
+/// Creates a primary that logs its writes, or a replica that does not.
 fn node(cores: usize, seed: u64, replica: bool) -> Node {
     node_in_state(cores, seed, NodeState { log: !replica, replica, link_up: true, ..NodeState::default() })
 }
 
-/// A replica that has an append-only log of its own.
+/// Creates a replica with its own AOF.
 pub(super) fn logging_replica(cores: usize, seed: u64) -> Node {
     node_in_state(cores, seed, NodeState { log: true, replica: true, link_up: true, ..NodeState::default() })
 }
@@ -81,12 +81,12 @@ pub(super) fn digest(node: &mut Node) -> String {
     node.call(client, "DEBUG DIGEST")
 }
 
-/// The stream that the cores logged, and the place of the cut in it.
+/// Returns the cores' merged log, and the offset of the snapshot point in it.
 fn stream(node: &mut Node) -> (Vec<u8>, Option<usize>) {
     sequenced(node, CommitLog::default())
 }
 
-/// The same, by a commit log that may expect rounds. Its AOF shows a replica's commands too.
+/// Like `stream`, but uses the given commit log. Reads its AOF output, which also includes the commands that a replica applied.
 pub(super) fn sequenced(node: &mut Node, mut log: CommitLog) -> (Vec<u8>, Option<usize>) {
     let (file, mut cut) = (Arc::new(File::default()), None);
     log.disk().begin_file(Some(file.clone()));
@@ -99,7 +99,7 @@ pub(super) fn sequenced(node: &mut Node, mut log: CommitLog) -> (Vec<u8>, Option
             log.resume();
         }
     }
-    assert_eq!(log.sequenced(), log.position(), "batches wait for each other");
+    assert_eq!(log.sequenced(), log.position(), "some batches were never sequenced");
     (std::mem::take(&mut lock(&file.0)), cut)
 }
 
@@ -165,7 +165,7 @@ fn load(node: &mut Node, primary: &mut Node) {
     node.settle();
 }
 
-/// Returns what a replica writes to its own log of these commands of its primary.
+/// Returns what a replica writes to its AOF after receiving `sent` from its primary.
 fn logged_by_replica(cores: usize, sent: &[u8]) -> String {
     let mut replica = logging_replica(cores, 1);
     execute(&mut replica, sent);
@@ -175,7 +175,7 @@ fn logged_by_replica(cores: usize, sent: &[u8]) -> String {
 }
 
 #[test]
-fn a_replica_logs_what_its_primary_does_to_the_whole_node_once() {
+fn replica_logs_node_wide_commands_once() {
     const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     let lines = ["SET a 1", "FLUSHALL", "SET b 1", "SELECT 1", "FLUSHDB ASYNC", "SWAPDB 0 1"];
     let mut sent = lines.map(encode).concat();
@@ -193,7 +193,7 @@ fn a_replica_logs_what_its_primary_does_to_the_whole_node_once() {
 }
 
 #[test]
-fn a_replica_logs_a_transaction_of_its_primary_as_one() {
+fn replica_log_preserves_transactions() {
     let lines =
         ["SET a 1", "MULTI", "INCR a", "SELECT 1", "INCR a", "EXEC", "MULTI", "SET b 1", "SET c 1", "EXEC", "DEL b"];
     let text = logged_by_replica(2, &lines.map(encode).concat());
@@ -202,8 +202,8 @@ fn a_replica_logs_a_transaction_of_its_primary_as_one() {
     assert_eq!(text.matches("MULTI").count(), 2, "{text}");
 }
 
-/// Returns how many of ten keys there are if all data cores are told to delete theirs and get new stores right then,
-/// or, if that waits, when all have done so.
+/// Flushes a replica, installs a snapshot with ten keys, and returns the DBSIZE reply. If `waits` is set, the flush completes
+/// before the snapshot is installed.
 fn keys_left(seed: u64, waits: bool) -> String {
     let mut primary = node(2, seed, false);
     let client = primary.connect(0);
@@ -229,7 +229,7 @@ fn keys_left(seed: u64, waits: bool) -> String {
 }
 
 #[test]
-fn new_stores_keep_their_keys_though_they_come_right_after_the_order_to_delete_the_old_ones() {
+fn earlier_flush_does_not_empty_new_stores() {
     for waits in [false, true] {
         assert!((0..50).all(|seed| keys_left(seed, waits) == ":10\r\n"));
     }
@@ -239,7 +239,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn the_merged_log_makes_the_same_data_again(
+    fn merged_log_reproduces_dataset(
         cores in 1..4usize, replicas_cores in 1..4usize, commands in prop::collection::vec(command(), 10..80), seed in any::<u64>()
     ) {
         let mut primary = node(cores, seed, false);
@@ -257,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn the_log_of_a_replica_makes_the_same_data_again(
+    fn replica_log_reproduces_dataset(
         cores in 1..4usize, commands in prop::collection::vec(command(), 10..80), seed in any::<u64>()
     ) {
         let mut primary = node(2, seed, false);
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_and_what_follows_it_make_the_same_data_again(
+    fn snapshot_and_log_reproduce_dataset(
         cores in 1..4usize, commands in prop::collection::vec(command(), 20..80), seed in any::<u64>()
     ) {
         let mut primary = node(cores, seed, false);

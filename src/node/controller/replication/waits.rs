@@ -13,12 +13,13 @@ const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but append
 #[derive(Default)]
 pub struct Waits {
     clients: HashMap<u64, Requester>,
-    /// Waits for the local disk whose writes are logged, until the AOF writer has answered.
+    /// Requests whose writes are logged, and that are waiting for the AOF writer's fsync result.
     syncing: HashMap<u64, DiskWait>,
 }
 
 impl Waits {
-    /// Registers `WAIT replicas timeout` or `WAITAOF local replicas timeout`, and returns what follows the client's writes.
+    /// Registers `WAIT replicas timeout` or `WAITAOF local replicas timeout`. Returns the continuation to run once the client's
+    /// writes are sequenced.
     pub fn begin(&mut self, requester: Requester, command: &BusCommand, is_aof_off: bool) -> Result<Then, Error> {
         let number = |from_end: usize| parse_number::<u64>(&command.args[command.args.len() - from_end]).unwrap_or(0);
         let (ticket, for_disks) = (command.client.0, command.args[0].eq_ignore_ascii_case(b"waitaof"));

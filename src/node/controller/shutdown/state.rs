@@ -20,13 +20,13 @@ pub struct ShutdownOptions {
     save: bool,
     /// Overrides `save` in an earlier request.
     nosave: bool,
-    /// Without waiting for replicas.
+    /// Do not wait for replicas.
     now: bool,
-    /// Even if the snapshot can't be saved.
+    /// Exit even if the snapshot cannot be saved.
     force: bool,
-    /// Only if this node owns no slots.
+    /// Exit only if this node owns no slots.
     safe: bool,
-    /// After handing the slots over to a replica.
+    /// Hand the slots over to a replica first.
     failover: bool,
 }
 
@@ -35,10 +35,10 @@ pub struct ShutdownOptions {
 pub enum Stage {
     Failover,
     Replicas,
-    /// In-flight writes. The deadline applies only without a save.
+    /// Waiting for in-flight writes. The deadline applies only if no snapshot will be saved.
     Writes(u64),
     Snapshot,
-    /// The AOF to close. The shutdown can no longer be aborted.
+    /// Waiting for the AOF to close. The shutdown can no longer be aborted.
     Log,
 }
 

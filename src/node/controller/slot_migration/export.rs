@@ -1,7 +1,7 @@
 //! The source of a slot migration. Exports run one at a time, because a core runs one snapshot at a time.
 //!
-//! Changes after the cut are taken from the sequenced log and buffered until the snapshot is sent. An export fails if that
-//! buffer exceeds `client-output-buffer-limit replica`.
+//! Changes after the snapshot point (the *cut*) are taken from the commit log and buffered until the snapshot is sent. An export
+//! fails if that buffer exceeds `client-output-buffer-limit replica`.
 
 pub(super) mod changes;
 
@@ -32,7 +32,7 @@ const SMALL_LAG: usize = 64 * 1024;
 
 const _: () = assert!(SMALL_LAG < limits::EXPORT_WINDOW);
 
-/// The number of outstanding replies when that of INFO is next.
+/// The number of outstanding handshake replies when the INFO reply is next.
 const INFO_REPLY: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ pub enum Stage {
 pub(crate) enum ExportStep {
     /// The cores have estimated the slots' memory. Their answers precede their first chunks.
     Measured,
-    /// The offer is in nodes.conf. If the write failed, the grant is refused later.
+    /// The planned handover is recorded in nodes.conf. If the write failed, granting the slots fails later.
     Offered,
     /// Writes to the slots are paused, and earlier ones are sequenced.
     Drained,
@@ -67,7 +67,7 @@ pub enum ExportEvent {
     Connect(String, u16),
     /// Make the cores log their changes.
     Established,
-    /// Cut the snapshot with this number.
+    /// Start the snapshot with this number.
     Cut(u64),
     SnapshotSent,
     /// Call [`Export::advance`].
@@ -91,7 +91,7 @@ pub(crate) struct Export {
     number: u64,
     /// The target's `maxmemory`, or 0 if it is unlimited or unknown.
     target_limit: u64,
-    /// Cores that have not sent their last chunk, and one entry per chunk that may be requested.
+    /// The number of cores that have not sent their last chunk. `owed` lists a core once per chunk to request from it.
     missing: usize,
     owed: Vec<CoreId>,
     snapshot: VecDeque<Vec<u8>>,
@@ -249,7 +249,7 @@ impl Export {
         Err(format!("the connection to the target was lost: {reason}; see CLUSTER GETSLOTMIGRATIONS there"))
     }
 
-    /// Leaves a stage that waits for the rest of the node, if possible.
+    /// Advances the export if it was waiting for a local condition that now holds.
     pub fn advance(
         &mut self,
         cluster: &Cluster,

@@ -45,7 +45,7 @@ pub(crate) enum ImportStep {
 pub enum ImportEvent {
     /// Make the imported data durable.
     Sync(u64),
-    /// The data is durable enough as it is.
+    /// The imported data needs no further sync.
     Durable(u64),
     Granted(u64),
     /// A failed import has been cleaned up and removed.

@@ -89,7 +89,7 @@ impl SlotMigrations {
         }
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets the counters for CONFIG RESETSTAT.
     pub(crate) fn reset_stats(&mut self) {
         self.stats = MigrationStats::default();
     }

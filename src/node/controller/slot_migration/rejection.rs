@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// How long a source has to read the reason, in ms.
 const LINGER_MS: u64 = 2000;
 
-/// Characters of a reason that are sent. Even at four bytes each, they fit the source's limit for an argument.
+/// The maximum length of a reason in characters. Even at four bytes each, it fits the source's argument size limit.
 const MAX_REASON_CHARS: usize = 250;
 
 const _: () = assert!(4 * MAX_REASON_CHARS + "-ERR ".len() <= super::MAX_ARG_BYTES as usize);
@@ -29,7 +29,7 @@ impl Rejections {
         [StreamCommand::Send(link, frame.into()), StreamCommand::Pause(link, false)]
     }
 
-    /// Closes the connections whose time is up.
+    /// Closes the connections whose linger time has expired.
     pub(super) fn expire(&mut self, now: u64) -> impl Iterator<Item = StreamCommand> {
         let expired = self.0.partition_point(|(_, deadline)| *deadline <= now);
         self.0.drain(..expired).map(|(link, _)| StreamCommand::Close(link))

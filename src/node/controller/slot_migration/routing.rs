@@ -185,7 +185,7 @@ impl Controller {
         }
     }
 
-    /// Persists the offer while the target catches up.
+    /// Records the planned handover in nodes.conf while the target catches up.
     fn offer_slots(&mut self, outgoing: &mut Outgoing) {
         let (Some(driver), Some(export)) = (&mut self.cluster, self.migrations.exports.front()) else { return };
         match driver.cluster.offer(&export.job.slots, export.job.target, now()) {
@@ -301,7 +301,7 @@ impl Controller {
         }
     }
 
-    /// Returns how many replicas must have an import even if they are disconnected now.
+    /// Returns how many replicas must acknowledge an import, even if fewer are connected.
     fn replicas_for_import(&mut self, number: u64) -> usize {
         let (Some(driver), Some(import)) = (&self.cluster, self.migrations.imports.get(number)) else { return 0 };
         driver.cluster.replicas_for_import(import.job.source)

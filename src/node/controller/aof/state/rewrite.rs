@@ -1,7 +1,7 @@
 //! Scheduling, backoff and completion of AOF rewrites.
 //!
 //! ```text
-//! cut -> new incremental file for later writes; snapshot chunks -> base file -> manifest
+//! snapshot point -> new incremental file for later writes; snapshot chunks -> base file -> manifest
 //! ```
 
 use super::{AofState, State, names};
@@ -89,7 +89,7 @@ impl AofState {
             State::Waiting => Incr::Temporary,
             State::On => Incr::Listed,
         };
-        // The commit log has stopped at the cut, so no append comes between these two.
+        // The commit log is paused at the snapshot point, so nothing is appended between these two calls.
         self.feed(incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
     }
@@ -100,7 +100,7 @@ impl AofState {
             Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
                 if lock(&self.log).disk().has_offset() {
-                    // The base has no offset, and the files that have one are about to be deleted.
+                    // The base file records no replication offset, and the files that do are about to be deleted.
                     self.writer.give(Task::Persist);
                 }
                 self.facts.placing = true;
@@ -151,7 +151,7 @@ impl AofState {
         RarePath::AofRewriteFinished.reached();
         self.facts.base = self.facts().current;
         (self.facts.failed, self.facts.failures) = (false, 0);
-        // Damage after the cut has scheduled another rewrite.
+        // If the AOF was damaged after the snapshot point, another rewrite is scheduled and the flag stays set.
         self.damaged &= self.facts.scheduled;
         self.names = self.next_names.take();
         if self.state == State::Waiting {

@@ -65,7 +65,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    /// Creates an import. Without a `source` it stands for one that a restart interrupted.
+    /// Creates an import. `source` is `None` for one that was interrupted by a restart.
     pub fn new(job: Job, number: u64, source: Option<(LinkId, Arc<Router>)>) -> Import {
         let (link, router) = source.unzip();
         Import {
@@ -126,7 +126,7 @@ impl Import {
         &mut self.in_flight
     }
 
-    /// Takes a frame, or notes that a part of one has arrived.
+    /// Queues a frame. `None` means that a partial frame arrived, which only resets the timeout.
     pub fn receive(&mut self, frame: Option<QueuedFrame>) {
         self.received_at = now().mono_ms;
         frame.into_iter().for_each(|frame| self.queue.push(frame));
@@ -142,7 +142,7 @@ impl Import {
         self.link.take()
     }
 
-    /// Returns the slots to empty after a failure, once, when no window is in flight.
+    /// Returns the slots to empty after a failure, when no commands are in flight. They are returned only once.
     pub fn clean_up(&mut self) -> Option<Vec<Slot>> {
         let is_due = self.stage == Stage::CleaningUp && !self.is_dropped && self.in_flight.count() == 0;
         self.is_dropped |= is_due;
