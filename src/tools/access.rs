@@ -22,7 +22,7 @@ pub struct Access {
     login: Option<Vec<Vec<u8>>>,
     timeout: Duration,
     tls: Option<ClientOptions>,
-    /// The prefix of its options, and the environment variable with its password.
+    /// The option name prefix. `variable` is the environment variable that holds the password.
     prefix: &'static str,
     variable: &'static str,
 }
@@ -97,7 +97,7 @@ impl Access {
                 Err(format!("{address}: {error}"))
             }
             Reply::Error(error) if self.login.is_some() || error.starts_with("NOAUTH") => {
-                // A server without AUTH echoes its arguments.
+                // A server without AUTH echoes the arguments, so strip them to hide the password.
                 let error = error.split(", with args").next().unwrap_or_default();
                 Err(format!("{address}: {error} Check --{prefix}user, and --{prefix}pass or ${variable}"))
             }

@@ -7,9 +7,9 @@ use crate::resp::parse::{Args, Limits, ParseState, Parsed, parse};
 /// One command.
 pub struct Logged<'a> {
     pub args: Vec<&'a [u8]>,
-    /// Its encoding.
+    /// The RESP encoding of the command.
     pub bytes: &'a [u8],
-    /// Its end in the input.
+    /// The offset of the command's end in the input.
     pub end: usize,
     /// `None` if coreslot lacks the command.
     pub spec: Option<&'static Spec>,
@@ -29,7 +29,7 @@ impl<'a> Logged<'a> {
         str::from_utf8(self.args.get(index)?).ok()?.parse().ok()
     }
 
-    /// Returns the arguments of each key, if it is equivalent to one command per key that ignores the old value.
+    /// Splits the arguments by key, if the command sets or deletes each key regardless of any old value.
     pub fn independent_keys(&self) -> Option<std::slice::Chunks<'_, &'a [u8]>> {
         let size = match (self.name(), &self.args[1..]) {
             ("del" | "unlink", _) => 1,
@@ -40,7 +40,7 @@ impl<'a> Logged<'a> {
         Some(self.args[1..].chunks(size))
     }
 
-    /// Returns whether it can access keys that it does not name.
+    /// Returns whether the command can access undeclared keys.
     pub fn has_hidden_keys(&self) -> bool {
         matches!(self.name(), "eval" | "evalsha" | "fcall")
             || self.spec.is_some_and(|it| it.reaches_any_key(&self.args))

@@ -1,4 +1,4 @@
-//! `coreslot check`: verifies data directories, backups and single files. It changes nothing, and holds one key at a time.
+//! `coreslot check`: verifies data directories, backups and single files. It is read-only, and loads one key at a time.
 
 use super::archive::file::{DataFile, Entry};
 use super::archive::manifest;
@@ -41,11 +41,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     status
 }
 
-/// What was found.
+/// The results of checking a set of files.
 #[derive(Default)]
 pub struct Inspection {
     lines: Vec<String>,
-    /// Whether a node can start with it, and has all of it then.
+    /// Whether all files are valid, so that a node could start and load them.
     pub is_whole: bool,
 }
 
@@ -55,10 +55,10 @@ impl Display for Inspection {
     }
 }
 
-/// What became of one file: what it holds, or what is wrong with it.
+/// The result of checking one file: a summary of its contents, or an error message.
 type Finding = Result<String, String>;
 
-/// Looks at all that a node with this configuration would read at its start.
+/// Checks all files that a node with this configuration would read at startup.
 pub fn inspect(config: &Config, names: Names) -> Inspection {
     let mut inspection = Inspection::start(config.dir());
     let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
@@ -97,7 +97,7 @@ impl Inspection {
     /// Adds a line about a file, named relative to `root`.
     fn report(&mut self, root: &Path, path: &Path, finding: Finding) {
         let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
-        self.tell(&name, path.metadata().map_or(0, |found| found.len()), finding);
+        self.add_line(&name, path.metadata().map_or(0, |found| found.len()), finding);
     }
 
     fn add_backup(&mut self, folder: &Path) {
@@ -154,50 +154,50 @@ impl Inspection {
         }
     }
 
-    /// Looks at a file, if it is there.
-    fn add(&mut self, folder: &Path, name: &str, look: impl FnOnce(&Path) -> Finding) {
+    /// Checks a file if it exists.
+    fn add(&mut self, folder: &Path, name: &str, check: impl FnOnce(&Path) -> Finding) {
         let path = folder.join(name);
         match fs::metadata(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => self.tell(name, 0, Err(error.to_string())),
-            Ok(found) => self.tell(name, found.len(), look(&path)),
+            Err(error) => self.add_line(name, 0, Err(error.to_string())),
+            Ok(found) => self.add_line(name, found.len(), check(&path)),
         }
     }
 
-    fn tell(&mut self, name: &str, size: u64, finding: Finding) {
+    fn add_line(&mut self, name: &str, size: u64, finding: Finding) {
         self.is_whole &= finding.is_ok();
         let text = finding.unwrap_or_else(|fault| format!("DAMAGED: {fault}"));
         self.lines.push(format!("  {name:<44} {size:>13} bytes   {text}"));
     }
 
-    /// Looks at the append-only log.
+    /// Checks the files of the AOF.
     fn add_log(&mut self, names: Names) {
         let directory = match Directory::open(names.clone()) {
             Ok(directory) => directory,
-            Err(fault) => return self.tell(&names.folder, 0, Err(fault)),
+            Err(fault) => return self.add_line(&names.folder, 0, Err(fault)),
         };
 
-        // Redis before 7.0 had a single file, which the first start takes over.
+        // Redis before 7.0 used a single file, which a node adopts on its first startup.
         self.add(&names.dir, &names.file, |path| log_file(path, true));
         let parts = directory.parts();
         for (index, part) in parts.iter().enumerate() {
             let is_last = directory.is_last(index);
             let path = names.path(part);
             let size = fs::metadata(&path).map_or(0, |found| found.len());
-            self.tell(&format!("{}/{part}", names.folder), size, log_file(&path, is_last));
+            self.add_line(&format!("{}/{part}", names.folder), size, log_file(&path, is_last));
         }
     }
 }
 
-/// What a snapshot holds, counted.
+/// A summary of a snapshot's contents.
 #[derive(Default)]
 struct Contents {
     version: String,
-    made: String,
+    created: String,
     functions: usize,
-    /// Keys by database, and those of them that have a deadline.
+    /// For each database, the number of keys and the number with a TTL.
     databases: BTreeMap<u32, (u64, u64)>,
-    /// Keys that can't be held here.
+    /// The number of keys of unsupported types.
     skipped: u64,
 }
 
@@ -206,14 +206,14 @@ impl Contents {
         match entry {
             Entry::Other(Item::Aux(name, value)) => match name.as_slice() {
                 b"redis-ver" | b"valkey-ver" => self.version = String::from_utf8_lossy(&value).into_owned(),
-                b"ctime" => self.made = time(&value),
+                b"ctime" => self.created = time(&value),
                 _ => {}
             },
             Entry::Other(Item::Function(_)) => self.functions += 1,
             Entry::Key(key) => {
-                let (keys, mortal) = self.databases.entry(key.db).or_default();
+                let (keys, volatile) = self.databases.entry(key.db).or_default();
                 *keys += 1;
-                *mortal += u64::from(key.expiry.is_some());
+                *volatile += u64::from(key.expiry.is_some());
             }
             Entry::Other(Item::Skipped(..)) => self.skipped += 1,
             Entry::Other(_) => {}
@@ -224,9 +224,9 @@ impl Contents {
 impl Display for Contents {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         let keys: u64 = self.databases.values().map(|(keys, _)| keys).sum();
-        write!(out, "snapshot{} by version {}: {keys} keys", self.made, self.version)?;
-        for (db, (keys, mortal)) in &self.databases {
-            write!(out, ", db{db}: {keys}, {mortal} with a TTL")?;
+        write!(out, "snapshot{} by version {}: {keys} keys", self.created, self.version)?;
+        for (db, (keys, volatile)) in &self.databases {
+            write!(out, ", db{db}: {keys}, {volatile} with a TTL")?;
         }
         if self.functions > 0 {
             write!(out, ", {} function libraries", self.functions)?;
@@ -238,7 +238,7 @@ impl Display for Contents {
     }
 }
 
-/// Writes a Unix time in seconds for a sentence.
+/// Formats Unix seconds as a suffix for the snapshot summary. Returns an empty string for an invalid time.
 fn time(seconds: &[u8]) -> String {
     let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
     let time = seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
@@ -254,7 +254,7 @@ fn any_file(path: &Path) -> Finding {
     if !has_extension(path, "rdb") && DataFile::open(path)?.is_aof() { log_file(path, true) } else { snapshot(path) }
 }
 
-/// Returns what a snapshot holds, and where it ends.
+/// Returns a snapshot's summary and its end offset.
 fn read_snapshot(file: &DataFile) -> Result<(Contents, u64), String> {
     let mut contents = Contents::default();
     let end = file.entries("verifying", |entry| {
@@ -280,7 +280,7 @@ fn log_file(path: &Path, is_last: bool) -> Finding {
     Ok(format!("{preamble}{units} commands and transactions{}", if tail > 0 { &note } else { "" }))
 }
 
-/// Looks at nodes.conf.
+/// Checks nodes.conf.
 fn nodes(path: &Path) -> Finding {
     let text = text_file::read_to_string(path).map_err(|error| error.to_string())?;
     if text.is_empty() {

@@ -12,7 +12,7 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The most files or nodes that are worked on at once.
+/// The maximum number of files or nodes processed concurrently.
 const THREADS: usize = 16;
 
 /// Prints a line. A closed pipe must not interrupt a half-finished operation.
@@ -73,7 +73,7 @@ pub fn unix_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond() as u64
 }
 
-/// Maps `items` on several threads, in order. No item is started after a failure.
+/// Maps `items` on several threads, and returns the results in input order. No item is started after a failure.
 pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
     let mut results = Vec::from_iter(items.iter().map(|_| None));
     let queue = Mutex::new(Some(items.iter().zip(&mut results)));

@@ -9,45 +9,45 @@ use crate::tools::{Result, commands};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-/// Where to stop.
+/// The point at which replay stops.
 #[derive(Clone, Copy)]
 pub struct Stop {
     /// The last second to include.
     pub until: Option<u64>,
-    /// Before which flush, counting back from 1.
+    /// Stop before the Nth FLUSHALL or FLUSHDB from the end. 1 is the last one.
     pub before_flush: Option<usize>,
 }
 
 /// The index of a file, and a position in it.
 type Position = (usize, u64);
 
-/// A verified AOF, up to where it stops.
+/// A verified AOF, limited to the part that will be replayed.
 pub struct Aof {
     pub files: Vec<DataFile>,
     /// The size of the snapshot with which the first file starts.
     pub preamble: u64,
-    /// The bytes of each slot.
+    /// The estimated size of each slot in bytes.
     pub weights: Vec<u64>,
     pub databases: u32,
     pub stops_at_flush: bool,
-    /// Slots that commands have connected, as a union-find forest.
+    /// Groups of slots that are linked by multi-key commands, as a union-find forest.
     groups: Vec<usize>,
 }
 
-/// The search for the end.
+/// The state of the search for the stop position.
 struct Search {
     stop: Stop,
     /// The time of the last command, if that is known.
     time: Option<u64>,
     has_commands: bool,
-    /// The last flushes with their descriptions, and the number of all.
+    /// The positions and descriptions of the most recent flushes, newest first.
     flushes: VecDeque<(Position, String)>,
     flush_count: usize,
     end: Option<Position>,
 }
 
 impl Search {
-    /// Returns whether a unit is past the time to stop.
+    /// Returns whether a command or transaction is later than the stop time.
     fn is_late(&mut self, unit: &Unit<'_>) -> Result<bool> {
         let is_late = self.stop.until.zip(unit.time).is_some_and(|(until, time)| time > until);
         if is_late && self.time.is_none() && self.has_commands {

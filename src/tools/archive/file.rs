@@ -33,7 +33,7 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// Estimates its bytes on a node, with the table entry and the allocator's rounding.
+    /// Estimates the key's memory usage on a node, including its table entry and allocator rounding.
     pub fn memory(&self) -> u64 {
         let value = match self.value {
             Value::Bytes(bytes) => bytes.len() + bytes.len() / 12 + self.packed.map_or(0, |_| 48),
@@ -43,10 +43,10 @@ impl Key<'_> {
     }
 }
 
-/// What an RDB file consists of.
+/// An entry of an RDB file.
 pub enum Entry<'a> {
     Key(Key<'a>),
-    /// Anything else.
+    /// Any other item, such as an auxiliary field or a function library.
     Other(Item),
 }
 
@@ -59,7 +59,7 @@ pub struct Unit<'a> {
     pub time: Option<u64>,
 }
 
-/// An open file. It reads the same each time, even if a node appends to it or replaces it.
+/// An open file. Repeated reads return the same data, even if a node appends to the file or replaces it.
 pub struct DataFile {
     name: String,
     file: File,
@@ -102,7 +102,7 @@ impl DataFile {
         self.file.read_exact_at(&mut start, 0).is_ok() && start == prefix
     }
 
-    /// Returns whether it starts with a snapshot, or should.
+    /// Returns whether the file has an RDB signature or the `.rdb` extension.
     pub fn starts_with_snapshot(&self) -> bool {
         self.name.ends_with(".rdb") || self.starts_with(b"REDIS") || self.starts_with(b"VALKE")
     }
@@ -189,7 +189,8 @@ impl DataFile {
         if reader.is_ended() { Ok(reader.position()) } else { Err(format!("truncated at byte {}", reader.position())) }
     }
 
-    /// Visits the commands from `start` on. Returns the size of an incomplete tail, which only a file that `is_last` may have.
+    /// Visits the commands from offset `start`. Returns the size of an incomplete tail, which is an error unless `is_last` is
+    /// set.
     pub fn units(
         &self,
         start: u64,

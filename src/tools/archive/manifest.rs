@@ -13,7 +13,7 @@ use std::path::Path;
 pub const NAME: &str = "backup.json";
 const FORMAT: &str = "coreslot-backup";
 const VERSION: u64 = 1;
-/// Leaves room for one file per slot.
+/// The size limit of a manifest. It is large enough to list one file per slot.
 const MAX_SIZE: u64 = 16 << 20;
 
 /// One RDB file.
@@ -50,7 +50,7 @@ impl Part {
         })
     }
 
-    /// Opens the file, if it is the one that the manifest describes.
+    /// Opens the file, and verifies its size and checksum against the manifest.
     pub fn open(&self, folder: &Path) -> Result<DataFile> {
         let file = DataFile::open(&folder.join(&self.name))?;
         if file.size() != self.size {
@@ -84,7 +84,7 @@ pub fn read_unchecked(folder: &Path) -> Result<Option<Vec<Part>>> {
     files.as_array().ok_or("files is not a list")?.iter().zip(1..).map(parse).collect::<Result<_>>().map(Some)
 }
 
-/// Returns the parts, which have every slot exactly once.
+/// Returns the parts, after checking that they cover every slot exactly once.
 pub fn read(folder: &Path) -> Result<Vec<Part>> {
     let parts = read_unchecked(folder)?.ok_or("the backup was not finished: run coreslot cluster backup again")?;
     let mut missing = SlotSet::from_iter(Slot::all());

@@ -21,13 +21,13 @@ use std::os::fd::AsRawFd;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Bounds the open files.
+/// Limits the number of parts, because each needs an open file.
 const MAX_PARTS: u64 = 512;
 const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const NODE: &str = "--port 0 --unixsocket socket --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 \
     --data-cores 1 --pin-cores no --io-backend epoll --loglevel warning --logfile log --proto-max-bulk-len 4gb --save";
 
-/// Returns snapshots with the same data, as deleted temporary files. Each takes about `memory` bytes to produce.
+/// Converts AOFs to snapshots in unlinked temporary files. Producing each snapshot takes about `memory` bytes.
 pub fn replay(aofs: Vec<Aof>, memory: u64) -> Result<Vec<DataFile>> {
     let (scratch, mut snapshots, mut progress) = (Scratch::new()?, Vec::new(), Progress::start());
     for mut aof in aofs {
@@ -100,13 +100,13 @@ impl Parts {
                 write_command(&mut bytes, &[&command.args[..1], args].concat());
                 self.append(Some(args[0]), &bytes)
             }),
-            // Only complete transactions are read.
+            // MULTI and EXEC can be dropped, because only complete transactions are read.
             _ if matches!(command.name(), "multi" | "exec") => Ok(()),
             _ => self.append(command.keys().first().copied(), command.bytes),
         }
     }
 
-    /// Appends to the part of `key`, or else to all.
+    /// Appends to the part that holds `key`, or to all parts if there is no key.
     fn append(&mut self, key: Option<&[u8]>, bytes: &[u8]) -> Result {
         let part = key.map(|key| self.part_of[Slot::of_key(key).index()]);
         let parts = part.map_or(0..self.files.len(), |part| part..part + 1);
@@ -122,7 +122,7 @@ fn run_node(scratch: &Scratch, part: usize, databases: u32, mut report: impl FnM
     command.args(["--databases", &databases.to_string()]).args(NODE.split_whitespace());
     scratch
         .start(command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))?;
-    // The path of a socket is limited to 107 bytes.
+    // Connect through /proc/self/fd, because a socket path is limited to 107 bytes.
     let directory = File::open(scratch.path()).map_err(no_scratch_space)?;
     let (socket, started) = (format!("/proc/self/fd/{}/socket", directory.as_raw_fd()), Instant::now());
     let ask = |args: &[&[u8]]| SimpleClient::connect_unix(socket.as_ref(), TIMEOUT)?.ask(args);

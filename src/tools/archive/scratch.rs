@@ -25,7 +25,7 @@ struct Node(Child);
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // It may have exited already.
+        // Ignore errors: the process may have exited already.
         _ = self.0.kill();
         _ = self.0.wait();
     }

@@ -1,4 +1,4 @@
-//! Finds the data that a path names.
+//! Resolves a path to the backup, RDB files or AOF to read.
 
 use super::file::DataFile;
 use super::{at, manifest};
@@ -15,14 +15,14 @@ pub enum Source {
     Aof(Vec<DataFile>),
 }
 
-/// Also matches a compressed file, so that it is reported instead of ignored.
+/// Returns whether `path` has this extension. Also matches compressed files, so that they are reported instead of ignored.
 pub fn has_extension(path: &Path, extension: &str) -> bool {
     let has = |path: &Path, extension| path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension));
     let is_compressed = ["gz", "zst", "xz", "bz2", "zip", "lz4"].into_iter().any(|suffix| has(path, suffix));
     has(path, extension) || is_compressed && has(&path.with_extension(""), extension)
 }
 
-/// Lists a directory by name, without hidden files and the temporary files of a server.
+/// Lists a directory, sorted by name. Skips hidden files and a server's temporary files.
 pub fn list(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = directory.read_dir().and_then(Iterator::collect::<std::io::Result<Vec<_>>>).map_err(at(directory))?;
     let is_listed = |name: &str| !name.starts_with('.') && !name.starts_with("temp-");

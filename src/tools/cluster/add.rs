@@ -1,4 +1,4 @@
-//! `coreslot cluster add`.
+//! `coreslot cluster add`: adds replicas or a new shard.
 
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, wait_for_membership};
@@ -85,7 +85,7 @@ fn plan_replicas(cluster: &Survey, mut nodes: Vec<Node>, chosen: Option<&Node>) 
     if let Some(primary) = nodes.iter().find(|node| !node.row.slots.is_empty()) {
         return Err(format!("{primary} is already a primary of this cluster"));
     }
-    // An interrupted run has placed some.
+    // Skip nodes that an interrupted run has already made replicas, unless --replica-of is given.
     nodes.retain(|node| chosen.is_some() || node.row.primary.is_none());
     let (mut plan, mut shards) = (cluster.clone(), Vec::new());
     for node in &nodes {

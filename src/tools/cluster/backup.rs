@@ -1,7 +1,7 @@
-//! `coreslot cluster backup`.
+//! `coreslot cluster backup`: saves all slots to RDB files.
 //!
-//! A snapshot counts only for the slots that its node owned, and was not migrating key by key, from before the request until after
-//! the snapshot was taken. Other keys are left out of its file. Further rounds fetch the slots that are still missing.
+//! A snapshot is valid for a slot only if its node owned the slot from the request until the snapshot was taken, with no
+//! key-by-key migration. Keys of other slots are left out of the file, and later rounds fetch the missing slots.
 
 use super::download::{Offer, request_snapshot};
 use super::member::{Access, Member, Row};
@@ -21,7 +21,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Bounds the snapshots that one node is asked for.
+/// The maximum number of snapshots requested from one node.
 const MAX_ROUNDS: usize = 10;
 const SAVE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
@@ -35,9 +35,9 @@ pub fn command() -> Command {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (folder, entry) = (value::<PathBuf>(options, "FOLDER"), access.member(&value::<String>(options, "cluster"))?);
-    let patience = value(options, "wait");
+    let timeout = value(options, "wait");
     leftovers(&folder)?;
-    let mut router = retry(patience, || Router::new(&entry))?;
+    let mut router = retry(timeout, || Router::new(&entry))?;
     if options.get_flag("dry-run") {
         for (node, slots) in router.shards() {
             print(format!("would save {} slots with {} keys from {node}", slots.len(), node.info()?.keys()));
@@ -48,7 +48,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let _lock = prepare(&folder, &started)?;
     let (mut parts, mut missing, mut files) = (Vec::<Part>::new(), SlotSet::from_iter(Slot::all()), 1..);
     for _ in 0..MAX_ROUNDS {
-        let owners = retry(patience, || router.refresh().and_then(|()| find_owners(&router, &missing)))?;
+        let owners = retry(timeout, || router.refresh().and_then(|()| find_owners(&router, &missing)))?;
         let jobs = Vec::from_iter(owners.into_iter().zip(files.by_ref().map(manifest::part_name)));
         for part in in_parallel(&jobs, |(owner, name)| save(owner.clone(), &folder, name))?.into_iter().flatten() {
             print(format!("{}: {} slots with {} keys from {}", part.name, part.slots.len(), part.keys, part.node));
@@ -67,11 +67,11 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Err(format!("the slots {missing} are still missing after {MAX_ROUNDS} attempts: run coreslot cluster check"))
 }
 
-fn retry<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let (started, mut progress) = (Instant::now(), Progress::start());
     loop {
         match attempt() {
-            Err(error) if started.elapsed() < patience => progress.report(&format!("waiting: {error}")),
+            Err(error) if started.elapsed() < timeout => progress.report(&format!("waiting: {error}")),
             result => return result,
         }
         std::thread::sleep(4 * POLL_INTERVAL);
@@ -123,7 +123,7 @@ impl Owner {
         Ok(())
     }
 
-    /// Waits for a running snapshot, which the node might share although it is too old.
+    /// Waits for a running snapshot to finish. The node might otherwise reuse it, although it predates our request.
     fn wait_for_save(&mut self) -> Result {
         let (started, mut progress) = (Instant::now(), Progress::start());
         while self.node.field("INFO persistence", "rdb_bgsave_in_progress")? == "1" {
@@ -138,10 +138,10 @@ impl Owner {
     }
 }
 
-/// Returns the nodes that can supply some of the `missing` slots, which are disjoint.
+/// Returns the nodes that can supply some of the `missing` slots. Each slot is assigned to at most one node.
 fn find_owners(router: &Router, missing: &SlotSet) -> Result<Vec<Owner>> {
     let rows = router.primaries().iter().map(Member::myself).collect::<Result<Vec<_>>>()?;
-    // Keys may have moved to an importing node even if their owner has forgotten that.
+    // Skip slots that are open on any node: an importing node may hold keys even if the owner shows no migration.
     let available = rows.iter().fold(missing.clone(), |slots, row| slots.without(&row.open));
     let owners = router.shards().zip(rows).map(|((node, slots), last)| {
         let slots = slots.iter().filter(|slot| available.has(*slot) && last.slots.has(*slot)).collect();
@@ -154,7 +154,7 @@ fn find_owners(router: &Router, missing: &SlotSet) -> Result<Vec<Owner>> {
     Ok(owners)
 }
 
-/// Saves one snapshot. Returns `None` if that is worth another attempt.
+/// Saves one snapshot. Returns `None` after a retryable failure.
 fn save(mut owner: Owner, folder: &Path, name: &str) -> Result<Option<Part>> {
     let (node, path) = (owner.node.clone(), folder.join(name));
     let give_up = |error: String| {

@@ -1,4 +1,4 @@
-//! Whether data fits on a node, and whether the node has kept it.
+//! Checks that data fits in a node's memory, and detects keys lost during a copy.
 
 use super::Result;
 use super::member::{Info, Member, keyed};
@@ -13,7 +13,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The bytes that are requested from a node at once. Its output buffer counts toward `maxmemory`, and can cause evictions.
 const READ_BYTES: i64 = 256 << 10;
 
-/// Divides keys into groups to read at once, given their replies to MEMORY USAGE, which a node may forbid.
+/// Splits keys into batches of about `READ_BYTES`. `sizes` are their MEMORY USAGE replies; an error counts as a default size.
 pub fn read_groups<T>(keys: &[T], sizes: Vec<Reply>) -> impl Iterator<Item = &[T]> {
     let mut sizes = sizes.into_iter().map(|size| match size {
         Reply::Number(bytes) => bytes,
@@ -32,7 +32,7 @@ fn used(info: &Info) -> u64 {
     info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict"))
 }
 
-/// Returns the bytes that would move with a node's keys.
+/// Estimates the size of a node's dataset, excluding server overhead.
 pub fn data_size(info: &Info) -> u64 {
     let backlog = if info.is_coreslot() { 0 } else { info.number("mem_replication_backlog") };
     used(info).saturating_sub(info.number("used_memory_startup") + info.number("mem_clients_normal") + backlog)
@@ -59,8 +59,8 @@ pub fn slot_sizes(node: &Member) -> Result<Vec<f64>> {
     Ok(sizes)
 }
 
-/// Returns the problem, if a node has no room for `more` bytes.
-pub fn lack_of_room(node: &Member, info: &Info, more: i64) -> Option<String> {
+/// Returns an error message if a node lacks the memory for `more` additional bytes.
+pub fn memory_shortfall(node: &Member, info: &Info, more: i64) -> Option<String> {
     let limits = [("maxmemory", "maxmemory"), ("cgroup_memory_limit", "memory limit"), ("total_system_memory", "RAM")];
     let limits = limits.into_iter().map(|(field, name)| (info.number(field), name));
     let ((limit, name), needed) =
@@ -78,7 +78,7 @@ pub fn lack_of_room(node: &Member, info: &Info, more: i64) -> Option<String> {
     })
 }
 
-/// Notices when nodes lose keys that were sent to them: by eviction, a restart or a failover.
+/// Detects when target nodes may have lost keys through eviction, a restart or a failover.
 pub struct Watch {
     nodes: Vec<(Member, Info)>,
     allows_eviction: bool,

@@ -1,6 +1,6 @@
 //! Verifies snapshots and checks that a cluster can take their keys, before anything is written.
 
-use super::capacity::{data_size, lack_of_room};
+use super::capacity::{data_size, memory_shortfall};
 use super::router::{Batch, Router};
 use super::{Result, option, switch};
 use crate::base::glob::{self, Case};
@@ -21,12 +21,12 @@ use std::sync::Mutex;
 pub struct Selection {
     pub slots: Option<SlotSet>,
     pub patterns: Vec<Vec<u8>>,
-    /// The only database, which becomes database 0.
+    /// If set, only this database is copied, into database 0.
     pub db: Option<u32>,
     pub skips_unsupported: bool,
 }
 
-/// What a snapshot has besides the selected keys.
+/// A snapshot's function libraries and counts of omitted keys.
 #[derive(Default)]
 pub struct Rest {
     libraries: BTreeSet<Vec<u8>>,
@@ -50,12 +50,12 @@ impl Selection {
         Selection { db, skips_unsupported, ..Selection::default() }
     }
 
-    /// Returns the database into which one of the source is copied.
+    /// Maps a source database to its target database, or to `None` if it is not selected.
     pub fn target_db(&self, db: u32) -> Option<u32> {
         self.db.map_or(Some(db), |only| (db == only).then_some(0))
     }
 
-    /// Fails for a key that is `what`, unless such keys are skipped.
+    /// Fails for an unsupported key, which `what` describes, unless --skip-unsupported is set.
     pub fn skip(&self, db: u32, key: &[u8], what: &str) -> Result {
         let (key, remedy) = (key.escape_ascii(), "delete it, or leave such keys out with --skip-unsupported");
         if self.skips_unsupported { Ok(()) } else { Err(format!("key \"{key}\" in database {db} is {what}: {remedy}")) }
@@ -103,7 +103,7 @@ impl Selection {
     }
 }
 
-/// What verified snapshots have.
+/// A summary of the contents of verified snapshots.
 pub struct Census {
     keys: u64,
     /// The estimated memory of each slot.
@@ -164,14 +164,15 @@ impl Census {
         self.rest.libraries.iter()
     }
 
-    /// Returns the nodes' lack of memory, given whether their keys `are_erased` first. Fails if they lack a database.
+    /// Returns a message for each node that lacks memory, and fails if one lacks a database. `are_erased` means that the existing
+    /// keys will be deleted first.
     pub fn problems(&self, target: &Router, are_erased: bool) -> Result<Vec<String>> {
         self.databases.last().map_or(Ok(()), |db| check_database(target, *db))?;
         lack_of_memory(target, are_erased, |slots| slots.iter().map(|slot| self.bytes[slot.index()]).sum())
     }
 
-    /// Stops counting the memory of keys that the target already has, as after an interrupted run. If it `replaces` them,
-    /// their growth still counts.
+    /// Subtracts keys that the target already has, for example after an interrupted run, from the memory estimate. If `replaces`
+    /// is set, any increase in their size still counts.
     pub fn discount_existing(
         &mut self,
         files: &[DataFile],
@@ -203,12 +204,12 @@ impl Census {
     }
 }
 
-/// Returns the problems of nodes that get so many `bytes` for their slots.
+/// Returns a message for each primary that lacks memory for the new data. `bytes` gives the data size of a set of slots.
 pub fn lack_of_memory(target: &Router, are_erased: bool, bytes: impl Fn(&SlotSet) -> u64) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for (node, slots) in target.shards().filter(|(_, slots)| bytes(slots) > 0) {
         let info = node.info()?;
-        problems.extend(lack_of_room(
+        problems.extend(memory_shortfall(
             node,
             &info,
             bytes(&slots) as i64 - if are_erased { data_size(&info) as i64 } else { 0 },
@@ -217,7 +218,7 @@ pub fn lack_of_memory(target: &Router, are_erased: bool, bytes: impl Fn(&SlotSet
     Ok(problems)
 }
 
-/// Fails unless all primaries have a database.
+/// Fails unless database `db` exists on all primaries.
 pub fn check_database(target: &Router, db: u32) -> Result {
     let selected = target.primaries().iter().try_for_each(|node| node.pipeline_in(db, &[]).map(drop));
     selected.map_err(|error| format!("the source uses database {db}, but {error}, or copy one database with --db"))

@@ -19,7 +19,7 @@ const PAGE: usize = 1000;
 const STRING_PAGE: usize = 256 * 1024;
 /// How far a replica may lag.
 const MAX_LAG: Duration = Duration::from_secs(10);
-/// Older servers replicate relative TTLs.
+/// The allowed difference between expiry times. Older servers replicate relative TTLs, which drift.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
 
 fn hash(value: impl Hash) -> u64 {
@@ -42,7 +42,7 @@ impl Digest {
             && self.expiry.abs_diff(other.expiry) < EXPIRY_TOLERANCE_MS
     }
 
-    /// Adds the reply to `sent`. Returns the commands that read on.
+    /// Adds the reply to `sent` to the digest. Returns the next commands needed to read the value.
     fn add(&mut self, key: &[u8], sent: &Request, reply: &Reply) -> Vec<Request> {
         let (items, done) = (reply.list(), self.elements.len());
         let command = String::from_utf8_lossy(&sent[0]);
@@ -155,7 +155,7 @@ impl Comparison {
         Ok(Comparison { sides, selection, unsupported })
     }
 
-    /// Visits the keys of the original, then those that only the copy has. Returns the number of the former.
+    /// Visits the keys of the original, then those that only the copy has. Returns the original's key count.
     pub fn walk(&mut self, mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result) -> Result<usize> {
         let ([original, copy], selection) = (self.sides.clone(), self.selection.clone());
         let (mut count, mut progress) = (0, Progress::start());
@@ -200,7 +200,8 @@ impl Comparison {
         Ok(differing.map(|(key, (_, version, _))| (*key, version)).collect())
     }
 
-    /// Names the keys that differ for longer than a copy may lag, and says whether the original changed meanwhile.
+    /// Describes the keys that still differ after `MAX_LAG`. Each comes with a flag that is true if the original changed
+    /// meanwhile.
     pub fn lasting_differences(&mut self, db: u32, mut keys: Vec<&[u8]>) -> Result<Vec<(String, bool)>> {
         let (mut start, mut history) = (None, std::collections::HashMap::<_, BTreeSet<u64>>::new());
         while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
@@ -218,7 +219,7 @@ impl Comparison {
         Ok(keys.into_iter().map(describe).collect())
     }
 
-    /// Fails on any error but that of a key which was deleted or replaced meanwhile.
+    /// Executes a batch on one side. Fails on error replies, except those caused by a concurrently deleted or replaced key.
     fn execute(&mut self, side: usize, db: u32, batch: &Batch) -> Result<Vec<Reply>> {
         let replies = self.sides[side].execute(db, batch)?;
         for reply in &replies {

@@ -1,7 +1,7 @@
-//! Whether a node can take over another's keys and clients.
+//! Checks whether a node can take over another node's keys and clients.
 
 use super::Result;
-use super::capacity::{data_size, lack_of_room};
+use super::capacity::{data_size, memory_shortfall};
 use super::member::{Member, keyed, request};
 use crate::base::checksum::checksum;
 use crate::node::simple_client::Reply;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The ACL rules of each enabled user.
 type Users = BTreeMap<String, BTreeSet<String>>;
 
-/// Returns whether coreslot has a type, as TYPE names it.
+/// Returns whether coreslot supports a type, given its name in a TYPE reply.
 pub fn is_supported(kind: &str) -> bool {
     ["none", "string", "list", "set", "zset", "hash", "stream"].contains(&kind)
 }
@@ -38,18 +38,18 @@ pub fn find_unsupported(node: &Member, only_db: Option<u32>) -> Result<Option<(u
     Ok(found)
 }
 
-/// Returns why `new` should not replicate `old`, which includes taking its place one day.
+/// Returns the problems that would keep `new` from replicating `old`, or from replacing it in a failover.
 pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     check_formats(std::slice::from_ref(old), std::slice::from_ref(new))?;
     let (mut problems, info) = (serving_problems(old, new)?, new.info()?);
     let has_data = info.text("master_link_status") == "up" && new.myself()?.primary.as_ref() == Some(&old.id);
     let more = if has_data { 0 } else { data_size(&old.info()?) as i64 - data_size(&info) as i64 };
-    problems.extend(lack_of_room(new, &info, more));
+    problems.extend(memory_shortfall(new, &info, more));
     problems.extend(login_problem(old, new));
     Ok(problems)
 }
 
-/// Returns the problem, if `replica` has no password although `primary` needs one.
+/// Returns an error message if `primary` requires a password and `replica` has no `masterauth`.
 pub fn login_problem(primary: &Member, replica: &Member) -> Option<String> {
     let accepts_certificates = primary.setting("tls-auth-clients-user").is_some_and(|field| field != "off");
     (replica.setting("masterauth")?.is_empty() && !is_open(&users(primary).ok()?) && !accepts_certificates)
@@ -130,7 +130,8 @@ fn is_open(users: &Users) -> bool {
     users.get("default").is_some_and(|rules| rules.contains("nopass"))
 }
 
-/// Returns what a user would lose, and whether that is certain. Servers list the same command permissions differently.
+/// Describes the access that a user would lose, and whether the loss is certain. It is uncertain for command permissions, which
+/// servers format differently.
 fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
     let Some(new) = new else { return Some(("is missing or disabled", true)) };
     let loses =
@@ -145,7 +146,7 @@ fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<
     }
 }
 
-/// Fails if a new node cannot read the RDB version of an old one, which only its log would reveal.
+/// Fails if a new node cannot read an old node's RDB version. The failed sync would otherwise show only in its log.
 pub fn check_formats(old: &[Member], new: &[Member]) -> Result {
     let mut newest = None;
     for (index, member) in old.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! `coreslot cluster create`.
+//! `coreslot cluster create`: forms a cluster from empty nodes.
 
 use super::member::{Access, Member, wait_for_membership};
 use super::survey::spread;
@@ -106,7 +106,7 @@ fn places_by_shard(places: &[Place], roles: &[Role]) -> Vec<Vec<Place>> {
 /// Spreads the primaries, and the nodes of each shard, over the zones and then over the machines.
 fn plan(places: &[Place], shards: usize) -> Vec<Role> {
     let (mut rest, mut order) = (Vec::from_iter(places.iter().enumerate()), Vec::new());
-    // Each node's overlap with the primaries so far.
+    // For each node, a score for sharing a zone or machine with the primaries chosen so far.
     let mut overlaps = vec![0; places.len()];
     while let Some(next) = (0..rest.len()).min_by_key(|at| overlaps[rest[*at].0]).filter(|_| order.len() < shards) {
         let (node, place) = rest.remove(next);

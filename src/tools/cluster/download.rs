@@ -7,13 +7,13 @@ use crate::tools::progress::{POLL_INTERVAL, Progress, size};
 use std::time::{Duration, Instant};
 
 /// The default of `repl-timeout`. A server sends newlines while it prepares a snapshot.
-pub const SILENCE: Duration = Duration::from_secs(60);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A snapshot that has been taken, and is about to arrive.
 pub struct Download {
     client: SimpleClient,
     node: String,
-    /// Its size, or `EOF:` and the mark that follows it.
+    /// The snapshot's size, or `EOF:` followed by its end marker.
     preamble: String,
     /// The replication ID and offset of its data.
     pub position: (String, u64),
@@ -26,7 +26,8 @@ pub enum Offer {
     Forbidden(String),
 }
 
-/// Requests a snapshot, and later writes if it `follows`. Calls `poll` every 50 ms until the snapshot has been taken, and then again.
+/// Requests a snapshot and, if `follows` is set, the replication stream. Calls `poll` every 50 ms while waiting, and once more
+/// after the snapshot has been taken.
 pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> Result) -> Result<Offer> {
     let (mut client, explain) = (node.connect()?, |error| format!("{node}: {error}"));
     let mut greeting = vec![request("REPLCONF capa eof")];
@@ -39,15 +40,15 @@ pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> 
     let (mut psync, mut progress) = (Vec::new(), Progress::start());
     write_command(&mut psync, &["PSYNC", "?", "-1"]);
     client.send(&psync).map_err(explain)?;
-    let (mut heard, mut position) = (Instant::now(), None);
-    while heard.elapsed() < SILENCE {
+    let (mut received_at, mut position) = (Instant::now(), None);
+    while received_at.elapsed() < READ_TIMEOUT {
         let is_silent = client.peek(POLL_INTERVAL).map_err(explain)?.is_empty();
         poll()?;
         progress.report(&format!("waiting for a snapshot of {node}"));
         if is_silent {
             continue;
         }
-        heard = Instant::now();
+        received_at = Instant::now();
         let line = client.receive_line().map_err(explain)?;
         match (&Vec::from_iter(line.split(' '))[..], line.strip_prefix('$').zip(position.clone())) {
             ([""], _) => {}
@@ -64,7 +65,7 @@ pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> 
             _ => return Err(format!("PSYNC failed on {node}: {line}")),
         }
     }
-    Err(format!("{node} has sent nothing for {} s", SILENCE.as_secs()))
+    Err(format!("{node} has sent nothing for {} s", READ_TIMEOUT.as_secs()))
 }
 
 impl Download {
@@ -75,12 +76,13 @@ impl Download {
             Some(mark) if !mark.is_empty() => (mark.as_bytes(), usize::MAX),
             _ => (&[][..], preamble.parse().map_err(|_| format!("{node} sent an invalid snapshot header"))?),
         };
-        // The window starts with bytes that may belong to the mark.
+        // `window` retains the last bytes of each read, because the end marker may span two reads.
         let (mut window, mut stored, mut progress) = (Vec::new(), 0, Progress::start());
         loop {
-            let input = client.peek(SILENCE).map_err(|error| format!("the snapshot of {node} broke off: {error}"))?;
+            let input =
+                client.peek(READ_TIMEOUT).map_err(|error| format!("the snapshot of {node} broke off: {error}"))?;
             if input.is_empty() {
-                return Err(format!("{node} has sent nothing for {} s", SILENCE.as_secs()));
+                return Err(format!("{node} has sent nothing for {} s", READ_TIMEOUT.as_secs()));
             }
             let held = window.len();
             window.extend_from_slice(input);

@@ -87,7 +87,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 }
 
 impl Import<'_> {
-    /// Returns the keys to copy, and about their bytes.
+    /// Validates the source. Returns the number of keys to copy and their estimated size in bytes.
     fn check_source(&self) -> Result<(u64, u64)> {
         let (mut total, mut bytes) = (0, 0);
         for node in self.source.primaries() {
@@ -195,7 +195,7 @@ impl Import<'_> {
     }
 
     fn compare_counts(&self, live: &mut Live<'_>) -> Result {
-        // A hash disappears when its last field has expired, which each side notices at its own pace.
+        // Retry, because the two sides may delete a hash at different times after its last field expires.
         const ATTEMPTS: usize = 60;
         let mut problem = String::new();
         for _ in 0..ATTEMPTS {

@@ -27,7 +27,7 @@ pub fn request(line: &str) -> Request {
     line.split_whitespace().map(Into::into).collect()
 }
 
-/// Puts a key between the words of `command` and `rest`.
+/// Builds a request from `command`, a binary-safe key, and the space-separated arguments in `rest`.
 pub fn keyed(command: &str, key: &[u8], rest: &str) -> Request {
     [request(command), vec![key.to_vec()], request(rest)].concat()
 }
@@ -166,7 +166,7 @@ impl Row {
         self.flags.split(',').any(|own| own == flag)
     }
 
-    /// Returns whether the node that reports this has given up on it.
+    /// Returns whether the node is flagged as failing or has no address.
     pub fn is_down(&self) -> bool {
         self.is("fail") || self.is("fail?") || self.is("noaddr")
     }
@@ -175,7 +175,7 @@ impl Row {
         self.is_connected && !self.is_down()
     }
 
-    /// Returns its address, or its ID if it has lost that.
+    /// Returns the node's address, or its ID if the address is unknown.
     pub fn name(&self) -> &str {
         if self.is("noaddr") { &self.id } else { &self.address }
     }
@@ -257,7 +257,7 @@ impl Member {
         Ok(result)
     }
 
-    /// Returns error replies as values. Reconnects once, because a role change can close the connection.
+    /// Runs a pipeline in `db`, returning error replies as values. Reconnects once, because a role change can disconnect it.
     pub fn pipeline_in(&self, db: u32, commands: &[Request]) -> Result<Vec<Reply>> {
         let attempt = || self.with_client(db, |client| client.pipeline(commands));
         attempt().or_else(|_| attempt())
@@ -306,7 +306,7 @@ impl Member {
         }
     }
 
-    /// Loads a function library. One of the same name is kept, unless this `replaces` it.
+    /// Loads a function library. An existing library of the same name is kept unless `replaces` is set.
     pub fn load_library(&self, code: &[u8], replaces: bool) -> Result {
         let command = [request(if replaces { "FUNCTION LOAD REPLACE" } else { "FUNCTION LOAD" }), vec![code.to_vec()]];
         match self.pipeline(&[command.concat()])?.remove(0) {
@@ -344,7 +344,7 @@ impl Member {
         Ok(self.call("INFO keyspace")?.text().contains("keys="))
     }
 
-    /// Returns the nodes that it knows, except those without an address.
+    /// Returns this node's CLUSTER NODES entries, except those without an address.
     pub fn rows(&self) -> Result<Vec<Row>> {
         Ok(self.all_rows()?.into_iter().filter(|row| !row.is("noaddr")).collect())
     }
@@ -371,7 +371,7 @@ impl Member {
         Ok(())
     }
 
-    /// Makes it a replica of that node, unless it is that node or its replica.
+    /// Makes this node a replica of `primary`. Does nothing if it already is one, or is `primary` itself.
     pub fn replicate(&self, primary: &str) -> Result {
         if self.id != primary && self.myself()?.primary.as_deref() != Some(primary) {
             self.call(&format!("CLUSTER REPLICATE {primary}"))?;
@@ -393,7 +393,7 @@ impl Member {
     }
 }
 
-/// Waits until all members know each other and serve.
+/// Waits until all members know each other and report `cluster_state:ok`.
 pub fn wait_for_membership(members: &[&Member]) -> Result {
     members.iter().try_for_each(|member| {
         wait_until(&format!("{member} knows all nodes and serves; the cluster bus ports must be reachable"), || {
@@ -403,7 +403,7 @@ pub fn wait_for_membership(members: &[&Member]) -> Result {
     })
 }
 
-/// Promotes a replica without losing writes, and waits until `all` know.
+/// Promotes a replica without losing writes, and waits until every node in `all` sees the promotion.
 pub fn take_over(member: &Member, all: &[&Member]) -> Result {
     let mut requested: Option<Instant> = None;
     wait_until(&format!("{member} takes over"), || {
@@ -417,7 +417,7 @@ pub fn take_over(member: &Member, all: &[&Member]) -> Result {
     wait_for_ownership(member, all)
 }
 
-/// Waits until `all` know the slots of `member`.
+/// Waits until every node in `all` sees `member` as the owner of its slots.
 pub fn wait_for_ownership(member: &Member, all: &[&Member]) -> Result {
     let slots = member.myself()?.slots.len();
     all.iter().try_for_each(|other| {
@@ -430,7 +430,7 @@ pub fn wait_for_ownership(member: &Member, all: &[&Member]) -> Result {
 /// Makes `members` forget a node.
 pub fn forget(id: &str, members: &[&Member]) -> Result {
     members.iter().try_for_each(|member| match member.call(&format!("CLUSTER FORGET {id}")) {
-        // Newer servers gossip a FORGET.
+        // Newer servers propagate FORGET by gossip, so the node may already be unknown.
         Err(error) if !error.contains("Unknown node") => Err(error),
         _ => Ok(()),
     })

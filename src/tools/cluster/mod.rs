@@ -66,8 +66,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         )
         .get_matches_from(arguments);
     let (name, options) = matches.subcommand().expect("clap requires a subcommand");
-    let (_, run) = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name).expect("clap has matched it");
-    // A large cluster needs many connections. If this fails, so does one of them, with its own message.
+    let (_, run) = SUBCOMMANDS
+        .iter()
+        .find(|(command, _)| command().get_name() == name)
+        .expect("clap accepts only known subcommands");
+    // A large cluster needs many connections. If the limit cannot be raised, the connection that exceeds it reports the error.
     _ = rlimit::increase_nofile_limit(1 << 16);
     match run(options, &Access::from_options(options)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -94,7 +97,7 @@ fn any_node() -> Arg {
 
 /// Returns an argument that is required or has a default.
 fn value<T: Clone + Send + Sync + 'static>(options: &ArgMatches, name: &str) -> T {
-    options.get_one(name).cloned().expect("clap provides it")
+    options.get_one(name).cloned().expect("the argument is required or has a default")
 }
 
 fn force() -> Arg {

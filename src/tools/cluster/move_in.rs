@@ -1,7 +1,7 @@
-//! `coreslot cluster move-in`.
+//! `coreslot cluster move-in`: moves a live cluster to new nodes through replication and failover.
 
 use super::add::join;
-use super::capacity::{Watch, lack_of_room};
+use super::capacity::{Watch, memory_shortfall};
 use super::compare::compare;
 use super::compatibility::{check_formats, login_problem, replica_problems};
 use super::member::{Access, Member, take_over};
@@ -67,7 +67,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     for (member, primary) in successors.iter().zip(&primaries).filter(|(member, old)| member.id != old.row.id) {
         compared += if options.get_flag("no-compare") { 0 } else { compare(primary.live()?, member)? };
         // A replica ignores maxmemory until it is promoted.
-        lacks.extend(lack_of_room(member, &member.info()?, 0));
+        lacks.extend(memory_shortfall(member, &member.info()?, 0));
     }
     refuse(options, lacks)?;
     let watch = Watch::start(successors, true)?;
@@ -103,7 +103,7 @@ fn list(nodes: &[impl ToString]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Lists the old nodes: one for each shard, which is its former primary if that is known, and then the others.
+/// Returns the --to list for moving back: one old node per shard (preferably its former primary), then the other old nodes.
 fn way_back(outcome: &Survey, primaries: &[&Node], successors: &[Member], old: &[Node]) -> String {
     let first = successors.iter().zip(primaries).filter_map(|(member, primary)| {
         let own = old.iter().filter(|node| outcome.get(&node.row.id).is_some_and(|node| node.shard() == member.id));
@@ -129,7 +129,7 @@ fn survey(entry: &Member, new: &[Member]) -> Result<Survey> {
     }
 }
 
-/// Returns the cluster in which each new node belongs to its shard.
+/// Returns the planned cluster, with each new node assigned to a shard.
 fn plan(cluster: &Survey, new: &[Member]) -> Result<Survey> {
     let (primaries, mut plan) = (Vec::from_iter(cluster.primaries()), cluster.clone());
     let mut nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;

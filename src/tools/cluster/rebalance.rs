@@ -1,6 +1,6 @@
-//! `coreslot cluster rebalance`.
+//! `coreslot cluster rebalance`: spreads the slots evenly over the primaries.
 
-use super::capacity::{Watch, data_size, lack_of_room, slot_sizes};
+use super::capacity::{Watch, data_size, memory_shortfall, slot_sizes};
 use super::compatibility::serving_problems;
 use super::member::{Access, Member};
 use super::survey::{Node, Survey};
@@ -76,7 +76,7 @@ pub struct Rebalance<'a> {
     primaries: Vec<Member>,
     /// The slots, by source and target.
     moves: IndexMap<(usize, usize), Vec<Slot>>,
-    /// The keys of each slot, and an estimate of their bytes.
+    /// The key count of each slot. `bytes` is each slot's estimated size.
     keys: Vec<f64>,
     bytes: Vec<f64>,
     outcome: Survey,
@@ -120,7 +120,7 @@ impl<'a> Rebalance<'a> {
         let is_tight = |target: usize| {
             let most =
                 moves.keys().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
-            !options.get_flag("force") && lack_of_room(&primaries[target], &infos[target], most as i64).is_some()
+            !options.get_flag("force") && memory_shortfall(&primaries[target], &infos[target], most as i64).is_some()
         };
         for (index, own) in owned.iter().enumerate() {
             let measured =
@@ -135,7 +135,7 @@ impl<'a> Rebalance<'a> {
         Ok(Rebalance { options, primaries, moves, keys, bytes, outcome })
     }
 
-    /// Returns the cluster as it will be.
+    /// Returns the planned state of the cluster after rebalancing.
     pub fn outcome(&self) -> &Survey {
         &self.outcome
     }
@@ -155,7 +155,7 @@ impl<'a> Rebalance<'a> {
         }
         for (target, more) in gains.into_iter().map(|(target, more)| (&self.primaries[target], more)) {
             for node in self.outcome.replicas(&target.id).into_iter().flat_map(|node| &node.member).chain([target]) {
-                problems.extend(lack_of_room(node, &node.info()?, more));
+                problems.extend(memory_shortfall(node, &node.info()?, more));
             }
         }
         Ok(problems)
@@ -185,7 +185,7 @@ impl<'a> Rebalance<'a> {
                     count += self.keys[slot.index()];
                 }
                 std::thread::sleep(pause);
-                let lack = lack_of_room(target, &target.info()?, self.size(batch.iter()));
+                let lack = memory_shortfall(target, &target.info()?, self.size(batch.iter()));
                 refuse(self.options, Vec::from_iter(lack.filter(|_| !is_forced)))?;
                 let start = Instant::now();
                 let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
@@ -202,7 +202,7 @@ impl<'a> Rebalance<'a> {
     }
 }
 
-/// Returns the cluster, once its live primaries agree on who they are and no migration is running.
+/// Surveys the cluster once all live primaries know each other and no migration is running.
 fn survey(entry: &Member) -> Result<Survey> {
     let mut cluster = Survey::default();
     wait_while(|| {

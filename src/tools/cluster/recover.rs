@@ -1,4 +1,4 @@
-//! `coreslot cluster recover`.
+//! `coreslot cluster recover`: restores service after the loss of a majority of primaries or of a whole shard.
 
 use super::member::{Access, Member, forget, request, wait_for_ownership};
 use super::survey::{Node, Survey};
@@ -16,7 +16,7 @@ pub fn command() -> Command {
         .arg(switch("yes", "Do not ask for confirmation"))
 }
 
-/// What recovery does, by node ID.
+/// The recovery plan. Nodes are identified by ID.
 #[derive(Default, PartialEq)]
 struct Plan {
     promoted: Vec<String>,
@@ -24,7 +24,7 @@ struct Plan {
     empty: Vec<String>,
     /// Dead primaries without a live replica.
     abandoned: Vec<String>,
-    /// The slots of both, and those without an owner.
+    /// The slots without a live copy: those of the `empty` and `abandoned` shards, and unassigned slots.
     lost: SlotSet,
 }
 
@@ -91,7 +91,7 @@ fn unassigned(cluster: &Survey) -> SlotSet {
     cluster.primaries().fold(Slot::all().collect(), |rest, node| rest.without(&node.row.slots))
 }
 
-/// Returns the plan, and a description of what it can lose.
+/// Returns the plan, and a description of the possible data loss.
 fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
     let (mut plan, mut lines) = (Plan { lost: unassigned(cluster), ..Plan::default() }, Vec::new());
     for dead in cluster.primaries().filter(|primary| primary.member.is_none()) {
@@ -166,13 +166,13 @@ fn take_over_if_orphaned(replica: &Member, cluster: &Survey) -> Result {
     Ok(())
 }
 
-/// Divides slots without an owner among the primaries. A slot goes to one that still has keys of it.
+/// Distributes unassigned slots among the primaries, preferring the one that holds the most keys of each slot.
 fn reassign(cluster: &Survey) -> Result {
     let lost = unassigned(cluster);
     let primaries = cluster.primaries().map(Node::live).collect::<Result<Vec<_>>>()?;
     let queries =
         Vec::from_iter(lost.iter().map(|slot| request(&format!("CLUSTER COUNTKEYSINSLOT {}", slot.number()))));
-    // The most keys of each slot, and their node.
+    // For each slot, the highest key count so far and the index of that primary.
     let mut owners = Vec::from_iter((0..queries.len()).map(|index| (0, index * primaries.len() / queries.len())));
     for (index, primary) in primaries.iter().enumerate() {
         for (owner, count) in owners.iter_mut().zip(primary.pipeline(&queries)?) {
@@ -189,7 +189,7 @@ fn reassign(cluster: &Survey) -> Result {
             SlotSet::from_iter(lost.iter().zip(&owners).filter(|(_, owner)| owner.1 == index).map(|(slot, _)| slot));
         if !own.is_empty() {
             let arguments = own.to_string().replace('-', " ");
-            // It may still attribute them to a node that has given them up.
+            // This primary may still map the slots to a former owner.
             let claimed = SlotSet::from_iter(
                 primary.all_rows()?.iter().flat_map(|row| row.slots.iter()).filter(|it| own.has(*it)),
             );

@@ -1,4 +1,4 @@
-//! `coreslot cluster remove`.
+//! `coreslot cluster remove`: removes live or dead nodes.
 
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, forget, take_over};

@@ -1,7 +1,7 @@
-//! `coreslot cluster replace`.
+//! `coreslot cluster replace`: replaces a live or dead node with an empty one.
 
 use super::add::join;
-use super::capacity::lack_of_room;
+use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, take_over};
 use super::remove::{expel, find_leaving};
@@ -39,8 +39,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
         }
         (_, Some(primary)) => primary,
-        // Replica migration may have refilled the shard of a dead node from another.
-        (Some(primary), None) if old.member.is_some() || is_short(&cluster, primary) => primary,
+        // If the old node is dead, replica migration may already have replaced it, leaving another shard short.
+        (Some(primary), None) if old.member.is_some() || has_fewest_replicas(&cluster, primary) => primary,
         _ => cluster.neediest(&node.place)?,
     };
     let mut problems = Vec::new();
@@ -67,7 +67,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     join(&cluster, from_ref(&new))?;
     plan.attach_replicas(|node| node.row.id == new.id)?;
-    refuse(options, Vec::from_iter(lack_of_room(&new, &new.info()?, 0)))?;
+    refuse(options, Vec::from_iter(memory_shortfall(&new, &new.info()?, 0)))?;
     if takes_over {
         take_over(&new, &plan.members())?;
         cluster
@@ -96,7 +96,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
-/// Finds the node to replace. If `new` has taken its address, it is the one that has lost its address.
+/// Finds the node to replace. If `new` has reused its address, looks for the node flagged `noaddr`.
 fn find_old(cluster: &Survey, name: &str, entry: &Member, new: &Member) -> Result<Node> {
     let old = find_leaving(cluster, name, entry)?;
     match &Vec::from_iter(cluster.nodes().iter().filter(|node| node.row.is("noaddr")))[..] {
@@ -121,7 +121,7 @@ fn former_primary<'a>(cluster: &'a Survey, old: &Node, entry: &Member) -> Option
     })
 }
 
-/// Returns whether no shard has fewer replicas.
-fn is_short(cluster: &Survey, primary: &Node) -> bool {
+/// Returns whether `primary` has the fewest replicas, including ties.
+fn has_fewest_replicas(cluster: &Survey, primary: &Node) -> bool {
     cluster.primaries().all(|other| cluster.replicas(&other.row.id).len() >= cluster.replicas(&primary.row.id).len())
 }

@@ -1,4 +1,4 @@
-//! `coreslot cluster restore`.
+//! `coreslot cluster restore`: loads a backup, RDB files or AOFs into a running cluster.
 
 use super::capacity::Watch;
 use super::census::{Census, Selection};
@@ -108,7 +108,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
-/// Returns the sources as snapshots, those of AOFs first.
+/// Opens the sources as snapshots. Snapshots converted from AOFs come first.
 fn open(options: &ArgMatches) -> Result<Vec<DataFile>> {
     let before_flush = options.get_one::<u16>("before-flush").map(|number| usize::from(*number));
     let stop = Stop { until: options.get_one("until").copied(), before_flush };

@@ -51,7 +51,7 @@ impl Batch {
 #[derive(Clone)]
 pub struct Router {
     primaries: Vec<Member>,
-    /// An index of `primaries` for each slot.
+    /// For each slot, the index of its owner in `primaries`.
     owners: Vec<usize>,
     /// The nodes that can report a new topology. Without any, redirects are errors.
     seeds: Vec<String>,
@@ -96,7 +96,7 @@ impl Router {
         self.primaries.iter().enumerate().map(move |(index, primary)| (primary, slots(index)))
     }
 
-    /// Reads the topology again, from the first node that answers. Each call starts with another one.
+    /// Reloads the topology from the first reachable seed node. Each call starts with a different seed.
     pub fn refresh(&mut self) -> Result {
         let first = usize::from(!self.seeds.is_empty());
         self.seeds.rotate_left(first);
@@ -155,7 +155,7 @@ impl Router {
             }
             progress.report(&format!("retrying: {cause}"));
             std::thread::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL / 10, 20 * POLL_INTERVAL));
-            // This fails until a failover has finished, and so does the attempt.
+            // Ignore errors: during a failover the attempt below fails too, and the loop retries.
             _ = self.refresh();
             indexes.into_iter().zip(self.attempt(db, &again)).for_each(|(index, reply)| replies[index] = reply);
         }

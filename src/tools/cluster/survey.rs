@@ -1,4 +1,4 @@
-//! The nodes of a cluster, dead ones included. A copy can be edited to judge a plan.
+//! A view of all nodes of a cluster, including dead ones. A copy can be modified to evaluate a planned change.
 
 use super::Result;
 use super::member::{Member, Row};
@@ -10,14 +10,14 @@ use crate::tools::progress::{in_parallel, print, wait_until, wait_while};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
-/// How long a node that the cluster cannot reach gets to answer.
+/// The timeout for probing a node that the cluster reports as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub struct Node {
-    /// A live node's role and slots are those that it reports itself.
+    /// The node's CLUSTER NODES entry. For a live node, it comes from the node itself.
     pub row: Row,
-    /// `None` if it is dead.
+    /// The connection, or `None` if the node is dead.
     pub member: Option<Member>,
     pub place: Place,
     /// False for a replica whose link is down.
@@ -25,7 +25,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Describes a node that need not have joined.
+    /// Queries a node, which does not have to be in the cluster yet.
     pub fn of(member: &Member) -> Result<Node> {
         let mut row = member.myself()?;
         row.address = member.to_string();
@@ -128,7 +128,7 @@ impl Survey {
         self.nodes.iter().filter(|node| node.member.is_some() && node.row.primary.as_deref() == Some(id)).collect()
     }
 
-    /// Returns those that are in sync, or planned to be.
+    /// Returns the live replicas of a node that are in sync, or will be under the plan.
     pub fn copies(&self, id: &str) -> Vec<&Node> {
         self.replicas(id).into_iter().filter(|node| node.has_data).collect()
     }
@@ -142,7 +142,7 @@ impl Survey {
         self.primaries().find(|primary| primary.row.id == node.shard())
     }
 
-    /// Finds a node by its ID or address. A dead node goes before a new one at its address.
+    /// Finds a node by ID or address. If a dead and a live node share the address, returns the dead one.
     pub fn find(&self, name: &str, entry: &Member) -> Result<&Node> {
         let addresses = name.to_socket_addrs().into_iter().flatten();
         let addresses = Vec::from_iter(addresses.map(|address| format!("{}:{}", address.ip(), address.port())));
@@ -168,7 +168,7 @@ impl Survey {
         }
     }
 
-    /// Fails unless `new` is empty and alone, or is joining this cluster.
+    /// Fails unless `new` is already a member, or is empty and knows no nodes outside this cluster.
     pub fn check_newcomer(&self, new: &Member) -> Result {
         let is_foreign = |row: &Row| !row.is("handshake") && row.id != new.id && self.get(&row.id).is_none();
         if self.get(&new.id).is_none()
@@ -181,7 +181,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Returns how much `place` overlaps with the live nodes of a shard.
+    /// Returns a score for how much `place` shares zones and machines with the live nodes of a shard.
     pub fn overlap(&self, shard: &str, place: &Place) -> usize {
         self.nodes.iter().filter(|node| node.shard() == shard).map(|node| node.place.overlap(place)).sum()
     }
@@ -226,14 +226,14 @@ impl Survey {
         risks(&Vec::from_iter(self.primaries().map(places)))
     }
 
-    /// Measures how closely the primaries are packed, if the loss of a zone or machine would take the quorum. Otherwise it is 0.
+    /// Scores how concentrated the primaries are in zones and machines. Returns 0 if the quorum survives the loss of any one.
     pub fn quorum_excess(&self) -> usize {
         let places = Vec::from_iter(self.primaries().map(|primary| &primary.place));
         let overlaps = places.iter().flat_map(|one| places.iter().map(|other| one.overlap(other)));
         if self.risks().iter().any(|risk| risk.loses_quorum) { overlaps.sum() } else { 0 }
     }
 
-    /// Prints the weaknesses of this plan, given the cluster `before` it.
+    /// Prints warnings about this plan's redundancy. `before` is the current cluster.
     pub fn warn(&self, before: &Survey) {
         let counts = Vec::from_iter(before.primaries().map(|primary| before.replicas(&primary.row.id).len()));
         let usual = counts.iter().copied().filter(|count| *count > 0).min().unwrap_or(0);
@@ -268,7 +268,7 @@ impl Survey {
         problems
     }
 
-    /// Gives the live nodes of this plan their primaries, and waits until they have the data and all nodes know.
+    /// Attaches the selected replicas to their planned primaries. Waits until they are in sync and all nodes see the change.
     pub fn attach_replicas(&self, is_wanted: impl Fn(&Node) -> bool) -> Result {
         let nodes = self.nodes.iter().filter(|node| is_wanted(node));
         let replicas = Vec::from_iter(nodes.filter_map(|node| node.member.as_ref().zip(node.row.primary.as_ref())));
@@ -285,8 +285,8 @@ impl Survey {
     }
 }
 
-/// Exchanges `items` between `shards` while that lowers the overlap within them. Item `i` belongs to `shards[i]`, and `fixed` gives
-/// its overlap with the other nodes of a shard.
+/// Swaps `items` between shards so that fewer nodes of a shard share a zone or machine. Item `i` belongs to `shards[i]`. `fixed`
+/// scores an item's overlap with the nodes of a shard that cannot move.
 pub fn spread<T, S: PartialEq>(
     items: &mut [T],
     shards: &[S],

@@ -19,12 +19,12 @@ use std::sync::Mutex;
 
 /// A larger collection is built in steps, so that it does not block its node or exceed `proto-max-bulk-len`.
 const LARGE: usize = 16 << 20;
-/// The same for a stream, whose consumer times only RESTORE preserves.
+/// The threshold for streams. It is higher because only RESTORE preserves consumer timestamps.
 const LARGE_STREAM: usize = 400 << 20;
-/// The size at which an MSET ends.
+/// The approximate size limit of one MSET.
 const GROUP_BYTES: usize = 16 << 10;
 
-/// Returns how many keys were written, and how many existed and were kept.
+/// Uploads the selected keys. Returns the number written, and the number of existing keys that were kept.
 pub fn upload(
     files: &[DataFile],
     census: &Census,
@@ -36,7 +36,7 @@ pub fn upload(
     let style = Style { for_valkey: target.primaries()[0].info()?.is_valkey(), ..Style::default() };
     let mut files = Vec::from_iter(files);
     if replaces {
-        // If several files have a key, the first one wins either way.
+        // The last write wins when replacing, so reverse the order to give the first file precedence.
         files.reverse();
     }
     let queues = Vec::from_iter(files.chunks(if census.overlaps() { files.len() } else { 1 }));
@@ -141,7 +141,7 @@ impl Writer<'_> {
         {
             commands::for_each(self.batch.command(index), |command| {
                 match command.name() {
-                    // Some of the keys exist, or their slot is being migrated.
+                    // Retry key by key: some of the keys exist, or their slot is being migrated.
                     "mset" | "msetnx" => command.args[1..]
                         .chunks(2)
                         .for_each(|pair| singles.push(pair[0], &[&command.args[0][1..], pair[0], pair[1]])),
@@ -168,7 +168,7 @@ impl Writer<'_> {
             self.kept += 1;
             return Ok(());
         }
-        // These commands cannot be repeated.
+        // These commands are not idempotent, so they are never retried.
         let send = |batch: Batch| {
             let replies = self.router.attempt(self.db, &batch);
             replies.iter().enumerate().try_for_each(|(index, reply)| self.router.check(&batch, index, reply))?;

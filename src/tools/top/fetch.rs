@@ -11,20 +11,20 @@ use std::time::{Duration, Instant};
 
 /// How long a node may take for a reply.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The most slots and clients that are listed for the selected node.
-const MOST: usize = 20;
+/// The maximum number of slots and of clients listed for the selected node.
+const MAX_ROWS: usize = 20;
 
-/// All nodes at one moment, and details of one of them.
+/// The state of all nodes at one moment, with details of the selected node.
 #[derive(Default)]
-pub struct Picture {
+pub struct Sample {
     /// Primaries in slot order, each before its replicas.
     pub nodes: Vec<Node>,
-    /// By address: commands per second and the busy share of the data cores, since the previous picture.
+    /// Commands per second and data core CPU utilization since the previous sample, by node address.
     pub rates: HashMap<String, [f64; 2]>,
     pub findings: Vec<Finding>,
-    /// Hot slots of the selected node, their keys, and the microseconds of their commands.
+    /// The selected node's hottest slots: slot number, key count and CPU microseconds.
     pub slots: Vec<[String; 3]>,
-    /// Its clients, those with the most memory first: address, name, last command, bytes.
+    /// The selected node's clients, by descending memory usage: address, name, last command and bytes.
     pub clients: Vec<[String; 4]>,
 }
 
@@ -32,7 +32,7 @@ pub struct Picture {
 pub struct Watcher {
     start: String,
     surveyor: Surveyor,
-    /// By address: commands and CPU seconds at `sampled_at`.
+    /// The total commands and CPU seconds at `sampled_at`, by node address.
     counters: HashMap<String, [f64; 2]>,
     sampled_at: Instant,
 }
@@ -49,13 +49,13 @@ impl Watcher {
     ///
     /// # Errors
     /// When no known node answers.
-    pub fn look(&mut self, chosen: usize) -> Result<Picture, String> {
+    pub fn sample(&mut self, selected: usize) -> Result<Sample, String> {
         let now = Instant::now();
         let nodes = self.surveyor.survey(Depth::State).map_err(|error| format!("{}: {error}", self.start))?;
         let details = |client: &mut SimpleClient| Ok((hot_slots(client)?, large_clients(client)?));
         let (slots, clients) =
-            nodes.get(chosen).and_then(|node| self.surveyor.query(node, details)).unwrap_or_default();
-        Ok(Picture { rates: self.rates(&nodes, now), findings: health::assess(&nodes), nodes, slots, clients })
+            nodes.get(selected).and_then(|node| self.surveyor.query(node, details)).unwrap_or_default();
+        Ok(Sample { rates: self.rates(&nodes, now), findings: health::assess(&nodes), nodes, slots, clients })
     }
 
     fn rates(&mut self, nodes: &[Node], now: Instant) -> HashMap<String, [f64; 2]> {
@@ -73,11 +73,11 @@ impl Watcher {
     }
 }
 
-/// Returns the slots whose commands have taken the most time, or with the most keys where the node does not count time.
+/// Returns the top slots by CPU time, or by key count if the node does not track CPU time.
 fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<[String; 3]>> {
-    let most = MOST.to_string();
+    let limit = MAX_ROWS.to_string();
     let mut ask =
-        |metric: &[u8]| client.ask(&[b"CLUSTER", b"SLOT-STATS", b"ORDERBY", metric, b"LIMIT", most.as_bytes()]);
+        |metric: &[u8]| client.ask(&[b"CLUSTER", b"SLOT-STATS", b"ORDERBY", metric, b"LIMIT", limit.as_bytes()]);
     let by_time = ask(b"CPU-USEC")?;
     let reply = if by_time.list().is_empty() { ask(b"KEY-COUNT")? } else { by_time };
     let slots = reply.list().iter().filter_map(|entry| {
@@ -98,6 +98,6 @@ fn large_clients(client: &mut SimpleClient) -> io::Result<Vec<[String; 4]>> {
     let mut clients: Vec<[String; 4]> =
         text.lines().map(|line| ["addr", "name", "cmd", "tot-mem"].map(|name| field(line, name))).collect();
     clients.sort_by_key(|client| std::cmp::Reverse(client[3].parse::<u64>().unwrap_or_default()));
-    clients.truncate(MOST);
+    clients.truncate(MAX_ROWS);
     Ok(clients)
 }

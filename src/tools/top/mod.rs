@@ -1,4 +1,4 @@
-//! `coreslot top`: a node, or its whole cluster, at work, in a terminal.
+//! `coreslot top`: shows live statistics of a node or its cluster in a terminal.
 
 mod fetch;
 mod view;
@@ -6,15 +6,15 @@ mod view;
 use super::access::Access;
 use crate::base::escape;
 use clap::{Arg, ArgAction, Command};
-use fetch::{Picture, Watcher};
+use fetch::{Sample, Watcher};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// How often nodes are asked.
-const EVERY: Duration = Duration::from_secs(1);
+/// The interval between samples.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the tool; the first argument is its name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
@@ -52,43 +52,43 @@ fn command() -> Command {
         .after_help("Keys: Up and Down select a node, q quits.")
 }
 
-/// Prints one picture as text. It takes two looks, since rates need them.
+/// Prints one report as text. Computing rates requires two samples.
 fn print_once(watcher: &mut Watcher) -> Result<(), String> {
-    watcher.look(0)?;
-    std::thread::sleep(EVERY);
-    let picture = watcher.look(0)?;
+    watcher.sample(0)?;
+    std::thread::sleep(REFRESH_INTERVAL);
+    let sample = watcher.sample(0)?;
     let size = io::stdout().is_terminal().then(ratatui::crossterm::terminal::size).and_then(Result::ok);
     let width = size.map(|(columns, _)| usize::from(columns)).filter(|columns| *columns > 0);
-    print!("{}", view::text(&picture, width.unwrap_or(usize::MAX)));
+    print!("{}", view::text(&sample, width.unwrap_or(usize::MAX)));
     Ok(())
 }
 
-/// Shows pictures until somebody has seen enough.
+/// Runs the interactive display until the user quits.
 fn show(watcher: &mut Watcher) -> Result<(), String> {
-    let mut picture = watcher.look(0)?;
+    let mut sample = watcher.sample(0)?;
     let mut terminal = ratatui::try_init().map_err(|error| error.to_string())?;
-    let (mut chosen, mut trouble) = (0, None);
+    let (mut selected, mut refresh_error) = (0, None);
     let shown = loop {
-        if let Err(error) = terminal.draw(|frame| view::draw(frame, &picture, chosen, trouble.as_deref())) {
+        if let Err(error) = terminal.draw(|frame| view::draw(frame, &sample, selected, refresh_error.as_deref())) {
             break Err(error.to_string());
         }
-        match wait_for_key(&picture, &mut chosen) {
+        match wait_for_key(&sample, &mut selected) {
             Ok(true) => break Ok(()),
             Ok(false) => {}
             Err(error) => break Err(error.to_string()),
         }
-        match watcher.look(chosen) {
-            Ok(next) => (picture, trouble) = (next, None),
-            Err(error) => trouble = Some(error),
+        match watcher.sample(selected) {
+            Ok(next) => (sample, refresh_error) = (next, None),
+            Err(error) => refresh_error = Some(error),
         }
     };
     ratatui::restore();
     shown
 }
 
-/// Waits until it is time to look again, or another node was chosen. Returns whether that was enough.
-fn wait_for_key(picture: &Picture, chosen: &mut usize) -> io::Result<bool> {
-    let end = Instant::now() + EVERY;
+/// Waits until the next refresh is due or the selection changes. Returns true if the user quits.
+fn wait_for_key(sample: &Sample, selected: &mut usize) -> io::Result<bool> {
+    let end = Instant::now() + REFRESH_INTERVAL;
     while event::poll(end.saturating_duration_since(Instant::now()))? {
         let Event::Key(key) = event::read()? else { continue };
         if key.kind != KeyEventKind::Press {
@@ -97,8 +97,8 @@ fn wait_for_key(picture: &Picture, chosen: &mut usize) -> io::Result<bool> {
         match key.code {
             KeyCode::Char('q') | KeyCode::Esc => return Ok(true),
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Ok(true),
-            KeyCode::Up => *chosen = chosen.saturating_sub(1),
-            KeyCode::Down => *chosen = (*chosen + 1).min(picture.nodes.len().saturating_sub(1)),
+            KeyCode::Up => *selected = selected.saturating_sub(1),
+            KeyCode::Down => *selected = (*selected + 1).min(sample.nodes.len().saturating_sub(1)),
             _ => continue,
         }
         return Ok(false);

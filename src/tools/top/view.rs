@@ -1,6 +1,6 @@
-//! How `coreslot top` shows what it has found: in a terminal, or as lines of text.
+//! Renders `coreslot top`, as a terminal UI or as plain text.
 
-use super::fetch::Picture;
+use super::fetch::Sample;
 use crate::base::escape;
 use crate::node::health::report::{Contact, Node, Report};
 use crate::node::health::{self, Finding, Severity};
@@ -11,20 +11,20 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table, TableState};
 
 const COLUMNS: usize = 12;
-const HEADS: [&str; COLUMNS] =
+const HEADERS: [&str; COLUMNS] =
     ["node", "role", "commands/s", "CPU", "memory", "keys", "clients", "slots", "replicas", "version", "zone", "state"];
 /// The columns that a narrow terminal omits, in this order. Addresses are never shortened.
 const OPTIONAL: [&str; 10] =
     ["replicas", "clients", "slots", "keys", "CPU", "memory", "commands/s", "version", "zone", "role"];
-/// The width that is reserved for the last column, which also gets what the others leave.
+/// The minimum width of the last column, which also gets any remaining space.
 const STATE_WIDTH: usize = 12;
 const GAP: &str = "  ";
-/// The most findings on the screen.
+/// The maximum number of findings on the screen.
 const SHOWN_FINDINGS: usize = 3;
 
-/// Draws a picture. `trouble`: why it is an old one.
-pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Option<&str>) {
-    let findings = finding_lines(&picture.findings);
+/// Draws a sample. `refresh_error` is set if the last refresh failed, so the sample is stale.
+pub fn draw(frame: &mut Frame<'_>, sample: &Sample, selected: usize, refresh_error: Option<&str>) {
+    let findings = finding_lines(&sample.findings);
     let [top, nodes, below] = Layout::vertical([
         Constraint::Length(1 + findings.len() as u16),
         Constraint::Min(4),
@@ -32,24 +32,26 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
     ])
     .areas(frame.area());
     let [slots, clients] = Layout::horizontal([Constraint::Length(32), Constraint::Min(40)]).areas(below);
-    let line = match trouble {
-        Some(trouble) => Line::styled(format!("No answer: {}", escape::line(trouble)), Style::new().fg(Color::Red)),
-        None => Line::styled(summary(picture), Style::new().add_modifier(Modifier::BOLD)),
+    let line = match refresh_error {
+        Some(refresh_error) => {
+            Line::styled(format!("No answer: {}", escape::line(refresh_error)), Style::new().fg(Color::Red))
+        }
+        None => Line::styled(summary(sample), Style::new().add_modifier(Modifier::BOLD)),
     };
     frame.render_widget(Paragraph::new([vec![line], findings].concat()), top);
 
-    let lines = node_lines(picture, nodes.width.into());
-    let rows = picture.nodes.iter().zip(&lines[1..]).map(|(node, line)| {
-        Row::new([line.as_str()]).style(findings_of(picture, node).next().map(style).unwrap_or_default())
+    let lines = node_lines(sample, nodes.width.into());
+    let rows = sample.nodes.iter().zip(&lines[1..]).map(|(node, line)| {
+        Row::new([line.as_str()]).style(findings_of(sample, node).next().map(style).unwrap_or_default())
     });
     let table = Table::new(rows, [Constraint::Fill(1)])
         .header(Row::new([lines[0].as_str()]).style(Style::new().add_modifier(Modifier::DIM)))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
-    frame.render_stateful_widget(table, nodes, &mut TableState::new().with_selected(Some(chosen)));
+    frame.render_stateful_widget(table, nodes, &mut TableState::new().with_selected(Some(selected)));
 
-    let address = picture.nodes.get(chosen).map(|node| escape::line(&node.address)).unwrap_or_default();
-    let rows = picture.slots.iter().map(|slot| Row::new(slot.iter().map(escape::line)));
-    let is_timed = picture.slots.iter().any(|[.., time]| !time.is_empty());
+    let address = sample.nodes.get(selected).map(|node| escape::line(&node.address)).unwrap_or_default();
+    let rows = sample.slots.iter().map(|slot| Row::new(slot.iter().map(escape::line)));
+    let is_timed = sample.slots.iter().any(|[.., time]| !time.is_empty());
     let table = Table::new(rows, [Constraint::Length(5), Constraint::Length(10), Constraint::Min(6)])
         .header(
             Row::new(["slot", "keys", if is_timed { "CPU us" } else { "" }])
@@ -57,8 +59,8 @@ pub fn draw(frame: &mut Frame<'_>, picture: &Picture, chosen: usize, trouble: Op
         )
         .block(Block::bordered().title(if is_timed { "hottest slots" } else { "largest slots" }));
     frame.render_widget(table, slots);
-    let rows = picture.clients.iter().map(|client| Row::new(client.iter().map(escape::line)));
-    let longest = picture.clients.iter().map(|[address, ..]| address.len()).max().unwrap_or(0).clamp(6, 47);
+    let rows = sample.clients.iter().map(|client| Row::new(client.iter().map(escape::line)));
+    let longest = sample.clients.iter().map(|[address, ..]| address.len()).max().unwrap_or(0).clamp(6, 47);
     let widths = [Constraint::Length(longest as u16), Constraint::Fill(1), Constraint::Fill(1), Constraint::Length(9)];
     let table = Table::new(rows, widths)
         .header(Row::new(["client", "name", "command", "bytes"]).style(Style::new().add_modifier(Modifier::DIM)))
@@ -80,27 +82,27 @@ fn finding_lines(findings: &[Finding]) -> Vec<Line<'static>> {
     lines.chain((hidden > 0).then(|| Line::raw(format!("and {hidden} more: run coreslot cluster check")))).collect()
 }
 
-fn findings_of<'a>(picture: &'a Picture, node: &Node) -> impl Iterator<Item = &'a Finding> {
-    picture.findings.iter().filter(|finding| finding.nodes.contains(&node.address))
+fn findings_of<'a>(sample: &'a Sample, node: &Node) -> impl Iterator<Item = &'a Finding> {
+    sample.findings.iter().filter(|finding| finding.nodes.contains(&node.address))
 }
 
 /// Returns the nodes and all findings as text.
-pub fn text(picture: &Picture, width: usize) -> String {
-    let mut lines = [vec![summary(picture)], node_lines(picture, width)].concat();
-    lines.extend(picture.findings.iter().map(Finding::to_string));
-    lines.extend(health::not_checked(&picture.nodes).iter().map(|what| format!("not checked: {}", escape::line(what))));
+pub fn text(sample: &Sample, width: usize) -> String {
+    let mut lines = [vec![summary(sample)], node_lines(sample, width)].concat();
+    lines.extend(sample.findings.iter().map(Finding::to_string));
+    lines.extend(health::not_checked(&sample.nodes).iter().map(|what| format!("not checked: {}", escape::line(what))));
     lines.join("\n") + "\n"
 }
 
 /// Returns the header and a line per node, with the columns that fit into `width`.
-fn node_lines(picture: &Picture, width: usize) -> Vec<String> {
-    let mut rows = vec![HEADS.map(str::to_owned)];
-    rows.extend(picture.nodes.iter().map(|node| cells(picture, node)));
+fn node_lines(sample: &Sample, width: usize) -> Vec<String> {
+    let mut rows = vec![HEADERS.map(str::to_owned)];
+    rows.extend(sample.nodes.iter().map(|node| cells(sample, node)));
     let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let mut columns = Vec::from_iter((0..COLUMNS - 1).map(|column| (column, widest(column))));
     for head in OPTIONAL {
         if columns.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() + STATE_WIDTH > width {
-            columns.retain(|(column, _)| HEADS[*column] != head);
+            columns.retain(|(column, _)| HEADERS[*column] != head);
         }
     }
     let line = |row: &[String; COLUMNS]| {
@@ -111,13 +113,13 @@ fn node_lines(picture: &Picture, width: usize) -> Vec<String> {
     rows.iter().map(line).collect()
 }
 
-fn summary(picture: &Picture) -> String {
-    let nodes = &picture.nodes;
+fn summary(sample: &Sample) -> String {
+    let nodes = &sample.nodes;
     let silent = nodes.iter().filter(|node| node.report().is_none()).count();
     let slots: usize = nodes.iter().map(|node| node.slots.len()).sum();
-    let commands = picture.rates.values().fold(0.0, |sum, [commands, _]| sum + commands);
+    let commands = sample.rates.values().fold(0.0, |sum, [commands, _]| sum + commands);
     let mut line = format!("coreslot top: {} nodes, {} commands/s", nodes.len(), round(commands));
-    if picture.findings.iter().any(|finding| finding.rule == "cluster-down") {
+    if sample.findings.iter().any(|finding| finding.rule == "cluster-down") {
         line += ", CLUSTER DOWN";
     }
     if silent > 0 {
@@ -129,8 +131,8 @@ fn summary(picture: &Picture) -> String {
     line
 }
 
-fn cells(picture: &Picture, node: &Node) -> [String; COLUMNS] {
-    let [commands, busy] = picture.rates.get(&node.address).copied().unwrap_or_default();
+fn cells(sample: &Sample, node: &Node) -> [String; COLUMNS] {
+    let [commands, busy] = sample.rates.get(&node.address).copied().unwrap_or_default();
     let empty = Report::default();
     let report = node.report().unwrap_or(&empty);
     let figure = |text: String| if node.report().is_some() { text } else { String::new() };
@@ -146,13 +148,13 @@ fn cells(picture: &Picture, node: &Node) -> [String; COLUMNS] {
         figure(round(report.info.number("connected_slaves"))),
         figure(report.version().trim_start_matches("coreslot ").into()),
         node.place().zone,
-        state(picture, node),
+        state(sample, node),
     ];
     cells.map(|cell| escape::line(&cell).into_owned())
 }
 
-/// Returns why a node did not answer, or else its unusual flags and the rules that name it.
-fn state(picture: &Picture, node: &Node) -> String {
+/// Returns why a node is unreachable, or else its unusual flags and the health rules that it violates.
+fn state(sample: &Sample, node: &Node) -> String {
     if let Contact::Failed(reason) = &node.contact
         && !node.is("handshake")
     {
@@ -160,7 +162,7 @@ fn state(picture: &Picture, node: &Node) -> String {
     }
     let mut states = Vec::from_iter(node.flags.iter().map(String::as_str));
     states.retain(|flag| !["myself", "master", "slave", "nofailover"].contains(flag));
-    states.extend(findings_of(picture, node).map(|finding| finding.rule));
+    states.extend(findings_of(sample, node).map(|finding| finding.rule));
     states.dedup();
     states.join(",")
 }
@@ -188,7 +190,7 @@ mod tests {
     fn text_from_a_node_cannot_control_the_terminal() {
         let nodes =
             vec![Node { address: "a\x1b[2J".into(), contact: Contact::Failed("ERR\r\n".into()), ..Node::default() }];
-        let text = text(&Picture { findings: health::assess(&nodes), nodes, ..Picture::default() }, usize::MAX);
+        let text = text(&Sample { findings: health::assess(&nodes), nodes, ..Sample::default() }, usize::MAX);
         assert_eq!([r"a\x1b[2J", r"ERR\r\n", "\x1b", "\r"].map(|part| text.matches(part).count()), [2, 2, 0, 0]);
     }
 
@@ -198,9 +200,9 @@ mod tests {
         let mut report = Report::default();
         report.add_info("cluster_state:fail\ncoreslot_version:0.2.0\navailability_zone:eu-central-1a");
         nodes[0].contact = Contact::Answered(Box::new(report));
-        let picture = Picture { findings: health::assess(&nodes), nodes, ..Picture::default() };
+        let sample = Sample { findings: health::assess(&nodes), nodes, ..Sample::default() };
         let mut terminal = ratatui::Terminal::new(ratatui::backend::TestBackend::new(80, 24)).unwrap();
-        terminal.draw(|frame| draw(frame, &picture, 0, None)).unwrap();
+        terminal.draw(|frame| draw(frame, &sample, 0, None)).unwrap();
         let screen = terminal.backend().to_string();
         for part in
             ["CLUSTER DOWN", "192.168.100.200:17000  primary", "0.2.0    eu-central-1a  cluster-down", "q: quit"]

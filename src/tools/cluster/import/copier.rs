@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Instant;
 
-/// The most keys for one call of [`Copier::copy`].
+/// The maximum number of keys per call to [`Copier::copy`].
 pub const KEYS_AT_ONCE: usize = 64;
-/// Serializing a larger value blocks the source, so such copies get at most a quarter of the time.
+/// DUMP of a larger value blocks the source, so such copies are throttled to a quarter of the elapsed time.
 const LARGE: usize = 1 << 20;
 
 /// A primary to copy from.
@@ -36,7 +36,7 @@ impl Origin {
     }
 }
 
-/// The target's end of an import.
+/// Writes imported data to the target cluster.
 pub struct Copier {
     router: Router,
     selection: Selection,
@@ -57,7 +57,7 @@ impl Copier {
         &mut self.router
     }
 
-    /// Returns the database into which one of the source is copied. Fails if the target lacks it.
+    /// Maps a source database to its target database. Fails if the target lacks that database.
     pub fn target_db(&mut self, db: u32) -> Result<Option<u32>> {
         if let Some(db) = self.selection.target_db(db).filter(|db| *db > self.checked_db) {
             check_database(&self.router, db)?;
@@ -66,7 +66,7 @@ impl Copier {
         Ok(self.selection.target_db(db))
     }
 
-    /// Reports once that `what` is left out. Returns whether that is allowed.
+    /// Returns whether unsupported data may be skipped. If so, prints one warning per distinct `what`.
     pub fn may_skip(&mut self, what: &str) -> bool {
         if self.selection.skips_unsupported && self.skipped.insert(what.into()) {
             print(format!("warning: leaving out {what}"));
@@ -122,7 +122,7 @@ impl Copier {
             }
         }
         let after = Info::from(receive()?).number("master_repl_offset");
-        // On coreslot, the writes that a read has seen are sure to have offsets only once its reply is sent.
+        // Query coreslot again: its offset is only guaranteed to cover the writes seen by a read after that read's reply.
         let after = if origin.is_coreslot { origin.offset()? } else { after };
         if largest > LARGE {
             std::thread::sleep(3 * started.elapsed());
@@ -130,7 +130,7 @@ impl Copier {
         self.router.write(target_db, &mut batch).map(|()| before..after)
     }
 
-    /// Deletes the target's keys of one of the source's databases, or of all, for which `is_flushed`.
+    /// Deletes the target's keys that match `is_flushed`. `only` restricts this to one source database.
     pub fn flush(&mut self, only: Option<u32>, is_flushed: impl Fn(&[u8]) -> bool) -> Result {
         let only = only.map(|db| self.selection.target_db(db));
         self.router.refresh()?;
@@ -146,7 +146,7 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies the function libraries, and deletes earlier copies of those that are gone.
+    /// Copies the function libraries, and deletes previously copied ones that the source no longer has.
     pub fn copy_libraries(&mut self, source: &Router) -> Result {
         self.router.refresh()?;
         let mut libraries = BTreeMap::new();

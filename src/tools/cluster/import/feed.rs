@@ -5,7 +5,7 @@ use crate::node::simple_client::{SimpleClient, write_command};
 use crate::tools::Result;
 use crate::tools::archive::file::DataFile;
 use crate::tools::archive::no_scratch_space;
-use crate::tools::cluster::download::{Download, SILENCE};
+use crate::tools::cluster::download::{Download, READ_TIMEOUT};
 use crate::tools::cluster::member::{Member, request};
 use crate::tools::progress::{print, size};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -49,7 +49,7 @@ impl Feed {
         Ok((Feed(spool), DataFile::new(format!("the snapshot of {node}"), snapshot)?))
     }
 
-    /// Appends some of what has arrived. Returns whether there is more.
+    /// Appends the next chunk of the received stream to `buffer`. Returns whether more is available.
     pub fn read(&self, buffer: &mut Vec<u8>) -> Result<bool> {
         let (mut state, start) = (lock(&self.0.state), buffer.len());
         state.error.clone().map_or(Ok(()), Err)?;
@@ -68,7 +68,7 @@ impl Feed {
 
 impl Spool {
     fn fill(self: &Arc<Spool>, mut client: SimpleClient, node: &Member, (id, offset): &(String, u64)) -> Result {
-        let (mut acked, mut heard) = (Instant::now(), Instant::now());
+        let (mut acked, mut received_at) = (Instant::now(), Instant::now());
         while Arc::strong_count(self) > 1 {
             let mut sent = Ok(());
             if acked.elapsed() >= ACK_INTERVAL {
@@ -77,7 +77,8 @@ impl Spool {
                 write_command(&mut ack, &["REPLCONF", "ACK", &(offset + lock(&self.state).written).to_string()]);
                 (sent, acked) = (client.send(&ack), Instant::now());
             }
-            let is_alive = if heard.elapsed() < SILENCE { sent } else { Err(io::ErrorKind::TimedOut.into()) };
+            let is_alive =
+                if received_at.elapsed() < READ_TIMEOUT { sent } else { Err(io::ErrorKind::TimedOut.into()) };
             match is_alive.and_then(|()| client.peek(ACK_INTERVAL)) {
                 Ok([]) => continue,
                 Ok(bytes) => {
@@ -90,7 +91,7 @@ impl Spool {
                     client = reconnect(node, &format!("PSYNC {id} {next}"))?;
                 }
             }
-            heard = Instant::now();
+            received_at = Instant::now();
         }
         Ok(())
     }

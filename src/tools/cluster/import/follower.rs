@@ -1,10 +1,11 @@
 //! Applies one source's replication stream to the target.
 //!
-//! A command is replayed if it is sure to have the same effect there. Otherwise its keys become *stale*, and their current values
-//! are copied. That covers commands on several slots, failed or redirected ones, and keys that have expired on the target first.
+//! A command is replayed if it is certain to have the same effect on the target. Otherwise its keys become *stale*, and their
+//! current values are copied. This covers multi-slot commands, failed or redirected commands, and keys that expired on the target
+//! first.
 //!
-//! A copied value is ahead of the stream. Commands up to the offset before it was read are skipped, and those up to the offset
-//! after that make it stale again.
+//! A copied value is ahead of the stream, so the source's offset is recorded before and after each copy. Commands up to the first
+//! offset are already included, and are skipped. Commands between the two may not be, so they make the key stale again.
 
 use super::copier::{Copier, KEYS_AT_ONCE, Origin};
 use super::feed::Feed;
@@ -22,7 +23,7 @@ use std::time::Instant;
 
 /// A key with a shorter TTL might expire between its check and its command.
 const SAFE_TTL_MS: i64 = 2000;
-/// With more copied keys, every key is treated as if it was copied.
+/// The limit on individually tracked copies. Above it, every key is treated as recently copied.
 const MAX_COPIED: usize = 1 << 19;
 
 /// Commands whose effect depends on the time at which they run.
@@ -49,9 +50,9 @@ type Name = (u32, Vec<u8>);
 /// Why a command is preceded by PTTL.
 #[derive(Clone, Copy, PartialEq)]
 enum Check {
-    /// It needs the old value.
+    /// The command depends on the old value, which must not have expired on the target.
     Value,
-    /// It deletes the key, either for a client or because the key has expired.
+    /// The command deletes the key. The TTL distinguishes a client's deletion from an expiry.
     Deletion,
 }
 
@@ -61,16 +62,16 @@ pub struct Follower {
     feed: Feed,
     /// An incomplete command.
     input: Vec<u8>,
-    /// The offset after the last command that was taken.
+    /// The offset after the last processed command.
     offset: u64,
     db: u32,
     batch: Batch,
-    /// The key of each command in the batch, and the purpose of a PTTL.
+    /// The key of each command in the batch. For a PTTL, also the reason for the check.
     batch_keys: Vec<(Vec<u8>, Option<Check>)>,
     stale: BTreeSet<Name>,
     /// The offsets between which each key was copied.
     copied: HashMap<Name, Range<u64>>,
-    /// The highest of those offsets, and the one up to which `copied` is incomplete.
+    /// The highest end offset of any copy. Copies up to `forgotten_until` have been dropped from `copied`.
     copied_until: u64,
     forgotten_until: u64,
     last_write: Instant,
@@ -118,7 +119,7 @@ impl Follower {
         self.origin.offset()
     }
 
-    /// Applies a part of what has arrived. Returns whether there is more.
+    /// Applies the next chunk of the received stream. Returns whether more is available.
     pub fn step(&mut self, copier: &mut Copier) -> Result<bool> {
         let (mut input, start) = (std::mem::take(&mut self.input), self.offset);
         let has_more = self.feed.read(&mut input)?;

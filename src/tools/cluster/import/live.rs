@@ -34,7 +34,7 @@ impl<'a> Live<'a> {
         Live { followers, copier, watch, progress: Progress::start(), caught_up: Instant::now() }
     }
 
-    /// Applies all writes that the source has now. Returns their size.
+    /// Applies writes up to the source's current offset. Returns the initial lag in bytes.
     pub fn catch_up(&mut self) -> Result<u64> {
         let goals = self.followers.iter().map(Follower::source_offset).collect::<Result<Vec<_>>>()?;
         let lag = |followers: &[Follower]| {
@@ -63,7 +63,7 @@ impl<'a> Live<'a> {
         Ok(first)
     }
 
-    /// Compares all keys. Returns those that differed twice, as keys that are being written do.
+    /// Compares all keys. Returns those that still differ after catching up, possibly because of concurrent writes.
     pub fn compare_all(&mut self, comparison: &mut Comparison) -> Result<Suspects> {
         let mut suspects = Suspects::new();
         let count = comparison.walk(|comparison, db, keys| {
@@ -99,7 +99,7 @@ impl<'a> Live<'a> {
         Ok(())
     }
 
-    /// Follows the source until it has been `idle` for so long, or until the operator has confirmed that it is.
+    /// Follows the source until it has had no writes for `idle`. If that is `None`, first waits for the operator's confirmation.
     pub fn wait_for_idle(&mut self, mut idle: Option<Duration>) -> Result {
         print(match idle {
             Some(idle) => {
