@@ -1,4 +1,4 @@
-//! The program: arguments in, a node out.
+//! The entry point: parses the command line, and runs a node or a tool.
 
 use coreslot::node::boot;
 use coreslot::node::config::command_line::{self, Invocation};
@@ -9,7 +9,7 @@ use coreslot::tools::{cluster, top};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Unlike the server, the tools end with their terminal.
+    // Dispatch the tools before SIGHUP is ignored: they should exit when their terminal closes.
     match std::env::args_os().nth(1).unwrap_or_default().to_str() {
         Some("top") => return top::main(std::env::args_os().skip(1)),
         Some("cluster") => return cluster::main(std::env::args_os().skip(1)),
@@ -22,16 +22,16 @@ fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|argument| argument == pinning::TRIAL) {
         return if pinning::try_to_pin() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
-    let name = words.next().unwrap_or_default();
-    if let Some(cure) = other_tool(&name).or_else(|| words.find_map(|word| other_work(&word))) {
-        eprintln!("{cure}");
+    let mut args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+    let name = args.next().unwrap_or_default();
+    if let Some(hint) = unsupported_tool_hint(&name).or_else(|| args.find_map(|arg| unsupported_mode_hint(&arg))) {
+        eprintln!("{hint}");
         return ExitCode::FAILURE;
     }
     match command_line::parse(std::env::args_os().skip(1), std::io::stdin()) {
         Ok(Invocation::Run(config)) => match boot::run(*config) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(_) => ExitCode::FAILURE, // It has told why.
+            Err(_) => ExitCode::FAILURE, // The error is already logged.
         },
         Ok(Invocation::Inspect(config)) => {
             let found = inspect(&config, log_names(&config));
@@ -49,8 +49,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says what to use for what redis-server does by this argument beside serving.
-fn other_work(argument: &str) -> Option<&'static str> {
+/// Returns a hint if `argument` selects a redis-server mode that coreslot does not support.
+fn unsupported_mode_hint(argument: &str) -> Option<&'static str> {
     match argument {
         "--test-memory" => Some("coreslot does not test memory. Use memtester or memtest86+."),
         "--check-system" => Some("--check-system is not supported. Run tuning/show from the source tree."),
@@ -61,9 +61,9 @@ fn other_work(argument: &str) -> Option<&'static str> {
 
 const NO_SENTINEL: &str = "coreslot has no Sentinel mode. Use redis-sentinel, which can monitor coreslot nodes.";
 
-/// Returns what to use in the place of this program, if it was called by the name of another tool: Redis's packages
-/// have those as links to the server.
-fn other_tool(name: &str) -> Option<&'static str> {
+/// Returns a hint if this program was invoked under the name of another Redis tool. Redis packages install those tools as links
+/// to the server.
+fn unsupported_tool_hint(name: &str) -> Option<&'static str> {
     let name = name.rsplit('/').next()?;
     match name.split_once('-')?.1 {
         "check-aof" => {
