@@ -78,7 +78,9 @@ fn proxied_requests_and_slot_migrations_are_counted() {
     let migrate = |range: &str| format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {}", target.id());
     assert_eq!(admin.run(&migrate("0 9")), OK);
     let names = ["slot_migrations_succeeded_total", "slots_exported_total", "slots_imported_total"];
-    eventually("both nodes count it", || scrape(&source, names) == [1, 10, 0] && scrape(&target, names) == [1, 0, 10]);
+    eventually("both nodes count the migration", || {
+        scrape(&source, names) == [1, 10, 0] && scrape(&target, names) == [1, 0, 10]
+    });
 
     let (stalled, rejected) = (migrate("10 19"), migrate("20 29"));
     target.signal("STOP");
