@@ -85,7 +85,7 @@ fn check_shard_id(primary: Node, mut replica: Node) {
     assert_eq!([shard(&primary), shard(&replica)], [&*id; 2]);
     drop(primary);
     replica.terminate();
-    replica.restart(&ARGS); // As coreslot, whichever server wrote nodes.conf.
+    replica.restart(&ARGS); // Restarts as coreslot, even if another server wrote nodes.conf.
     assert_eq!(shard(&replica), id);
 }
 
@@ -241,7 +241,7 @@ fn setslot_and_manual_failover_honor_their_timeouts() {
     assert_eq!(setslot("TIMEOUT x"), "-ERR timeout is not an integer or out of range\r\n");
     let times_out = |frozen: &Node, action: &dyn Fn()| {
         frozen.freeze();
-        eventually("it is stopped", || frozen.stands_still());
+        eventually("the process has stopped", || frozen.is_stopped());
         let start = Instant::now();
         action();
         assert!((Duration::from_millis(290)..Duration::from_millis(4900)).contains(&start.elapsed()));
@@ -253,7 +253,7 @@ fn setslot_and_manual_failover_honor_their_timeouts() {
     ok(replica, "CONFIG SET cluster-manual-failover-timeout 300");
     times_out(source, &|| {
         ok(replica, "CLUSTER FAILOVER");
-        eventually("it times out", || replica.log().contains("Manual failover timed out"));
+        eventually("the failover times out", || replica.log().contains("Manual failover timed out"));
     });
 }
 
@@ -265,7 +265,7 @@ fn a_replica_that_was_given_a_slot_can_be_reconfigured() {
     ok(&primary, "CLUSTER DELSLOTS 0");
     let mut client = replica.connect();
     // A packet in flight may assign the slot again.
-    eventually("it takes the slot", || {
+    eventually("the replica claims the slot", || {
         client.run("CLUSTER DELSLOTS 0");
         client.run("CLUSTER ADDSLOTS 0") == "+OK\r\n"
     });
