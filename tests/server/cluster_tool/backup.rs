@@ -1,7 +1,7 @@
-//! `backup`, `restore` and `coreslot check`.
+//! Tests of `coreslot cluster backup`, `coreslot cluster restore` and `coreslot check`.
 
 use super::fleet::*;
-use crate::common::writer::{Counting, Writer};
+use crate::common::writer::{CounterWriter, Writer};
 use crate::common::{Node, eventually, program};
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -19,7 +19,7 @@ fn a_backup_of_four_shards_during_a_rebalance_restores_into_three() {
     let (fleet, folder) = (Fleet::new(), tempfile::tempdir().unwrap());
     let (old, path) = (fleet.cluster(4, 0, &["--repl-diskless-sync-delay 1"]), folder.path().display());
     fill(&old, 1000);
-    let (expected, writer) = (contents(&old, "old:*"), Counting::paced(&old[0]));
+    let (expected, writer) = (contents(&old, "old:*"), CounterWriter::paced(&old[0]));
     let rebalance = format!("rebalance {} --at-once 200 --rest 0.1 --without {}", at(&old[0]), at(&old[3]));
     let mut rebalance = fleet.command(&rebalance).spawn().unwrap();
     assert!(BufReader::new(rebalance.stdout.take().unwrap()).lines().any(|line| line.unwrap().contains("slots moved")));

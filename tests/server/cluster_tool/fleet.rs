@@ -33,7 +33,7 @@ impl Fleet {
         nodes
     }
 
-    /// Returns the connection options, with a prefix.
+    /// Returns the tool's TLS and login options, with `prefix` inserted before each option name.
     pub fn login(&self, prefix: &str) -> String {
         let [ca, cert, key] = ["ca.crt", "client.crt", "client.key"].map(|name| self.0.path(name));
         format!(" --tls --cacert {ca} --cert {cert} --key {key} --user ops --pass secret")
@@ -97,10 +97,10 @@ pub fn kill(node: &mut Node) {
     node.wait();
 }
 
-/// Waits until `node` has lost contact with so many others.
+/// Waits until `node` has lost contact with `count` other nodes.
 pub fn await_dead(node: &Node, count: usize) {
     let is_dead = |line: &&str| line.contains("fail") || line.contains("disconnected");
-    eventually("the dead are noticed", || {
+    eventually("the failed nodes are detected", || {
         admin(node).run("CLUSTER NODES").text().lines().filter(is_dead).count() == count
     });
 }

@@ -1,7 +1,7 @@
-//! `import`.
+//! Tests of `coreslot cluster import`.
 
 use super::fleet::*;
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -15,7 +15,7 @@ fn import(fleet: &Fleet, arguments: &str, meanwhile: impl FnOnce(u32)) -> Result
         fleet.command(&format!("import {arguments}")).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     if BufReader::new(tool.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("type done")) {
         meanwhile(tool.id());
-        // It may have failed.
+        // Ignore write errors: the tool may already have exited.
         _ = tool.stdin.as_mut().unwrap().write_all(b"Done\r\n");
     }
     let (output, text) = (tool.wait_with_output().unwrap(), |bytes| String::from_utf8(bytes).unwrap());
@@ -37,7 +37,7 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
     let (nodes, source) = (fleet.cluster(3, 0, &["--cluster-databases 2"]), &redis[0]);
     fill(&redis, 200);
     run_all(source, "SELECT 1,SET flushed 1");
-    let (counting, (stop, stopped)) = (Counting::paced(source), channel::<()>());
+    let (counting, (stop, stopped)) = (CounterWriter::paced(source), channel::<()>());
     std::thread::scope(|scope| {
         let writer = scope.spawn(move || {
             let lines = "RPUSH q % %,LMOVE q taken LEFT RIGHT,MSET a% 1 b% 2,RENAME a% c,APPEND c x,DEL b% old:z%,\
@@ -77,7 +77,7 @@ fn a_cluster_is_imported_unless_it_is_resharded() {
     fill(&old, 50);
     let from = format!("--from {} {}", at(&old[1]), fleet.login("from-"));
     fails(fleet.run(&format!("import {} {from} --erase-target", at(&old[0]))), "belongs to the target");
-    let (arguments, counting) = (format!("{} {from}", at(&new[0])), Counting::paced(&old[0]));
+    let (arguments, counting) = (format!("{} {from}", at(&new[0])), CounterWriter::paced(&old[0]));
     let meanwhile = |_| {
         counting.finish(&old[0]);
         run_all(&old[0], "FLUSHALL,SET b 1");
@@ -126,11 +126,11 @@ fn large_values_do_not_make_the_source_evict() {
 }
 
 #[test]
-fn an_incomplete_copy_is_never_called_complete() {
+fn incomplete_import_fails() {
     let (fleet, redis, proxy) = (Fleet::new(), Node::redis(&SOURCE), crate::common::Ports::reserve());
     let nodes = fleet.cluster(1, 0, &["--proxy-port", &proxy.base().to_string()]);
     let (arguments, writer) =
-        (format!("{} --erase-target --from {}", at(&nodes[0]), plain(&redis)), Counting::start(&redis));
+        (format!("{} --erase-target --from {}", at(&nodes[0]), plain(&redis)), CounterWriter::start(&redis));
     fails(fleet.run(&format!("import {arguments} --scan --no-compare")), "was written to during the copy");
     writer.finish(&redis);
     fails(import(&fleet, &arguments, |_| run_all(&nodes[0], "DEL counter:1")), "the target has 499");

@@ -1,7 +1,7 @@
-//! Zones, `add`, `remove`, `replace` and `recover`.
+//! Tests of zone placement and the `add`, `remove`, `replace` and `recover` subcommands of `coreslot cluster`.
 
 use super::fleet::*;
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
 
 fn await_replicas(nodes: &[Node]) {
@@ -32,10 +32,14 @@ fn a_cluster_survives_the_loss_of_each_zone_and_is_repaired() {
             await_dead(&nodes[node], 2);
             let is_served =
                 |line: &str| !(line.contains("disconnected ") || line.contains("fail") && line.contains("connected "));
-            eventually("the failover", || admin(&nodes[node]).run("CLUSTER NODES").text().lines().all(is_served));
-            eventually("it serves", || admin(&nodes[node]).run("CLUSTER INFO").contains("cluster_state:ok"));
+            eventually("the failover completes", || {
+                admin(&nodes[node]).run("CLUSTER NODES").text().lines().all(is_served)
+            });
+            eventually("the node serves requests", || {
+                admin(&nodes[node]).run("CLUSTER INFO").contains("cluster_state:ok")
+            });
         }
-        let writer = Counting::paced(&nodes[survivor]);
+        let writer = CounterWriter::paced(&nodes[survivor]);
         for node in lost {
             let dead = std::mem::replace(&mut nodes[node], start(node));
             prints(
@@ -50,11 +54,11 @@ fn a_cluster_survives_the_loss_of_each_zone_and_is_repaired() {
 }
 
 #[test]
-fn shards_and_replicas_come_and_go_while_a_client_writes() {
+fn membership_changes_under_writes() {
     let fleet = Fleet::new();
     let (mut nodes, new) = (fleet.cluster(2, 0, &[]), [(); 4].map(|()| fleet.start(&[])));
     fill(&nodes, 50);
-    let (entry, expected, writer) = (at(&nodes[0]), contents(&nodes, "old:*"), Counting::paced(&nodes[0]));
+    let (entry, expected, writer) = (at(&nodes[0]), contents(&nodes, "old:*"), CounterWriter::paced(&nodes[0]));
     let run = |command: &str, rest: String| fleet.run(&format!("{command} {entry} {rest}"));
     prints(run("add --shard --dry-run", all(&new[..2])), "2731 slots");
     assert!(new[0].connect().run("CLUSTER INFO").contains("cluster_known_nodes:1\r"));
@@ -107,14 +111,14 @@ fn a_cluster_recovers_from_a_lost_majority_and_a_lost_shard() {
 }
 
 #[test]
-fn a_replica_without_the_data_is_not_promoted_unasked() {
+fn recover_does_not_promote_empty_replica_by_default() {
     let fleet = Fleet::new();
     let (mut nodes, empty) = (fleet.cluster(2, 0, &[]), fleet.start(&["--masterauth wrong"]));
     fill(&nodes, 10);
     let (entry, primary) = (at(&nodes[0]), at(&nodes[1]));
     admin(&empty).run(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].tls_port()));
-    eventually("it joins", || admin(&empty).run(&format!("CLUSTER REPLICATE {}", nodes[1].id())) == "+OK\r\n");
-    eventually("it is known", || admin(&nodes[0]).run("CLUSTER NODES").contains("slave"));
+    eventually("the replica joins", || admin(&empty).run(&format!("CLUSTER REPLICATE {}", nodes[1].id())) == "+OK\r\n");
+    eventually("the replica is listed", || admin(&nodes[0]).run("CLUSTER NODES").contains("slave"));
     fails(fleet.run(&format!("remove {entry} {primary}")), "until it is in sync");
     fails(fleet.run(&format!("replace {entry} {} {entry}", at(&empty))), "belongs to another shard");
     admin(&nodes[1]).run(&format!("CLUSTER SETSLOT 7 IMPORTING {}", nodes[0].id()));

@@ -1,12 +1,12 @@
-//! Plans that `move-in` and `rebalance` refuse, and the way back from a move.
+//! Unsafe plans that `move-in` and `rebalance` reject, and rolling back a `move-in`.
 
 use super::fleet::*;
 use super::{ARGS, tool};
 use crate::common::Node;
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 
 #[test]
-fn keys_are_not_moved_to_where_they_would_be_evicted() {
+fn plans_that_would_evict_keys_are_rejected() {
     let fleet = Fleet::new();
     let nodes = fleet.cluster(2, 0, &["--maxmemory 5mb", "--maxmemory-policy allkeys-lru"]);
     let script = "for i = 1, 600 do redis.pcall('set', i, ('x'):rep(10000)) end";
@@ -28,10 +28,10 @@ fn keys_are_not_moved_to_where_they_would_be_evicted() {
 }
 
 #[test]
-fn move_in_locks_no_application_out_and_can_be_rolled_back() {
+fn move_in_checks_acl_users_and_can_be_rolled_back() {
     let fleet = Fleet::new();
     let (old, new) = (fleet.cluster(1, 1, &["--user app on >a ~app:* +@all"]), fleet.start(&[]));
-    let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), Counting::paced(&old[0]));
+    let (command, writer) = (format!("move-in {} --to {}", at(&old[0]), at(&new)), CounterWriter::paced(&old[0]));
     for (problem, remedy) in [
         ("is missing or disabled", "ACL SETUSER app on >b +@all"),
         ("has another password", "ACL SETUSER app >a <b"),
@@ -43,10 +43,10 @@ fn move_in_locks_no_application_out_and_can_be_rolled_back() {
     prints(fleet.run(&format!("{command} --dry-run")), "will have no replica");
     let output = fleet.run(&format!("{command} --keep-old --no-compare")).unwrap();
     assert!(is_primary(&new) && !old.iter().any(is_primary));
-    let way_back = output.lines().find_map(|line| line.strip_prefix("to go back: coreslot cluster ")).unwrap();
-    fleet.run(&format!("{way_back} --keep-old --no-compare")).unwrap();
+    let rollback = output.lines().find_map(|line| line.strip_prefix("to go back: coreslot cluster ")).unwrap();
+    fleet.run(&format!("{rollback} --keep-old --no-compare")).unwrap();
     writer.finish(&old[0]);
-    fleet.run(&format!("{way_back} --linger 0")).unwrap();
+    fleet.run(&format!("{rollback} --linger 0")).unwrap();
     assert_eq!([&old[0], &old[1], &new].map(|node| node.connect().run("DBSIZE").int()), [500, 500, 0]);
 }
 
@@ -73,7 +73,7 @@ fn large_keys_in_few_slots_are_measured() {
     let fleet = Fleet::new();
     let (nodes, new) = (fleet.cluster(1, 0, &[]), fleet.start(&["--maxmemory 3mb", "--maxmemory-policy allkeys-lru"]));
     fill(&nodes, 50);
-    // Its slot, 15495, is in the half that moves.
+    // The key `a` is in slot 15495, in the half of the slots that moves to the new shard.
     nodes[0].connect().run("SETRANGE a 4000000 x");
     let add = format!("add {} --shard {} --dry-run", at(&nodes[0]), at(&new));
     fails(fleet.run(&add), "so it would evict keys");

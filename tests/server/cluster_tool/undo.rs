@@ -1,8 +1,8 @@
-//! `restore` from AOFs.
+//! Tests of `coreslot cluster restore` with AOFs as input.
 
 use super::fleet::*;
 use crate::common::client::encode;
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
 
 #[test]
@@ -17,12 +17,12 @@ fn a_flushall_is_undone_while_clients_write() {
     nodes[0].connect().run("FLUSHALL");
     fails(fleet.run(&restore), "its AOF has no flush");
     nodes[1].connect().run("FLUSHALL");
-    let writer = Counting::paced(&nodes[0]);
+    let writer = CounterWriter::paced(&nodes[0]);
     prints(fleet.run(&restore), "restored 600 keys");
     writer.finish(&nodes[0]);
     assert!(contents(&nodes, "old:*") == expected);
     let digest = |node: usize| admin(&nodes[node]).run("DEBUG DIGEST").text();
-    eventually("the replicas have it", || digest(0) == digest(2) && digest(1) == digest(3));
+    eventually("the replicas have the restored data", || digest(0) == digest(2) && digest(1) == digest(3));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_standalone_aof_is_replayed_in_parts() {
     fill(&redis, 100);
     client.run("DEBUG POPULATE 400 key 10000");
     client.run("BGREWRITEAOF");
-    eventually("the rewrite", || client.run("INFO persistence").contains("aof_rewrite_in_progress:0"));
+    eventually("the AOF rewrite completes", || client.run("INFO persistence").contains("aof_rewrite_in_progress:0"));
     for n in 1..50 {
         client.run(&format!("MSET a{n} 1 b{n} 2"));
         client.run(&format!("RENAME key:{n} renamed:{n}"));
