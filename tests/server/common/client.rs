@@ -1,4 +1,4 @@
-//! A tiny blocking client that shows the bytes as they came: tests compare replies to the letter.
+//! A minimal blocking client that returns raw replies, so that tests can compare them byte for byte.
 
 use openssl::ssl::SslStream;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -8,28 +8,28 @@ use std::net::{Shutdown, TcpStream};
 use std::ops::Deref;
 use std::time::Duration;
 
-/// A reply, or whatever was read, as it came over the wire. Prints escaped; compares with text.
+/// Bytes received from a server, usually one reply. They are escaped when printed, and can be compared with a string.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Raw(pub Vec<u8>);
 
 impl Raw {
-    /// Returns whether `text` occurs in it.
+    /// Returns whether the reply contains `text`.
     pub fn contains(&self, text: &str) -> bool {
         String::from_utf8_lossy(&self.0).contains(text)
     }
 
-    /// As text, for parsing.
+    /// Converts the reply to a string, replacing invalid UTF-8.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.0).into_owned()
     }
 
-    /// An integer reply.
+    /// Parses an integer reply. Panics on any other reply.
     pub fn int(&self) -> i64 {
         let text = self.text();
         text.strip_prefix(':').and_then(|rest| rest.trim_end().parse().ok()).unwrap_or_else(|| panic!("{self:?}"))
     }
 
-    /// The bulk strings of a RESP2 reply, in order, whatever they are nested in.
+    /// Returns the bulk strings of a RESP2 reply in order, flattening nested arrays.
     pub fn strings(&self) -> Vec<String> {
         let text = self.text();
         let lines: Vec<&str> = text.split("\r\n").collect();
@@ -60,17 +60,17 @@ impl fmt::Debug for Raw {
     }
 }
 
-/// What a client speaks over.
-trait Wire: Read + Write + Send {
-    /// Tells the other side that nothing more will be sent.
+/// A client's transport: TCP or TLS.
+trait Transport: Read + Write + Send {
+    /// Shuts down the write half of the connection.
     fn end(&mut self);
 
     fn socket(&self) -> &TcpStream;
 }
 
-impl Wire for TcpStream {
+impl Transport for TcpStream {
     fn end(&mut self) {
-        // Fails where the server has reset the connection meanwhile: then it knows.
+        // This fails harmlessly if the server has already reset the connection.
         let _ = TcpStream::shutdown(self, Shutdown::Write);
     }
 
@@ -79,7 +79,7 @@ impl Wire for TcpStream {
     }
 }
 
-impl Wire for SslStream<TcpStream> {
+impl Transport for SslStream<TcpStream> {
     fn end(&mut self) {
         let _ = SslStream::shutdown(self);
     }
@@ -91,9 +91,9 @@ impl Wire for SslStream<TcpStream> {
 
 /// One connection to a server.
 pub struct Client {
-    stream: Box<dyn Wire>,
-    /// Bytes that came after the last reply that was taken.
-    ahead: Vec<u8>,
+    stream: Box<dyn Transport>,
+    /// Bytes that were received but not yet returned as a reply.
+    buffered: Vec<u8>,
 }
 
 impl Client {
@@ -103,24 +103,24 @@ impl Client {
         Client::over(stream.unwrap_or_else(|error| panic!("cannot connect to port {port}: {error}")))
     }
 
-    /// Speaks over `stream`. A read that takes very long fails the test instead of hanging it.
+    /// Wraps a TCP stream, and sets timeouts so that a stalled read fails the test instead of hanging it.
     pub fn over(stream: TcpStream) -> Client {
         prepare(&stream);
-        Client { stream: Box::new(stream), ahead: Vec::new() }
+        Client { stream: Box::new(stream), buffered: Vec::new() }
     }
 
-    /// The same with TLS.
+    /// Like `over`, for a TLS stream.
     pub fn over_tls(stream: SslStream<TcpStream>) -> Client {
         prepare(stream.get_ref());
-        Client { stream: Box::new(stream), ahead: Vec::new() }
+        Client { stream: Box::new(stream), buffered: Vec::new() }
     }
 
-    /// Sends one command, returns its whole reply.
+    /// Sends a command and returns its reply.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Raw {
         self.try_call(args).unwrap_or_else(|error| panic!("no reply to {:?}: {error}", Raw(encode(args))))
     }
 
-    /// Sends one command, written with single spaces between its words; returns its whole reply.
+    /// Sends a command whose arguments are separated by single spaces, and returns its reply.
     pub fn run(&mut self, line: &str) -> Raw {
         self.call(&line.split(' ').collect::<Vec<_>>())
     }
@@ -130,36 +130,36 @@ impl Client {
         self.send(&encode(&line.split(' ').collect::<Vec<_>>()));
     }
 
-    /// Like [`Client::call`], for connections that may end.
+    /// Like [`Client::call`], but returns I/O errors instead of panicking.
     pub fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Raw> {
         self.stream.write_all(&encode(args))?;
         self.try_reply()
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).expect("the server takes the bytes");
+        self.stream.write_all(bytes).expect("the write succeeds");
     }
 
-    /// Like [`Client::send`], for connections that may end.
+    /// Like [`Client::send`], but returns I/O errors instead of panicking.
     pub fn try_send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// The next whole reply.
+    /// Reads the next complete reply.
     pub fn reply(&mut self) -> Raw {
         self.try_reply().expect("a reply")
     }
 
-    /// Like [`Client::reply`], for connections that may end.
+    /// Like [`Client::reply`], but returns I/O errors instead of panicking.
     pub fn try_reply(&mut self) -> io::Result<Raw> {
         loop {
-            if let Some(length) = reply_length(&self.ahead) {
-                let rest = self.ahead.split_off(length);
-                return Ok(Raw(std::mem::replace(&mut self.ahead, rest)));
+            if let Some(length) = reply_length(&self.buffered) {
+                let rest = self.buffered.split_off(length);
+                return Ok(Raw(std::mem::replace(&mut self.buffered, rest)));
             }
             if self.read_more()? == 0 {
-                let message = format!("the server closed the connection after {:?}", Raw(self.ahead.clone()));
+                let message = format!("the server closed the connection after {:?}", Raw(self.buffered.clone()));
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
             }
         }
@@ -168,28 +168,33 @@ impl Client {
     /// Returns whether data or the end of the stream arrives within `time`.
     pub fn is_readable_within(&self, time: Duration) -> bool {
         let mut socket = [PollFd::new(self.stream.socket(), PollFlags::IN)];
-        !self.ahead.is_empty() || poll(&mut socket, Some(&time.try_into().expect("a short time"))) == Ok(1)
+        !self.buffered.is_empty() || poll(&mut socket, Some(&time.try_into().expect("a short time"))) == Ok(1)
     }
 
     /// Returns the next byte without consuming it.
     pub fn peek(&mut self) -> u8 {
-        assert!(!self.ahead.is_empty() || self.read_more().expect("a reply") > 0, "the server closed the connection");
-        self.ahead[0]
+        assert!(
+            !self.buffered.is_empty() || self.read_more().expect("a reply") > 0,
+            "the server closed the connection"
+        );
+        self.buffered[0]
     }
 
-    /// All that still comes until the server closes the connection, or resets it.
+    /// Reads until the server closes or resets the connection.
     pub fn read_to_end(mut self) -> Raw {
         loop {
             match self.read_more() {
-                Ok(0) => return Raw(self.ahead),
+                Ok(0) => return Raw(self.buffered),
                 Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Raw(self.ahead),
-                Err(error) => panic!("the server keeps the connection open: {error}; came: {:?}", Raw(self.ahead)),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Raw(self.buffered),
+                Err(error) => {
+                    panic!("the server did not close the connection: {error}; received: {:?}", Raw(self.buffered))
+                }
             }
         }
     }
 
-    /// Tells the server that nothing more will be sent; replies can still come.
+    /// Shuts down the write half of the connection. Replies can still be read.
     pub fn half_close(&mut self) {
         self.stream.end();
     }
@@ -198,12 +203,12 @@ impl Client {
         let mut chunk = [0; 64 * 1024];
         let count = loop {
             match self.stream.read(&mut chunk) {
-                // A read with a timeout is not taken up again by itself after a signal.
+                // The kernel does not restart an interrupted read on a socket that has a timeout.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => break result?,
             }
         };
-        self.ahead.extend_from_slice(&chunk[..count]);
+        self.buffered.extend_from_slice(&chunk[..count]);
         Ok(count)
     }
 }
@@ -214,7 +219,7 @@ fn prepare(stream: &TcpStream) {
     stream.set_nodelay(true).expect("TCP_NODELAY");
 }
 
-/// A command as a client sends it.
+/// Encodes a command as a RESP array of bulk strings.
 pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args.iter().map(AsRef::as_ref) {
@@ -225,7 +230,7 @@ pub fn encode<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
     out
 }
 
-/// Returns how many bytes the first reply in `bytes` takes, RESP2 or RESP3; none while it is not whole.
+/// Returns the length of the first RESP2 or RESP3 reply in `bytes`, or `None` if it is incomplete.
 fn reply_length(bytes: &[u8]) -> Option<usize> {
     let line = bytes.windows(2).position(|pair| pair == b"\r\n")? + 2;
     let count = || std::str::from_utf8(&bytes[1..line - 2]).ok()?.parse::<i64>().ok();
@@ -240,7 +245,7 @@ fn reply_length(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// The end of `count` replies that start at `from`.
+/// Returns the end offset of `count` consecutive replies that start at offset `from`.
 fn elements(bytes: &[u8], from: usize, count: i64) -> Option<usize> {
     (0..count).try_fold(from, |at, _| Some(at + reply_length(&bytes[at..])?))
 }

@@ -4,10 +4,10 @@ use super::Node;
 use super::client::{Client, Raw};
 use std::collections::BTreeMap;
 
-/// Runs `script` on redis-server and on nodes of 1 and 3 data cores, and fails with every reply that differs.
+/// Runs `script` on redis-server and on nodes with 1 and 3 data cores. Panics with a list of the replies that differ.
 ///
-/// One command a line, words as redis-cli takes them (quotes, `\xff`). `2> GET k` uses a second connection, `!` before
-/// a command runs it without comparing the reply, `#` starts a comment.
+/// Each line is a command in redis-cli syntax (quotes, `\xff`). `2> GET k` uses a second connection, a leading `!` skips the
+/// comparison, and `#` starts a comment.
 pub fn assert_same(script: &str) {
     let oracle = run(&Node::redis(&[]), script);
     for cores in ["1", "3"] {
@@ -25,10 +25,10 @@ pub fn assert_same_in_cluster(script: &str) {
     }
 }
 
-/// A line of the script with its reply; none where the reply is not compared.
-type Answered = (String, Option<Raw>);
+/// A script line and its reply, or `None` if the reply is not compared.
+type Exchange = (String, Option<Raw>);
 
-fn run(node: &Node, script: &str) -> Vec<Answered> {
+fn run(node: &Node, script: &str) -> Vec<Exchange> {
     let mut clients: BTreeMap<String, Client> = BTreeMap::new();
     let lines = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let answer = |line: &str| {
@@ -45,7 +45,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-fn fail_on_differences(what: &str, oracle: &[Answered], replies: &[Answered]) {
+fn fail_on_differences(what: &str, oracle: &[Exchange], replies: &[Exchange]) {
     let differences: Vec<String> = oracle
         .iter()
         .zip(replies)
@@ -55,13 +55,14 @@ fn fail_on_differences(what: &str, oracle: &[Answered], replies: &[Answered]) {
     assert!(differences.is_empty(), "{what}: {} replies differ\n{}", differences.len(), differences.join("\n"));
 }
 
-/// Sends `input` over a connection of its own to both servers, and fails if what comes back differs. QUIT and the end of
-/// the stream follow the input, so that the connection ends whatever the servers make of it; what was asked before
-/// that must be answered all the same.
+/// Sends `input` to both servers on new connections, and asserts that their output is identical.
+///
+/// QUIT and a half-close follow the input, so the connection closes however the input is parsed. The servers must still reply to
+/// the earlier commands.
 pub fn assert_same_bytes(redis: &Node, node: &Node, input: &[u8]) {
     let [expected, found] = [redis, node].map(|server| {
         let mut client = server.connect();
-        // A server that has closed the connection already may refuse the rest.
+        // The write may fail if the server has already closed the connection.
         let _ = client.try_send(&[input, b"*1\r\n$4\r\nQUIT\r\n"].concat());
         client.half_close();
         client.read_to_end()
@@ -69,13 +70,14 @@ pub fn assert_same_bytes(redis: &Node, node: &Node, input: &[u8]) {
     assert!(expected == found, "input {:?}\n  redis: {expected:?}\n  node:  {found:?}", Raw(input.to_vec()));
 }
 
-/// Splits a line into words as redis-cli does: blanks part them, double quotes hold `\n`, `\xff` and the like.
+/// Splits a line into arguments at spaces, as redis-cli does. Double-quoted arguments may contain escapes such as `\n` and
+/// `\xff`.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
         let (word, after) = match rest.strip_prefix('"') {
-            Some(quoted) => quoted_word(quoted),
+            Some(quoted) => parse_quoted(quoted),
             None => {
                 let (word, after) = rest.split_once(' ').unwrap_or((rest, ""));
                 (word.as_bytes().to_vec(), after)
@@ -87,8 +89,8 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
     words
 }
 
-/// The word up to the closing quote, and what follows it.
-fn quoted_word(text: &str) -> (Vec<u8>, &str) {
+/// Parses an argument up to its closing quote. Returns the unescaped argument and the remaining text.
+fn parse_quoted(text: &str) -> (Vec<u8>, &str) {
     let mut word = Vec::new();
     let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {

@@ -1,8 +1,8 @@
-//! The one helper that starts real nodes for the tests.
+//! Starts and controls server processes for the tests.
 //!
-//! [`Node::start`] runs this package's program, [`Node::redis`] the real redis-server to compare with. Each node has a
-//! folder and a block of ports of its own, so any number of tests may run at once; dropping it ends exactly that child
-//! process, and a test that fails shows the node's log. `CORESLOT=/path` tests another build of the program.
+//! [`Node::start`] runs coreslot, and [`Node::redis`] runs redis-server for comparison. Each node has its own directory and block
+//! of ports, so tests can run in parallel. Dropping a node kills its process, and prints its log if the test failed. Set
+//! `CORESLOT=/path` to test another build.
 
 pub mod client;
 pub mod differential;
@@ -20,10 +20,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long a node may take to start or to end before a test gives up; far more than it needs.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous timeout for startup, shutdown and other conditions that a test waits for.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running server with a folder and ports of its own.
+/// A server process with its own directory and ports.
 pub struct Node {
     child: Child,
     ports: Ports,
@@ -32,25 +32,26 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts this package's program with `args` after the port, and waits until it answers.
+    /// Starts coreslot with `args`, and waits until it is ready.
     pub fn start(args: &[&str]) -> Node {
         Node::spawn(&program(), Ports::reserve(), args).ready()
     }
 
-    /// Starts this package's program by way of another, which gets it as its first argument, and waits until it answers.
-    pub fn start_by(other: &str, args: &[&str]) -> Node {
+    /// Starts coreslot through the wrapper program `other`, which gets the binary's path as its first argument. Waits until the
+    /// node is ready.
+    pub fn start_with_wrapper(other: &str, args: &[&str]) -> Node {
         let ports = Ports::reserve();
         let folder = TempDir::new().expect("a temporary folder");
         let child = launch(other, &[&program()], ports.base(), args, folder.path());
         Node { child, ports, folder, crash_expected: false }.ready()
     }
 
-    /// Starts this package's program under a wrapper command, without waiting for it.
+    /// Starts coreslot under a wrapper command, without waiting until it is ready.
     pub fn spawn_under(wrapper: &[&str], args: &[&str]) -> Node {
         Node::spawn_with(wrapper[0], &[&wrapper[1..], &[&program()]].concat(), Ports::reserve(), args)
     }
 
-    /// Starts the real redis-server, and waits until it answers.
+    /// Starts redis-server, and waits until it is ready.
     pub fn redis(args: &[&str]) -> Node {
         Node::spawn("redis-server", Ports::reserve(), args).ready()
     }
@@ -60,10 +61,10 @@ impl Node {
         let target = std::path::Path::new(env!("CARGO_BIN_EXE_coreslot")).ancestors().nth(2).expect("target");
         let program = target.join("newer-servers/bin").join(program);
         assert!(program.exists(), "{} is missing: run scripts/check/newer-servers to install it", program.display());
-        Node::spawn(program.to_str().expect("a name"), Ports::reserve(), args).ready()
+        Node::spawn(program.to_str().expect("a UTF-8 path"), Ports::reserve(), args).ready()
     }
 
-    /// Starts this package's program as a cluster of one that serves every slot, with core ports.
+    /// Starts coreslot as a single-node cluster that serves every slot, with an additional port for each data core.
     pub fn start_cluster(args: &[&str]) -> Node {
         let ports = Ports::reserve();
         let core_ports = ports.core_base().to_string();
@@ -73,19 +74,19 @@ impl Node {
         node
     }
 
-    /// Starts the real redis-server as a cluster of one that serves every slot.
+    /// Starts redis-server as a single-node cluster that serves every slot.
     pub fn redis_cluster(args: &[&str]) -> Node {
         let node = Node::redis(&[&["--cluster-enabled", "yes"], args].concat());
         node.serve_all_slots();
         node
     }
 
-    /// Starts this package's program with a port for TLS as well.
+    /// Starts coreslot with both a plaintext and a TLS port.
     pub fn start_secure(files: &Certificates, args: &[&str]) -> Node {
         Node::spawn_secure(&program(), files, args)
     }
 
-    /// Starts the real redis-server with a port for TLS as well.
+    /// Starts redis-server with both a plaintext and a TLS port.
     pub fn redis_secure(files: &Certificates, args: &[&str]) -> Node {
         Node::spawn_secure("redis-server", files, args)
     }
@@ -97,38 +98,37 @@ impl Node {
         Node::spawn(program, ports, &[&own[..], args].concat()).ready()
     }
 
-    /// Starts this package's program with the configuration file `path`, then `args`.
+    /// Starts coreslot with the configuration file `path`, followed by `args`.
     pub fn start_with_file(path: &str, args: &[&str]) -> Node {
         Node::spawn_with(&program(), &[path], Ports::reserve(), args).ready()
     }
 
-    /// Starts this package's program as a service manager does that listens at `socket` for what it is told.
+    /// Starts coreslot with `NOTIFY_SOCKET` set to `socket`, as systemd does.
     pub fn start_supervised(socket: &str, args: &[&str]) -> Node {
         let variable = format!("NOTIFY_SOCKET={socket}");
         Node::spawn_with("env", &[&variable, &program()], Ports::reserve(), args).ready()
     }
 
-    /// Starts this package's program with `--daemonize yes`: the child ends, and leaves a process that answers here. Who
-    /// calls this ends that one.
+    /// Starts coreslot with `--daemonize yes`, and waits until it is ready. The daemon is not a child process, so the caller must
+    /// terminate it.
     pub fn start_in_background(args: &[&str]) -> Node {
         let mut node = Node::spawn(&program(), Ports::reserve(), &[&["--daemonize", "yes"], args].concat());
         assert!(node.wait().success());
-        eventually("the process in the background answers", || node.answers());
+        eventually("the daemon is ready", || node.is_ready());
         node
     }
 
-    /// Starts this package's program with `args` that it cannot run with, and waits until it gives up: its exit status
-    /// and what it printed.
+    /// Starts coreslot with `args` that make startup fail. Returns its exit status and output.
     pub fn refused(args: &[&str]) -> (ExitStatus, String) {
-        Node::spawn(&program(), Ports::reserve(), args).given_up()
+        Node::spawn(&program(), Ports::reserve(), args).wait_with_log()
     }
 
     /// Like [`Node::refused`], with a configuration file.
     pub fn refused_with_file(path: &str) -> (ExitStatus, String) {
-        Node::spawn_with(&program(), &[path], Ports::reserve(), &[]).given_up()
+        Node::spawn_with(&program(), &[path], Ports::reserve(), &[]).wait_with_log()
     }
 
-    fn given_up(mut self) -> (ExitStatus, String) {
+    fn wait_with_log(mut self) -> (ExitStatus, String) {
         let status = self.wait();
         (status, self.log())
     }
@@ -137,46 +137,46 @@ impl Node {
         Node::spawn_with(program, &[], ports, args)
     }
 
-    /// `file` comes first, as redis-server takes it; a directive given twice counts as given last.
+    /// Spawns `program` with `file` first, as redis-server requires. `args` come after the defaults, and so override them.
     fn spawn_with(program: &str, file: &[&str], ports: Ports, args: &[&str]) -> Node {
         let folder = TempDir::new().expect("a temporary folder");
         let child = launch(program, file, ports.base(), args, folder.path());
         Node { child, ports, folder, crash_expected: false }
     }
 
-    /// Starts this package's program again, which has ended, with `args`, in the same folder and on the same ports.
+    /// Starts coreslot in the directory and on the ports of this node, which must have exited. Waits until it is ready.
     pub fn restart(&mut self, args: &[&str]) {
-        self.launch_again(args);
+        self.relaunch(args);
         self.await_ready();
     }
 
-    /// The same, without waiting for it.
-    pub fn launch_again(&mut self, args: &[&str]) {
+    /// Like `restart`, but does not wait until the node is ready.
+    pub fn relaunch(&mut self, args: &[&str]) {
         self.crash_expected = false;
         self.child = launch(&program(), &[], self.port(), args, self.folder.path());
     }
 
-    /// Waits until it answers.
+    /// Waits until the node has loaded its data and replies to PING.
     pub fn ready(mut self) -> Node {
         self.await_ready();
         self
     }
 
     fn await_ready(&mut self) {
-        let end = Instant::now() + PATIENCE;
-        while !self.answers() {
+        let end = Instant::now() + TIMEOUT;
+        while !self.is_ready() {
             if let Some(status) = self.child.try_wait().expect("the child's state") {
-                panic!("the node ended at its start, {status}");
+                panic!("the node exited during startup: {status}");
             }
-            assert!(Instant::now() < end, "the node does not answer");
+            assert!(Instant::now() < end, "timed out waiting for the node to become ready");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    fn answers(&self) -> bool {
+    fn is_ready(&self) -> bool {
         TcpStream::connect(("127.0.0.1", self.port())).is_ok_and(|stream| {
             let reply = Client::over(stream).try_call(&["PING"]);
-            // An error (NOAUTH) is an answer as well.
+            // Errors other than LOADING, such as NOAUTH, also show that the node is ready.
             reply.is_ok_and(|reply| !reply.starts_with(b"-LOADING"))
         })
     }
@@ -184,15 +184,15 @@ impl Node {
     fn serve_all_slots(&self) {
         let mut client = self.connect();
         assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), "+OK\r\n");
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         while !client.call(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
             assert!(Instant::now() < end, "all slots are assigned, yet the cluster is not ok");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Makes one cluster of `nodes`, each started as a cluster node: the slots are spread evenly over the first
-    /// `primaries`. Returns when all of them see it whole.
+    /// Forms a cluster from cluster-enabled `nodes`, dividing the slots evenly among the first `primaries` of them. Waits until
+    /// every node is connected to all others and reports `cluster_state:ok`.
     pub fn form_cluster(nodes: &[&Node], primaries: usize) {
         for (number, node) in nodes.iter().enumerate() {
             let mut client = node.connect();
@@ -208,7 +208,7 @@ impl Node {
         for node in nodes {
             let known = format!("cluster_known_nodes:{}\r\n", nodes.len());
             let mut client = node.connect();
-            eventually("the cluster is whole", || {
+            eventually("the cluster state is ok", || {
                 let info = client.run("CLUSTER INFO");
                 info.contains(&known) && info.contains("cluster_state:ok")
             });
@@ -219,49 +219,49 @@ impl Node {
         }
     }
 
-    /// A port that this node's test may use and nobody else has: the `number`th behind those of the cores.
+    /// Returns one of the six ports in this node's block that are reserved for the test's own use.
     pub fn spare_port(&self, number: u16) -> u16 {
         assert!(number < 6);
         self.ports.base() + Ports::SIZE - 1 - number
     }
 
-    /// The port for clients.
+    /// Returns the plaintext client port.
     pub fn port(&self) -> u16 {
         self.ports.base()
     }
 
-    /// The port for clients that speak TLS, of a node that has one.
+    /// Returns the TLS client port of a node that was started with TLS.
     pub fn tls_port(&self) -> u16 {
         self.ports.tls()
     }
 
-    /// The port that other nodes know it by.
+    /// Returns the port to use in CLUSTER MEET: the TLS port if `tls-cluster` is on, otherwise the plaintext port.
     pub fn main_port(&self) -> u16 {
         let tls = self.connect().run("CONFIG GET tls-cluster").strings() == ["tls-cluster", "yes"];
         if tls { self.tls_port() } else { self.port() }
     }
 
-    /// The port of data core `core`, of a node that was started by [`Node::start_cluster`].
+    /// Returns the port of data core `core`, for a node started by [`Node::start_cluster`].
     pub fn core_port(&self, core: u16) -> u16 {
         self.ports.core_base() + core
     }
 
-    /// The address for client libraries.
+    /// Returns the URL for client libraries.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}/", self.port())
     }
 
-    /// The node's folder, which is its working folder too.
+    /// Returns the node's working directory.
     pub fn folder(&self) -> &std::path::Path {
         self.folder.path()
     }
 
-    /// A new connection.
+    /// Opens a new connection.
     pub fn connect(&self) -> Client {
         Client::connect(self.port())
     }
 
-    /// Its name in the cluster.
+    /// Returns the cluster node ID.
     pub fn id(&self) -> String {
         self.connect().run("CLUSTER MYID").strings().remove(0)
     }
@@ -278,7 +278,7 @@ impl Node {
         self.child.try_wait().expect("the child's state").is_none()
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait()
@@ -289,30 +289,30 @@ impl Node {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(sent.is_ok_and(|status| status.success()), "kill -s {name}");
         if name == "STOP" {
-            eventually("every thread has stopped", || self.stands_still());
+            eventually("every thread has stopped", || self.is_stopped());
         }
     }
 
-    /// Sends SIGSTOP within microseconds, where `signal` has to start a program first.
+    /// Sends SIGSTOP within microseconds. `signal` is slower because it spawns `kill`.
     pub fn freeze(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::STOP).expect("it runs");
+        kill_process(Pid::from_child(&self.child), Signal::STOP).expect("the process is running");
     }
 
-    /// Returns whether every thread of the process stands still: a signal reaches them one after the other.
-    pub fn stands_still(&self) -> bool {
-        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("it runs");
+    /// Returns whether every thread has stopped. SIGSTOP does not stop all threads at the same instant.
+    pub fn is_stopped(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the process is running");
         let state = |thread: fs::DirEntry| fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
         threads.flatten().all(|thread| state(thread).rsplit(')').next().is_some_and(|rest| rest.starts_with(" T")))
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("the child's state") {
                 return status;
             }
-            assert!(Instant::now() < end, "the node does not end");
+            assert!(Instant::now() < end, "timed out waiting for the node to exit");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -323,7 +323,7 @@ impl Node {
         self.wait().signal()
     }
 
-    /// All that the node printed so far.
+    /// Returns the node's standard output and standard error so far.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).expect("the log")).into_owned()
     }
@@ -333,7 +333,7 @@ impl Drop for Node {
     fn drop(&mut self) {
         tiny_io::record(self);
         let status = self.child.try_wait().ok().flatten().filter(|_| !self.crash_expected);
-        // Only ever our own child; it may have ended by itself.
+        // Kill only our own child process. Ignore errors, because it may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let log = fs::read(self.folder.path().join("log")).unwrap_or_default();
@@ -346,7 +346,7 @@ impl Drop for Node {
     }
 }
 
-/// Whether a node panicked or faulted.
+/// Returns whether a node panicked or died from a fault signal.
 fn has_crashed(status: Option<ExitStatus>, log: &str) -> bool {
     let signal = status.and_then(|status| status.signal());
     let faulted = matches!(signal, Some(libc::SIGSEGV | libc::SIGABRT | libc::SIGBUS | libc::SIGILL | libc::SIGFPE));
@@ -355,7 +355,7 @@ fn has_crashed(status: Option<ExitStatus>, log: &str) -> bool {
 
 #[test]
 #[should_panic(expected = "crashed")]
-fn a_crash_that_no_assertion_notices_fails_the_test() {
+fn unexpected_crash_fails_the_test() {
     let mut node = Node::start(&[]);
     node.signal("ILL");
     node.wait();
@@ -373,25 +373,24 @@ fn launch(program: &str, file: &[&str], port: u16, args: &[&str], folder: &std::
 
 /// Waits until `condition` holds; fails with `what` if it never does.
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < end, "timed out waiting until: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// This package's program, or the one named by `CORESLOT`.
+/// Returns the path of the binary under test, which the `CORESLOT` environment variable overrides.
 pub fn program() -> String {
     std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string())
 }
 
-/// A block of ports: the client port, the core ports after it, and the bus port 10000 above.
+/// A block of ports: the client port, the per-core ports after it, and the bus port 10000 above it.
 ///
-/// Tests run in several processes at once, so a block is reserved by holding the UDP socket of its first port: the
-/// kernel gives it to one process only, and takes it back however that process ends. All ports lie below those that
-/// the kernel gives to outgoing connections.
+/// Tests run in parallel processes, so a block is reserved by binding a UDP socket to its first port. Only one process can bind
+/// it, and the kernel releases it even if that process crashes. All ports are below the ephemeral port range.
 pub struct Ports {
-    mark: UdpSocket,
+    reservation: UdpSocket,
 }
 
 impl Ports {
@@ -400,27 +399,27 @@ impl Ports {
 
     pub fn reserve() -> Ports {
         let blocks = (11000..20900).step_by(usize::from(Ports::SIZE));
-        // Start at different places, so that a port that was just given up rests a while.
+        // Each process starts at a different block, so that a released port is not reused immediately.
         let first = std::process::id() as usize * 7 % blocks.len();
         for base in blocks.clone().skip(first).chain(blocks.take(first)) {
-            let Ok(mark) = UdpSocket::bind(("127.0.0.1", base)) else { continue };
+            let Ok(reservation) = UdpSocket::bind(("127.0.0.1", base)) else { continue };
             let mut wanted = (base..base + Ports::SIZE).chain([base + Ports::BUS_OFFSET]);
             if wanted.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-                return Ports { mark };
+                return Ports { reservation };
             }
         }
         panic!("no free block of ports between 11000 and 20900");
     }
 
     pub fn base(&self) -> u16 {
-        self.mark.local_addr().expect("a bound socket").port()
+        self.reservation.local_addr().expect("a bound socket").port()
     }
 
     fn core_base(&self) -> u16 {
         self.base() + 1
     }
 
-    /// Before those that are a test's own.
+    /// Returns the TLS port, which is just below the six spare ports.
     fn tls(&self) -> u16 {
         self.base() + Ports::SIZE - 7
     }

@@ -1,4 +1,4 @@
-//! TLS for tests: certificates, nodes that have them, and clients that show them.
+//! TLS helpers: test certificates, and the server options and client connections that use them.
 
 #[path = "../../../src/tls/testing.rs"]
 mod testing;
@@ -10,7 +10,7 @@ use std::net::TcpStream;
 pub use testing::Certificates;
 
 impl Certificates {
-    /// Returns what a node is started with to show the certificate `name`.
+    /// Returns the command-line options that make a node use the certificate `name`.
     pub fn directives(&self, name: &str) -> Vec<String> {
         let files = [
             ("--tls-cert-file", format!("{name}.crt")),
@@ -20,13 +20,13 @@ impl Certificates {
         files.into_iter().flat_map(|(directive, file)| [directive.to_owned(), self.path(&file)]).collect()
     }
 
-    /// A client that shows its certificate.
+    /// Connects over TLS with the `client` certificate.
     pub fn connect(&self, port: u16) -> Client {
-        Client::over_tls(self.greet(port, Some("client")).unwrap_or_else(|error| panic!("port {port}: {error}")))
+        Client::over_tls(self.handshake(port, Some("client")).unwrap_or_else(|error| panic!("port {port}: {error}")))
     }
 
-    /// A connection over TLS that shows the certificate `name`, or none.
-    pub fn greet(&self, port: u16, name: Option<&str>) -> io::Result<SslStream<TcpStream>> {
+    /// Connects and performs a TLS handshake, presenting the certificate `name` if one is given.
+    pub fn handshake(&self, port: u16, name: Option<&str>) -> io::Result<SslStream<TcpStream>> {
         let ssl = Ssl::new(&self.context(name))?;
         ssl.connect(TcpStream::connect(("127.0.0.1", port))?).map_err(io::Error::other)
     }
@@ -42,6 +42,6 @@ impl Certificates {
             }
             Ok::<_, openssl::error::ErrorStack>(context.build())
         };
-        build().expect("the certificates of a test are good")
+        build().expect("valid test certificates")
     }
 }

@@ -1,4 +1,4 @@
-//! A client that writes to a cluster while something is done to that.
+//! Clients that keep writing to a cluster while a test reconfigures it.
 
 use super::Node;
 use super::client::Client;
@@ -10,32 +10,32 @@ use std::time::Duration;
 
 const KEYS: usize = 500;
 
-/// A client that follows redirects, and takes any other error for a failure.
+/// A client that follows MOVED redirects, and panics on any other error.
 pub struct Writer {
     connections: HashMap<u16, Client>,
-    /// Where each slot's commands went last; by key, as nobody asks for slots.
-    places: HashMap<String, u16>,
+    /// The port that last served each key. Caching by key avoids computing slots.
+    ports: HashMap<String, u16>,
     first: u16,
 }
 
 impl Writer {
     pub fn new(first: &Node) -> Writer {
-        Writer { connections: HashMap::new(), places: HashMap::new(), first: first.port() }
+        Writer { connections: HashMap::new(), ports: HashMap::new(), first: first.port() }
     }
 
     pub fn run(&mut self, key: &str, line: &str) -> String {
-        let mut port = *self.places.get(key).unwrap_or(&self.first);
+        let mut port = *self.ports.get(key).unwrap_or(&self.first);
         for _ in 0..20 {
             let client = self.connections.entry(port).or_insert_with(|| Client::connect(port));
             let reply = client.run(line).text();
             let Some(target) = reply.strip_prefix("-MOVED ") else {
                 assert!(!reply.starts_with('-'), "{line}: {reply}");
-                self.places.insert(key.to_owned(), port);
+                self.ports.insert(key.to_owned(), port);
                 return reply;
             };
             port = target.trim_end().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
         }
-        panic!("{line} is redirected for ever");
+        panic!("too many redirects for {line}");
     }
 
     pub fn count(&mut self, key: &str) -> i64 {
@@ -44,43 +44,47 @@ impl Writer {
     }
 }
 
-/// A writer that counts on its keys in turn. Each count must follow from the one before.
-pub struct Counting {
+/// A background writer that increments a set of counters, and checks that each reply is one more than the previous value.
+pub struct CounterWriter {
     stop: Arc<AtomicBool>,
     counts: JoinHandle<Vec<i64>>,
 }
 
-impl Counting {
-    pub fn start(first: &Node) -> Counting {
-        Counting::with_pause(first, Duration::ZERO)
+impl CounterWriter {
+    pub fn start(first: &Node) -> CounterWriter {
+        CounterWriter::with_pause(first, Duration::ZERO)
     }
 
-    /// Starts one that leaves most of the CPU to the rest of a long test.
-    pub fn paced(first: &Node) -> Counting {
-        Counting::with_pause(first, Duration::from_millis(2))
+    /// Starts a throttled writer, which leaves most of the CPU to the rest of a long test.
+    pub fn paced(first: &Node) -> CounterWriter {
+        CounterWriter::with_pause(first, Duration::from_millis(2))
     }
 
-    fn with_pause(first: &Node, pause: Duration) -> Counting {
+    fn with_pause(first: &Node, pause: Duration) -> CounterWriter {
         let (mut writer, stop) = (Writer::new(first), Arc::new(AtomicBool::new(false)));
         let stopped = stop.clone();
         let mut counts: Vec<i64> = (0..KEYS).map(|number| writer.count(&format!("counter:{number}"))).collect();
         let counts = thread::spawn(move || {
             while !stopped.load(Relaxed) {
-                count_once(&mut writer, &mut counts, pause);
+                increment_all(&mut writer, &mut counts, pause);
             }
             counts
         });
-        Counting { stop, counts }
+        CounterWriter { stop, counts }
     }
 
-    /// Stops it, and checks that the cluster of `node` has all its writes.
+    /// Stops the writer, and checks that the cluster of `node` has all its writes.
     pub fn finish(self, node: &Node) {
         self.stop.store(true, Relaxed);
-        count_once(&mut Writer::new(node), &mut self.counts.join().expect("the writer had no error"), Duration::ZERO);
+        increment_all(
+            &mut Writer::new(node),
+            &mut self.counts.join().expect("the writer had no error"),
+            Duration::ZERO,
+        );
     }
 }
 
-fn count_once(writer: &mut Writer, counts: &mut [i64], pause: Duration) {
+fn increment_all(writer: &mut Writer, counts: &mut [i64], pause: Duration) {
     for (number, count) in counts.iter_mut().enumerate() {
         thread::sleep(pause);
         *count += 1;
