@@ -1,10 +1,11 @@
-//! Another server answers at a primary's address.
+//! Failover when a different server starts listening on a primary's address.
 
 use super::{is_in_sync, join, on_one_and_three_cores, role};
 use crate::common::{Node, eventually};
 use std::fs;
 
-/// Replaces the primary with an empty server, which gets `extra` arguments. `log` shows that the replica has reached it.
+/// Replaces the primary with an empty server, started with `extra` arguments. The replica logs `log` when it connects to that
+/// server.
 fn replace_with_empty_server(args: &[&str], extra: &[&str], log: &str) {
     let [mut primary, voter, _third, replica] = join([(); 4].map(|()| Node::start(args)));
     let mut client = primary.connect();

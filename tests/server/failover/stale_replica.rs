@@ -50,7 +50,7 @@ fn restart_with_dropped_link(signal: &str) {
         let mut nodes = start(args);
         drop_link(&nodes[0], &nodes[3]);
         write(&nodes[0]);
-        // A reply from the bus core follows its report.
+        // Wait for a reply from the bus core. By then it has reported the primary's new offset to the voters.
         nodes[0].id();
         stop(&mut nodes[0], signal);
         assert_no_loss(&mut nodes, args);
@@ -93,9 +93,9 @@ fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
         confirm(&nodes[0], "new");
         stop(&mut nodes[0], "KILL");
         fs::write(incremental_file(&nodes[0]), durable).unwrap();
-        nodes[0].launch_again(&args);
+        nodes[0].relaunch(&args);
         eventually("the replica has taken over", || role(&nodes[3]) == "master");
-        eventually("it has the write", || nodes[3].connect().run("GET bar") == "$3\r\nnew\r\n");
+        eventually("the new primary has the write", || nodes[3].connect().run("GET bar") == "$3\r\nnew\r\n");
     }
 }
 
@@ -106,7 +106,7 @@ fn primary_that_confirms_writes_does_not_yield_to_a_replica_that_is_behind() {
         confirm(&nodes[0], "first");
         drop_link(&nodes[0], &nodes[3]);
         write(&nodes[0]);
-        // The second restart compares the replica's offset with a new history.
+        // On the second restart, the replica's offset is compared with a new replication history.
         for _ in 0..2 {
             eventually("the AOF has the offset", || {
                 let info = nodes[0].connect().run("INFO replication").text();
@@ -194,7 +194,7 @@ fn replica_with_a_silently_stalled_link_is_not_elected() {
         eventually("the replica uses the relay", || is_in_sync(&nodes[3]));
         is_stalled.store(true, Ordering::SeqCst);
         write(&nodes[0]);
-        // Ticks expire WAIT, and also send the reports.
+        // WAIT times out on the periodic tick, which also reports the primary's offset to the voters.
         (0..2).for_each(|_| assert_eq!(client.run("WAIT 2 100").first(), Some(&b':')));
         stop(&mut nodes[0], "KILL");
         assert_no_loss(&mut nodes, args);
