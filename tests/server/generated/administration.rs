@@ -12,7 +12,7 @@ use crate::common::client::Client;
 use coreslot::base::random::Random;
 use std::collections::BTreeMap;
 
-/// After one of these has succeeded, the servers are replaced.
+/// Commands after whose success the test starts new servers.
 const DISRUPTIVE: &[&str] = &[
     "shutdown",
     "replicaof",
@@ -44,7 +44,7 @@ fn start(cluster: &str, random: &mut Random) -> Vec<Node> {
 }
 
 fn check(cluster: &str) {
-    // Restarts are slow, so a cluster repeats only its own disruptive commands.
+    // Restarts are slow, so cluster mode skips the disruptive commands outside the `cluster` group.
     let suits = |command: &Command| {
         cluster == "no" || command.group == "cluster" || !DISRUPTIVE.contains(&command.name.as_str())
     };

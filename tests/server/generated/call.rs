@@ -1,4 +1,4 @@
-//! One generated command, and what can be told from its arguments.
+//! A generated command invocation, and the properties derived from its arguments.
 
 use super::differences;
 use super::grammar::{Args, Command, Generator, Grammar};
@@ -8,16 +8,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
-/// A timeout of up to so many milliseconds is waited for.
+/// The longest timeout that a test waits for, in milliseconds.
 const SHORT_MS: f64 = 10.0;
-/// A duration of at least so many milliseconds does not elapse during a test.
+/// Durations of at least this many milliseconds never elapse during a test.
 const LONG_MS: f64 = 1_000_000.0;
 
 #[derive(Clone)]
 pub struct Call {
     pub command: Rc<Command>,
     pub args: Args,
-    /// In how many ways it was made to deviate from the grammar.
+    /// The number of deliberate deviations from the grammar.
     pub mutations: usize,
 }
 
@@ -52,7 +52,7 @@ impl Call {
         self.args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(token))
     }
 
-    /// Returns the keywords that it uses.
+    /// Returns the option keywords that the call uses.
     pub fn tokens(&self) -> impl Iterator<Item = &String> {
         self.command.tokens.iter().filter(|token| self.has(token))
     }
@@ -62,7 +62,7 @@ impl Call {
         grammar.get(self.name()).is_some_and(|theirs| self.tokens().all(|token| theirs.tokens.contains(token)))
     }
 
-    /// Returns the keys that it may use, without relying on any server's key extraction.
+    /// Returns the keys that the call may access, without relying on any server's key extraction.
     pub fn possible_keys(&self) -> Args {
         let is_store = |arg: &String| arg.to_uppercase().starts_with("STORE");
         let destinations = self.args.windows(2).filter(|pair| is_store(&pair[0])).map(|pair| pair[1].clone());
@@ -88,12 +88,12 @@ impl Call {
         }
     }
 
-    /// Returns whether it may stay blocked until another client acts.
+    /// Returns whether the call may stay blocked until another client unblocks it.
     pub fn may_stay_blocked(&self) -> bool {
         self.timeout_ms().is_some_and(|ms| ms <= 0.0 || ms > SHORT_MS)
     }
 
-    /// Returns whether it is safe to run, and must give the same result on every run and server.
+    /// Returns whether the call is safe to run and has the same result on every run and server.
     pub fn is_comparable(&self) -> bool {
         !self.depends_on_timing() && self.stays_local() && !differences::is_excluded(self)
     }
@@ -115,7 +115,7 @@ impl Call {
         claims_twice || waits_forever || options.chain(positional).any(|duration| duration > 0.0 && duration < LONG_MS)
     }
 
-    /// Returns whether a server that runs it connects to nothing but the test's own port.
+    /// Returns whether the call makes a server connect to no address other than the test's own port.
     fn stays_local(&self) -> bool {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
         match self.name() {

@@ -33,7 +33,7 @@ pub fn is_implemented(command: &Command, token: Option<&str>) -> bool {
 pub fn is_excluded(call: &Call) -> bool {
     call.tokens().any(|token| !is_implemented(&call.command, Some(token)))
         || match call.name() {
-            // coreslot checks the syntax before it looks for the other client.
+            // coreslot checks the syntax before it looks up the REDIRECT client.
             "client|tracking" => call.is_mutated() && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
             "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
@@ -44,7 +44,7 @@ pub fn is_excluded(call: &Call) -> bool {
             "client|kill" => call.is_mutated() && call.has("NOT-ID"),
             // Valkey ignores arguments after the timeout. coreslot rejects them.
             "cluster|setslot" => call.args.iter().rev().skip(2).any(|arg| arg.eq_ignore_ascii_case("TIMEOUT")),
-            // coreslot accepts a negative cursor as Redis 7.0 does, which cannot confirm that for these options.
+            // coreslot accepts a negative cursor, like Redis 7.0. That version lacks these options, so no reference matches.
             "hscan" | "zscan" if call.has("NOVALUES") || call.has("NOSCORES") => {
                 call.args.get(2).is_some_and(|cursor| cursor.starts_with('-'))
             }
@@ -68,22 +68,23 @@ pub fn is_excluded(call: &Call) -> bool {
             {
                 true
             }
-            // The references take the highest ID for `>`.
+            // The reference servers interpret the maximum ID as `>`.
             "xreadgroup" if call.has(MAX_ID) => true,
             // The references accept a sign in a stream ID.
             _ => call.command.group == "stream" && (call.has("+1") || call.has("-0")),
         }
 }
 
-/// Returns whether COMMAND GETKEYS of the references may differ from the keys that they use: it takes the first argument that
-/// looks like the keyword.
+/// Returns whether COMMAND GETKEYS may report the wrong keys on the reference servers, which stop at the first argument that
+/// looks like a keyword such as STORE.
 pub fn has_ambiguous_keys(call: &Call) -> bool {
     let is_keyword = |arg: &&String| ["STORE", "STOREDIST", "STREAMS"].contains(&arg.to_uppercase().as_str());
     call.args.iter().filter(is_keyword).count() > 1
         || call.args.last().is_some_and(|last| last.eq_ignore_ascii_case("KEYS"))
 }
 
-/// Scripts reject BLOCK as Redis 7.0 does, which cannot confirm that for CLAIM.
+/// Returns whether the call can be compared inside a script. coreslot rejects BLOCK there, like Redis 7.0. That version lacks
+/// CLAIM, so no reference matches a call with both options.
 pub fn runs_in_script(call: &Call) -> bool {
     !(call.has("BLOCK") && call.has("CLAIM"))
 }
@@ -93,13 +94,14 @@ pub fn changes_later_replies(call: &Call) -> bool {
     call.name() == "xnack"
 }
 
-/// Returns whether the result depends on when a blocked CLAIM looks again: Redis does so on a timer, coreslot after each change.
+/// Returns whether the result depends on when a blocked CLAIM is retried. Redis retries on a timer, coreslot after each change.
 pub fn depends_on_wake_time(call: &Call, waker: &Call) -> bool {
     call.has("CLAIM")
         && matches!(waker.name(), "xclaim" | "xautoclaim" | "xsetid" | "xgroup|setid" | "xgroup|delconsumer")
 }
 
-/// Returns whether it takes a lexicographic range of a sorted set whose members are not in that order, which is unspecified.
+/// Returns whether the call uses a lexicographic range on a sorted set that is not in lexicographic order. The result of such a
+/// call is unspecified.
 pub fn has_unspecified_range(call: &Call, data_before: impl FnOnce() -> Data) -> bool {
     let is_unordered = |key: &Value| !key.items()[0].pairs().map(|(member, _)| member).is_sorted();
     call.command.group == "sorted-set"
@@ -118,7 +120,7 @@ pub struct Outcome<'a> {
     pub their_data: &'a Data,
 }
 
-/// Returns whether the two may differ.
+/// Returns whether a difference between coreslot and the reference server is intended for this call.
 pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
     let is_new_and_malformed = !outcome.is_old && call.is_mutated();
     // The proxy splits some cross-slot commands, and rejects the others with its own error.

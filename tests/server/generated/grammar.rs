@@ -116,7 +116,7 @@ impl<'a> Generator<'a> {
         Generator { command, keys, random, repeats }
     }
 
-    /// Returns a command that follows the grammar, but for `mutations` mistakes.
+    /// Generates a command from the grammar, then applies `mutations` random mistakes.
     pub fn generate(&mut self, mutations: usize) -> Args {
         let command = self.command;
         let mut clauses: Vec<Args> = command.arguments.iter().map(|argument| self.maybe(argument)).collect();
@@ -162,13 +162,13 @@ impl<'a> Generator<'a> {
         let token = command.tokens.iter().nth(self.random.index(command.tokens.len()));
         let odd = token.filter(|_| self.random.index(3) == 0).cloned().unwrap_or_else(|| samples::odd(self.random));
         match (self.random.index(10), one.zip(other), clause) {
-            // An option twice, with other values or as a conflicting alternative.
+            // Repeat an option, with other values or as a conflicting alternative.
             (0..3, Some((one, other)), _) => {
                 clauses[one] = self.expand(&command.arguments[one]);
                 clauses[other].splice(0..0, self.expand(&command.arguments[one]));
             }
             (3, Some((one, other)), _) => clauses.swap(one, other),
-            // Options nested in one clause, in another order.
+            // Reorder the options within one clause.
             (4, Some((one, _)), _) => {
                 let last = clauses[one].iter().rposition(|arg| command.tokens.contains(arg));
                 clauses[one].rotate_left(last.unwrap_or(0));

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Scenarios between two checks of the replica and the AOF.
+/// The number of scenarios between checks of the replica and the AOF.
 const BATCH: usize = 60;
 const MAX_FAILURES: usize = 40;
 const SHRINK_TIME: Duration = Duration::from_secs(20);
@@ -94,7 +94,8 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Creates keys, then uses the option validly and nearly validly. A related command may change the keys first.
+    /// Plans steps that create keys, then run a valid call with the option, a mutated call and a related command, in varying
+    /// order.
     fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
         let one_slot = self.topology != Topology::Standalone && self.random.index(20) > 0;
         let keys = Keys::new(&mut self.random, one_slot);
@@ -121,7 +122,7 @@ impl Planner<'_> {
         steps
     }
 
-    /// Blocks with the option once for each way in which the wait can end: every write of its group, and the timeout.
+    /// Plans one blocking call for each way the wait can end: each write command in the same group, and the timeout.
     fn waits(&mut self, (command, token): &Target) -> Vec<Step> {
         let writes = self.targets.iter().map(|(other, _)| other);
         let writes = writes.filter(|other| other.group == command.group && other.writes && !other.blocks);
@@ -216,7 +217,7 @@ impl Runner {
         reports.into_iter().map(failure).collect()
     }
 
-    /// Simplifies a failure for as long as it recurs.
+    /// Shrinks a failing scenario for as long as the failure still reproduces.
     fn shrink(&mut self, mut failure: Failure) -> Failure {
         let end = Instant::now() + SHRINK_TIME;
         loop {
@@ -231,7 +232,7 @@ impl Runner {
     }
 }
 
-/// Yields `steps` without ever shorter runs of steps, then with one step simplified.
+/// Yields simpler variants of `steps`: first with progressively smaller ranges removed, then with one step simplified.
 fn simplifications(steps: &[Step]) -> impl Iterator<Item = Vec<Step>> {
     let lengths =
         std::iter::successors(Some(steps.len() / 2), |length| Some(length / 2)).take_while(|length| *length > 0);

@@ -1,7 +1,7 @@
-//! Differential tests with generated commands: every option that Redis 8.8 or Valkey 9.1 documents, through the whole server.
+//! End-to-end differential tests with generated commands, covering every option that Redis 8.8 or Valkey 9.1 documents.
 //!
-//! The references disagree in details, and coreslot keeps the replies of Redis 7.0. So a result is correct if one of the three
-//! gives it, and that server documents every option used. `docs/testing.md` explains how to run other seeds.
+//! The three reference servers are those two and Redis 7.0, whose replies coreslot preserves. They disagree in details, so a
+//! result is correct if it matches any reference that documents all the options used. See `docs/testing.md` for other seeds.
 
 mod administration;
 mod call;
@@ -78,9 +78,10 @@ fn uses_data(command: &Command) -> bool {
             .contains(&command.name.as_str())
 }
 
-/// Checks a reply against the references. The text of an error counts where all three agree on it, otherwise its code. They
-/// check arguments in different orders, so any error will do for a malformed call on which they disagree, or one with
-/// several mistakes.
+/// Checks a reply against those of the reference servers.
+///
+/// The full text of an error must match if all three agree on it; otherwise only its code must. The servers validate arguments in
+/// different orders, so any error is accepted for a malformed call on which they disagree, or that has several mistakes.
 fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), String> {
     let is_unanimous = expected.len() == REFERENCES.len() && expected.iter().all(|(_, reply)| *reply == expected[0].1);
     let matches = |theirs: &Value| match is_unanimous {

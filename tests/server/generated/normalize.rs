@@ -12,7 +12,8 @@ pub fn has_random_effect(call: &Call) -> bool {
     call.name() == "spop" || call.name() == "xadd" && call.has("*") || has_unspecified_order(call)
 }
 
-/// SORT leaves open the order of equal weights under ALPHA, and of a set that is not sorted.
+/// Returns whether the order of a SORT result may be unspecified: ALPHA with equal weights, or a BY pattern that disables
+/// sorting.
 fn has_unspecified_order(call: &Call) -> bool {
     let mut patterns = call.args.windows(2).filter(|pair| pair[0].eq_ignore_ascii_case("BY"));
     patterns.any(|pair| call.has("ALPHA") || !pair[1].contains('*'))
@@ -56,7 +57,8 @@ pub fn error_codes(value: &Value) -> Value {
     value
 }
 
-/// Lua tables have no order. C leaves the conversion of the double 2^63 undefined: it gives either extreme, depending on the CPU.
+/// Normalizes a script's reply. Maps are sorted because Lua tables are unordered. Converting the double 2^63 to an integer is
+/// undefined in C and gives `i64::MIN` or `i64::MAX` depending on the CPU, so these compare equal.
 pub fn from_lua(mut value: Value) -> Value {
     value.walk(&|value| {
         if value.kind() == '%' {
@@ -84,7 +86,7 @@ pub fn milliseconds(value: &mut Value) {
     times(value, SKEW_MS);
 }
 
-/// Negative integers are status codes, and stay exact.
+/// Makes times compare equal within `tolerance`. Negative integers are status codes, and must match exactly.
 fn times(value: &mut Value, tolerance: f64) {
     value.walk(&|value| {
         if let (':', Ok(time)) = (value.kind(), value.text().parse::<u64>()) {
@@ -93,7 +95,7 @@ fn times(value: &mut Value, tolerance: f64) {
     });
 }
 
-/// Redis 7.0 and coreslot print 17 digits, later servers the shortest form.
+/// Makes doubles compare approximately. Redis 7.0 and coreslot print 17 digits, while later servers print the shortest form.
 pub fn doubles(value: &mut Value) {
     value.walk(&|value| {
         if let (kind @ ('$' | ','), Ok(number)) = (value.kind(), value.text().parse::<f64>())
@@ -104,7 +106,7 @@ pub fn doubles(value: &mut Value) {
     });
 }
 
-/// A pending entry starts with its ID, and ends with a time and a delivery count.
+/// Allows clock skew in pending stream entries, which start with an ID and end with a time and a delivery count.
 fn pending_entries(value: &mut Value) {
     value.walk(&|value| {
         if let [Value::Scalar('$', id), .., time, Value::Scalar(':', _)] = value.items_mut()

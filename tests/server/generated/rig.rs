@@ -34,7 +34,8 @@ struct Reference {
     name: &'static str,
     server: Server,
     grammar: Grammar,
-    /// Keys that differ from coreslot's because it followed another reference, or made another random choice.
+    /// Keys whose values differ from coreslot's, because coreslot behaved like another reference or made a different random
+    /// choice.
     diverged: BTreeSet<String>,
 }
 
@@ -152,7 +153,7 @@ impl Rig {
         let reply = self.primary.run(call, mode, resp3, &keys);
         let data = self.primary.data(&touched);
         let is_old = call.is_known_to(&self.references[2].grammar);
-        // A reference counts if it documents the options, and had the same data before.
+        // Compare only with references that document the options and had the same data before the call.
         let mut expected: Vec<(&str, Value, Data)> = Vec::new();
         for reference in &mut self.references {
             let their_reply = reference.server.run(call, mode, resp3, &keys);

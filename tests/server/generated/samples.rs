@@ -14,7 +14,7 @@ pub const LIBRARY: &str = "#!lua name=lib\n\
     redis.register_function('put', function(k) return redis.call('set', k[1] or error('no key'), 1) end)";
 pub const SCRIPT: &str = "return {KEYS,ARGV}";
 
-/// By command group: commands that create the key `@`. `LONG` is too long for the compact encodings.
+/// Commands that create the key `@`, by command group. `LONG` stands for a value too long for the compact encodings.
 const FIXTURES: &[(&str, &str)] = &[
     ("string", "SET @ a"),
     ("string", "SET @ 10 PXAT 9000000000000"),
@@ -66,7 +66,7 @@ impl Keys {
         Keys { prefix, is_single: false }
     }
 
-    /// One key, on which commands mostly use the first sample of each argument, so that they affect each other.
+    /// Creates a single-key scenario. Its commands mostly use the first sample value of each argument, so that they interact.
     pub fn single(random: &mut Random) -> Keys {
         Keys { is_single: true, ..Keys::new(random, true) }
     }
@@ -106,7 +106,7 @@ impl Keys {
     }
 }
 
-/// Returns whether an argument is the length of a later one.
+/// Returns whether an argument holds the number of elements in a later list of arguments.
 pub fn is_count(name: &str) -> bool {
     matches!(name, "numkeys" | "numfields" | "numids" | "numranges" | "num-vertices")
 }

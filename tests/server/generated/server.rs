@@ -18,7 +18,7 @@ pub enum Mode {
     Direct,
     Multi,
     Script,
-    /// Directly. If it blocks, another client runs these commands, and then ends the wait.
+    /// Sent directly. If the command blocks, another client runs these calls and then unblocks it.
     Blocked(Vec<Call>),
 }
 

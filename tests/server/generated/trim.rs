@@ -1,4 +1,4 @@
-//! The two ways in which a trim with ACKED or DELREF may differ from Redis's. Pairs hold coreslot's result first.
+//! Allowed differences from Redis when a stream is trimmed with ACKED or DELREF. In each pair, coreslot's result comes first.
 
 use super::call::Call;
 use super::server::{Data, differing};
@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 type Id = (u64, u64);
 
-/// Returns whether the results of a trim differ only in `max-deleted-entry-id` after ACKED, and with `~` in entries that
-/// the trim was free to delete or keep.
+/// Returns whether two trim results are equivalent. With ACKED, `max-deleted-entry-id` may differ. With `~`, they may differ in
+/// entries whose deletion is optional.
 pub fn is_equivalent(call: &Call, replies: [&Value; 2], data: [&Data; 2]) -> bool {
     if !matches!(call.name(), "xadd" | "xtrim") || !(call.has("ACKED") || call.has("DELREF")) {
         return false;
@@ -24,7 +24,7 @@ pub fn is_equivalent(call: &Call, replies: [&Value; 2], data: [&Data; 2]) -> boo
         [Ok(a), Ok(b)] if call.name() == "xtrim" => a + our_ids.len() == b + their_ids.len(),
         _ => replies[0].matches(replies[1]),
     };
-    // The other ignored fields are derived from the entries, or from that ID.
+    // Also ignore the fields that are derived from the entries or from `max-deleted-entry-id`.
     let mut ignored = vec!["lag"];
     ignored.extend(call.has("ACKED").then_some("max-deleted-entry-id"));
     ignored.extend(["length", "recorded-first-entry-id", "pel-count"].iter().filter(|_| !optional.is_empty()));
@@ -48,7 +48,7 @@ fn may_delete(call: &Call, id: Id, keeper: &Value, streams: [&Value; 2]) -> bool
     is_excess && !dangles && !(call.has("ACKED") && is_needed)
 }
 
-/// Removes entries, their pending entries, and fields.
+/// Returns a copy of a stream without the given `entries` and their pending entries, and with `fields` masked.
 fn without(contents: &Value, entries: &BTreeSet<Id>, fields: &[&str]) -> Value {
     let mut contents = contents.clone();
     contents.walk(&|value| {

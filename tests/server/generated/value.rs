@@ -7,9 +7,9 @@ use std::fmt;
 pub enum Value {
     /// A type byte and the escaped payload. A null has the type `_`, and its wire form as payload.
     Scalar(char, String),
-    /// An array, set, push or map. A map holds keys and values in turn.
+    /// An array, set, push or map. A map holds alternating keys and values.
     List(char, Vec<Value>),
-    /// A type byte, a number, and how far another may be from it.
+    /// An approximate number: its type byte, value and tolerance.
     Near(char, f64, f64),
 }
 
@@ -36,7 +36,7 @@ impl Value {
         }
     }
 
-    /// Something that the test observed, in place of a reply.
+    /// Creates a placeholder for an observation that is not a reply, such as "blocked".
     pub fn note(text: &str) -> Value {
         Value::Scalar('?', text.to_owned())
     }
