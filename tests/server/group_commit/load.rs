@@ -1,4 +1,4 @@
-//! A replica batches its reads of a fast stream.
+//! A replica batches its socket reads when the replication stream has a high write rate.
 
 use crate::common::{Node, eventually};
 
@@ -11,9 +11,9 @@ fn a_replica_that_batches_reads_catches_up_and_keeps_the_last_writes() {
         reader.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
         for value in ["snapshot", "stream"] {
             writer.call(&["SET", "ready", value]);
-            eventually("the replica follows", || reader.run("GET ready").contains(value));
+            eventually("the replica is in sync", || reader.run("GET ready").contains(value));
         }
-        // One transaction, so that the stream counts as fast on any machine.
+        // Send the writes as one transaction, so that the rate triggers batching even on a slow machine.
         writer.call(&["EVAL", "for i = 1, 1000 do redis.call('incr', 'a') end", "0"]);
         for _ in 0..10 {
             writer.run("INCR b");
