@@ -1,4 +1,4 @@
-//! Close, half-close and reset in every client state: no core spins, and no client stays behind.
+//! Close, half-close and reset in every client state: no core busy-loops, and no client is leaked.
 
 use super::{MIB, info, on_each_setup};
 use crate::common::client::{Client, encode};
@@ -19,7 +19,7 @@ fn enter(node: &Node, input: &[u8]) -> [TcpStream; 3] {
     })
 }
 
-/// Closes one, resets one, and returns the third half-closed.
+/// Closes the first connection, resets the second, and returns the third half-closed.
 fn leave([_closed, reset, half]: [TcpStream; 3]) -> TcpStream {
     socket2::SockRef::from(&reset).set_linger(Some(Duration::ZERO)).unwrap();
     half.shutdown(Shutdown::Write).unwrap();
@@ -68,7 +68,7 @@ fn idle_and_blocked_clients_are_released() {
         let mut admin = node.connect();
         let inputs = idle.into_iter().chain(blocked).map(Vec::from).chain(blocked.map(flooded));
         let clients = Vec::from_iter(inputs.map(|input| enter(&node, &input)));
-        eventually("they block", || info(&mut admin, "blocked_clients") == 6 * blocked.len() as u64);
+        eventually("the clients block", || info(&mut admin, "blocked_clients") == 6 * blocked.len() as u64);
         await_sleep(&mut admin);
         let _half_closed = Vec::from_iter(clients.into_iter().map(leave));
         await_no_clients(&mut admin);

@@ -1,4 +1,5 @@
-//! Holds end with their cause, and are reported while they last.
+//! A hold is a condition that delays commands, such as AOF backpressure. It is reported while active, and ends when its cause
+//! does.
 
 use super::{MIB, info, on_each_setup, set_limit};
 use crate::common::client::Client;
@@ -17,7 +18,7 @@ fn start(args: &[&[&str]]) -> (Node, Client) {
     (node, client)
 }
 
-/// Logs more than the AOF may buffer.
+/// Writes more data than the AOF is allowed to buffer.
 fn burst(client: &mut Client) {
     let script = "redis.call('set', KEYS[1], redis.call('get', KEYS[1])) return redis.call('del', KEYS[1])";
     client.run(&format!("SETRANGE big {} x", 65 * MIB));
@@ -48,7 +49,7 @@ fn aof_backpressure_serves_reads_is_reported_and_ends() {
         assert_serves_reads(&mut client);
 
         client.run("CONFIG SET stuck-hold-threshold 1");
-        eventually("it is logged", || node.log().contains("The node is stuck: hold 'aof_backpressure'"));
+        eventually("the hold is logged", || node.log().contains("The node is stuck: hold 'aof_backpressure'"));
         assert_eq!(probes(&node), ["200", "503", "503"]);
         assert!(get(node.spare_port(0), "/healthz").contains("aof_backpressure"));
         let metrics = get(node.spare_port(0), "/metrics");
@@ -88,8 +89,8 @@ fn an_operators_pause_is_reported_but_healthy() {
     let (node, mut client) = start(&[&["--data-cores", "3", "--stuck-hold-threshold", "1"]]);
     client.run("CLIENT PAUSE 1000000 WRITE");
     assert!(client.run("INFO coreslot").contains("hold_client_pause:age_ms="));
-    eventually("it is logged", || node.log().contains("Commands are delayed: hold 'client_pause'"));
-    // At this threshold, a core that a busy machine does not schedule counts as stuck.
+    eventually("the hold is logged", || node.log().contains("Commands are delayed: hold 'client_pause'"));
+    // Retry, because with such a low threshold a core that is descheduled on a busy machine counts as stuck.
     eventually("the node is healthy", || probes(&node) == ["200"; 3] && info(&mut client, "stuck") == 0);
     client.run("CLIENT UNPAUSE");
     assert!(!client.run("INFO coreslot").contains("hold_client_pause"));
@@ -100,7 +101,7 @@ fn a_blocked_aof_write_fails_the_health_checks() {
     let (node, mut client) = start(&[&["--stuck-hold-threshold", "1"], &AOF]);
     assert_eq!(client.run("DEBUG AOF-FLUSH-SLEEP 600000000"), "+OK\r\n");
     client.begin("SET a 1");
-    eventually("it is logged", || node.log().contains("The node is stuck: hold 'commit'"));
+    eventually("the hold is logged", || node.log().contains("The node is stuck: hold 'commit'"));
     assert_eq!(probes(&node), ["200", "503", "503"]);
 }
 
@@ -111,7 +112,7 @@ fn a_sync_that_cannot_be_spooled_disconnects_the_replica() {
     set_limit(&mut client, "--fsize=100000:");
     let mut replica = node.connect();
     replica.begin("SYNC");
-    eventually("it fails", || node.log().contains("Spooling the snapshot for a replica failed"));
+    eventually("the error is logged", || node.log().contains("Spooling the snapshot for a replica failed"));
     eventually("the replica is disconnected", || info(&mut client, "connected_slaves") == 0);
     assert!(!replica.read_to_end().contains("REDIS"));
 }
