@@ -55,7 +55,7 @@ fn tracking_entries_are_counted_until_their_client_closes() {
 }
 
 #[test]
-fn tracking_entries_give_way_at_the_limit() {
+fn tracking_entries_are_evicted_at_maxmemory() {
     for cores in ["1", "3"] {
         // Each core may keep 1 MiB of entries, which must leave room for the client's buffers.
         let node = Node::start(&["--data-cores", cores, "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
@@ -76,9 +76,9 @@ fn blocked_and_incomplete_commands_count_as_client_memory() {
         for input in [&format!("BLPOP{names} 0\r\n"), &format!("SUBSCRIBE{names}\r\n"), &incomplete] {
             let mut client = node.connect();
             client.send(input.as_bytes());
-            eventually("it is counted", || info(&node, "mem_clients_normal") > MIB);
+            eventually("the memory is counted", || info(&node, "mem_clients_normal") > MIB);
             drop(client);
-            eventually("it is released", || info(&node, "mem_clients_normal") < MIB / 8);
+            eventually("the memory is freed", || info(&node, "mem_clients_normal") < MIB / 8);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The process's RSS follows its data.
+//! The process's RSS stays proportional to the size of its data.
 
 use super::{MIB, info};
 use crate::common::{Node, eventually};
@@ -30,7 +30,7 @@ fn fill(node: &Node, kind: usize, keys: usize, elements: usize, bytes: usize) {
     eval(node, &format!("for i = 1, {elements} do for n = 1, {keys} do {each} end end"));
 }
 
-/// Leaves out the pages of the executable.
+/// Returns the anonymous RSS in bytes, which excludes the pages of the executable.
 fn anonymous(node: &Node) -> u64 {
     status(node, "RssAnon:")
 }
@@ -68,7 +68,7 @@ fn memory_purge_defragments_large_collections_without_activedefrag() {
     eventually("the fragmentation is reported", || info(&node, "allocator_frag_bytes") > 10 * MIB);
     let before = digest(&node);
     assert_eq!(node.connect().run("MEMORY PURGE"), "+OK\r\n");
-    eventually("it is removed", || info(&node, "allocator_frag_bytes") < 3 * MIB);
+    eventually("the fragmentation is removed", || info(&node, "allocator_frag_bytes") < 3 * MIB);
     assert_eq!(digest(&node), before);
 }
 

@@ -4,7 +4,7 @@ use super::{MIB, info};
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 
-/// Returns a text of about 8 KB.
+/// Returns a script of about 8 KB.
 fn script(number: i64) -> String {
     format!("local text = '{number}{}' return {number}", "x".repeat(7900))
 }
@@ -18,7 +18,7 @@ fn sha(number: i64) -> String {
 }
 
 #[test]
-fn texts_are_kept_once_and_evicted_only_under_pressure() {
+fn scripts_are_cached_once_and_evicted_under_pressure() {
     for cores in ["1", "3"] {
         let node = Node::start_cluster(&["--data-cores", cores]);
         let mut client = node.connect();
@@ -42,7 +42,7 @@ fn texts_are_kept_once_and_evicted_only_under_pressure() {
 }
 
 #[test]
-fn eval_texts_do_not_displace_keys_or_fill_a_replica() {
+fn cached_scripts_do_not_evict_keys_or_fill_replica() {
     for cores in ["1", "3"] {
         let args = ["--data-cores", cores, "--maxmemory", "1300kb", "--maxmemory-policy", "allkeys-lru"];
         let primary = Node::start(&[&args[..], &["--repl-diskless-sync-delay", "0"]].concat());
@@ -65,7 +65,7 @@ fn function_libraries_count_towards_the_limit() {
         let library = |n| format!("#!lua name=l{n}\nredis.register_function('f{n}', function() {} end)", script(n));
         assert!((0..200).any(|n| client.call(&["FUNCTION", "LOAD", &library(n)]).starts_with(b"-OOM")));
         client.run("FUNCTION FLUSH");
-        eventually("they are freed", || info(&node, "used_memory_functions") == 0);
+        eventually("the libraries are freed", || info(&node, "used_memory_functions") == 0);
     }
 }
 
