@@ -11,7 +11,7 @@ fn a_hash_tag_confines_the_scan_to_its_slot_as_in_valkey() {
         let mut client = node.connect();
         ["{foo}1", "foo", "bar", "a"].iter().for_each(|key| assert_eq!(client.call(&["SET", key, "1"]), "+OK\r\n"));
         let mut scan = |start: &str| client.run(&format!("CLUSTERSCAN {start} MATCH {{foo}}*")).strings();
-        // The slot of `bar` precedes that of `foo`, 12182, and that of `a` follows it.
+        // `foo` is in slot 12182. `bar` is in a lower slot, and `a` in a higher one.
         for start in ["0", "0 SLOT 12182", "0-{bar}-0"] {
             let cursor = scan(start).concat();
             assert_eq!(scan(&cursor), ["0", "{foo}1"], "{start}");

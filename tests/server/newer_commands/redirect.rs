@@ -31,7 +31,7 @@ fn wait_for(node: &Node, field: &str) {
     eventually(field, || client.run("INFO").contains(&format!("\n{field}\r")));
 }
 
-/// Connects with the capability, and runs `lines`.
+/// Connects, sends `CLIENT CAPA redirect`, and runs `lines`.
 fn capable(node: &Node, lines: &[&str]) -> Client {
     let mut client = node.connect();
     for line in ["CLIENT CAPA redirect"].iter().chain(lines) {
