@@ -1,11 +1,11 @@
-//! RDB 15. These inputs are built from the format's description, not recorded from Redis 8.10.
+//! The compact hashes of RDB 15. These inputs are built from the format's description, not recorded from Redis 8.10.
 
 use crate::common::Node;
 use coreslot::data::key::KeyHasher;
 use coreslot::data::rdb::read::Reader;
 use tempfile::TempDir;
 
-/// The field names `id` and `name`, counted and as a listpack.
+/// The field names `id` and `name`, as a length-prefixed list and as a listpack.
 const NAMES: &[u8] = b"\x02\x02id\x04name";
 const PACKED_NAMES: &[u8] = b"\x11\x11\0\0\0\x02\0\x82id\x03\x84name\x05\xff";
 /// The values `42` and `ann`, plain and as a listpack that starts with template ID 7.
@@ -28,7 +28,7 @@ fn folder(records: &[&[u8]]) -> TempDir {
 #[test]
 fn files_and_payloads_load_as_ordinary_hashes() {
     let folder = folder(RECORDS);
-    let node = Node::start(&["--dir", folder.path().to_str().expect("a name"), "--data-cores", "3"]);
+    let node = Node::start(&["--dir", folder.path().to_str().expect("a UTF-8 path"), "--data-cores", "3"]);
     let mut client = node.connect();
     for key in ["a", "b", "c"] {
         assert_eq!(client.call(&["HGETALL", key]).strings(), EXPECTED);
@@ -71,7 +71,7 @@ fn invalid_templates_and_unknown_types_prevent_startup() {
         (&[b"\x21\x01k\0"], "Unknown RDB encoding type"),
     ];
     for (records, error) in cases {
-        let (status, log) = Node::refused(&["--dir", folder(records).path().to_str().expect("a name")]);
+        let (status, log) = Node::refused(&["--dir", folder(records).path().to_str().expect("a UTF-8 path")]);
         assert!(!status.success() && log.contains(error), "{error}: {log}");
     }
 }

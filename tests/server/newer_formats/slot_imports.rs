@@ -37,7 +37,7 @@ fn import_records_are_merged_and_validated() {
     }
 }
 
-/// Returns a copy of a node's directory for each number of data cores.
+/// Copies a node's directory twice, and pairs each copy with a number of data cores to test.
 fn copies(node: &Node) -> [(&'static str, TempDir); 2] {
     assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), "+OK\r\n");
     node.signal("STOP");

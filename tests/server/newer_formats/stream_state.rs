@@ -1,4 +1,4 @@
-//! Idempotent IDs and consumer active times, through files, replication and migration.
+//! A stream's idempotent IDs (IIDs) and consumer active times survive persistence, replication and migration.
 
 use super::{loads, transfer};
 use crate::common::client::{Client, Raw};
