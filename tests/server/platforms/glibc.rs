@@ -25,7 +25,7 @@ fn symbols(path: &str) -> Vec<(char, String, u32)> {
     output("nm", &["--dynamic", "--with-symbol-versions", path]).lines().filter_map(parse).collect()
 }
 
-/// glibc keeps every version of a symbol, so the installed one shows when each first appeared.
+/// glibc keeps every version of a symbol, so the installed library shows when each symbol first appeared.
 #[test]
 fn every_required_symbol_exists_in_the_oldest_glibc() {
     let libraries = output("ldd", &[&program()]);

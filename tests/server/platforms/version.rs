@@ -25,7 +25,9 @@ fn every_interface_reports_the_same_build() {
     let printed = std::process::Command::new(program()).arg("--version").output().unwrap().stdout;
     let expected = format!("Redis server v=7.0.15 sha={sha}:{dirty} malloc=slots bits=64 build=coreslot-{version}\n");
     assert_eq!(String::from_utf8_lossy(&printed), expected);
-    eventually("it is logged", || node.log().lines().any(|line| line.contains(version) && line.contains(commit)));
+    eventually("the version is logged", || {
+        node.log().lines().any(|line| line.contains(version) && line.contains(commit))
+    });
     let mut http = Client::connect(ports.base());
     http.send(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     assert!(http.read_to_end().contains(&format!(r#"coreslot_build_info{{version="{version}",commit="{commit}"}} 1"#)));
@@ -39,7 +41,7 @@ fn commit(root: &Path) -> String {
 }
 
 #[test]
-fn commit_comes_only_from_the_own_checkout() {
+fn commit_ignores_enclosing_repository() {
     let directory = tempfile::tempdir().unwrap();
     let [main, nested, linked] = ["main", "main/nested", "linked"].map(|name| directory.path().join(name));
     for root in [&main, &nested] {
