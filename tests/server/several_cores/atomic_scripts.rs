@@ -1,10 +1,10 @@
-//! A script is atomic, also when it runs for several time slices.
+//! A script is atomic, even if it runs for several time slices.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
 use std::time::Duration;
 
-/// Runs for several time slices.
+/// A Lua loop that runs for several time slices.
 const WORK: &str = "for i = 1, 200000 do end";
 
 #[test]
@@ -16,7 +16,7 @@ fn a_long_script_in_a_transaction_reaches_the_replica_and_the_aof_in_order() {
         let mut client = primary.connect();
         client.run("RPUSH list old");
         eventually("the replica is online", || client.run("WAIT 1 100") == ":1\r\n");
-        // INFO suspends the script for a query.
+        // Calling INFO suspends the script while the node collects the reply.
         let script = format!(
             "for i = 1, 5000 do redis.call('rpush', KEYS[1], i) end {WORK} redis.call('info') \
             redis.call('rpush', KEYS[1], 5001)"
@@ -48,7 +48,7 @@ fn no_key_is_evicted_during_a_script() {
         );
         client.send(&encode(&["EVAL", &script, "0"]));
         while !client.is_readable_within(Duration::from_millis(1)) {
-            // Queueing a command enforces the limit, and needs no shard.
+            // Queueing a command triggers the `maxmemory` check without locking a shard.
             for other in &mut others {
                 ["MULTI", "SET other 1", "DISCARD"].into_iter().for_each(|line| _ = other.run(line));
             }
@@ -69,7 +69,7 @@ fn no_key_expires_during_a_script() {
     }
 }
 
-/// Runs concurrent scripts that increment a counter before and after one of `calls`. Each must do both.
+/// Runs concurrent scripts that increment a counter before and after one of `calls`. Asserts that both increments happen.
 fn assert_never_interrupted(header: &str, calls: &[&str]) {
     for cores in ["1", "3"] {
         let node = Node::start_cluster(&["--data-cores", cores]);
@@ -82,7 +82,7 @@ fn assert_never_interrupted(header: &str, calls: &[&str]) {
                     calls[number % calls.len()],
                     round / 2
                 );
-                // Each script first runs without the call, so that it looks confined.
+                // Each script first runs without the call, so that it appears to access only its declared slot.
                 let (key, other, calls) = (format!("c{number}"), format!("c{}", number + round), round % 2);
                 client.send(&encode(&["EVAL", &script, "1", &key, &other, &calls.to_string()]));
             }

@@ -1,4 +1,4 @@
-//! `cluster-confine-scripts`, and the counter that shows whether it is safe.
+//! `cluster-confine-scripts`, and the `scripts_left_slot` counter that shows whether it is safe to enable.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
@@ -47,7 +47,7 @@ fn the_counter_predicts_which_scripts_the_directive_rejects() {
 fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
     let args = ["--data-cores", "3", "--cluster-confine-scripts", "yes", "--busy-reply-threshold", "0"];
     let node = Node::start_cluster(&args);
-    // Like BullMQ's scripts, it computes both a command and a key. It never ends, so the second cannot wait for the first.
+    // Like BullMQ's scripts, this computes a command name and a key. It loops forever, so both writes require parallel execution.
     let script =
         "redis.call(ARGV[1], KEYS[1] .. ':id') redis.log(redis.LOG_WARNING, 'wrote ' .. KEYS[1]) while true do end";
     let tag_of = |core| {
@@ -56,7 +56,7 @@ fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
             .find(|tag| OwnerMap::new(3, true).of(Slot::of_key(tag.as_bytes())).0 == core)
             .unwrap()
     };
-    // A core that runs a script reads no keyed commands, so at least one client must be on another.
+    // A core that is running a script reads no commands with keys. Use enough clients that one is connected to another core.
     let mut clients = [(); 7].map(|()| node.connect());
     for (clients, tag) in <[_; 2]>::from(clients.split_at_mut(1)).into_iter().zip([tag_of(0), tag_of(1)]) {
         clients.iter_mut().for_each(|client| client.send(&encode(&["EVAL", script, "1", &tag, "incr"])));
@@ -65,7 +65,7 @@ fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
 }
 
 #[test]
-fn a_transaction_keeps_the_setting_by_which_it_locked_its_shards() {
+fn transaction_keeps_initial_confinement_setting() {
     let node = Node::start_cluster(&["--data-cores", "3", "--cluster-confine-scripts", "yes"]);
     let mut client = node.connect();
     client.run("MULTI");

@@ -84,7 +84,7 @@ fn no_touch_applies_to_commands_transactions_and_scripts_on_any_core() {
         pipeline(&mut client, &["MSET a 1 b 2", "CLIENT NO-TOUCH ON"]);
         let before = frequency(&mut client);
         pipeline(&mut client, &["MGET a b", "MGET a b", "PING", "MULTI", "GET a", "GET b", "EXEC"]);
-        // It runs for several time slices.
+        // This script runs for several time slices.
         client.call(&["EVAL", "for i = 1, 2000000 do end return redis.call('get', 'a')", "0"]);
         node.connect().run("GET a");
         assert_eq!(frequency(&mut client), before + 1);
