@@ -1,4 +1,4 @@
-//! `ack-policy` and `read-policy`: replies wait for disks, replicas and the lease, or say that they are not confirmed.
+//! `ack-policy` and `read-policy`: replies wait for fsync, replicas or the lease, and become errors if that wait fails.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -14,7 +14,7 @@ fn start(more: &[&str]) -> Node {
 
 fn follow(replica: &Node, primary: &Node) {
     assert_eq!(replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), OK);
-    eventually("the replica is there", || primary.connect().run("INFO replication").contains("state=online"));
+    eventually("the replica is online", || primary.connect().run("INFO replication").contains("state=online"));
 }
 
 fn send_all(client: &mut Client, lines: &[&str]) {
@@ -22,7 +22,7 @@ fn send_all(client: &mut Client, lines: &[&str]) {
 }
 
 #[test]
-fn only_the_replies_of_writes_become_errors_and_all_keep_their_order() {
+fn ack_timeout_fails_only_writes_and_keeps_reply_order() {
     let node = start(&["--ack-policy", "replicas", "1", "--ack-timeout", "50"]);
     let mut client = node.connect();
     let script = [
@@ -53,7 +53,7 @@ fn only_the_replies_of_writes_become_errors_and_all_keep_their_order() {
 }
 
 #[test]
-fn a_confirmed_write_is_at_the_replica_and_wait_agrees() {
+fn confirmed_write_is_on_replica() {
     let (primary, replica) = (start(&[]), start(&["--appendonly", "yes"]));
     follow(&replica, &primary);
     let (mut client, mut reader) = (primary.connect(), replica.connect());
@@ -70,14 +70,14 @@ fn a_confirmed_write_is_at_the_replica_and_wait_agrees() {
 }
 
 #[test]
-fn a_pop_that_has_waited_is_confirmed_when_it_is_served() {
+fn blocked_pop_awaits_confirmation_when_served() {
     let node = start(&["--ack-timeout", "50"]);
     let (mut worker, mut other) = (node.connect(), node.connect());
     for line in ["HELLO 3", "SUBSCRIBE news", "CLIENT ACK-POLICY replicas 1"] {
         worker.run(line);
     }
     worker.begin("BLPOP jobs 0");
-    eventually("it waits", || other.run("INFO clients").contains("blocked_clients:1"));
+    eventually("the client blocks", || other.run("INFO clients").contains("blocked_clients:1"));
     other.run("PUBLISH news first");
     assert!(worker.reply().contains("first"));
     assert_eq!(other.run("RPUSH jobs one"), ":1\r\n");
@@ -85,7 +85,7 @@ fn a_pop_that_has_waited_is_confirmed_when_it_is_served() {
 }
 
 #[test]
-fn a_primary_that_steps_down_confirms_nothing_and_others_do_not_wait() {
+fn demotion_fails_pending_confirmations() {
     let (node, successor) = (start(&[]), start(&[]));
     let (mut client, mut other) = (node.connect(), node.connect());
     assert_eq!(other.run("ACL SETUSER bank on nopass +@all ~* ack-policy=Replicas:1"), OK);
@@ -93,13 +93,13 @@ fn a_primary_that_steps_down_confirms_nothing_and_others_do_not_wait() {
     assert_eq!(client.run("AUTH bank any"), OK);
     assert_eq!(client.run("CLIENT ACK-POLICY").strings(), ["replicas 1"]);
     client.begin("SET key value");
-    eventually("others read it", || other.run("EXISTS key").int() == 1);
+    eventually("other clients see the write", || other.run("EXISTS key").int() == 1);
     follow(&node, &successor);
     assert!(client.reply().contains("not confirmed: another node has taken this one's place"));
 }
 
 #[test]
-fn disk_needs_a_log_and_waits_for_its_sync() {
+fn disk_policy_requires_aof_and_waits_for_fsync() {
     let node = start(&["--ack-policy", "disk"]);
     let mut client = node.connect();
     assert!(client.run("SET key value").contains("needs appendonly yes"));
@@ -112,11 +112,11 @@ fn disk_needs_a_log_and_waits_for_its_sync() {
 }
 
 #[test]
-fn a_mixed_cluster_refuses_the_promise_unless_told_to_try() {
+fn replica_policy_in_mixed_cluster_requires_opt_in() {
     let (node, redis) = (start(&["--cluster-enabled", "yes"]), Node::redis(&["--cluster-enabled", "yes"]));
     Node::form_cluster(&[&node, &redis], 1);
     let mut client = node.connect();
-    eventually("it is known", || client.run("INFO coreslot").contains("ack_foreign_nodes:1"));
+    eventually("the Redis node is detected", || client.run("INFO coreslot").contains("ack_foreign_nodes:1"));
     assert!(node.log().contains("nodes that are not coreslot"));
     assert!(client.run("CLIENT ACK-POLICY replicas 1").contains("ack-in-mixed-cluster try"));
     assert_eq!(client.call(&["CONFIG", "SET", "ack-policy", "replicas 1"]), OK);
@@ -127,7 +127,7 @@ fn a_mixed_cluster_refuses_the_promise_unless_told_to_try() {
 }
 
 #[test]
-fn a_primary_without_a_majority_answers_no_read_under_the_lease() {
+fn lease_reads_fail_without_quorum() {
     let nodes = [(); 3]
         .map(|()| start(&["--cluster-enabled", "yes", "--read-policy", "lease", "--cluster-lease-time", "1000"]));
     Node::form_cluster(&nodes.each_ref(), 3);
@@ -135,8 +135,8 @@ fn a_primary_without_a_majority_answers_no_read_under_the_lease() {
     assert_eq!(client.run("GET b"), "$-1\r\n");
     assert_eq!(client.run("CONFIG SET ack-timeout 100"), OK);
     nodes[1..].iter().for_each(|node| node.signal("STOP"));
-    eventually("the lease is over", || client.run("GET b").contains("did not renew this node's lease"));
+    eventually("the lease expires", || client.run("GET b").contains("did not renew this node's lease"));
     nodes[1].signal("CONT");
-    eventually("it is renewed", || client.run("GET b") == "$-1\r\n");
+    eventually("the lease is renewed", || client.run("GET b") == "$-1\r\n");
     nodes[2].signal("CONT");
 }

@@ -37,7 +37,7 @@ fn a_blocked_command_loses_access_to_its_database() {
     let node = Node::start(&["--data-cores", "3"]);
     let (mut admin, mut client) = (node.connect(), log_in(&node, "db=0"));
     client.begin("BLPOP k 0");
-    eventually("it blocks", || admin.run("INFO clients").contains("total_blocking_keys:1\r"));
+    eventually("the client blocks", || admin.run("INFO clients").contains("total_blocking_keys:1\r"));
     admin.run("ACL SETUSER u db=1");
     admin.run("RPUSH k v");
     assert_eq!(client.reply(), DENIED);

@@ -1,4 +1,4 @@
-//! Users in a cluster: each node has its own table; what a user may not do is refused before it is told where to go.
+//! ACLs in a cluster: each node has its own users, and permissions are checked before a command is redirected.
 
 use crate::common::Node;
 use crate::common::client::Client;
@@ -7,7 +7,7 @@ use redis::{Commands, ErrorKind, cluster::ClusterClient};
 const ARGS: [&str; 6] = ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no"];
 const ALICE: &str = "ACL SETUSER alice on >secret +@all -@dangerous -keys ~app:* &news";
 
-/// Two primaries.
+/// Starts a cluster of two primaries.
 fn cluster() -> [Node; 2] {
     let nodes = [Node::start(&ARGS), Node::start(&ARGS)];
     Node::form_cluster(&nodes.each_ref(), 2);
@@ -20,15 +20,15 @@ fn as_alice(node: &Node) -> Client {
     client
 }
 
-/// A key that begins with `prefix`, of the upper or lower half of the slots.
+/// Returns a key that starts with `prefix` and hashes to the upper or lower half of the slots.
 fn key(client: &mut Client, prefix: &str, upper: bool) -> String {
     let names = (0..).map(|number| format!("{prefix}{number}"));
     let mut names = names.filter(|name| (client.run(&format!("CLUSTER KEYSLOT {name}")).int() >= 8192) == upper);
-    names.next().expect("one of them")
+    names.next().expect("a matching key")
 }
 
 #[test]
-fn acl_setuser_concerns_one_node_only() {
+fn acl_setuser_is_node_local() {
     let [one, other] = cluster();
     assert_eq!(one.connect().run(ALICE), "+OK\r\n");
     as_alice(&one);
@@ -49,35 +49,35 @@ fn acl_denials_come_before_moved() {
     }
     let mut alice = as_alice(&one);
     let (here, there) = (key(&mut alice, "app:", false), key(&mut alice, "app:", true));
-    let strange = key(&mut alice, "other:", true);
+    let forbidden = key(&mut alice, "other:", true);
     let no_key = "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
     assert_eq!(alice.run(&format!("SET {here} 1")), "+OK\r\n");
     assert!(alice.run(&format!("SET {there} 1")).starts_with(b"-MOVED "));
-    assert_eq!(alice.run(&format!("SET {strange} 1")), no_key);
-    // Keys of two slots, one of which it may not touch.
-    assert_eq!(alice.run(&format!("MSET {here} 1 {strange} 1")), no_key);
+    assert_eq!(alice.run(&format!("SET {forbidden} 1")), no_key);
+    // NOPERM also takes precedence over CROSSSLOT.
+    assert_eq!(alice.run(&format!("MSET {here} 1 {forbidden} 1")), no_key);
     assert!(alice.run(&format!("MSET {here} 1 {there} 1")).starts_with(b"-CROSSSLOT "));
     let no_command = "-NOPERM this user has no permissions to run the 'keys' command\r\n";
     assert_eq!(alice.run("KEYS *"), no_command);
     assert!(alice.run("SPUBLISH other x").starts_with(b"-NOPERM "));
     assert!(!alice.run("SPUBLISH news x").starts_with(b"-NOPERM "));
 
-    // A transaction is broken by either.
-    for (line, word) in [(format!("GET {strange}"), "-NOPERM "), (format!("GET {there}"), "-MOVED ")] {
+    // Either error aborts a transaction.
+    for (line, word) in [(format!("GET {forbidden}"), "-NOPERM "), (format!("GET {there}"), "-MOVED ")] {
         assert_eq!(alice.run("MULTI"), "+OK\r\n");
         assert!(alice.run(&line).starts_with(word.as_bytes()), "{line}");
         assert_eq!(alice.run("EXEC"), "-EXECABORT Transaction discarded because of previous errors.\r\n");
     }
 
-    // Scripts have the rights of their caller, whichever core they run on.
+    // Scripts run with the ACL permissions of their caller, on any core.
     let script = "return redis.pcall('GET', ARGV[1])";
-    let denied = alice.call(&["EVAL", script, "1", &here, &strange]);
+    let denied = alice.call(&["EVAL", script, "1", &here, &forbidden]);
     assert!(denied.contains("can't access at least one of the keys"), "{}", denied.text());
-    assert!(one.connect().run("ACL LOG").contains("cmd=eval"), "what was denied is told");
+    assert!(one.connect().run("ACL LOG").contains("cmd=eval"), "the denial is in ACL LOG");
 }
 
 #[test]
-fn asking_needs_the_same_acl_rights() {
+fn asking_is_subject_to_acls() {
     let [source, target] = cluster();
     for node in [&source, &target] {
         assert_eq!(node.connect().run(ALICE), "+OK\r\n");
@@ -93,7 +93,7 @@ fn asking_needs_the_same_acl_rights() {
     assert!(alice.run(&format!("GET {name}")).starts_with(b"-MOVED "));
     assert_eq!(alice.run("ASKING"), "+OK\r\n");
     assert_eq!(alice.run(&format!("GET {name}")), "$-1\r\n");
-    assert!(alice.run("MIGRATE 127.0.0.1 1 app:1 0 10").starts_with(b"-NOPERM "), "it is dangerous");
+    assert!(alice.run("MIGRATE 127.0.0.1 1 app:1 0 10").starts_with(b"-NOPERM "), "MIGRATE is in @dangerous");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_cluster_client_logs_in_at_every_node() {
         let () = connection.set(format!("app:{number}"), number).expect("SET");
         assert_eq!(connection.get::<_, i32>(format!("app:{number}")).expect("GET"), number);
     }
-    let refused = connection.get::<_, Option<i32>>("other").expect_err("a key of others");
+    let refused = connection.get::<_, Option<i32>>("other").expect_err("a key outside the allowed pattern");
     assert!(refused.to_string().contains("NoPerm") || refused.code() == Some("NOPERM"), "{refused}");
     let wrong = ClusterClient::new(vec![url("alice:wrong")]).and_then(|client| client.get_connection().map(|_| ()));
     let kind = wrong.expect_err("a wrong password").kind();

@@ -1,4 +1,4 @@
-//! Bugs from the security notes of Redis and Valkey that need real connections. Others are tested beside the code, in
+//! Regression tests for Redis and Valkey security advisories that need real connections. The other advisories are tested in
 //! `data/script/exploits.rs` and `data/plane/scripts/exploit_tests.rs`.
 
 use crate::common::client::encode;
@@ -25,7 +25,7 @@ fn a_tls_client_may_kill_others_that_have_pending_input() {
     let mut clients = [(); 4].map(|()| files.connect(node.tls_port()));
     clients.iter_mut().for_each(|client| assert_eq!(client.run("PING"), PONG));
     node.freeze();
-    eventually("the node is stopped", || node.stands_still());
+    eventually("the node is stopped", || node.is_stopped());
     clients[0].begin("CLIENT KILL TYPE normal");
     clients.iter_mut().for_each(|client| client.send(&encode(&["PING"]).repeat(1500)));
     node.signal("CONT");

@@ -1,4 +1,4 @@
-//! redis-rs, plain and cluster-aware, works against a node with no error.
+//! The standalone and cluster clients of redis-rs work against a node.
 
 use crate::common::Node;
 use redis::{Commands, RedisResult, cluster::ClusterClient};
@@ -44,7 +44,7 @@ fn a_pipeline_over_all_cores_keeps_its_order() -> RedisResult<()> {
 }
 
 #[test]
-fn a_transaction_retries_until_nobody_interferes() -> RedisResult<()> {
+fn watched_transactions_retry_on_conflict() -> RedisResult<()> {
     const THREADS: usize = 4;
     const EACH: usize = 50;
     for cores in CORES {
@@ -74,7 +74,7 @@ fn a_transaction_retries_until_nobody_interferes() -> RedisResult<()> {
 }
 
 #[test]
-fn a_message_reaches_subscribers_wherever_they_are_connected() -> RedisResult<()> {
+fn publish_reaches_subscribers_on_all_cores() -> RedisResult<()> {
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores]);
         let mut listeners: Vec<_> = (0..8).map(|_| plain(&node)).collect();

@@ -1,4 +1,4 @@
-//! What clients and administrators are told: replies to strangers, words in the log, INFO while others are at work.
+//! Client handling and reporting: unauthenticated clients, timeouts, log messages, and INFO during transactions and scripts.
 
 mod metrics;
 
@@ -8,7 +8,7 @@ use crate::common::{Node, eventually};
 const CORES: [&str; 2] = ["1", "3"];
 
 #[test]
-fn each_command_of_a_pipeline_without_password_is_answered() {
+fn unauthenticated_pipeline_gets_noauth_replies() {
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores, "--requirepass", "secret"]);
         let mut client = node.connect();
@@ -21,38 +21,38 @@ fn each_command_of_a_pipeline_without_password_is_answered() {
 }
 
 #[test]
-fn a_client_closed_for_its_buffers_is_named_in_the_log() {
+fn forced_disconnects_are_logged() {
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores, "--client-output-buffer-limit", "pubsub", "100000", "0", "0"]);
-        let mut hears = node.connect();
-        hears.run("CLIENT SETNAME deaf");
-        hears.run("SUBSCRIBE news");
-        let mut tells = node.connect();
+        let mut subscriber = node.connect();
+        subscriber.run("CLIENT SETNAME deaf");
+        subscriber.run("SUBSCRIBE news");
+        let mut publisher = node.connect();
         let message = "x".repeat(1 << 20);
-        eventually("who does not read is closed", || {
-            tells.call(&["PUBLISH", "news", &message]);
-            !tells.run("CLIENT LIST TYPE pubsub").contains("deaf")
+        eventually("the stalled subscriber is disconnected", || {
+            publisher.call(&["PUBLISH", "news", &message]);
+            !publisher.run("CLIENT LIST TYPE pubsub").contains("deaf")
         });
-        let is_told = |words: &str| {
+        let is_logged = |words: &str| {
             node.log().lines().any(|line| line.contains(" name=deaf ") && line.contains(words) && line.contains(" # "))
         };
-        eventually("the log says why", || {
-            is_told("scheduled to be closed ASAP for overcoming of output buffer limits.")
+        eventually("the reason is logged", || {
+            is_logged("scheduled to be closed ASAP for overcoming of output buffer limits.")
         });
 
-        assert_eq!(tells.run("CONFIG SET client-query-buffer-limit 1048576 loglevel verbose"), "+OK\r\n");
-        let mut sends = node.connect();
-        sends.run("CLIENT SETNAME deaf");
-        let _ =
-            sends.try_send(&[b"*2\r\n$4\r\nECHO\r\n$3000000\r\n\n\x1b[2J".to_vec(), vec![b'x'; 2_000_000]].concat());
-        assert!(sends.read_to_end().is_empty());
-        eventually("the log says why", || is_told("Closing client that reached max query buffer length: "));
+        assert_eq!(publisher.run("CONFIG SET client-query-buffer-limit 1048576 loglevel verbose"), "+OK\r\n");
+        let mut oversized = node.connect();
+        oversized.run("CLIENT SETNAME deaf");
+        let _ = oversized
+            .try_send(&[b"*2\r\n$4\r\nECHO\r\n$3000000\r\n\n\x1b[2J".to_vec(), vec![b'x'; 2_000_000]].concat());
+        assert!(oversized.read_to_end().is_empty());
+        eventually("the reason is logged", || is_logged("Closing client that reached max query buffer length: "));
 
-        let mut stammers = node.connect();
-        stammers.run("CLIENT SETNAME deaf");
-        stammers.send(b"*1\r\nfoo\n\x1b[2J\r\n");
-        assert!(stammers.read_to_end().contains("Protocol error"));
-        eventually("the log says why", || {
+        let mut malformed = node.connect();
+        malformed.run("CLIENT SETNAME deaf");
+        malformed.send(b"*1\r\nfoo\n\x1b[2J\r\n");
+        assert!(malformed.read_to_end().contains("Protocol error"));
+        eventually("the reason is logged", || {
             node.log().lines().any(|line| line.contains("Protocol error (expected '$', got 'f') from client: "))
         });
         assert!(!node.log().contains('\x1b'), "bytes of a client are escaped");
@@ -60,11 +60,11 @@ fn a_client_closed_for_its_buffers_is_named_in_the_log() {
 }
 
 #[test]
-fn timeout_spares_clients_that_monitor() {
+fn timeout_exempts_monitors() {
     let node = Node::start(&["--data-cores", "2", "--timeout", "1"]);
     let mut monitors = node.connect();
     assert_eq!(monitors.run("MONITOR"), "+OK\r\n");
-    // The one that is closed shows that the time is over.
+    // Wait until an ordinary idle client is disconnected, which shows that the timeout has elapsed.
     assert!(node.connect().read_to_end().is_empty());
     node.connect().run("SET a 1");
     assert!(monitors.reply().contains("\"SET\" \"a\" \"1\""));
@@ -78,7 +78,7 @@ fn xreadgroup_block_ends_when_its_stream_expires() {
         for key in ["a0", "b0", "c1"] {
             assert_eq!(other.run(&format!("XGROUP CREATE {key} g $ MKSTREAM")), "+OK\r\n");
             reader.begin(&format!("XREADGROUP GROUP g x BLOCK 0 STREAMS {key} >"));
-            eventually("it waits", || other.run("INFO clients").contains("blocked_clients:1\r\n"));
+            eventually("the client blocks", || other.run("INFO clients").contains("blocked_clients:1\r\n"));
             assert_eq!(other.run(&format!("PEXPIRE {key} 20")).int(), 1);
             assert_eq!(reader.reply(), "-UNBLOCKED the stream key no longer exists\r\n");
         }
@@ -104,21 +104,21 @@ fn keys(client: &mut Client) -> String {
 }
 
 #[test]
-fn info_counts_all_keys_whoever_has_the_stores() {
+fn info_keyspace_is_consistent_during_transactions_and_scripts() {
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores, "--busy-reply-threshold", "60000"]);
         let (mut client, mut other) = (node.connect(), node.connect());
         for number in 0..300 {
             client.run(&format!("SET key{number} 1"));
         }
-        // In a transaction and in a script, with what these have done.
+        // INFO inside a transaction or script includes the changes made so far.
         client.run("MULTI");
         client.run("SET more 1");
         client.run("INFO keyspace");
         client.run("EXEC").contains("keys=301,").then_some(()).expect("a transaction sees all keys");
         let script = "redis.call('del','more') return redis.call('info','keyspace')";
         assert!(client.call(&["EVAL", script, "0"]).contains("keys=300,"));
-        // From outside, while a script has deleted one and works on.
+        // Another client must not see the key count while the script has temporarily deleted a key.
         let script = "redis.call('del','key1') for i = 1, 2e6 do end redis.call('set','key1','1') return 'done'";
         client.send(&encode(&["EVAL", script, "0"]));
         let mut seen = Vec::new();
@@ -180,7 +180,7 @@ fn expire_and_set_refuse_times_out_of_range() {
     );
 }
 
-/// Each would wait for the next tick of its idle core: a second.
+/// If closing waited for the idle core's next tick, each connection would take a second.
 #[test]
 fn an_idle_node_closes_a_connection_without_sleeping_first() {
     let node = Node::start(&["--data-cores", "1", "--hz", "1"]);

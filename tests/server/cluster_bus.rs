@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
 
-/// Returns what node `of` is to `node`: its line of CLUSTER NODES.
+/// Returns the line that describes `of` in the CLUSTER NODES reply of `node`.
 fn line(node: &Node, of: &Node) -> String {
     let text = node.connect().run("CLUSTER NODES").text();
     let address = format!("127.0.0.1:{}@", of.port());
@@ -28,18 +28,18 @@ fn subscriber(node: &Node, line: &str) -> Client {
 }
 
 #[test]
-fn nodes_and_a_redis_server_are_one_cluster() {
+fn forms_cluster_with_redis() {
     let ours = [Node::start(&CLUSTER), Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat())];
     let redis = Node::redis(&CLUSTER);
     let mut third = Node::start(&CLUSTER);
     Node::form_cluster(&[&ours[0], &ours[1], &redis, &third], 4);
 
-    // Each sends clients to the others. The slot of `foo` is 12182, of `bar` 5061.
+    // The nodes redirect clients to each other. `foo` is in slot 12182, and `bar` in slot 5061.
     let moved = |node: &Node, key: &str| node.connect().run(&format!("GET {key}")).text();
     assert_eq!(moved(&redis, "bar"), format!("-MOVED 5061 127.0.0.1:{}\r\n", ours[1].port()));
     assert_eq!(moved(&ours[1], "foo"), format!("-MOVED 12182 127.0.0.1:{}\r\n", redis.port()));
 
-    // Messages reach every node's subscribers, those of a shard's channel only the shard's; counts are local.
+    // PUBLISH reaches subscribers on every node, SPUBLISH only those in the shard. Replies count only local subscribers.
     let mut everywhere = [&ours[1], &redis, &third].map(|node| subscriber(node, "SUBSCRIBE news"));
     let mut shard = subscriber(&ours[1], "SSUBSCRIBE bar");
     for (node, text) in [(&ours[0], "one"), (&redis, "two"), (&ours[1], "three")] {
@@ -52,18 +52,18 @@ fn nodes_and_a_redis_server_are_one_cluster() {
     assert_eq!(ours[1].connect().run("SPUBLISH bar hello"), ":1\r\n");
     assert_eq!(shard.reply().strings(), ["smessage", "bar", "hello"]);
 
-    // A node whose process is gone has failed, whoever looks; it is back when it is.
+    // Every surviving node marks a killed node as failed.
     third.signal("KILL");
     third.wait();
     for node in [&ours[0], &ours[1], &redis] {
         eventually("the dead node has failed", || line(node, &third).contains(" master,fail "));
-        eventually("so the cluster is down", || node.connect().run("CLUSTER INFO").contains("cluster_state:fail"));
+        eventually("the cluster is down", || node.connect().run("CLUSTER INFO").contains("cluster_state:fail"));
         assert!(node.connect().run("GET foo").contains("CLUSTERDOWN"));
     }
 }
 
 #[test]
-fn a_node_comes_back_to_its_cluster_by_its_file() {
+fn restarted_node_rejoins_from_nodes_conf() {
     let a = Node::start(&CLUSTER);
     let mut b = Node::start(&CLUSTER);
     Node::form_cluster(&[&a, &b], 2);
@@ -73,11 +73,11 @@ fn a_node_comes_back_to_its_cluster_by_its_file() {
     b.restart(&CLUSTER);
     assert_eq!(b.connect().run("CLUSTER MYID"), id);
     for node in [&a, &b] {
-        eventually("the cluster is whole", || node.connect().run("CLUSTER INFO").contains("cluster_state:ok"));
+        eventually("the cluster state is ok", || node.connect().run("CLUSTER INFO").contains("cluster_state:ok"));
     }
 }
 
-/// A connection on which packets come.
+/// A cluster bus connection.
 struct Link {
     stream: TcpStream,
     input: Vec<u8>,
@@ -104,15 +104,15 @@ impl Link {
                 return packet;
             }
             let mut chunk = [0; 4096];
-            let count = self.stream.read(&mut chunk).expect("redis-server goes on");
+            let count = self.stream.read(&mut chunk).expect("more data from redis-server");
             assert!(count > 0, "redis-server closed the link");
             self.input.extend_from_slice(&chunk[..count]);
         }
     }
 }
 
-/// A node that this test plays, on bus port `bus_port`.
-fn from_me(bus_port: u16, kind: GossipKind) -> Packet {
+/// Builds a packet from the mock node that this test runs on `bus_port`.
+fn mock_packet(bus_port: u16, kind: GossipKind) -> Packet {
     Packet {
         header: Header {
             sender: NodeId::parse(&[b'a'; 40]).unwrap(),
@@ -135,16 +135,16 @@ fn from_me(bus_port: u16, kind: GossipKind) -> Packet {
 }
 
 #[test]
-fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
+fn packet_format_is_compatible_with_redis() {
     let named = [&CLUSTER[..], &["--cluster-announce-hostname", "redis.example"]].concat();
     let (redis, other) = (Node::redis(&named), Node::redis(&CLUSTER));
     Node::form_cluster(&[&redis, &other], 2);
-    let doors = TcpListener::bind(("127.0.0.1", redis.spare_port(0) + 10000)).unwrap();
-    let bus_port = doors.local_addr().unwrap().port();
+    let bus_listener = TcpListener::bind(("127.0.0.1", redis.spare_port(0) + 10000)).unwrap();
+    let bus_port = bus_listener.local_addr().unwrap().port();
 
-    // A MEET is answered, and followed by a link of its own.
+    // Redis replies to MEET with PONG, then opens its own link to the mock node.
     let mut mine = Link::new(TcpStream::connect(("127.0.0.1", redis.port() + 10000)).unwrap());
-    mine.send(&from_me(bus_port, GossipKind::Meet));
+    mine.send(&mock_packet(bus_port, GossipKind::Meet));
     let pong = mine.receive();
     let Body::Gossip { kind: GossipKind::Pong, entries, extensions } = &pong.body else { panic!("{pong:?}") };
     let id = redis.id();
@@ -153,14 +153,14 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
     assert_eq!((pong.header.slots[0], pong.header.slots[1023], pong.header.slots[1024]), (0xff, 0xff, 0));
     assert_eq!(extensions.hostname.as_deref(), Some("redis.example"));
     assert!(entries.iter().all(|entry| entry.port == other.port()));
-    let mut theirs = Link::new(doors.accept().unwrap().0);
+    let mut theirs = Link::new(bus_listener.accept().unwrap().0);
     assert!(matches!(theirs.receive().body, Body::Gossip { kind: GossipKind::Ping, .. }));
-    theirs.send(&from_me(bus_port, GossipKind::Pong));
+    theirs.send(&mock_packet(bus_port, GossipKind::Pong));
 
-    // From then on we are one of its nodes, with the name we told, and hear what its clients publish.
+    // The mock node is now a cluster member: Redis lists its ID and hostname, and forwards published messages to it.
     let me = "a".repeat(40);
-    eventually("we are known by name", || redis.connect().run("CLUSTER NODES").contains(&me));
-    theirs.send(&from_me(bus_port, GossipKind::Pong));
+    eventually("Redis lists the mock node's ID", || redis.connect().run("CLUSTER NODES").contains(&me));
+    theirs.send(&mock_packet(bus_port, GossipKind::Pong));
     eventually("our host name is known", || redis.connect().run("CLUSTER NODES").contains("player.example"));
     redis.connect().run("PUBLISH news hello");
     let published = loop {
@@ -171,18 +171,18 @@ fn packets_are_read_as_redis_server_writes_them_and_the_other_way_round() {
     };
     assert_eq!(published, Body::Publish { sharded: false, channel: b"news".into(), message: b"hello".into() });
 
-    // What we publish reaches its clients.
+    // Messages published by the mock node reach Redis's subscribers.
     let mut listener = subscriber(&redis, "SUBSCRIBE news");
     let body = Body::Publish { sharded: false, channel: b"news".into(), message: b"there".into() };
-    mine.send(&Packet { body, ..from_me(bus_port, GossipKind::Ping) });
+    mine.send(&Packet { body, ..mock_packet(bus_port, GossipKind::Ping) });
     assert_eq!(listener.reply().strings(), ["message", "news", "there"]);
 }
 
 #[test]
-fn packets_that_meet_a_full_socket_arrive_whole_and_in_order() {
+fn packets_survive_full_socket_buffer() {
     let files = Certificates::make();
     for tls in ["no", "yes"] {
-        // However slow the machine is, the link to the frozen node is not given up.
+        // The long node timeout keeps the link to the stopped node open, even on a slow machine.
         let args = ["--cluster-enabled", "yes", "--tls-cluster", tls, "--cluster-node-timeout", "60000"];
         let (node, redis) = (Node::start_secure(&files, &args), Node::redis_secure(&files, &args));
         let source = Node::start_secure(&files, &args);
@@ -190,11 +190,11 @@ fn packets_that_meet_a_full_socket_arrive_whole_and_in_order() {
         let [from, to] = [&source, &node].map(Node::id);
         assert_eq!(redis.connect().run(&format!("CLUSTER REPLICATE {to}")), "+OK\r\n");
         eventually("the primary knows its replica", || node.connect().run("CLUSTER NODES").contains(" slave "));
-        let (mut publisher, mut hearer) = (node.connect(), subscriber(&redis, "SUBSCRIBE news"));
-        // 12 MB wait, more than a socket holds. The last hundred are sent while those leave.
+        let (mut publisher, mut receiver) = (node.connect(), subscriber(&redis, "SUBSCRIBE news"));
+        // The first 200 messages (12 MB) overflow the socket buffer. The last 100 are sent while that backlog drains.
         let messages: Vec<String> = (0..300).map(|number| format!("{number:03}").repeat(20_000)).collect();
         let mut publish = |number: usize| {
-            // A message waits for the link's task; the packet that tells the replica of a new slot is flushed beside it.
+            // Mix both send paths: the link's task sends published messages, but slot updates for a replica are flushed directly.
             let slot = (8192 + number).to_string();
             assert_eq!(publisher.call(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from]), "+OK\r\n");
             publisher.send(&client::encode(&["PUBLISH", "news", &messages[number]]));
@@ -206,7 +206,7 @@ fn packets_that_meet_a_full_socket_arrive_whole_and_in_order() {
         redis.signal("CONT");
         (200..300).for_each(&mut publish);
         for (number, message) in messages.iter().enumerate() {
-            assert!(hearer.reply().strings()[2] == *message, "message {number}, tls-cluster {tls}");
+            assert!(receiver.reply().strings()[2] == *message, "message {number}, tls-cluster {tls}");
         }
     }
 }

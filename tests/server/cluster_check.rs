@@ -1,6 +1,6 @@
 //! `coreslot cluster check` against real nodes. The thresholds are tested in `node::health`.
 
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually, program};
 use serde_json::Value;
 use std::process::Command;
@@ -13,7 +13,7 @@ fn check(node: &Node, options: &str) -> (i32, String) {
     command.args(["cluster", "check", &format!("127.0.0.1:{}", node.port())]).args(options.split_whitespace());
     let output = command.env_remove("REDISCLI_AUTH").output().unwrap();
     let [report, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
-    // The second is the start of the password's SHA-256.
+    // The output must contain neither the password nor its SHA-256, which starts with 2bb80d537.
     assert!(
         ["secret", "2bb80d537"].iter().all(|part| !report.contains(part) && !errors.contains(part)),
         "{report}{errors}"
@@ -53,7 +53,7 @@ fn a_cluster_in_three_zones_is_healthy_until_it_is_damaged() {
     await_rules(seed, "", "no-replica placement");
     (0..3).for_each(|shard| run(&nodes[shard + 3], &format!("CLUSTER REPLICATE {}", nodes[shard].id())));
     await_rules(seed, "", "");
-    let writer = Counting::start(seed);
+    let writer = CounterWriter::start(seed);
     assert_eq!(check(seed, "--timeout 30"), (0, "no problems found on 6 nodes\n".into()));
     writer.finish(seed);
 

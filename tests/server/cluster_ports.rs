@@ -4,7 +4,7 @@ use crate::common::client::Client;
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually};
 
-/// Replication uses the transport that the bus does not, so it depends on the secondary port.
+/// Returns a node's arguments. Exactly one of the bus and replication uses TLS, so replication needs the secondary port.
 fn args(files: &Certificates, tls_cluster: bool, tls_port: u16) -> Vec<String> {
     let (bus, replication) = if tls_cluster { ("yes", "no") } else { ("no", "yes") };
     let line = format!(
@@ -42,7 +42,7 @@ fn assert_redirects(client: &mut Client, (key, slot): (&str, u16), port: u16) {
     assert!(client.run("CLUSTER NODES").contains(&format!(":{port}@")));
 }
 
-/// `announces_both`: whether the peer supports a secondary port in this mode.
+/// Checks the ports used in a cluster with the peer. `announces_both` is true if it announces both its plaintext and TLS ports.
 fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both: bool) {
     let (files, ports) = (Certificates::make(), Node::redis(&[]));
     let member = |number, start: &dyn Fn(&[&str]) -> Node| {

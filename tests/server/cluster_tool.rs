@@ -35,7 +35,7 @@ fn create_plans_resumes_and_is_idempotent() {
 }
 
 #[test]
-fn errors_say_what_to_change() {
+fn errors_suggest_a_fix() {
     let node = [Node::start(&["--requirepass", "secret"])];
     assert!(tool("create", &node).unwrap_err().contains("--pass"));
     assert!(tool("create -a secret", &node).unwrap_err().contains("cluster-enabled yes"));

@@ -5,7 +5,7 @@ use crate::common::{Node, eventually};
 use std::net::TcpStream;
 
 #[test]
-fn config_set_requirepass_concerns_later_connections() {
+fn config_set_requirepass_applies_to_new_connections() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut client = node.connect();
     assert_eq!(client.run("CONFIG SET requirepass secret"), "+OK\r\n");
@@ -73,7 +73,7 @@ fn config_set_loglevel_applies_at_once() {
     let mut client = node.connect();
     assert_eq!(client.run("CONFIG SET loglevel debug"), "+OK\r\n");
     client.run("CONFIG SET timeout 100");
-    eventually("it is logged", || node.log().contains("timeout"));
+    eventually("the change is logged", || node.log().contains("timeout"));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn config_set_sets_all_directives_or_none() {
 }
 
 #[test]
-fn a_unix_socket_and_a_pid_file_live_as_long_as_the_node() {
+fn unix_socket_and_pid_file_are_removed_on_exit() {
     use std::os::unix::net::UnixStream;
     let mut node = Node::start(&["--data-cores", "3", "--unixsocket", "socket", "--pidfile", "pid"]);
     let socket = node.folder().join("socket");
@@ -96,7 +96,7 @@ fn a_unix_socket_and_a_pid_file_live_as_long_as_the_node() {
     for _ in 0..6 {
         use std::io::{Read, Write};
         let mut stream = UnixStream::connect(&socket).expect("the Unix socket");
-        stream.write_all(b"CLIENT INFO\r\nQUIT\r\n").expect("written");
+        stream.write_all(b"CLIENT INFO\r\nQUIT\r\n").expect("the write succeeds");
         let mut text = String::new();
         stream.read_to_string(&mut text).expect("replies");
         assert!(text.contains(&format!(" addr={}:0 ", socket.display())) && text.ends_with("+OK\r\n"), "{text}");

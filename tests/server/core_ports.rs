@@ -1,5 +1,5 @@
-//! With core ports, cluster-aware clients are told for each range of slots the port of the core that serves it; every
-//! port serves every slot; the cluster itself knows the node by its one canonical port.
+//! Per-core ports: cluster clients are directed to the port of the core that owns each slot range. Every port still serves every
+//! slot, and other nodes know the node only by its main port.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -72,7 +72,7 @@ fn a_connection_to_a_core_port_is_served_by_that_core() {
 }
 
 #[test]
-fn every_node_tells_the_same_ports_and_redirects_to_them() {
+fn all_nodes_report_and_redirect_to_core_ports() {
     let args = ["--cluster-enabled", "yes", "--data-cores", "3"];
     let mut nodes = [(); 3].map(|()| Node::start(&args));
     nodes[0].terminate();
@@ -81,12 +81,12 @@ fn every_node_tells_the_same_ports_and_redirects_to_them() {
     Node::form_cluster(&nodes.each_ref(), 3);
     let slots = nodes.each_ref().map(|node| node.connect().run("CLUSTER SLOTS").text());
     assert!(slots[0] == slots[1] && slots[0] == slots[2], "{slots:?}");
-    // Slot 3300 is of the 26th stripe.
+    // Slot 3300 is in the 26th stripe of 128 slots, which belongs to core 1.
     let moved = format!("-MOVED 3300 127.0.0.1:{}\r\n", nodes[0].core_port(1));
     assert_eq!(nodes[1].connect().run("GET b").text(), moved);
 }
 
-/// A node whose core ports are shards, with 600 keys, and a client at each of these ports.
+/// Starts a node with `core-port-shards yes` and 600 keys. Returns it with one client for each core port.
 fn shards() -> (Node, Vec<Client>) {
     let node =
         Node::start_cluster(&["--data-cores", "3", "--core-port-shards", "yes", "--enable-debug-command", "yes"]);
@@ -113,7 +113,7 @@ fn sorted(mut keys: Vec<String>) -> Vec<String> {
 }
 
 #[test]
-fn ports_that_are_shards_list_and_count_each_key_once() {
+fn shard_ports_report_each_key_once() {
     let (node, mut clients) = shards();
     let mut all = Vec::new();
     for client in &mut clients {
@@ -127,7 +127,7 @@ fn ports_that_are_shards_list_and_count_each_key_once() {
 }
 
 #[test]
-fn after_a_change_of_data_cores_the_ports_that_a_client_knows_miss_no_key() {
+fn existing_shard_ports_cover_all_keys_after_resize() {
     let (node, mut clients) = shards();
     assert_eq!(node.connect().run("CONFIG SET data-cores 4"), "+OK\r\n");
     let has_keys = |line: &str| line.starts_with("core3:") && !line.contains("keys=0");
@@ -136,7 +136,7 @@ fn after_a_change_of_data_cores_the_ports_that_a_client_knows_miss_no_key() {
 }
 
 #[test]
-fn function_changes_succeed_once_at_each_port_that_is_a_shard() {
+fn function_changes_succeed_once_per_shard_port() {
     let (node, mut clients) = shards();
     let load = ["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"];
     let delete = ["FUNCTION", "DELETE", "lib"];
@@ -145,7 +145,7 @@ fn function_changes_succeed_once_at_each_port_that_is_a_shard() {
         clients.iter_mut().for_each(|client| assert!(client.call(&change).starts_with(b"-ERR Library")));
         assert!(node.connect().run("FUNCTION LIST").starts_with(libraries.as_bytes()));
     }
-    // What was undone since is done again.
+    // After the library is deleted, loading it through another port must take effect, and not be skipped as a duplicate.
     for (core, change) in [(0, load), (0, delete), (1, load)] {
         assert!(!clients[core].call(&change).starts_with(b"-"));
     }

@@ -1,4 +1,5 @@
-//! Slots go from core to core while a node serves, and what it leaves on a disk or a replica keeps the order of pipelines.
+//! Moving slots and connections between the cores of a running node, and the order of pipelined writes in the AOF and on
+//! replicas.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -10,8 +11,8 @@ use std::time::Duration;
 
 const COUNTERS: usize = 50;
 
-/// Returns a figure that INFO tells of each core.
-fn of_cores(client: &mut Client, name: &str) -> Vec<u64> {
+/// Returns the value of the INFO field `name` for each core.
+fn per_core(client: &mut Client, name: &str) -> Vec<u64> {
     let info = client.run("INFO coreslot").text();
     info.split([':', ',']).filter_map(|field| field.strip_prefix(name)?.strip_prefix('=')?.parse().ok()).collect()
 }
@@ -22,13 +23,14 @@ fn resize(client: &mut Client, cores: usize) {
     eventually("the slots have moved", || client.run("INFO coreslot").contains(&done));
 }
 
-/// Counts up all counters of this name in pipelines, until the sender is dropped or the node is gone. Returns how often.
-fn count_up(node: &Node, name: &'static str, pause: Duration) -> (mpsc::Sender<()>, JoinHandle<i64>) {
-    let (mut client, (going, goes)) = (node.connect(), mpsc::channel());
+/// Spawns a thread that increments the counters `name:*` in pipelines until the returned sender is dropped or the node exits. The
+/// thread returns the number of completed rounds.
+fn increment_counters(node: &Node, name: &'static str, pause: Duration) -> (mpsc::Sender<()>, JoinHandle<i64>) {
+    let (mut client, (running, stop_signal)) = (node.connect(), mpsc::channel());
     let bytes: Vec<u8> = (0..COUNTERS).flat_map(|key| encode(&["INCR", &format!("{name}:{key}")])).collect();
     let thread = std::thread::spawn(move || {
         let mut rounds = 0;
-        while goes.try_recv() == Err(mpsc::TryRecvError::Empty) && client.try_send(&bytes).is_ok() {
+        while stop_signal.try_recv() == Err(mpsc::TryRecvError::Empty) && client.try_send(&bytes).is_ok() {
             for _ in 0..COUNTERS {
                 let Ok(reply) = client.try_reply() else { return rounds };
                 assert_eq!(reply.int(), rounds + 1);
@@ -38,7 +40,7 @@ fn count_up(node: &Node, name: &'static str, pause: Duration) -> (mpsc::Sender<(
         }
         rounds
     });
-    (going, thread)
+    (running, thread)
 }
 
 fn counters(client: &mut Client, name: &str) -> Vec<i64> {
@@ -46,7 +48,7 @@ fn counters(client: &mut Client, name: &str) -> Vec<i64> {
 }
 
 #[test]
-fn config_set_data_cores_moves_slots_on_a_primary_and_its_replica_under_writes() {
+fn resize_primary_and_replica_under_writes() {
     let args = [
         "--data-cores",
         "1",
@@ -60,23 +62,23 @@ fn config_set_data_cores_moves_slots_on_a_primary_and_its_replica_under_writes()
     let (mut primary, replica) = (Node::start(&args), Node::start(&args));
     let (mut first, mut second, mut worker) = (primary.connect(), replica.connect(), primary.connect());
     second.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    eventually("the replica follows", || second.run("INFO replication").contains("master_link_status:up"));
+    eventually("the replica is in sync", || second.run("INFO replication").contains("master_link_status:up"));
     first.call(&["EVAL", "for i=1,6000 do redis.call('set',i,i) end", "0"]);
     assert_eq!(first.run("WAIT 1 0").int(), 1);
     worker.begin("BLPOP a b c d 0");
     let mut writers = Vec::new();
     for (cores, name) in [(3, "one"), (2, "two"), (4, "three"), (1, "four")] {
         // The pause bounds the backlog that the replica and the restart have to replay.
-        writers.push(count_up(&primary, name, Duration::from_millis(20)));
+        writers.push(increment_counters(&primary, name, Duration::from_millis(20)));
         for client in [&mut first, &mut second] {
             resize(client, cores);
-            let keys = of_cores(client, "keys");
+            let keys = per_core(client, "keys");
             assert!(keys[..cores].iter().all(|keys| *keys > 5500 / cores as u64), "{keys:?}");
             assert!(keys[cores..].iter().all(|keys| *keys == 0), "{keys:?}");
         }
     }
-    for (going, thread) in writers {
-        drop(going);
+    for (running, thread) in writers {
+        drop(running);
         assert!(thread.join().unwrap() > 0);
     }
     first.run("RPUSH c job");
@@ -86,7 +88,7 @@ fn config_set_data_cores_moves_slots_on_a_primary_and_its_replica_under_writes()
     assert_eq!(second.run("DEBUG DIGEST").text(), digest);
     assert!(primary.terminate().success());
     primary.restart(&args);
-    eventually("its log has the same", || primary.connect().run("DEBUG DIGEST").text() == digest);
+    eventually("the AOF restores the same data", || primary.connect().run("DEBUG DIGEST").text() == digest);
 }
 
 #[test]
@@ -109,41 +111,43 @@ fn hot_slots_of_one_core_are_spread() {
     let (mut client, owners) = (node.connect(), OwnerMap::new(2, false));
     let keys = (0..).map(|key| format!("{key}")).filter(|key| owners.of(Slot::of_key(key.as_bytes())).0 == 0);
     let bytes = keys.take(4).flat_map(|key| encode(&["INCR", &key])).collect::<Vec<u8>>().repeat(2000);
-    eventually("each core has two", || {
+    eventually("each core has two keys", || {
         client.send(&bytes);
         (0..8000).for_each(|_| _ = client.reply().int());
-        of_cores(&mut client, "keys") == [2, 2]
+        per_core(&mut client, "keys") == [2, 2]
     });
 }
 
 #[test]
-fn a_killed_node_and_its_replica_have_no_command_of_a_pipeline_without_those_before_it() {
+fn crash_preserves_pipeline_prefix_in_aof_and_replica() {
     for _ in 0..3 {
         let args = ["--data-cores", "3", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
         let mut node = Node::start(&args);
         let redis = Node::redis(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
         let mut replica = redis.connect();
-        eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
+        eventually("the replica is in sync", || replica.run("INFO replication").contains("master_link_status:up"));
         let names = ["one", "two", "three"];
-        let writers = names.map(|name| count_up(&node, name, Duration::ZERO));
-        eventually("they count", || replica.run("STRLEN three:0").int() > 1);
+        let writers = names.map(|name| increment_counters(&node, name, Duration::ZERO));
+        eventually("the counters advance", || replica.run("STRLEN three:0").int() > 1);
         node.signal("KILL");
         node.wait();
-        let answered = writers.map(|(_going, thread)| thread.join().unwrap());
-        eventually("the replica has read all", || replica.run("INFO replication").contains("master_link_status:down"));
+        let acknowledged = writers.map(|(_running, thread)| thread.join().unwrap());
+        eventually("the replica has drained the stream", || {
+            replica.run("INFO replication").contains("master_link_status:down")
+        });
         replica.run("REPLICAOF NO ONE");
         node.restart(&args);
-        eventually("it has loaded", || node.connect().run("PING") == "+PONG\r\n");
-        for (name, answered) in names.into_iter().zip(answered) {
+        eventually("loading completes", || node.connect().run("PING") == "+PONG\r\n");
+        for (name, acknowledged) in names.into_iter().zip(acknowledged) {
             let (own, copied) = (counters(&mut node.connect(), name), counters(&mut replica, name));
-            assert!(own[COUNTERS - 1] >= answered, "{answered} were answered: {own:?}");
+            assert!(own[COUNTERS - 1] >= acknowledged, "{acknowledged} rounds were acknowledged: {own:?}");
             assert!(own.iter().rev().is_sorted() && copied.iter().rev().is_sorted(), "{own:?} {copied:?}");
         }
     }
 }
 
 #[test]
-pub fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile() {
+pub fn connections_migrate_to_core_of_their_keys() {
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
     let mut admin = node.connect();
     let mut clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
@@ -155,7 +159,7 @@ pub fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile(
         keys.find(|key| i64::from(owners.of(Slot::of_key(key.as_bytes())).0) != id % 2).unwrap()
     };
     let (keys, mut counted) = (ids.iter().map(elsewhere).collect::<Vec<_>>(), 0);
-    let mut count_up = |admin: &mut Client| {
+    let mut increment_counters = |admin: &mut Client| {
         clients.iter_mut().zip(&keys).for_each(|(client, key)| client.send(&encode(&["INCR", key]).repeat(50)));
         assert_eq!(admin.run("CLIENT LIST").text().matches(" db=3 ").count(), 4);
         for _ in 0..50 {
@@ -163,15 +167,15 @@ pub fn connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile(
             clients.iter_mut().for_each(|client| assert_eq!(client.reply().int(), counted));
         }
     };
-    eventually("all have moved", || {
-        count_up(&mut admin);
+    eventually("all connections have migrated", || {
+        increment_counters(&mut admin);
         admin.run("INFO coreslot").contains("core_clients_moved:4\r\n")
     });
-    let hops = of_cores(&mut admin, "hops");
-    count_up(&mut admin);
-    assert_eq!(of_cores(&mut admin, "hops"), hops);
+    let hops = per_core(&mut admin, "hops");
+    increment_counters(&mut admin);
+    assert_eq!(per_core(&mut admin, "hops"), hops);
     clients[0].begin("BLPOP nothing 0");
-    eventually("it is found by its id", || admin.run(&format!("CLIENT UNBLOCK {}", ids[0])).int() == 1);
+    eventually("CLIENT UNBLOCK finds the client", || admin.run(&format!("CLIENT UNBLOCK {}", ids[0])).int() == 1);
     assert_eq!(admin.run(&format!("CLIENT TRACKING ON REDIRECT {}", ids[1])), "+OK\r\n");
     assert_eq!(admin.run(&format!("CLIENT KILL ID {}", ids[2])).int(), 1);
     assert!(clients[2].try_reply().is_err());

@@ -190,7 +190,7 @@ fn skipped_keys_count_as_divergence_but_allow_a_manual_failover() {
 
 #[test]
 fn an_election_prefers_a_complete_replica_and_falls_back_to_a_diverged_one() {
-    // No candidate is in sync, so both elections wait for the node timeout.
+    // Neither replica is in sync with its primary, so both elections wait for the node timeout.
     let nodes = ["2", "2", "2", "2", "1"]
         .map(|databases| start(&[CLUSTER, "--cluster-node-timeout 2500", "--cluster-databases", databases]));
     Node::form_cluster(&nodes.each_ref(), 3);
@@ -232,5 +232,5 @@ fn a_command_that_fails_while_loading_the_aof_is_logged_and_counted() {
     std::fs::write(path, log).unwrap();
     node.restart(&args(&[CORES, "--appendonly yes"]));
     assert_eq!([info(&node, "unexpected_error_replies"), info(&node, "replica_diverged")], ["1", "0"]);
-    eventually("it is logged", || node.log().contains("Cannot apply 'INCR' on key 'k' in DB 0 from the AOF"));
+    eventually("the error is logged", || node.log().contains("Cannot apply 'INCR' on key 'k' in DB 0 from the AOF"));
 }

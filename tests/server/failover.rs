@@ -1,4 +1,4 @@
-//! Failover on real sockets: a primary dies, is stopped, or hands over, while a client writes.
+//! Failover on real sockets: a primary is killed, stopped or manually replaced while a client writes.
 
 mod addresses;
 mod stale_replica;
@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 const CLUSTER: [&str; 6] =
     ["--cluster-enabled", "yes", "--cluster-node-timeout", "2500", "--repl-diskless-sync-delay", "0"];
 
-/// Three primaries, and a replica of the first, which owns the slot of `bar`.
+/// Starts three primaries and a replica of the first. The first primary owns the slot of `bar`.
 fn cluster() -> [Node; 4] {
     join([(); 4].map(|()| Node::start(&CLUSTER)))
 }
@@ -49,17 +49,17 @@ fn role(node: &Node) -> String {
     node.connect().run("ROLE").strings().remove(0)
 }
 
-/// A client that appends one number after the other to the list `bar`, wherever that is.
+/// A background client that appends consecutive numbers to the list `bar`, following redirects.
 struct Writer {
     acknowledged: Arc<AtomicUsize>,
-    over: Arc<AtomicBool>,
+    done: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl Writer {
     fn start(mut port: u16) -> Writer {
-        let (acknowledged, over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, ended) = (acknowledged.clone(), over.clone());
+        let (acknowledged, done) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (count, ended) = (acknowledged.clone(), done.clone());
         let thread = std::thread::spawn(move || {
             let mut client = Client::connect(port);
             while !ended.load(Ordering::Relaxed) {
@@ -72,7 +72,7 @@ impl Writer {
                 }
             }
         });
-        Writer { acknowledged, over, thread }
+        Writer { acknowledged, done, thread }
     }
 
     fn count(&self) -> usize {
@@ -86,14 +86,14 @@ impl Writer {
     }
 
     fn stop(self) -> Vec<String> {
-        self.over.store(true, Ordering::Relaxed);
+        self.done.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
         (0..self.acknowledged.load(Ordering::Relaxed)).map(|number| number.to_string()).collect()
     }
 }
 
 #[test]
-fn a_primary_that_is_killed_is_replaced_by_its_replica_with_all_data() {
+fn replica_replaces_killed_primary_without_data_loss() {
     let [mut primary, other, third, replica] = cluster();
     let mut client = primary.connect();
     for number in 0..500 {
@@ -116,17 +116,17 @@ fn a_primary_that_is_killed_is_replaced_by_its_replica_with_all_data() {
         assert!(shards.starts_with("*3\r\n") && shard.contains("\r\nfail\r\n"), "{shards}");
     }
 
-    // It comes back as a replica, and gets what it missed.
+    // The old primary rejoins as a replica, and receives the writes that it missed.
     primary.restart(&CLUSTER);
-    eventually("it replicates its successor", || role(&primary) == "slave" && is_in_sync(&primary));
+    eventually("the old primary replicates the new one", || role(&primary) == "slave" && is_in_sync(&primary));
     let mut client = primary.connect();
     client.run("READONLY");
-    eventually("it has what was written since", || client.run("GET bar").strings() == ["after"]);
+    eventually("the old primary has the later write", || client.run("GET bar").strings() == ["after"]);
     assert_eq!(client.run("DBSIZE"), ":501\r\n");
 }
 
 #[test]
-fn a_manual_failover_under_load_loses_and_doubles_no_write() {
+fn manual_failover_applies_each_write_once() {
     let [first, _second, _third, last] = cluster();
     let writer = Writer::start(first.port());
     for (primary, replica) in [(&first, &last), (&last, &first), (&first, &last)] {
@@ -135,40 +135,40 @@ fn a_manual_failover_under_load_loses_and_doubles_no_write() {
         eventually("the primary knows its replica", || primary.connect().run("CLUSTER NODES").contains(&known));
         assert_eq!(replica.connect().run("CLUSTER FAILOVER"), "+OK\r\n");
         eventually("the replica takes over", || role(replica) == "master");
-        eventually("its primary follows it", || role(primary) == "slave" && is_in_sync(primary));
+        eventually("the old primary replicates the new one", || role(primary) == "slave" && is_in_sync(primary));
         writer.progress();
     }
     let acknowledged = writer.stop();
     assert!(last.connect().run("LRANGE bar 0 -1").strings() == acknowledged, "the list is not what was acknowledged");
     let mut replica = first.connect();
     replica.run("READONLY");
-    eventually("the replica has the same", || replica.run("LRANGE bar 0 -1").strings() == acknowledged);
+    eventually("the replica catches up", || replica.run("LRANGE bar 0 -1").strings() == acknowledged);
 }
 
 #[test]
-fn a_primary_that_was_stopped_acknowledges_nothing_that_its_successor_has_not() {
+fn resumed_primary_rejects_writes_after_failover() {
     let [primary, _second, _third, replica] = cluster();
     let mut client = primary.connect();
     assert_eq!(client.run("SET bar before"), "+OK\r\n");
     primary.signal("STOP");
-    eventually("it stands still", || primary.stands_still());
+    eventually("the process has stopped", || primary.is_stopped());
     client.begin("SET bar lost");
     let mut successor = replica.connect();
     eventually("writes are accepted again", || successor.run("SET bar after") == "+OK\r\n");
     primary.signal("CONT");
     let reply = client.reply();
     assert!(reply.contains("-MOVED 5061") || reply.contains("-CLUSTERDOWN"), "{reply:?}");
-    eventually("it replicates its successor", || role(&primary) == "slave" && is_in_sync(&primary));
+    eventually("the old primary replicates the new one", || role(&primary) == "slave" && is_in_sync(&primary));
     assert_eq!(successor.run("GET bar").strings(), ["after"]);
 }
 
 #[test]
-fn a_primary_that_starts_again_without_its_data_leaves_its_place_to_its_replica() {
+fn primary_restarted_empty_yields_to_replica() {
     let [mut primary, _other, _third, replica] = cluster();
     let mut client = primary.connect();
     assert_eq!(client.run("SET bar 1"), "+OK\r\n");
     assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
-    // As a service manager does: at once.
+    // Restart immediately, as a service manager would.
     primary.signal("KILL");
     primary.wait();
     primary.restart(&CLUSTER);

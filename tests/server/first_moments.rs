@@ -1,5 +1,4 @@
-//! What the first clients of a node meet: its role, its place in the replication stream and its slots are settled before any
-//! of them gets an answer.
+//! Startup ordering: a node's role, replication offset and slots are established before it replies to any client.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
@@ -10,11 +9,11 @@ fn start(cores: &str, more: &[&str]) -> Node {
     Node::start(&[&SAVES[..], &["--data-cores", cores, "--pin-cores", "no"], more].concat())
 }
 
-fn start_again(node: &mut Node, more: &[&str]) {
+fn restart_node(node: &mut Node, more: &[&str]) {
     node.restart(&[&SAVES[..], &["--pin-cores", "no"], more].concat());
 }
 
-/// A field of INFO.
+/// Returns the value of an INFO field.
 fn info(node: &Node, field: &str) -> String {
     let text = node.connect().run("INFO").text();
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
@@ -31,10 +30,10 @@ fn the_first_writes_after_a_restart_reach_the_replicas() {
         let mut primary = start(cores, &[]);
         let port = primary.port().to_string();
         let replica = start(cores, &["--replicaof", "127.0.0.1", &port]);
-        eventually("the replica has its primary", || is_up(&replica));
+        eventually("the replica is in sync", || is_up(&replica));
         primary.connect().run("SET before 1");
         assert!(primary.terminate().success());
-        start_again(&mut primary, &["--data-cores", cores]);
+        restart_node(&mut primary, &["--data-cores", cores]);
         let mut client = primary.connect();
         for number in 0..20 {
             assert_eq!(client.run(&format!("SET first:{number} 1")), "+OK\r\n");
@@ -42,21 +41,21 @@ fn the_first_writes_after_a_restart_reach_the_replicas() {
         eventually("the replica is back", || is_up(&replica) && info(&primary, "connected_slaves") == "1");
         assert_eq!(client.run("WAIT 1 10000"), ":1\r\n");
         assert_eq!(replica.connect().run("DBSIZE"), ":21\r\n");
-        assert_eq!(info(&primary, "sync_partial_ok"), "1", "it goes on in the stream");
+        assert_eq!(info(&primary, "sync_partial_ok"), "1", "expected a partial resync");
     }
 }
 
 #[test]
-fn a_replica_that_asks_first_after_a_restart_is_served_and_so_are_the_others() {
+fn psync_immediately_after_restart_succeeds() {
     let mut primary = start("2", &[]);
     let port = primary.port().to_string();
     let mut replica = start("1", &["--replicaof", "127.0.0.1", &port]);
-    eventually("the replica has its primary", || is_up(&replica));
+    eventually("the replica is in sync", || is_up(&replica));
     primary.connect().run("SET before 1");
     replica.signal("KILL");
     replica.wait();
     assert!(primary.terminate().success());
-    start_again(&mut primary, &["--data-cores", "2"]);
+    restart_node(&mut primary, &["--data-cores", "2"]);
     let mut new = primary.connect();
     new.send(&encode(&["REPLCONF", "capa", "eof", "capa", "psync2"]));
     new.send(&encode(&["PSYNC", "?", "-1"]));
@@ -73,7 +72,7 @@ fn a_replica_that_asks_first_after_a_restart_is_served_and_so_are_the_others() {
 }
 
 #[test]
-fn a_replica_is_one_from_its_first_answer_on() {
+fn replica_is_read_only_from_startup() {
     let primary = start("2", &[]);
     let port = primary.port().to_string();
     let follows = ["--replicaof", "127.0.0.1", port.as_str()];
@@ -81,13 +80,13 @@ fn a_replica_is_one_from_its_first_answer_on() {
     for log in ["no", "yes"] {
         let mut replica = start("2", &[&follows[..], &["--appendonly", log]].concat());
         assert_eq!(replica.connect().run("SET bad 1"), read_only, "at its first start");
-        eventually("the replica has its primary", || is_up(&replica));
+        eventually("the replica is in sync", || is_up(&replica));
         primary.connect().run("SET good 1");
-        eventually("its log has a base", || {
+        eventually("the AOF rewrite completes", || {
             ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| info(&replica, field) == "0")
         });
         assert!(replica.terminate().success());
-        start_again(&mut replica, &[&follows[..], &["--data-cores", "2", "--appendonly", log]].concat());
+        restart_node(&mut replica, &[&follows[..], &["--data-cores", "2", "--appendonly", log]].concat());
         let mut client = replica.connect();
         assert_eq!(client.run("SET bad 1"), read_only, "at its second start");
         assert_eq!(client.run("ROLE").strings()[0], "slave");
@@ -96,22 +95,25 @@ fn a_replica_is_one_from_its_first_answer_on() {
 }
 
 #[test]
-fn a_cluster_node_takes_the_slots_of_the_keys_that_it_finds() {
+fn startup_claims_unassigned_slots_with_keys() {
     let mut node = start("3", &[]);
     for key in ["a", "b", "c"] {
         node.connect().run(&format!("SET {key} 1"));
     }
     assert!(node.terminate().success());
-    start_again(&mut node, &["--data-cores", "3", "--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"]);
+    restart_node(
+        &mut node,
+        &["--data-cores", "3", "--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"],
+    );
     let mut client = node.connect();
     assert!(client.run("CLUSTER INFO").contains("cluster_slots_assigned:3\r\n"));
     let slot = client.run("CLUSTER KEYSLOT a").int();
     assert!(node.log().contains(&format!("I have keys for unassigned slot {slot}. Taking responsibility for it.")));
-    eventually("it serves them", || client.run("GET a").strings() == ["1"]);
+    eventually("the node serves the keys", || client.run("GET a").strings() == ["1"]);
 }
 
 #[test]
-fn a_cluster_node_says_that_it_has_keys_of_a_slot_that_has_moved() {
+fn startup_marks_foreign_slots_with_keys_as_importing() {
     let args = [&SAVES[..], &["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no"]].concat();
     let mut nodes = [Node::start(&args), Node::start(&args)];
     Node::form_cluster(&nodes.each_ref(), 2);
@@ -136,13 +138,13 @@ fn a_cluster_node_says_that_it_has_keys_of_a_slot_that_has_moved() {
 }
 
 #[test]
-fn a_replica_says_that_it_is_one_while_it_loads() {
+fn replica_reports_role_while_loading() {
     let (primary, mut node) = (start("1", &[]), start("1", &[]));
     node.connect().call(&["EVAL", "for i=1,50000 do redis.call('set',i,redis.sha1hex(i)..redis.sha1hex(-i)) end", "0"]);
     assert!(node.terminate().success());
     let slowly = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
-    node.launch_again(&[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
-    eventually("it listens", || std::net::TcpStream::connect(("127.0.0.1", node.port())).is_ok());
+    node.relaunch(&[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    eventually("the node accepts connections", || std::net::TcpStream::connect(("127.0.0.1", node.port())).is_ok());
     assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
     assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);
 }
@@ -159,7 +161,7 @@ fn nothing_is_evicted_while_the_aof_is_replayed() {
     client.run("SET {a}large small");
     assert!(node.terminate().success());
     let limit = ["--maxmemory", "20mb", "--maxmemory-policy", "volatile-random", "--hz", "500"];
-    start_again(&mut node, &[&["--appendonly", "yes", "--data-cores", "3"], &limit[..]].concat());
+    restart_node(&mut node, &[&["--appendonly", "yes", "--data-cores", "3"], &limit[..]].concat());
     assert_eq!(node.connect().run("GET {a}counter").text(), "$5\r\n20000\r\n");
     assert_eq!(info(&node, "evicted_keys"), "0");
 }

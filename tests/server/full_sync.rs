@@ -50,7 +50,9 @@ fn writes_beyond_the_output_limit_are_spooled() {
         for round in 0..6 {
             (0..40).for_each(|_| set_all(&mut client, round..round + 1, 100_000));
             client.run(&format!("RPUSH rounds {round}"));
-            eventually("the spool follows", || number(&mut client, "spooled=") + (5 << 20) > (round + 1) * 4_000_000);
+            eventually("the writes are spooled", || {
+                number(&mut client, "spooled=") + (5 << 20) > (round + 1) * 4_000_000
+            });
         }
         assert!(number(&mut client, "replica_lag0:bytes=") > 24_000_000);
         assert!(number(&mut client, "mem_total_replication_buffers:") < 8 << 20);
@@ -80,7 +82,7 @@ fn a_disk_based_sync_spools_while_the_replica_loads() {
 }
 
 #[test]
-fn a_full_spool_names_the_remedy_and_loses_nothing() {
+fn full_spool_is_logged_and_sync_recovers() {
     let (primary, replica) = (start("2"), start("1"));
     let mut client = begin_slow_sync(&primary, &replica, "1mb");
     (0..80).for_each(|_| set_all(&mut client, 0..1, 100_000));
@@ -137,7 +139,7 @@ fn writers_wait_for_a_slow_receiver() {
 }
 
 #[test]
-fn a_stalled_receiver_is_cut_off() {
+fn stalled_receiver_is_disconnected() {
     let node = start("1");
     let mut client = node.connect();
     (0..3600).for_each(|key| _ = client.run(&format!("SETRANGE key:{key} 100000 x")));

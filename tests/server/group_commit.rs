@@ -23,7 +23,7 @@ fn write(node: &Node, writer: usize) -> usize {
     panic!("the node was not killed");
 }
 
-/// Returns how many pairs of a writer the node has, which must be a prefix of what it sent.
+/// Returns how many of a writer's pairs the node has, and asserts that they are a prefix of those sent.
 fn pairs_of(node: &Node, writer: usize) -> usize {
     let mut client = node.connect();
     client.run(&format!("SELECT {writer}"));
@@ -46,14 +46,14 @@ fn the_aof_and_a_redis_replica_get_each_write_once_and_in_order() {
         let wait_for_writes = |count: i64| {
             let mut client = primary.connect();
             let wanted = client.run("LLEN a").int() + count;
-            eventually("writes go on", || client.run("LLEN a").int() >= wanted);
+            eventually("writes make progress", || client.run("LLEN a").int() >= wanted);
         };
         let acknowledged: Vec<usize> = std::thread::scope(|scope| {
             let primary = &primary;
             let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(primary, writer))).collect();
             replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
             eventually("the replica is online", || control.run("WAIT 1 100").int() == 1);
-            // Fills its socket.
+            // Stop the replica so that its socket buffer fills up.
             replica.freeze();
             wait_for_writes(1000);
             replica.signal("CONT");

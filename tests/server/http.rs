@@ -1,4 +1,4 @@
-//! The HTTP endpoint: metrics, the status page, health, and who may see them.
+//! The HTTP endpoint: metrics, the status page, health checks and access control.
 
 use crate::common::{Node, eventually};
 use crate::status_page::render;
@@ -7,14 +7,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-/// Starts a node and has it listen for HTTP on a port of its own, which is returned.
+/// Starts a node, and returns it with a free port that the test can set as `http-port`.
 fn start(args: &[&str]) -> (Node, u16) {
     let node = Node::start(args);
     let port = node.spare_port(0);
     (node, port)
 }
 
-/// Returns the answer to a request, head and all.
+/// Sends a raw HTTP request, and returns the response including its headers.
 fn request(port: u16, text: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the endpoint listens");
     stream.write_all(text.as_bytes()).expect("a request");
@@ -27,7 +27,7 @@ pub fn get(port: u16, path: &str) -> String {
     request(port, &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
 }
 
-/// The value of a metric, with its labels if it has any.
+/// Returns the value of a metric. `name` must include the labels, if any.
 fn metric(page: &str, name: &str) -> f64 {
     let line = page.lines().find(|line| line.rsplit_once(' ').is_some_and(|(known, _)| known == name));
     let (_, value) = line.unwrap_or_else(|| panic!("no {name} in {page}")).rsplit_once(' ').expect("a value");
@@ -35,7 +35,7 @@ fn metric(page: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
+fn metrics_use_redis_exporter_names() {
     let (node, port) = start(&["--data-cores", "2"]);
     let mut client = node.connect();
     assert_eq!(client.run(&format!("CONFIG SET http-port {port} maxmemory 100mb")), "+OK\r\n");
@@ -70,23 +70,23 @@ fn metrics_tell_what_info_tells_under_the_names_that_dashboards_know() {
     let keys = |core| metric(&page, &format!("coreslot_core_keys{{core=\"{core}\"}}"));
     assert_eq!(keys(0) + keys(1), 2.0);
     assert!(metric(&page, "coreslot_core_cpu_usec_total{core=\"0\"}") > 0.0);
-    // A cluster's own.
+    // A standalone node exports no cluster metrics.
     assert!(!page.contains("redis_cluster_state"));
-    check_by_promtool(page.split_once("\r\n\r\n").expect("a body").1);
+    check_with_promtool(page.split_once("\r\n\r\n").expect("a body").1);
 }
 
-/// Has Prometheus's own tool read the page. It also has opinions on names, which are redis_exporter's.
-fn check_by_promtool(page: &str) {
+/// Validates the page with promtool. Lint warnings (exit code 3) are allowed, because the names follow redis_exporter.
+fn check_with_promtool(page: &str) {
     let tool = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut tool = tool.expect("promtool on PATH: scripts/test installs it in target/tools/bin");
-    tool.stdin.take().expect("its input").write_all(page.as_bytes()).expect("it reads");
-    let result = tool.wait_with_output().expect("it ends");
-    let said = String::from_utf8_lossy(&result.stderr).into_owned();
-    assert!(matches!(result.status.code(), Some(0 | 3)), "{said}");
+    tool.stdin.take().expect("promtool's stdin").write_all(page.as_bytes()).expect("the write succeeds");
+    let result = tool.wait_with_output().expect("promtool exits");
+    let diagnostics = String::from_utf8_lossy(&result.stderr).into_owned();
+    assert!(matches!(result.status.code(), Some(0 | 3)), "{diagnostics}");
 }
 
 #[test]
-fn a_cluster_node_and_a_replica_tell_of_their_fellows() {
+fn cluster_and_replication_metrics_cover_dashboard() {
     let (node, port) = start(&["--cluster-enabled", "yes"]);
     let mut client = node.connect();
     client.run("CLUSTER ADDSLOTSRANGE 0 16383");
@@ -108,7 +108,7 @@ fn a_cluster_node_and_a_replica_tell_of_their_fellows() {
     let port = replica.spare_port(0);
     replica.connect().run(&format!("CONFIG SET http-port {port}"));
     let up = format!("redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{}\"}}", primary.port());
-    eventually("it has loaded what came", || metric(&get(port, "/metrics"), &up) == 1.0);
+    eventually("the replica is in sync", || metric(&get(port, "/metrics"), &up) == 1.0);
     pages += &get(port, "/metrics");
     pages += &get(primary.spare_port(0), "/metrics");
     let dashboard = include_str!("../../tuning/grafana.json");
@@ -117,12 +117,12 @@ fn a_cluster_node_and_a_replica_tell_of_their_fellows() {
         words.filter(|word| word.starts_with("redis_") || word.starts_with("coreslot_")).collect();
     assert!(names.len() > 20);
     for name in names.into_iter().filter(|name| !["coreslot_version", "redis_errors_total"].contains(name)) {
-        assert!(pages.contains(&format!("\n# TYPE {name} ")), "no node tells {name}, which the dashboard shows");
+        assert!(pages.contains(&format!("\n# TYPE {name} ")), "no node exports {name}, which the dashboard uses");
     }
 }
 
 #[test]
-fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
+fn basic_auth_enforces_acl_permissions() {
     let (node, port) = start(&[]);
     let mut client = node.connect();
     client.run(&format!("CONFIG SET http-port {port}"));
@@ -140,7 +140,7 @@ fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
         "{refused}"
     );
     assert!(get(port, "/metrics").starts_with("HTTP/1.1 401 "));
-    // Whoever balances load needs no password to see that the node lives.
+    // Health checks need no password, so that load balancers can use them.
     assert!(get(port, "/healthz").ends_with("\r\n\r\nok\n"));
     let [default, watcher, writer, wrong] =
         ["OnBhc3M6d29yZA==", "d2F0Y2hlcjpzZWNyZXQ=", "d3JpdGVyOnNlY3JldA==", "d2F0Y2hlcjp3cm9uZw=="];
@@ -153,7 +153,7 @@ fn who_asks_over_http_has_the_rights_of_the_user_that_he_names() {
 }
 
 #[test]
-fn text_of_users_stays_text() {
+fn slowlog_escapes_user_input() {
     let (node, port) = start(&[]);
     let mut client = node.connect();
     client.run(&format!("CONFIG SET http-port {port} slowlog-log-slower-than 0"));
@@ -168,7 +168,7 @@ fn text_of_users_stays_text() {
 }
 
 #[test]
-fn the_endpoint_moves_by_config_set_and_stays_where_it_is_if_it_can_not() {
+fn config_set_http_port_rebinds_or_keeps_old_port() {
     let (node, port) = start(&["--data-cores", "1"]);
     let mut client = node.connect();
     let listens = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
@@ -177,7 +177,7 @@ fn the_endpoint_moves_by_config_set_and_stays_where_it_is_if_it_can_not() {
     let other = node.spare_port(1);
     assert_eq!(client.run(&format!("CONFIG SET http-port {other}")), "+OK\r\n");
     assert!(get(other, "/page.js").contains("200 OK") && !listens(port));
-    // That one is the node's own.
+    // The node's client port is already in use.
     let taken = client.run(&format!("CONFIG SET http-port {}", node.port()));
     assert!(taken.contains("-ERR CONFIG SET failed (possibly related to argument 'http-port')"), "{taken:?}");
     assert!(get(other, "/healthz").contains("200 OK"));
@@ -187,7 +187,7 @@ fn the_endpoint_moves_by_config_set_and_stays_where_it_is_if_it_can_not() {
 }
 
 #[test]
-fn what_is_no_request_for_a_page_is_refused() {
+fn invalid_requests_are_rejected() {
     let (node, port) = start(&[]);
     node.connect().run(&format!("CONFIG SET http-port {port}"));
     assert!(request(port, "POST / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx").starts_with("HTTP/1.1 405 "));
@@ -199,7 +199,7 @@ fn what_is_no_request_for_a_page_is_refused() {
 }
 
 #[test]
-fn a_browser_shows_the_cluster_and_the_words_of_users_as_text() {
+fn status_page_renders_cluster_and_escapes_user_input() {
     let node = Node::start_cluster(&["--data-cores", "2", "--slowlog-log-slower-than", "0"]);
     let (port, mut client) = (node.spare_port(0), node.connect());
     assert_eq!(client.run(&format!("CONFIG SET http-port {port}")), "+OK\r\n");
@@ -261,7 +261,7 @@ fn request_targets_and_headers_follow_http_1_1() {
 fn idle_connections_do_not_block_a_probe() {
     let (node, port) = start(&[]);
     node.connect().run(&format!("CONFIG SET http-port {port}"));
-    // More than the connection limit.
+    // Open more connections than the endpoint allows.
     let mut idle: Vec<_> = (0..150).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     assert_eq!(status(port, "/healthz", "localhost"), "200");
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest was closed");

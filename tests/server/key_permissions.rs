@@ -44,7 +44,7 @@ fn a_blocked_command_is_checked_again_when_it_wakes() {
         for (rule, is_revoked) in [("resetkeys", true), ("-blpop", true), ("-get", false)] {
             let (mut user, key) = (log_in(&node, "+@all ~*"), &keys[..1]);
             user.begin(&format!("BLPOP {keys} 0"));
-            eventually("it blocks", || admin.run("INFO clients").contains("blocked_clients:1\r"));
+            eventually("the client blocks", || admin.run("INFO clients").contains("blocked_clients:1\r"));
             admin.run(&format!("ACL SETUSER u {rule}"));
             admin.run(&format!("LPUSH {key} x"));
             assert_eq!(user.reply().starts_with(b"-NOPERM"), is_revoked, "{keys}, {rule}");

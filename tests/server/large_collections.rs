@@ -1,19 +1,19 @@
-//! Collections of thousands of elements, changed at both ends and within, answer as redis-server's do. Only at that size are they
-//! trees, and share parts with a snapshot.
+//! Compares collections of thousands of elements with redis-server, under changes at both ends and in the middle. Only
+//! collections this large are stored as trees and share nodes with a snapshot.
 
 use crate::common::Node;
 use crate::common::client::{Client, encode};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-/// How many different elements there are.
+/// The number of distinct elements.
 const ELEMENTS: u64 = 6000;
 
-/// A round is a pipeline, of commands that add, or of all.
+/// The number of pipelines per setting. Some only add elements, and the others mix all commands.
 const ROUNDS: u64 = 30;
 const PIPELINE: usize = 100;
 
-/// Makes commands of patterns, whose words with a `$` are drawn.
+/// Generates commands from templates, replacing each `$` placeholder with random arguments.
 struct Commands {
     random: Xoshiro256PlusPlus,
     last_id: u64,
@@ -58,7 +58,7 @@ impl Commands {
     }
 }
 
-/// One in eight is longer than a listpack's may be, one in a hundred fills a node of a list.
+/// Returns an element. One in eight is too long for a listpack, and one in a hundred fills an entire list node.
 fn element(number: u64) -> String {
     let padding =
         [(100, 9000), (8, 80)].iter().find(|(each, _)| number.is_multiple_of(*each)).map_or(0, |(_, bytes)| *bytes);

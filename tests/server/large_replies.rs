@@ -1,5 +1,5 @@
-//! Long strings leave from where they lie; messages to many subscribers wait beside a turn's output. Neither
-//! changes what a client gets, or in which order. Nor does it that long arguments are received into memory of their own.
+//! The I/O paths for large data preserve content and order. Large strings are sent without copying, messages for many subscribers
+//! are queued outside the normal output buffer, and large arguments are received into their own allocations.
 
 use crate::common::client::{Client, encode};
 use crate::common::secure::Certificates;
@@ -15,7 +15,7 @@ fn make_bulk(value: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat()
 }
 
-/// Asks for each key in one pipeline, changes it right behind that.
+/// Sets large values, then reads, modifies and rereads each of them in one pipeline.
 fn get_and_change(client: &mut Client) {
     for (seed, key) in (0..).zip(KEYS) {
         assert_eq!(client.call(&[b"SET", key.as_bytes(), &make_value(seed)]), "+OK\r\n");
@@ -27,7 +27,7 @@ fn get_and_change(client: &mut Client) {
         let mut value = make_value(seed);
         assert!(*client.reply() == make_bulk(&value), "key {seed} before its change");
         if seed == 0 {
-            // Its reply is made in a later turn, while the long ones are still leaving.
+            // This reply is produced in a later event loop iteration, while the large replies are still being sent.
             client.begin("PING");
         }
         assert_eq!(client.reply(), ":3000000\r\n");
@@ -38,7 +38,7 @@ fn get_and_change(client: &mut Client) {
 }
 
 #[test]
-pub fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
+pub fn large_get_is_unaffected_by_later_writes() {
     let files = Certificates::make();
     for cores in ["1", "3"] {
         let node = Node::start_secure(&files, &["--data-cores", cores]);
@@ -48,7 +48,7 @@ pub fn get_of_a_long_string_answers_the_value_of_its_moment_in_its_place() {
 }
 
 #[test]
-fn strings_of_all_lengths_arrive_in_order_whether_the_socket_takes_them_at_once_or_not() {
+fn replies_stay_ordered_under_backpressure() {
     let lengths = [100, 16_383, 16_384, 20_000, 65_535, 65_536, 262_145, 1_048_576, 1_400_000];
     let values: Vec<Vec<u8>> = (0..).zip(lengths).map(|(seed, length)| make_value(seed)[..length].to_vec()).collect();
     let check = |mut client: Client| {
@@ -56,7 +56,7 @@ fn strings_of_all_lengths_arrive_in_order_whether_the_socket_takes_them_at_once_
             assert_eq!(client.call(&[b"SET", key.to_string().as_bytes(), value]), "+OK\r\n");
             assert!(*client.run(&format!("GET {key}")) == make_bulk(value), "key {key} alone");
         }
-        // Far more than the socket holds, in two pipelines of which the second finds it full.
+        // The replies far exceed the socket buffer, so it is already full when the second pipeline arrives.
         let keys = || (0..300).map(|turn| turn * turn % 11 % values.len()).chain([2; 500]);
         let pipeline: Vec<u8> = keys().flat_map(|key| encode(&["GET", &key.to_string()])).collect();
         client.send(&pipeline);
@@ -76,7 +76,7 @@ fn strings_of_all_lengths_arrive_in_order_whether_the_socket_takes_them_at_once_
 }
 
 #[test]
-fn long_strings_wait_with_other_replies_for_the_disk() {
+fn large_replies_stay_ordered_with_aof() {
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
     for (name, value) in [("appendfsync", "always"), ("appendfsync", "everysec"), ("ack-policy", "disk")] {
         assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), "+OK\r\n");
@@ -85,7 +85,7 @@ fn long_strings_wait_with_other_replies_for_the_disk() {
 }
 
 #[test]
-pub fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye() {
+pub fn large_replies_in_scripts_transactions_and_before_quit() {
     let node = Node::start(&["--data-cores", "2"]);
     let (mut client, value) = (node.connect(), make_value(0));
     client.call(&[b"SET", &b"a"[..], &value]);
@@ -97,7 +97,7 @@ pub fn long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye()
 }
 
 #[test]
-fn long_strings_that_are_not_read_count_for_the_output_limit() {
+fn large_replies_count_toward_output_limit() {
     let node = Node::start(&["--data-cores", "2", "--client-output-buffer-limit", "normal 20mb 0 0"]);
     let mut client = node.connect();
     client.call(&[b"SET", &b"a"[..], &make_value(0)]);
@@ -107,7 +107,7 @@ fn long_strings_that_are_not_read_count_for_the_output_limit() {
 }
 
 #[test]
-pub fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol() {
+pub fn pipelined_messages_stay_ordered_in_resp2_and_resp3() {
     let node = Node::start(&["--data-cores", "1"]);
     let mut clients = ["2", "3", "2", "3"].map(|protocol| {
         let mut client = node.connect();
@@ -131,7 +131,7 @@ pub fn subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protoc
 }
 
 #[test]
-fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait_for() {
+fn large_arguments_match_redis() {
     let [one, other] = [1, 2].map(make_value);
     let commands: [&[&[u8]]; 16] = [
         &[b"SET", b"a", &one, b"EX", b"1000"],
@@ -166,7 +166,7 @@ fn long_arguments_are_whole_wherever_they_stand_and_whatever_their_commands_wait
 }
 
 #[test]
-pub fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye() {
+pub fn split_commands_run_in_order_until_quit() {
     let value = make_value(0);
     let lengths = || (0..400).map(|turn| 500 + turn * 397 % 30_000);
     let append = |length: usize| encode(&[b"APPEND", &b"a"[..], &value[..length]]);
@@ -184,18 +184,20 @@ pub fn commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_
 }
 
 #[test]
-pub fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing() {
+pub fn partial_large_arguments_are_isolated_and_discarded_on_disconnect() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut clients: Vec<(Client, Vec<u8>)> = (0..12)
         .map(|seed| (node.connect(), encode(&[b"SET", &[seed][..], &make_value(seed), b"EX", b"1000"])))
         .collect();
     let mut admin = node.connect();
     const HEAD: &str = "*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$3000000\r\n";
-    // Each piece has been taken before the next is sent, so all clients wait in the midst of their values.
+    // Wait until the node has read each piece before sending the next, so that every client has a partially received value.
     for piece in [0..100_000, 100_000..100_001, 100_001..2_000_000] {
         clients.iter_mut().for_each(|(client, command)| client.send(&command[piece.clone()]));
         let has_all = |line: &&str| line.contains(&format!("qbuf={} ", piece.end - HEAD.len()));
-        eventually("the pieces are taken", || admin.run("CLIENT LIST").text().lines().filter(has_all).count() == 12);
+        eventually("the node has read all pieces", || {
+            admin.run("CLIENT LIST").text().lines().filter(has_all).count() == 12
+        });
     }
     clients.truncate(8);
     for (seed, (client, command)) in (0..).zip(&mut clients) {
@@ -204,13 +206,13 @@ pub fn long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leav
         assert!(*client.reply() == make_bulk(&make_value(seed)), "client {seed}");
         client.send(&command[..200_000]);
     }
-    eventually("four have left", || admin.run("INFO clients").contains("connected_clients:9\r"));
+    eventually("four clients have disconnected", || admin.run("INFO clients").contains("connected_clients:9\r"));
     assert_eq!([admin.run("CLIENT KILL TYPE normal").int(), admin.run("DBSIZE").int()], [8, 8]);
     assert!(clients.iter_mut().all(|(client, _)| client.try_call(&["PING"]).is_err()));
 }
 
 #[test]
-fn a_long_argument_counts_for_the_input_limit() {
+fn large_argument_counts_toward_query_buffer_limit() {
     let node = Node::start(&["--client-query-buffer-limit", "2mb"]);
     assert!(node.connect().try_call(&[b"SET", &b"a"[..], &make_value(0)]).is_err());
     assert!(node.connect().run("INFO stats").contains("client_query_buffer_limit_disconnections:1"));

@@ -1,4 +1,4 @@
-//! What one client can do to a node is bounded: its connections, its silence, its unread replies, its values.
+//! Limits on clients: connection count, idle time, buffer sizes and value sizes.
 
 mod descriptors;
 mod disconnects;
@@ -34,14 +34,14 @@ fn set_limit(client: &mut Client, limit: &str) {
 }
 
 #[test]
-fn clients_beyond_maxclients_are_told_and_closed() {
+fn maxclients_rejects_excess_connections() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores, "--maxclients", "10"]);
         let mut first = node.connect();
-        eventually("the helper's own is gone", || first.run("CLIENT LIST").text().lines().count() == 3);
+        eventually("the startup probe has disconnected", || first.run("CLIENT LIST").text().lines().count() == 3);
         let mut clients: Vec<_> = (0..9).map(|_| node.connect()).collect();
         clients.insert(0, first);
-        // Counts of other cores' clients travel; until then a few more may be let in.
+        // The limit applies to the clients of all cores, so first make sure that each connection has been accepted.
         clients.iter_mut().for_each(|client| assert_eq!(client.run("PING"), "+PONG\r\n"));
         eventually("the limit holds", || {
             node.connect().try_call(&["PING"]).is_ok_and(|reply| reply == "-ERR max number of clients reached\r\n")
@@ -54,7 +54,7 @@ fn clients_beyond_maxclients_are_told_and_closed() {
 }
 
 #[test]
-fn timeout_closes_silent_clients_but_no_subscribers() {
+fn timeout_closes_idle_clients_except_subscribers() {
     let node = Node::start(&["--data-cores", "2"]);
     let silent: Vec<_> = (0..4).map(|_| node.connect()).collect();
     let mut subscriber = node.connect();
@@ -66,7 +66,7 @@ fn timeout_closes_silent_clients_but_no_subscribers() {
 }
 
 #[test]
-fn timeout_comes_to_all_of_more_clients_than_a_tick_looks_at() {
+fn timeout_scan_covers_all_clients_across_ticks() {
     let node = Node::start(&["--data-cores", "1"]);
     let mut subscribers: Vec<_> = (0..600).map(|_| node.connect()).collect();
     subscribers.iter_mut().for_each(|client| _ = client.run("SUBSCRIBE news"));
@@ -83,28 +83,30 @@ fn a_client_that_does_not_read_is_closed_at_its_output_limit() {
         let mut client = node.connect();
         client.run(&format!("SET big {}", "x".repeat(MIB)));
         let before = node.resident_bytes();
-        let mut deaf = node.connect();
+        let mut stalled = node.connect();
         for _ in 0..200 {
-            if deaf.try_send(&encode(&["GET", "big"])).is_err() {
+            if stalled.try_send(&encode(&["GET", "big"])).is_err() {
                 break;
             }
         }
-        eventually("it is closed", || client.run("CLIENT LIST").text().lines().count() == 3);
-        // Only as much as the limit and what is on the way.
+        eventually("the client is disconnected", || client.run("CLIENT LIST").text().lines().count() == 3);
+        // Memory may grow only by the output limit plus the replies in flight.
         eventually("200 MiB of replies are not kept", || node.resident_bytes() < before + 100 * MIB as u64);
-        eventually("it is counted", || {
+        eventually("the disconnect is counted", || {
             client.run("INFO stats").contains("client_output_buffer_limit_disconnections:1")
         });
 
-        let mut deaf = node.connect();
-        deaf.run("SUBSCRIBE news");
+        let mut stalled = node.connect();
+        stalled.run("SUBSCRIBE news");
         let message = "x".repeat(MIB);
-        eventually("a deaf subscriber is closed", || client.run(&format!("PUBLISH news {message}")) == ":0\r\n");
+        eventually("the stalled subscriber is disconnected", || {
+            client.run(&format!("PUBLISH news {message}")) == ":0\r\n"
+        });
     }
 }
 
 #[test]
-fn a_slow_reader_gets_everything_in_the_end() {
+fn slow_reader_receives_all_replies() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores]);
         let mut client = node.connect();
@@ -127,7 +129,10 @@ fn values_of_a_hundred_megabytes_are_stored_and_read() {
             assert_eq!(client.call(&[&b"SET"[..], key.as_bytes(), &value]), "+OK\r\n");
             assert_eq!(client.run(&format!("STRLEN {key}")).int() as usize, value.len());
             let reply = client.run(&format!("GET {key}"));
-            assert!(reply.ends_with(b"\r\n") && reply[12..reply.len() - 2] == value[..], "another value came back");
+            assert!(
+                reply.ends_with(b"\r\n") && reply[12..reply.len() - 2] == value[..],
+                "GET returned a different value"
+            );
             assert_eq!(client.run(&format!("APPEND {key} tail")).int() as usize, value.len() + 4);
             assert_eq!(client.run(&format!("GETRANGE {key} -5 -1")).len(), "$5\r\n.....\r\n".len());
             assert_eq!(client.run(&format!("SETRANGE {key} 104857600 TAIL")).int() as usize, value.len() + 4);
@@ -138,7 +143,7 @@ fn values_of_a_hundred_megabytes_are_stored_and_read() {
 }
 
 #[test]
-fn a_value_that_grows_piece_by_piece_stays_whole() {
+fn repeated_append_preserves_value() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut client = node.connect();
     let piece = "0123456789abcdef".repeat(4096);
@@ -149,7 +154,7 @@ fn a_value_that_grows_piece_by_piece_stays_whole() {
 }
 
 #[test]
-fn what_a_client_sends_in_advance_is_bounded() {
+fn query_buffer_limit_closes_client() {
     let node = Node::start(&["--data-cores", "2", "--client-query-buffer-limit", "1mb"]);
     let mut client = node.connect();
     let huge = encode(&["SET", "a", &"x".repeat(4 * MIB)]);
@@ -159,14 +164,14 @@ fn what_a_client_sends_in_advance_is_bounded() {
 }
 
 #[test]
-fn a_node_that_had_no_descriptor_left_accepts_clients_again() {
+fn accept_resumes_after_descriptor_exhaustion() {
     let node = Node::start(&["--data-cores", "1"]);
     let info = node.connect().run("INFO server").text();
     let id = info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap();
     let limit = |files| assert!(Command::new("prlimit").args(["--pid", id, files]).status().unwrap().success());
     limit("--nofile=3:");
     let mut client = node.connect();
-    eventually("it says so", || node.log().contains("Too many open files"));
+    eventually("the error is logged", || node.log().contains("Too many open files"));
     limit("--nofile=1024:");
     assert_eq!(client.run("PING"), "+PONG\r\n");
 }

@@ -16,7 +16,7 @@ pub fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
 }
 
-/// Prepares a script in which `coreslot` is the binary under test. Its background jobs end with it.
+/// Prepares a shell script in which `coreslot` is the binary under test. Background jobs are killed when the script exits.
 pub fn shell(script: &str) -> Command {
     let prelude = r#"hash -p "$0" coreslot; trap 'kill -9 $(jobs -pr) 2>/dev/null || true' EXIT"#;
     let mut command = Command::new("timeout");
@@ -25,7 +25,7 @@ pub fn shell(script: &str) -> Command {
 }
 
 #[test]
-fn the_tutorial_runs_and_prints_what_it_shows() {
+fn tutorial_output_matches_docs() {
     let (ports, dir) = ([(); 7].map(|()| Ports::reserve()), tempfile::tempdir().unwrap());
     let substitute = |word: &str| {
         let digits = word.trim_end_matches(|c: char| !c.is_ascii_digit());

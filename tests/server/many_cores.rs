@@ -1,5 +1,5 @@
-//! However many data cores a standalone node has, its clients see one server: replies in order, commands that span
-//! cores all at once or not at all, and nothing left locked by a client that dies.
+//! A standalone node behaves as one server with any number of data cores: replies are in order, cross-core commands are atomic,
+//! and a client that disconnects leaves no shard locked.
 
 use crate::common::{Node, client::encode, eventually};
 use std::collections::HashSet;
@@ -8,7 +8,7 @@ use std::thread;
 
 const CORES: [&str; 4] = ["1", "2", "3", "8"];
 
-/// Keys of many slots, and so of every core.
+/// Keys in different slots, which spread over the cores.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
 fn nodes() -> impl Iterator<Item = Node> {
@@ -16,7 +16,7 @@ fn nodes() -> impl Iterator<Item = Node> {
 }
 
 #[test]
-pub fn a_pipeline_is_answered_in_its_order() {
+pub fn pipeline_replies_are_ordered() {
     for node in nodes() {
         let mut client = node.connect();
         let lines = (0..2000).flat_map(|i| {
@@ -34,14 +34,14 @@ pub fn a_pipeline_is_answered_in_its_order() {
 }
 
 #[test]
-fn a_pipeline_that_waits_again_and_again_goes_on_where_it_stood() {
+fn pipeline_resumes_after_cross_core_commands() {
     for node in nodes() {
         let mut client = node.connect();
         let round =
             ["SET a 1", "MGET a b c d", "DBSIZE", "INCR b", "MULTI", "INCR b", "INCR c", "EXEC", "DEL a b c d", "PING"];
         let bytes: Vec<u8> =
             round.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect::<Vec<u8>>().repeat(200);
-        // In pieces that end anywhere.
+        // Send chunks that are not aligned with command boundaries.
         let sender = thread::scope(|scope| {
             for piece in bytes.chunks(777) {
                 client.send(piece);
@@ -63,10 +63,10 @@ fn a_pipeline_that_waits_again_and_again_goes_on_where_it_stood() {
 pub fn mset_and_exec_are_atomic_over_several_cores() {
     const WRITERS: usize = 3;
     for node in nodes() {
-        let over = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         thread::scope(|scope| {
             for writer in 0..WRITERS {
-                let (node, over) = (&node, &over);
+                let (node, done) = (&node, &done);
                 scope.spawn(move || {
                     let mut client = node.connect();
                     for round in 0..300 {
@@ -86,13 +86,13 @@ pub fn mset_and_exec_are_atomic_over_several_cores() {
                         }
                     }
                     if writer == 0 {
-                        over.store(true, Ordering::Relaxed);
+                        done.store(true, Ordering::Relaxed);
                     }
                 });
             }
             let mut reader = node.connect();
             let mut seen = 0;
-            while !over.load(Ordering::Relaxed) {
+            while !done.load(Ordering::Relaxed) {
                 let values = reader.run(&format!("MGET {}", KEYS.join(" "))).strings();
                 let distinct: HashSet<&String> = values.iter().collect();
                 assert!(distinct.len() <= 1 && [0, KEYS.len()].contains(&values.len()), "{values:?}");
@@ -106,7 +106,7 @@ pub fn mset_and_exec_are_atomic_over_several_cores() {
 #[test]
 fn rename_between_cores_is_atomic() {
     for node in nodes() {
-        let over = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         node.connect().run("SET a precious");
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -115,10 +115,10 @@ fn rename_between_cores_is_atomic() {
                     let (from, to) = (KEYS[round % KEYS.len()], KEYS[(round + 1) % KEYS.len()]);
                     assert_eq!(client.run(&format!("RENAME {from} {to}")), "+OK\r\n");
                 }
-                over.store(true, Ordering::Relaxed);
+                done.store(true, Ordering::Relaxed);
             });
             let mut reader = node.connect();
-            while !over.load(Ordering::Relaxed) {
+            while !done.load(Ordering::Relaxed) {
                 assert_eq!(reader.run(&format!("EXISTS {}", KEYS.join(" "))).int(), 1);
                 assert_eq!(reader.run(&format!("MGET {}", KEYS.join(" "))).strings(), ["precious"]);
             }
@@ -127,7 +127,7 @@ fn rename_between_cores_is_atomic() {
 }
 
 #[test]
-fn copy_takes_values_and_deadlines_to_other_cores() {
+fn cross_core_copy_preserves_value_and_ttl() {
     for node in nodes() {
         let mut client = node.connect();
         client.run("SET a value EX 1000");
@@ -182,7 +182,7 @@ fn watch_sees_changes_on_every_core() {
 }
 
 #[test]
-fn dbsize_keys_scan_and_flushall_ask_every_core() {
+fn keyspace_commands_cover_all_cores() {
     const COUNT: usize = 500;
     for node in nodes() {
         let mut client = node.connect();
@@ -204,7 +204,7 @@ fn dbsize_keys_scan_and_flushall_ask_every_core() {
         }
         assert_eq!(found, all);
         let random: HashSet<String> = (0..300).flat_map(|_| client.run("RANDOMKEY").strings()).collect();
-        assert!(random.is_subset(&all) && random.len() > 50, "{} different ones", random.len());
+        assert!(random.is_subset(&all) && random.len() > 50, "{} distinct keys", random.len());
         assert_eq!(client.run("FLUSHALL"), "+OK\r\n");
         assert_eq!(client.run("DBSIZE"), ":0\r\n");
         assert_eq!(client.run("RANDOMKEY"), "$-1\r\n");
@@ -241,12 +241,12 @@ pub fn publish_and_client_list_reach_every_core() {
         (0..16).for_each(|number| assert!(list.contains(&format!(" name=client:{number} ")), "{list}"));
         assert_eq!(client.run("CLIENT KILL TYPE pubsub"), ":16\r\n");
         subscribers.into_iter().for_each(|subscriber| assert_eq!(subscriber.read_to_end(), ""));
-        eventually("the killed are gone", || client.run("PUBLISH news again") == ":0\r\n");
+        eventually("the killed clients are unsubscribed", || client.run("PUBLISH news again") == ":0\r\n");
     }
 }
 
 #[test]
-fn a_client_that_dies_in_the_middle_leaves_nothing_locked() {
+fn disconnect_releases_shard_locks() {
     for node in nodes() {
         let mut client = node.connect();
         let spanning = [
@@ -269,7 +269,7 @@ fn a_client_that_dies_in_the_middle_leaves_nothing_locked() {
             if round % 4 == 0 {
                 dying.begin("EXEC");
             }
-            // Without waiting for a reply.
+            // Disconnect without reading the replies.
             drop(dying);
         }
         eventually("their connections are closed", || client.run("CLIENT LIST").text().lines().count() == 3);

@@ -1,4 +1,4 @@
-//! Memory has a bound, and keys with a deadline go at it.
+//! The memory limit, eviction and key expiry.
 
 mod host;
 mod reclaimed;
@@ -16,13 +16,13 @@ fn info(node: &Node, field: &str) -> u64 {
 }
 
 #[test]
-fn without_eviction_writes_are_refused_at_the_limit_and_reads_are_not() {
+fn noeviction_rejects_writes_but_serves_reads() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores, "--maxmemory", "20mb"]);
         let mut client = node.connect();
         let value = "x".repeat(10_000);
         let refused = (0..5000).map(|i| client.run(&format!("SET key:{i} {value}"))).find(|reply| *reply != "+OK\r\n");
-        assert_eq!(refused.expect("a limit"), "-OOM command not allowed when used memory > 'maxmemory'.\r\n");
+        assert_eq!(refused.expect("an OOM error"), "-OOM command not allowed when used memory > 'maxmemory'.\r\n");
         assert_eq!(client.run("GET key:0").strings(), [value]);
         assert_eq!(client.run("DEL key:0"), ":1\r\n");
         assert_eq!(client.run("CONFIG SET maxmemory 0"), "+OK\r\n");
@@ -31,7 +31,7 @@ fn without_eviction_writes_are_refused_at_the_limit_and_reads_are_not() {
 }
 
 #[test]
-fn keys_of_one_slot_may_take_all_memory_of_the_node() {
+fn single_slot_can_use_all_of_maxmemory() {
     let node = Node::start(&["--data-cores", "3", "--maxmemory", "30mb"]);
     let mut client = node.connect();
     let value = "x".repeat(10_000);
@@ -41,11 +41,11 @@ fn keys_of_one_slot_may_take_all_memory_of_the_node() {
 }
 
 #[test]
-fn a_core_whose_memory_another_has_taken_gets_its_part_back() {
+fn eviction_rebalances_memory_between_cores() {
     let node = Node::start(&["--data-cores", "2", "--maxmemory", "30mb", "--maxmemory-policy", "allkeys-lru"]);
     let mut client = node.connect();
     let value = "x".repeat(10_000);
-    // Their slots are of the first half, and of the second.
+    // These hash tags belong to different cores.
     let (first, second) = ("{a1}", "{a}");
     for tag in [first, second] {
         (0..5000).for_each(|i| assert_eq!(client.run(&format!("SET {tag}:{i} {value}")), "+OK\r\n"));
@@ -77,7 +77,7 @@ fn every_policy_keeps_the_node_within_its_limit() {
         }
         let (used, evicted) = (info(&node, "used_memory"), info(&node, "evicted_keys"));
         assert!(used < 25 * MIB && evicted > 2000, "{policy}: {used} bytes used, {evicted} evicted");
-        // What the last command was too much is evicted after it: between the two figures, perhaps.
+        // The last write may still cause an eviction between reading the two counts, so retry.
         eventually("every key is there or was evicted", || {
             info(&node, "evicted_keys") + client.run("DBSIZE").int() as u64 == 5000
         });
@@ -103,7 +103,7 @@ fn writes_of_mixed_sizes_never_fail_while_keys_are_evictable() {
 }
 
 #[test]
-fn a_volatile_policy_leaves_keys_without_a_deadline() {
+fn volatile_policy_keeps_keys_without_ttl() {
     let node = Node::start(&["--data-cores", "3", "--maxmemory", "20mb", "--maxmemory-policy", "volatile-lru"]);
     let mut client = node.connect();
     let value = "x".repeat(10_000);
@@ -113,44 +113,44 @@ fn a_volatile_policy_leaves_keys_without_a_deadline() {
 }
 
 #[test]
-fn keys_go_at_their_deadline_whether_looked_at_or_not() {
+fn keys_expire_lazily_and_actively() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores]);
         let mut client = node.connect();
         client.run("SET lasting 1 EX 1000");
         (0..1000).for_each(|i| assert_eq!(client.run(&format!("SET key:{i} {i} PX 50")), "+OK\r\n"));
-        eventually("a key is gone when it is looked at", || client.run("GET key:999") == "$-1\r\n");
-        // DBSIZE looks at none.
-        eventually("the others go by themselves", || client.run("DBSIZE") == ":1\r\n");
+        eventually("the key expires on access", || client.run("GET key:999") == "$-1\r\n");
+        // DBSIZE accesses no key, so only active expiry can delete the rest.
+        eventually("active expiry deletes the other keys", || client.run("DBSIZE") == ":1\r\n");
         assert_eq!(info(&node, "expired_keys"), 1000);
     }
 }
 
 #[test]
-fn without_active_expiry_keys_past_their_deadline_are_still_not_seen() {
+fn expired_keys_are_hidden_without_active_expiry() {
     let node = Node::start(&["--data-cores", "3", "--enable-debug-command", "yes"]);
     let mut client = node.connect();
     assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), "+OK\r\n");
     (0..50).for_each(|i| drop(client.run(&format!("SET key:{i} {i} PX 1"))));
-    eventually("the last one's time is over", || client.run("EXISTS key:49") == ":0\r\n");
+    eventually("the last key expires", || client.run("EXISTS key:49") == ":0\r\n");
     assert_eq!(client.run("KEYS *"), "*0\r\n");
     assert!(client.run("DBSIZE").int() > 0, "DBSIZE counts what was not deleted yet");
     assert_eq!(client.run("RANDOMKEY"), "$-1\r\n");
 }
 
 #[test]
-fn memory_of_deleted_keys_is_given_back() {
+fn flushall_frees_memory() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut client = node.connect();
     let empty = info(&node, "used_memory");
     (0..3000).for_each(|i| drop(client.run(&format!("SET key:{i} {}", "x".repeat(10_000)))));
     assert!(info(&node, "used_memory") > empty + 25 * MIB);
     client.run("FLUSHALL");
-    eventually("it is free again", || info(&node, "used_memory") < empty + 5 * MIB);
+    eventually("the memory is freed", || info(&node, "used_memory") < empty + 5 * MIB);
 }
 
 #[test]
-fn hashes_with_the_same_fields_take_little_and_answer_and_load_as_in_redis() {
+fn hashes_with_shared_fields_are_compact_and_match_redis() {
     let fill = |node: &Node| {
         let mut client = node.connect();
         for key in 0..300 {
@@ -192,7 +192,7 @@ fn rare_short_ttls_expire_among_many_long_ones() {
     let fill = "for i = 1, 20000 do local ttl = i % 1000 == 0 and 50 or 9000000 \
         redis.call('set', i, 1, 'px', ttl) redis.call('hsetex', -i, 'px', ttl, 'fields', 1, 'f', 1) end";
     node.connect().call(&["EVAL", fill, "0"]);
-    eventually("they expire", || node.connect().run("DBSIZE").int() == 39_960);
+    eventually("the keys expire", || node.connect().run("DBSIZE").int() == 39_960);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn lrm_counts_writes_but_not_reads() {
     let node = Node::start(&["--maxmemory-policy", "allkeys-lrm"]);
     let mut client = node.connect();
     client.run("SADD key a");
-    eventually("it ages while it is read", || {
+    eventually("the idle time grows despite reads", || {
         client.run("SCARD key").int() + client.run("OBJECT IDLETIME key").int() > 2
     });
     client.run("SADD key b");

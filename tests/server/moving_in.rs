@@ -1,15 +1,14 @@
-//! Moving in and out: a running cluster of redis-server nodes is taken over by nodes of this package, and goes back, by
-//! `scripts/move-in`, while a client writes.
+//! `scripts/move-in` migrates a running Redis cluster to coreslot and back while a client writes.
 
 use crate::common::secure::Certificates;
-use crate::common::writer::Counting;
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
 use std::process::Command;
 
 const ARGS: [&str; 6] =
     ["--cluster-enabled", "yes", "--cluster-node-timeout", "3000", "--repl-diskless-sync-delay", "0"];
 
-/// Moves the cluster that `from` belongs to.
+/// Migrates the cluster that `from` belongs to onto the nodes `to`.
 fn move_in(from: &Node, to: &[Node]) {
     let address = |node: &Node| format!("127.0.0.1:{}", node.port());
     run_script(
@@ -25,12 +24,12 @@ fn run_script(args: &[String]) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/move-in");
     let output = Command::new("python3").arg(script).args(args).output().expect("python3");
     assert!(output.status.success(), "{output:?}");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(told.contains("keys were compared before the switch"), "{told}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.contains("keys were compared before the switch"), "{printed}");
 }
 
 #[test]
-fn a_cluster_of_redis_moves_in_and_out_again_while_a_client_writes() {
+fn redis_cluster_migrates_and_returns_under_writes() {
     let old: Vec<Node> = (0..4).map(|_| Node::redis(&ARGS)).collect();
     let new: Vec<Node> = (0..4).map(|_| Node::start(&[&ARGS[..], &["--pin-cores", "no"]].concat())).collect();
     Node::form_cluster(&old.iter().collect::<Vec<_>>(), 2);
@@ -38,30 +37,30 @@ fn a_cluster_of_redis_moves_in_and_out_again_while_a_client_writes() {
         let id = old[number].id();
         let mut replica = old[number + 2].connect();
         assert_eq!(replica.run(&format!("CLUSTER REPLICATE {id}")), "+OK\r\n");
-        eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
+        eventually("the replica is in sync", || replica.run("INFO replication").contains("master_link_status:up"));
     }
-    let counting = Counting::start(&old[0]);
+    let counting = CounterWriter::start(&old[0]);
 
     move_in(&old[0], &new);
     for node in &old {
         assert_eq!(node.connect().run("DBSIZE").int(), 0, "the old nodes are empty");
     }
     let text = new[3].connect().run("CLUSTER NODES").text();
-    assert_eq!(text.matches("connected").count(), 4, "the new nodes are alone: {text}");
+    assert_eq!(text.matches("connected").count(), 4, "only the new nodes remain: {text}");
     move_in(&new[0], &old);
 
     counting.finish(&old[0]);
 }
 
 #[test]
-fn redis_keeps_slots_assigned_if_it_hears_from_the_demoted_primary_first() {
+fn redis_keeps_slots_assigned_if_demotion_arrives_first() {
     let witness = Node::redis(&[&ARGS[..], &["--enable-debug-command", "yes"]].concat());
     let (old, new) = (Node::start(&ARGS), Node::redis(&ARGS));
     Node::form_cluster(&[&old, &witness, &new], 2);
     let (old_id, new_id, mut observer, mut replica) = (old.id(), new.id(), witness.connect(), new.connect());
     assert_eq!(replica.run(&format!("CLUSTER REPLICATE {old_id}")), "+OK\r\n");
     eventually("the replica is known", || observer.run("CLUSTER NODES").contains(&format!("slave {old_id}")));
-    // A replica that has the highest epoch would take over without a new one, unlike in an election.
+    // Bump the epoch so that the takeover creates a new one, as an election does. A replica with the highest epoch would keep it.
     assert_eq!(observer.run("CLUSTER BUMPEPOCH"), "+BUMPED 4\r\n");
     eventually("the epoch spreads", || replica.run("CLUSTER INFO").contains("cluster_current_epoch:4"));
 
@@ -76,7 +75,7 @@ fn redis_keeps_slots_assigned_if_it_hears_from_the_demoted_primary_first() {
 }
 
 #[test]
-fn clusters_of_redis_8_and_valkey_9_move_in_and_out_again() {
+fn redis_8_and_valkey_9_clusters_migrate_and_return() {
     for server in ["redis-server", "valkey-server"] {
         let old = Node::newer(server, &ARGS);
         let new = Node::start(&[&ARGS[..], &["--data-cores", "2"]].concat());
@@ -94,7 +93,7 @@ fn clusters_of_redis_8_and_valkey_9_move_in_and_out_again() {
 }
 
 #[test]
-fn a_cluster_moves_by_redis_clis_options_for_tls_and_users() {
+fn move_in_accepts_redis_cli_tls_and_auth_options() {
     let files = Certificates::make();
     let user = ["--user", "mover", "on", ">secret", "~*", "&*", "+@all"];
     let tls = ["--tls-cluster", "yes", "--tls-replication", "yes"];
@@ -103,9 +102,9 @@ fn a_cluster_moves_by_redis_clis_options_for_tls_and_users() {
     Node::form_cluster(&[&old], 1);
     assert_eq!(old.connect().run("SET a 1"), "+OK\r\n");
     let options = ["--tls", "--user", "mover", "-a", "secret", "--linger", "0", "--cacert", &files.path("ca.crt")];
-    let shown = ["--cert", &files.path("client.crt"), "--key", &files.path("client.key"), "--to"];
+    let identity = ["--cert", &files.path("client.crt"), "--key", &files.path("client.key"), "--to"];
     let [from, to] = [&old, &new].map(|node| format!("localhost:{}", node.tls_port()));
-    let words = [&[from.as_str()][..], &options, &shown, &[&to]].concat();
+    let words = [&[from.as_str()][..], &options, &identity, &[&to]].concat();
     run_script(&words.into_iter().map(str::to_owned).collect::<Vec<_>>());
     assert_eq!(new.connect().run("GET a").strings(), ["1"]);
 }

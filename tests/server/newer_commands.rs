@@ -1,5 +1,5 @@
-//! Commands of Redis and Valkey versions after 7.0: with several cores, in transactions and scripts, in a cluster, and what
-//! they leave to replicas and to the append-only file, which older servers understand.
+//! Commands added to Redis and Valkey after 7.0: on several cores, in transactions and scripts, and in a cluster. They are
+//! propagated to replicas and the AOF in a form that older servers understand.
 
 mod cluster_scan;
 mod notifications;
@@ -10,7 +10,7 @@ mod small_scans;
 use crate::common::differential::words;
 use crate::common::{Node, eventually};
 
-/// Changes data with every command that does, in each way to call one.
+/// The newer write commands, called directly, in a transaction and from a script.
 const WRITES: &str = r#"
     SET a 1
     SET a 2 IFEQ 1
@@ -51,7 +51,7 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn an_older_replica_and_the_log_have_the_same_data() {
+fn writes_propagate_to_redis_7_replica_and_aof() {
     for cores in ["1", "3"] {
         let args = "--repl-diskless-sync-delay 0 --appendonly yes --enable-debug-command yes --data-cores";
         let args: Vec<&str> = args.split(' ').chain([cores]).collect();
@@ -59,7 +59,7 @@ fn an_older_replica_and_the_log_have_the_same_data() {
         let replica =
             Node::redis(&["--enable-debug-command", "yes", "--replicaof", "127.0.0.1", &node.port().to_string()]);
         let (mut client, mut follower) = (node.connect(), replica.connect());
-        eventually("the replica follows", || follower.run("INFO replication").contains("master_link_status:up"));
+        eventually("the replica is in sync", || follower.run("INFO replication").contains("master_link_status:up"));
         for line in lines(WRITES) {
             let reply = client.call(&words(line)).text();
             assert!(!reply.contains("-ERR") && !reply.contains("-WRONGTYPE"), "{line}: {reply}");
@@ -72,12 +72,12 @@ fn an_older_replica_and_the_log_have_the_same_data() {
         node.signal("KILL");
         node.wait();
         node.restart(&args);
-        assert_eq!(node.connect().run("DEBUG DIGEST"), digest, "the log, {cores} cores");
+        assert_eq!(node.connect().run("DEBUG DIGEST"), digest, "the AOF, {cores} cores");
     }
 }
 
 #[test]
-fn keys_of_other_nodes_and_slots_are_told_as_for_older_commands() {
+fn key_extraction_and_crossslot_checks() {
     let node = Node::start_cluster(&["--data-cores", "3"]);
     let mut client = node.connect();
     for (line, expected) in [
@@ -92,7 +92,7 @@ fn keys_of_other_nodes_and_slots_are_told_as_for_older_commands() {
 }
 
 #[test]
-fn clients_are_found_by_what_they_and_their_libraries_say_of_themselves() {
+fn client_list_and_kill_filters() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut clients: Vec<_> = (0..4).map(|_| node.connect()).collect();
     for (number, client) in clients.iter_mut().enumerate() {
@@ -137,7 +137,7 @@ fn clients_are_found_by_what_they_and_their_libraries_say_of_themselves() {
 }
 
 #[test]
-fn a_client_that_does_not_touch_leaves_keys_as_unused_as_they_are() {
+fn client_no_touch_preserves_lfu_counters() {
     let node = Node::start(&["--data-cores", "3", "--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0"]);
     let (mut client, mut other) = (node.connect(), node.connect());
     assert_eq!(client.run("CLIENT NO-TOUCH ON"), "+OK\r\n");
@@ -160,11 +160,11 @@ fn a_client_that_does_not_touch_leaves_keys_as_unused_as_they_are() {
 }
 
 #[test]
-fn a_replica_sends_clients_on_that_can_be_redirected() {
+fn replica_redirects_capable_clients() {
     let node = Node::start(&[]);
     let replica = Node::start(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
     let mut client = replica.connect();
-    eventually("the replica follows", || client.run("INFO replication").contains("master_link_status:up"));
+    eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
     let redirect = format!("-REDIRECT 127.0.0.1:{}\r\n", node.port());
     assert_eq!(client.run("GET a"), "$-1\r\n");
     assert_eq!(client.run("CLIENT CAPA redirect something"), "+OK\r\n");
@@ -176,7 +176,7 @@ fn a_replica_sends_clients_on_that_can_be_redirected() {
 }
 
 #[test]
-fn a_cluster_is_scanned_slot_by_slot_and_tells_how_many_keys_each_has() {
+fn clusterscan_and_slot_stats_cover_all_keys() {
     let nodes = [3, 1].map(|cores| Node::start(&["--cluster-enabled", "yes", "--data-cores", &cores.to_string()]));
     Node::form_cluster(&nodes.each_ref(), 2);
     let mut clients = nodes.each_ref().map(Node::connect);
@@ -231,7 +231,7 @@ fn a_cluster_is_scanned_slot_by_slot_and_tells_how_many_keys_each_has() {
 }
 
 #[test]
-fn slow_commands_are_told_by_their_newer_name_too() {
+fn commandlog_reports_slow_commands() {
     let node = Node::start(&["--slowlog-log-slower-than", "0"]);
     let mut client = node.connect();
     client.run("SET a 1");
@@ -243,7 +243,7 @@ fn slow_commands_are_told_by_their_newer_name_too() {
 }
 
 #[test]
-fn waitaof_tells_when_disks_have_what_was_written() {
+fn waitaof_reports_local_and_replica_fsync() {
     for fsync in ["everysec", "always", "no"] {
         let args = ["--appendonly", "yes", "--appendfsync", fsync, "--repl-diskless-sync-delay", "0"];
         let node = Node::start(&[&args[..], &["--data-cores", "3"]].concat());
@@ -259,7 +259,7 @@ fn waitaof_tells_when_disks_have_what_was_written() {
             let port = node.port().to_string();
             let replica = Node::start(&[&args[..], &["--replicaof", "127.0.0.1", &port]].concat());
             let mut follower = replica.connect();
-            eventually("the replica follows", || follower.run("INFO replication").contains("master_link_status:up"));
+            eventually("the replica is in sync", || follower.run("INFO replication").contains("master_link_status:up"));
             client.run("SET b 1");
             assert_eq!(client.run("WAITAOF 1 1 10000"), "*2\r\n:1\r\n:1\r\n");
             follower.run("CONFIG SET appendfsync no");
@@ -280,7 +280,7 @@ fn waitaof_tells_when_disks_have_what_was_written() {
 }
 
 #[test]
-fn the_text_of_a_script_is_told_for_its_digest() {
+fn script_show_returns_source() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut client = node.connect();
     let loaded = client.call(&["SCRIPT", "LOAD", "return 'a\0b'"]).strings().remove(0);
@@ -291,7 +291,7 @@ fn the_text_of_a_script_is_told_for_its_digest() {
 }
 
 #[test]
-fn commandlog_has_large_requests_and_replies_of_every_core_and_kind_of_command() {
+fn commandlog_records_large_requests_and_replies() {
     let node = Node::start(&[
         "--data-cores",
         "3",
@@ -337,7 +337,7 @@ fn hotkeys_and_slot_stats_count_bytes_as_redis_8_8_does() {
 }
 
 #[test]
-fn who_comes_upon_an_expired_field_deletes_it_for_the_log_too() {
+fn lazy_field_expiry_propagates_to_aof() {
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--enable-debug-command", "yes"]);
     let mut client = node.connect();
     client.run("DEBUG SET-ACTIVE-EXPIRE 0");

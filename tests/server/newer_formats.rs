@@ -1,4 +1,4 @@
-//! Snapshots of newer versions of Redis and Valkey are read as those wrote them. `scripts/check/record-samples` made the samples.
+//! Loading snapshots from newer versions of Redis and Valkey. The samples were recorded by `scripts/check/record-samples`.
 
 mod compact_hashes;
 mod slot_imports;
@@ -21,14 +21,14 @@ fn transfer(from: &mut Client, to: &mut Client, key: &str) -> Raw {
     to.call(&[b"RESTORE", key.as_bytes(), b"0", &reply[start..reply.len() - 2], b"REPLACE"])
 }
 
-/// A folder with the sample as its snapshot.
+/// Creates a directory that contains the sample as `dump.rdb`.
 fn folder_with(name: &str) -> TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     fs::copy(sample(&format!("{name}.rdb")), folder.path().join("dump.rdb")).expect("the sample");
     folder
 }
 
-/// Asks what was asked when the sample was made, and compares the replies.
+/// Runs the commands recorded with the sample, and compares the replies with the recorded ones.
 fn check_answers(node: &Node, name: &str) {
     let answers = fs::read_to_string(sample(&format!("{name}.txt"))).expect("the answers");
     let lines: Vec<&str> = answers.lines().collect();
@@ -39,10 +39,10 @@ fn check_answers(node: &Node, name: &str) {
     }
 }
 
-/// Starts a node with the sample as its snapshot, in a folder that is to outlive it.
+/// Starts a node from the sample and checks its data. The returned directory must outlive the node.
 fn loads(name: &str, args: &[&str]) -> (Node, TempDir) {
     let folder = folder_with(name);
-    let dir = folder.path().to_str().expect("a name");
+    let dir = folder.path().to_str().expect("a UTF-8 path");
     let node = Node::start(&[&["--dir", dir, "--save", "", "--enable-debug-command", "yes"], args].concat());
     check_answers(&node, name);
     (node, folder)
@@ -58,14 +58,14 @@ fn snapshots_of_redis_8_and_valkey_9_are_read_with_every_type() {
 }
 
 #[test]
-fn snapshots_of_cluster_nodes_are_read_with_their_records_of_slots() {
+fn snapshots_with_slot_info_load() {
     for name in ["redis-8.0-slots", "valkey-9.1-slots"] {
         loads(name, &[]);
     }
 }
 
 #[test]
-fn deadlines_of_fields_are_read_and_written_for_whom_they_are() {
+fn field_ttls_round_trip_in_redis_and_valkey_formats() {
     for (name, version) in [("redis-8.0-expiring-fields", "0"), ("valkey-9.1-expiring-fields", "80")] {
         for args in [&["--rdb-version", version][..], &["--rdb-version", version, "--aof-use-rdb-preamble", "no"]] {
             let (node, _folder) = loads(name, args);
@@ -74,7 +74,7 @@ fn deadlines_of_fields_are_read_and_written_for_whom_they_are() {
             for reload in ["SAVE", "DEBUG RELOAD", "DEBUG LOADAOF"] {
                 if reload == "DEBUG LOADAOF" {
                     client.run("CONFIG SET appendonly yes");
-                    eventually("the log is there", || {
+                    eventually("the AOF rewrite completes", || {
                         client.run("INFO persistence").contains("aof_rewrite_in_progress:0")
                     });
                 }
@@ -87,12 +87,12 @@ fn deadlines_of_fields_are_read_and_written_for_whom_they_are() {
 }
 
 #[test]
-fn fields_expire_and_replicas_and_the_log_hear_of_it() {
+fn field_expiry_propagates_to_replica_and_aof() {
     let args = ["--appendonly", "yes", "--notify-keyspace-events", "KEA", "--data-cores", "2"];
     let mut node = Node::start(&args);
     let replica = Node::start(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
     let (mut client, mut follower) = (node.connect(), replica.connect());
-    eventually("the replica follows", || follower.run("INFO replication").contains("master_link_status:up"));
+    eventually("the replica is in sync", || follower.run("INFO replication").contains("master_link_status:up"));
     client.run("HSET h a 1 b 2");
     client.run("HSET gone a 1");
     let mut listener = node.connect();
@@ -100,24 +100,29 @@ fn fields_expire_and_replicas_and_the_log_hear_of_it() {
     assert_eq!(client.run("HPEXPIRE h 50 FIELDS 1 a").text(), "*1\r\n:1\r\n");
     assert_eq!(client.run("HSETEX gone PX 50 FIELDS 1 a 1").int(), 1);
     eventually("the fields are gone", || client.run("HLEN h").int() == 1 && client.run("EXISTS gone").int() == 0);
-    eventually("on the replica, too", || follower.run("HLEN h").int() == 1 && follower.run("EXISTS gone").int() == 0);
+    eventually("the fields expire on the replica", || {
+        follower.run("HLEN h").int() == 1 && follower.run("EXISTS gone").int() == 0
+    });
     let mut events: Vec<String> = (0..6).map(|_| listener.reply().strings().concat()).collect();
     events.sort();
     let expected = ["gone:del", "gone:hexpire", "gone:hexpired", "gone:hset", "h:hexpire", "h:hexpired"];
     for (key, event) in expected.iter().filter_map(|event| event.split_once(':')) {
-        assert!(events.iter().any(|told| told.ends_with(&format!("__:{key}{event}"))), "{key} {event}: {events:?}");
+        assert!(
+            events.iter().any(|received| received.ends_with(&format!("__:{key}{event}"))),
+            "{key} {event}: {events:?}"
+        );
     }
     client.run("HEXPIRE h 1000 FIELDS 1 b");
-    let deadline = client.run("HPEXPIRETIME h FIELDS 1 b");
+    let expiry = client.run("HPEXPIRETIME h FIELDS 1 b");
     node.signal("KILL");
     node.wait();
     node.restart(&args);
-    assert_eq!(node.connect().run("HPEXPIRETIME h FIELDS 1 b"), deadline);
-    assert_eq!(follower.run("HPEXPIRETIME h FIELDS 1 b"), deadline);
+    assert_eq!(node.connect().run("HPEXPIRETIME h FIELDS 1 b"), expiry);
+    assert_eq!(follower.run("HPEXPIRETIME h FIELDS 1 b"), expiry);
 }
 
 #[test]
-fn an_append_only_file_begins_with_a_snapshot_of_redis_8_or_valkey_9() {
+fn aof_with_redis_8_or_valkey_9_base_loads() {
     for name in ["redis-8.0-types", "valkey-9.1-types"] {
         let folder = tempfile::tempdir().expect("a folder");
         let log = folder.path().join("appendonlydir");
@@ -127,7 +132,7 @@ fn an_append_only_file_begins_with_a_snapshot_of_redis_8_or_valkey_9() {
         fs::write(log.join("appendonly.aof.manifest"), manifest).expect("the manifest");
         fs::copy(sample(&format!("{name}.rdb")), log.join(files[0])).expect("the sample");
         fs::write(log.join(files[1]), "*3\r\n$3\r\nSET\r\n$5\r\nlater\r\n$1\r\n1\r\n").expect("the commands");
-        let dir = folder.path().to_str().expect("a name");
+        let dir = folder.path().to_str().expect("a UTF-8 path");
         let node = Node::start(&["--dir", dir, "--appendonly", "yes", "--enable-debug-command", "yes"]);
         assert_eq!(node.connect().run("GETDEL later").strings(), ["1"]);
         check_answers(&node, name);
@@ -137,7 +142,7 @@ fn an_append_only_file_begins_with_a_snapshot_of_redis_8_or_valkey_9() {
 #[test]
 fn loading_refuses_or_skips_keys_of_unknown_types() {
     let folder = folder_with("redis-8.0-vector-set");
-    let dir = folder.path().to_str().expect("a name");
+    let dir = folder.path().to_str().expect("a UTF-8 path");
     let (status, log) = Node::refused(&["--dir", dir]);
     assert!(!status.success() && log.contains("Key 'points' in DB 0 is a vector set"), "{log}");
     let (_, log) = Node::refused(&["--dir", dir, "--hide-user-data-from-log", "yes"]);
@@ -146,26 +151,26 @@ fn loading_refuses_or_skips_keys_of_unknown_types() {
     assert_eq!(file, fs::read(sample("redis-8.0-vector-set.rdb")).expect("the sample"));
     let (node, _folder) = loads("redis-8.0-vector-set", &["--rdb-skip-unsupported-keys", "yes"]);
     assert_eq!(node.connect().run("DBSIZE").int(), 3);
-    eventually("the log counts them", || node.log().contains("1 keys were left out"));
+    eventually("the skipped keys are logged", || node.log().contains("1 keys were left out"));
 }
 
 #[test]
-fn arrays_are_refused_by_their_keys_or_skipped() {
+fn array_keys_are_rejected_or_skipped() {
     let folder = folder_with("redis-8.8-array");
-    let (_, log) = Node::refused(&["--dir", folder.path().to_str().expect("a name")]);
+    let (_, log) = Node::refused(&["--dir", folder.path().to_str().expect("a UTF-8 path")]);
     assert!(log.contains("Key 'row' in DB 0 is an array"), "{log}");
     loads("redis-8.8-array", &["--rdb-skip-unsupported-keys", "yes"]);
 }
 
 #[test]
-fn commands_are_read_as_redis_8_8_logs_them() {
-    // The second XADD is one that came again.
+fn redis_8_8_aof_commands_load() {
+    // The second XADD is a retry of the first, and must not add an entry.
     let logged = "xadd t idmp p i 5-0 a b;xadd t idmp p i * a b;xadd t idmpauto p 6-0 a b;xcfgset t idmp-duration 50;\
         XIDMPRECORD t p i 5-0;arset row 0 x;hset h a b;HPEXPIREAT h 4000000000000 fields 1 a nx;set a 1;TRIMSLOTS RANGES 1 15495 15495";
     let folder = tempfile::tempdir().expect("a folder");
     let bytes: Vec<u8> = logged.split(';').flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect();
     fs::write(folder.path().join("appendonly.aof"), bytes).expect("a file");
-    let args = ["--dir", folder.path().to_str().expect("a name"), "--appendonly", "yes", "--data-cores", "2"];
+    let args = ["--dir", folder.path().to_str().expect("a UTF-8 path"), "--appendonly", "yes", "--data-cores", "2"];
     let (_, log) = Node::refused(&args);
     assert!(log.contains("Key 'row' is an array"), "{log}");
     let node = Node::start(&[&args[..], &["--rdb-skip-unsupported-keys", "yes"]].concat());

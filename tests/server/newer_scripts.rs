@@ -24,10 +24,10 @@ fn scripts_reply_like_the_server_that_introduced_a_feature() {
 fn wait_in_a_script_returns_without_blocking() {
     let node = Node::start(&["--data-cores", "3", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
     let replica = Node::start(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
-    eventually("it syncs", || node.connect().run("INFO replication").contains("state=online"));
+    eventually("the replica is in sync", || node.connect().run("INFO replication").contains("state=online"));
     let script = "redis.call('incr', 'k') redis.call('wait', 5, 0) redis.call('waitaof', 1, 5, 0) return redis.call('incr', 'k')";
     assert_eq!(node.connect().call(&["EVAL", script, "0"]), ":2\r\n");
-    eventually("it replicates", || replica.connect().run("GET k") == "$1\r\n2\r\n");
+    eventually("the replica receives the write", || replica.connect().run("GET k") == "$1\r\n2\r\n");
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! Redis 8 and Valkey 9 beside this package's program: as its primary, as its replica, in one cluster with it, and replaced by
-//! it. `scripts/check/newer-servers` installs them.
+//! Interoperability with Redis 8 and Valkey 9: replication in both directions, mixed clusters and in-place replacement.
+//! `scripts/check/newer-servers` installs them.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 use std::process::Command;
 
 const SERVERS: [&str; 2] = ["redis-server", "valkey-server"];
-const SOON: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
+const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 const CLUSTER: [&str; 6] =
     ["--cluster-enabled", "yes", "--cluster-node-timeout", "3000", "--repl-diskless-sync-delay", "0"];
 
@@ -27,7 +27,7 @@ const KEYS: [&str; 14] = [
     "XGROUP CREATE {%}stream group 0",
     "XREADGROUP GROUP group alice COUNT 1 STREAMS {%}stream >",
 ];
-/// A hash tag of slot 0, the first that is moved away.
+/// A hash tag in slot 0, which is the first slot that a reshard moves.
 const SLOT_0: &str = "3560";
 const NAMES: [&str; 9] = ["string", "volatile", "list", "set", "zset", "hash", "fields", "sketch", "stream"];
 
@@ -43,8 +43,8 @@ fn assert_same(expected: &Node, found: &Node) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/compare");
     let address = |node: &Node| format!("127.0.0.1:{}", node.port());
     let output = Command::new(script).args([address(expected), address(found)]).output().expect("python3");
-    let told = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && !told.starts_with("0 keys"), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && !printed.starts_with("0 keys"), "{output:?}");
 }
 
 fn info(node: &Node, name: &str) -> String {
@@ -58,37 +58,37 @@ fn follows(replica: &Node, primary: &Node) -> bool {
         && info(replica, "slave_repl_offset") == info(primary, "master_repl_offset")
 }
 
-/// The replica gets what there is, then what is written, also over a link that breaks on either side.
+/// Checks a full sync, then streaming and a partial resync after each side closes the link.
 fn replicates(primary: &Node, replica: &Node) {
     let mut client = primary.connect();
     fill(&mut client, "before");
     assert_eq!(replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
-    eventually("the replica follows", || follows(replica, primary));
+    eventually("the replica is in sync", || follows(replica, primary));
     assert_same(primary, replica);
     let full = info(primary, "sync_full");
     for (number, (node, kind)) in [(primary, "replica"), (replica, "master")].into_iter().enumerate() {
         fill(&mut client, &format!("after{number}"));
         assert_eq!(node.connect().run(&format!("CLIENT KILL TYPE {kind}")), ":1\r\n");
         fill(&mut client, &format!("later{number}"));
-        eventually("it goes on", || info(primary, "sync_partial_ok") == (number + 1).to_string());
-        eventually("the replica follows again", || follows(replica, primary));
+        eventually("a partial resync succeeds", || info(primary, "sync_partial_ok") == (number + 1).to_string());
+        eventually("the replica is in sync", || follows(replica, primary));
     }
     assert_eq!(info(primary, "sync_full"), full);
     assert_same(primary, replica);
 }
 
-/// Their own ways to send a snapshot beside the stream, which are off by default.
+/// Options that make Redis and Valkey send the snapshot on a separate connection from the replication stream.
 const REDIS_CHANNEL: [&str; 2] = ["--repl-rdb-channel", "yes"];
 const VALKEY_CHANNEL: [&str; 2] = ["--dual-channel-replication-enabled", "yes"];
 
 fn coreslot_replicates(server: &str, channel: [&str; 2]) {
-    let primary = Node::newer(server, &[SOON, channel].concat());
+    let primary = Node::newer(server, &[NO_SYNC_DELAY, channel].concat());
     replicates(&primary, &Node::start(&["--data-cores", "3"]));
 }
 
 fn replicates_coreslot(server: &str, channel: [&str; 2]) {
     let replica = Node::newer(server, &channel);
-    replicates(&Node::start(&[&SOON[..], &["--data-cores", "3"]].concat()), &replica);
+    replicates(&Node::start(&[&NO_SYNC_DELAY[..], &["--data-cores", "3"]].concat()), &replica);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn redis_8_replicates_coreslot() {
 }
 
 #[test]
-fn valkey_9_replicates_coreslot_with_deadlines_of_fields() {
+fn valkey_9_replicates_coreslot_with_field_ttls() {
     replicates_coreslot("valkey-server", VALKEY_CHANNEL);
 }
 
@@ -133,26 +133,27 @@ fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
 }
 
 #[test]
-fn coreslot_goes_on_with_the_folder_of_a_newer_cluster_node() {
+fn coreslot_starts_from_newer_cluster_node_directory() {
     for server in SERVERS {
         let mut nodes: Vec<Node> = (0..3).map(|_| Node::newer(server, &CLUSTER)).collect();
         Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
         let primary = nodes[0].id();
         assert_eq!(nodes[2].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
-        eventually("the replica follows", || follows(&nodes[2], &nodes[0]));
-        fill(&mut nodes[0].connect(), "b"); // slot 3300
-        // The replica's snapshot may still be at its end.
+        eventually("the replica is in sync", || follows(&nodes[2], &nodes[0]));
+        fill(&mut nodes[0].connect(), "b"); // `b` is in slot 3300.
+
+        // Retry, because the snapshot for the replica may still be finishing.
         eventually("the snapshot is saved", || nodes[0].connect().run("SAVE") == "+OK\r\n");
         nodes[0].signal("KILL");
         nodes[0].wait();
         nodes[0].restart(&CLUSTER);
         let mut client = nodes[0].connect();
         assert_eq!(client.run("CLUSTER MYID").strings(), [primary]);
-        eventually("the cluster is whole again", || {
+        eventually("the cluster state is ok", || {
             let nodes = client.run("CLUSTER NODES");
             client.run("CLUSTER INFO").contains("cluster_state:ok") && !nodes.contains("disconnected")
         });
-        eventually("the replica follows it", || follows(&nodes[2], &nodes[0]));
+        eventually("the replica is in sync", || follows(&nodes[2], &nodes[0]));
         assert_same(&nodes[2], &nodes[0]);
     }
 }
@@ -183,14 +184,14 @@ fn slots_move_between_coreslot_and_newer_servers_of_one_cluster() {
 }
 
 #[test]
-fn a_replica_follows_valkey_while_slots_come_and_go() {
+fn replica_follows_valkey_during_slot_migration() {
     let start = || Node::newer("valkey-server", &CLUSTER);
     let (other, primary) = (start(), start());
     let replica = Node::start(&[&CLUSTER[..], &["--data-cores", "2"]].concat());
     Node::form_cluster(&[&other, &primary, &replica], 2);
     let [other_id, primary_id] = [&other, &primary].map(Node::id);
     assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {primary_id}")), "+OK\r\n");
-    eventually("it follows", || follows(&replica, &primary));
+    eventually("the replica is in sync", || follows(&replica, &primary));
     fill(&mut other.connect(), SLOT_0);
     for state in [&format!("IMPORTING {other_id}"), "STABLE"] {
         assert_eq!(primary.connect().run(&format!("CLUSTER SETSLOT 1 {state}")), "+OK\r\n");
@@ -198,7 +199,7 @@ fn a_replica_follows_valkey_while_slots_come_and_go() {
     for (from, to, keys) in [(&other, primary_id, NAMES.len()), (&primary, other_id, 0)] {
         let mut client = from.connect();
         assert_eq!(client.run(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {to}")), "+OK\r\n");
-        eventually("the slot has gone", || client.run("DBSIZE").int() == 0);
+        eventually("the migration completes", || client.run("DBSIZE").int() == 0);
         eventually("the replica has its primary's keys", || {
             replica.connect().run("CLUSTER COUNTKEYSINSLOT 0").int() == keys as i64
         });

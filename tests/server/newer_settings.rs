@@ -29,7 +29,7 @@ fn the_proxy_does_not_run_a_certificate_user_as_the_default_user() {
     let node = Node::start_secure(&files, &["--cluster-enabled", "yes", "--tls-auth-clients-user", "CN"]);
     let mut admin = node.connect();
     admin.run("CLUSTER ADDSLOTSRANGE 0 16383");
-    eventually("it serves", || admin.run("SET k secret") == "+OK\r\n");
+    eventually("the node serves requests", || admin.run("SET k secret") == "+OK\r\n");
     admin.run("ACL SETUSER client on +@all -get ~*");
     let mut client = files.connect(node.tls_port());
     assert_eq!(client.run("CLIENT ROUTE PROXY"), "+OK\r\n");
@@ -42,7 +42,7 @@ fn certificates_are_reloaded_once_they_are_complete() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--tls-auto-reload-interval", "1"]);
     let serial = || {
-        let certificate = files.greet(node.tls_port(), Some("client")).unwrap().ssl().peer_certificate().unwrap();
+        let certificate = files.handshake(node.tls_port(), Some("client")).unwrap().ssl().peer_certificate().unwrap();
         certificate.serial_number().to_bn().unwrap().to_hex_str().unwrap().to_string()
     };
     let old = serial();
@@ -50,7 +50,7 @@ fn certificates_are_reloaded_once_they_are_complete() {
     eventually("the key does not match", || node.log().contains("TLS reload failed"));
     assert_eq!(serial(), old);
     fs::copy(files.path("client.key"), files.path("node.key")).unwrap();
-    eventually("it reloads", || serial() != old);
+    eventually("the certificate is reloaded", || serial() != old);
     assert!(node.connect().run("INFO tls").contains(&format!("tls_server_cert_serial:{}\r", serial())));
 }
 
@@ -61,7 +61,7 @@ fn user_data_can_be_kept_out_of_the_log() {
         let mut client = node.connect();
         client.run("CLIENT SETNAME s3cret");
         client.send(b"*2\r\n$6\r\ns3cret\r\n!\r\n");
-        eventually("it is logged", || node.log().contains("Protocol error"));
+        eventually("the error is logged", || node.log().contains("Protocol error"));
         assert_eq!(node.log().matches("s3cret").count(), count);
     }
 }
@@ -98,7 +98,7 @@ fn only_an_import_source_sees_expired_keys() {
         assert!(source.run("SET k v").contains("OOM"));
         assert_eq!(other.run("DBSIZE"), ":8\r\n");
         other.run("CONFIG SET maxmemory 0 import-mode no");
-        eventually("they expire", || other.run("DBSIZE") == ":1\r\n");
+        eventually("the keys expire", || other.run("DBSIZE") == ":1\r\n");
     }
 }
 
@@ -126,7 +126,7 @@ fn a_corrupt_aof_tail_is_discarded_only_within_the_limit() {
     let path = node.folder().join("appendonlydir/appendonly.aof.1.incr.aof");
     let intact = fs::read(&path).unwrap();
     fs::write(&path, [&intact[..], b"garbage!\r\n"].concat()).unwrap();
-    node.launch_again(&["--appendonly", "yes", "--aof-load-corrupt-tail-max-size", "9"]);
+    node.relaunch(&["--appendonly", "yes", "--aof-load-corrupt-tail-max-size", "9"]);
     assert!(!node.wait().success());
     node.restart(&["--appendonly", "yes", "--aof-load-corrupt-tail-max-size", "10"]);
     assert_eq!(node.connect().run("GET k"), "$1\r\nv\r\n");

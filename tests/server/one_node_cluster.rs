@@ -1,4 +1,4 @@
-//! A cluster of one node: what it refuses and why, and what it remembers.
+//! A single-node cluster: which commands it rejects, and which state it persists.
 
 use crate::common::{Node, eventually};
 
@@ -11,13 +11,13 @@ fn nothing_is_served_until_slots_are_assigned() {
     assert_eq!(client.run("GET a"), "-CLUSTERDOWN The cluster is down\r\n");
     assert_eq!(client.run("CLUSTER ADDSLOTS 16383"), "+OK\r\n");
     eventually("the cluster is ok", || client.run("GET a") == "$-1\r\n");
-    assert_eq!(client.run("CLUSTER DELSLOTS 15495"), "+OK\r\n"); // a's
-    eventually("it is down again", || client.run("GET a") == "-CLUSTERDOWN Hash slot not served\r\n");
+    assert_eq!(client.run("CLUSTER DELSLOTS 15495"), "+OK\r\n"); // The slot of `a`.
+    eventually("the cluster is down", || client.run("GET a") == "-CLUSTERDOWN Hash slot not served\r\n");
     assert!(client.run("CLUSTER INFO").contains("cluster_state:fail"));
 }
 
 #[test]
-fn a_partial_cluster_serves_what_it_has_if_full_coverage_is_not_required() {
+fn partial_coverage_serves_assigned_slots() {
     let node = Node::start(&["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"]);
     let mut client = node.connect();
     client.run("CLUSTER ADDSLOTS 15495");
@@ -61,7 +61,7 @@ fn cluster_addslots_is_refused_while_nodes_conf_cannot_be_written() {
     let obstacle = node.folder().join("nodes.conf.tmp");
     let file = node.folder().join("nodes.conf");
     let saved = || std::fs::read_to_string(&file).unwrap_or_default();
-    eventually("the start's state is saved", || saved().contains("vars"));
+    eventually("the initial state is saved", || saved().contains("vars"));
     std::fs::create_dir(&obstacle).unwrap();
     assert!(client.run("CLUSTER ADDSLOTS 15495").contains("-ERR the cluster configuration file can't be written"));
     assert_eq!(client.run("GET a"), "-CLUSTERDOWN Hash slot not served\r\n");
@@ -94,17 +94,17 @@ fn slots_and_epoch_survive_a_crash() {
     let before = client.run("CLUSTER NODES").strings().remove(0);
     first.signal("KILL");
     first.wait();
-    let folder = first.folder().to_str().expect("a name").to_owned();
+    let folder = first.folder().to_str().expect("a UTF-8 path").to_owned();
     let second = Node::start(&["--cluster-enabled", "yes", "--dir", &folder]);
     let after = second.connect().run("CLUSTER NODES").strings().remove(0);
-    let told = |line: &str| {
+    let persistent_fields = |line: &str| {
         line.split(' ')
             .enumerate()
             .filter(|(at, _)| [0, 2, 6, 8].contains(at))
             .map(|(_, word)| word.to_owned())
             .collect::<Vec<_>>()
     };
-    assert_eq!(told(&before), told(&after));
+    assert_eq!(persistent_fields(&before), persistent_fields(&after));
 }
 
 #[test]

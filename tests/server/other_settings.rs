@@ -1,15 +1,15 @@
-//! Writes mean the same under other settings: on a replica, and after a start with another configuration.
+//! Writes have the same effect when they are replayed with different settings, on a replica or after a restart.
 
 use crate::common::{Node, eventually};
 
-const LOG: [&str; 6] = ["--appendonly", "yes", "--data-cores", "3", "--enable-debug-command", "yes"];
+const AOF: [&str; 6] = ["--appendonly", "yes", "--data-cores", "3", "--enable-debug-command", "yes"];
 const CLUSTER: [&str; 2] = ["--cluster-enabled", "yes"];
 const SHORT_STRINGS: [&str; 2] = ["--proto-max-bulk-len", "1mb"];
 const LONG_STRINGS: [&str; 4] =
     ["SETRANGE a 2000000 x", "APPEND a y", "SETBIT b 20000000 1", "BITFIELD c SET u8 20000000 7"];
 
-fn with_log<'a>(more: &[&'a str]) -> Vec<&'a str> {
-    [&LOG[..], more].concat()
+fn with_aof<'a>(more: &[&'a str]) -> Vec<&'a str> {
+    [&AOF[..], more].concat()
 }
 
 fn digest(node: &Node) -> String {
@@ -26,38 +26,38 @@ fn write(node: &Node, lines: &[&str]) -> String {
 }
 
 fn assert_loaded_under(settings: &[&str], lines: &[&str]) {
-    let mut node = Node::start(&LOG);
+    let mut node = Node::start(&AOF);
     let written = write(&node, lines);
     node.terminate();
-    node.restart(&with_log(settings));
+    node.restart(&with_aof(settings));
     assert_eq!(digest(&node), written);
 }
 
 #[test]
-fn a_log_with_a_database_that_the_node_lacks_is_refused_and_stays_whole() {
+fn aof_with_out_of_range_database_is_rejected_and_preserved() {
     for lines in
         [["SELECT 3", "SET a 1"], ["SET a 1", "MOVE a 3"], ["SET a 1", "COPY a b DB 3"], ["SET a 1", "SWAPDB 0 3"]]
     {
-        let mut node = Node::start(&LOG);
+        let mut node = Node::start(&AOF);
         let written = write(&node, &lines);
         node.terminate();
-        for (settings, cure) in [(["--databases", "2"], "raise 'databases'"), (CLUSTER, "raise 'cluster-databases'")] {
-            node.launch_again(&with_log(&settings));
+        for (settings, hint) in [(["--databases", "2"], "raise 'databases'"), (CLUSTER, "raise 'cluster-databases'")] {
+            node.relaunch(&with_aof(&settings));
             assert_eq!(node.wait().code(), Some(1), "{lines:?}");
-            assert!(node.log().contains(cure), "{lines:?}");
+            assert!(node.log().contains(hint), "{lines:?}");
         }
-        node.restart(&with_log(&["--cluster-enabled", "yes", "--cluster-databases", "4"]));
+        node.restart(&with_aof(&["--cluster-enabled", "yes", "--cluster-databases", "4"]));
         assert_eq!(digest(&node), written, "{lines:?}");
     }
 }
 
 #[test]
-fn a_log_grows_strings_beyond_proto_max_bulk_len() {
+fn aof_replay_ignores_proto_max_bulk_len() {
     assert_loaded_under(&SHORT_STRINGS, &LONG_STRINGS);
 }
 
 #[test]
-fn a_log_sorts_by_patterns_on_a_cluster_node() {
+fn aof_replay_allows_sort_patterns_in_cluster_mode() {
     assert_loaded_under(
         &CLUSTER,
         &["RPUSH list 1 2", "MSET w1 9 w2 8 o1 a o2 b", "SORT list BY w* GET o* STORE sorted"],
@@ -65,12 +65,12 @@ fn a_log_sorts_by_patterns_on_a_cluster_node() {
 }
 
 #[test]
-fn a_primary_grows_strings_beyond_the_proto_max_bulk_len_of_its_replica() {
-    let primary = Node::start(&with_log(&["--repl-diskless-sync-delay", "0"]));
-    let replica = Node::start(&with_log(&SHORT_STRINGS));
+fn replication_ignores_proto_max_bulk_len() {
+    let primary = Node::start(&with_aof(&["--repl-diskless-sync-delay", "0"]));
+    let replica = Node::start(&with_aof(&SHORT_STRINGS));
     assert!(replica.connect().run(LONG_STRINGS[0]).contains("proto-max-bulk-len"));
     replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     eventually("the link is up", || replica.connect().run("INFO replication").contains("master_link_status:up"));
     let written = write(&primary, &LONG_STRINGS);
-    eventually("both have the same", || digest(&replica) == written);
+    eventually("the replica catches up", || digest(&replica) == written);
 }

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE on a replica holds its primary's stream, and nothing else.
+//! CLIENT PAUSE on a replica suspends applying the replication stream, but does not block other operations.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -17,7 +17,7 @@ fn follow(client: &mut Client, primary: &Node) {
     eventually("the link is up", || client.run("INFO replication").contains("master_link_status:up"));
 }
 
-/// Returns a primary, and its replica, which has got `write` in a pause.
+/// Starts a primary and a paused replica that has received `write` during the pause.
 fn start_paused(pause: &str, write: &str) -> (Node, Node) {
     let (primary, replica) = (Node::start(&ARGS), Node::start(&ARGS));
     primary.connect().run("SET a old");
@@ -25,45 +25,45 @@ fn start_paused(pause: &str, write: &str) -> (Node, Node) {
     assert_eq!(replica.connect().run(pause), "+OK\r\n");
     primary.connect().run(write);
     let sent = offset(&primary, "master_repl_offset");
-    eventually("the write has come", || offset(&replica, "slave_read_repl_offset") >= sent);
+    eventually("the replica receives the write", || offset(&replica, "slave_read_repl_offset") >= sent);
     (primary, replica)
 }
 
 #[test]
-fn a_paused_replica_saves_and_reloads_what_it_had_and_goes_on_after_client_unpause() {
+fn paused_replica_saves_reloads_and_resumes() {
     for write in ["SET a new", "MSET a new b 1 c 1 d 1 e 1"] {
         let (_primary, replica) = start_paused(FOR_AN_HOUR, write);
         let mut client = replica.connect();
         for line in ["SAVE", "DEBUG RELOAD", "CONFIG SET appendonly yes"] {
             assert_eq!(client.run(line), "+OK\r\n", "{line}");
         }
-        eventually("it has a log", || replica.log().contains("rewrite finished successfully"));
+        eventually("the AOF rewrite completes", || replica.log().contains("rewrite finished successfully"));
         assert!(client.run("GET a").contains("old"), "{write}");
         client.run("CLIENT UNPAUSE");
-        eventually("the stream goes on", || client.run("GET a").contains("new"));
+        eventually("replication resumes", || client.run("GET a").contains("new"));
     }
 }
 
 #[test]
-fn a_paused_replica_goes_on_when_the_time_is_over() {
+fn replication_resumes_after_pause_timeout() {
     let (_primary, replica) = start_paused("CLIENT PAUSE 500 WRITE", "SET a new");
-    eventually("the stream goes on", || replica.connect().run("GET a").contains("new"));
+    eventually("replication resumes", || replica.connect().run("GET a").contains("new"));
 }
 
 #[test]
-fn a_write_that_has_waited_finds_its_key_on_another_core() {
+fn paused_write_is_rerouted_after_core_resize() {
     for key in ["a0", "b0", "c1"] {
         let (_primary, replica) = start_paused(FOR_AN_HOUR, &format!("SET {key} new"));
         let mut client = replica.connect();
         assert_eq!(client.run("CONFIG SET data-cores 1"), "+OK\r\n");
         eventually("the slots have moved", || client.run("INFO coreslot").contains("core_slots_to_move:0"));
         client.run("CLIENT UNPAUSE");
-        eventually("the stream goes on", || client.run(&format!("GET {key}")).contains("new"));
+        eventually("replication resumes", || client.run(&format!("GET {key}")).contains("new"));
     }
 }
 
 #[test]
-fn a_paused_replica_is_promoted_with_all_that_it_was_sent() {
+fn promotion_applies_paused_writes() {
     let (_primary, replica) = start_paused(FOR_AN_HOUR, "SET a new");
     let mut client = replica.connect();
     assert_eq!(client.run("REPLICAOF NO ONE"), "+OK\r\n");
@@ -80,11 +80,11 @@ fn a_paused_replica_follows_another_primary() {
 }
 
 #[test]
-fn a_paused_replica_ends_on_sigterm_and_catches_up_after_its_start() {
+fn paused_replica_exits_on_sigterm_and_catches_up() {
     let (primary, mut replica) = start_paused(FOR_AN_HOUR, "APPEND a er");
     assert!(replica.terminate().success());
     replica.restart(&[&ARGS[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
-    eventually("the stream goes on", || replica.connect().run("GET a") == "$5\r\nolder\r\n");
+    eventually("replication resumes", || replica.connect().run("GET a") == "$5\r\nolder\r\n");
 }
 
 #[test]

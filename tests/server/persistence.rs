@@ -1,14 +1,14 @@
-//! What clients were told is there after a crash, in files that are Redis's too.
+//! Acknowledged writes survive a crash, in files that are compatible with Redis.
 
 use crate::common::{Node, eventually};
 
-const LOG: [&str; 4] = ["--appendonly", "yes", "--enable-debug-command", "yes"];
+const AOF: [&str; 4] = ["--appendonly", "yes", "--enable-debug-command", "yes"];
 
 fn args<'a>(more: &[&'a str]) -> Vec<&'a str> {
-    [&LOG[..], more].concat()
+    [&AOF[..], more].concat()
 }
 
-/// Writes keys of all kinds on several cores; the digest of the data.
+/// Writes keys of all types on several cores, and returns the digest of the data.
 fn fill(node: &Node) -> String {
     let mut client = node.connect();
     for number in 0..100 {
@@ -45,7 +45,7 @@ fn kill(node: &mut Node) {
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_kill_whatever_the_number_of_cores() {
+fn acknowledged_writes_survive_crash_and_core_count_change() {
     for policy in ["always", "everysec"] {
         let mut node = Node::start(&args(&["--data-cores", "3", "--appendfsync", policy]));
         let before = fill(&node);
@@ -56,7 +56,7 @@ fn what_was_acknowledged_survives_a_kill_whatever_the_number_of_cores() {
 }
 
 #[test]
-fn a_rewritten_log_is_the_same_data_in_both_forms() {
+fn aof_rewrite_preserves_data_with_or_without_preamble() {
     let mut node = Node::start(&args(&["--data-cores", "3"]));
     let mut before = fill(&node);
     for preamble in ["yes", "no"] {
@@ -64,7 +64,7 @@ fn a_rewritten_log_is_the_same_data_in_both_forms() {
         client.run(&format!("CONFIG SET aof-use-rdb-preamble {preamble}"));
         assert!(client.run("BGREWRITEAOF").contains("started"));
         client.run("INCR during");
-        eventually("the log is rewritten", || {
+        eventually("the AOF rewrite completes", || {
             client.run("INFO persistence").contains("aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0")
         });
         client.run("INCR after");
@@ -80,7 +80,7 @@ fn every_server_loads_an_aof_with_offset_annotations() {
     let sample = include_bytes!("../formats/coreslot-offsets.aof");
     let starts: [fn(&[&str]) -> Node; 3] = [Node::start, Node::redis, |args| Node::newer("valkey-server", args)];
     for start in starts {
-        let node = start(&LOG);
+        let node = start(&AOF);
         std::fs::write(node.folder().join("appendonlydir/appendonly.aof.1.incr.aof"), sample).unwrap();
         let mut client = node.connect();
         assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
@@ -89,21 +89,21 @@ fn every_server_loads_an_aof_with_offset_annotations() {
 }
 
 #[test]
-fn a_log_with_a_torn_end_is_loaded_as_far_as_it_goes_or_refused() {
+fn truncated_aof_loads_complete_commands() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET whole 1");
     kill(&mut node);
     let log = node.folder().join("appendonlydir/appendonly.aof.1.incr.aof");
-    let mut text = std::fs::read(&log).expect("the log");
+    let mut text = std::fs::read(&log).expect("the AOF");
     text.extend_from_slice(b"*3\r\n$3\r\nSET\r\n$4\r\nto");
-    std::fs::write(&log, &text).expect("the log");
+    std::fs::write(&log, &text).expect("the AOF");
     node.restart(&args(&[]));
     assert_eq!(node.connect().run("GET whole"), "$1\r\n1\r\n");
     assert_eq!(node.connect().run("DBSIZE"), ":1\r\n");
 }
 
 #[test]
-fn a_torn_file_is_cut_off_only_if_nothing_was_written_behind_it() {
+fn truncated_aof_is_repaired_only_if_later_files_are_empty() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET whole 1");
     kill(&mut node);
@@ -111,14 +111,14 @@ fn a_torn_file_is_cut_off_only_if_nothing_was_written_behind_it() {
     let (torn, next, manifest) = (file("1.incr.aof"), file("2.incr.aof"), file("manifest"));
     let append = |path: &std::path::Path, text: &str| {
         let before = std::fs::read_to_string(path).unwrap_or_default();
-        std::fs::write(path, before + text).expect("a file of the log");
+        std::fs::write(path, before + text).expect("the AOF");
     };
     append(&torn, "*3\r\n$3\r\nSET\r\n$4\r\nto");
     append(&manifest, "file appendonly.aof.2.incr.aof seq 2 type i\n");
     append(&next, "*2\r\n$4\r\nINCR\r\n$5\r\nwhole\r\n");
-    // As a service manager tries it.
+    // A second attempt, such as a service manager would make, must also fail.
     for _ in 0..2 {
-        node.launch_again(&args(&[]));
+        node.relaunch(&args(&[]));
         assert!(!node.wait().success());
     }
     assert_eq!(node.log().matches("the truncated file is not the last file").count(), 2);
@@ -128,19 +128,19 @@ fn a_torn_file_is_cut_off_only_if_nothing_was_written_behind_it() {
 }
 
 #[test]
-fn a_clusters_replica_that_starts_again_loads_what_it_has_before_it_asks_its_primary() {
-    let args = args_of_cluster();
+fn restarted_cluster_replica_loads_snapshot_before_psync() {
+    let args = cluster_args();
     let (primary, mut replica) = (Node::start(&args), Node::start(&args));
     Node::form_cluster(&[&primary, &replica], 1);
     let mut client = primary.connect();
     let name = client.run("CLUSTER MYID").strings().remove(0);
     assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {name}")), "+OK\r\n");
-    let stands = |node: &Node| {
+    let replica_state = |node: &Node| {
         let info = node.connect().run("INFO replication");
         (info.contains("role:slave"), info.contains("master_link_status:up"))
     };
-    eventually("the replica has its primary's data", || stands(&replica) == (true, true));
-    // What is past its deadline is there until the primary says that it is gone.
+    eventually("the replica has its primary's data", || replica_state(&replica) == (true, true));
+    // A replica keeps an expired key until its primary sends the deletion.
     assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), "+OK\r\n");
     client.run("SET dead v PX 1");
     for number in 0..100 {
@@ -149,24 +149,24 @@ fn a_clusters_replica_that_starts_again_loads_what_it_has_before_it_asks_its_pri
     assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
     replica.terminate();
     primary.signal("STOP");
-    eventually("the primary says nothing", || primary.stands_still());
+    eventually("the process has stopped", || primary.is_stopped());
 
     replica.restart(&args);
     assert_eq!(replica.connect().run("DBSIZE"), ":101\r\n");
-    eventually("the replica knows what it is", || stands(&replica) == (true, false));
+    eventually("the node reports the replica role", || replica_state(&replica) == (true, false));
     primary.signal("CONT");
-    eventually("the replica follows its primary", || stands(&replica) == (true, true));
+    eventually("the replica follows its primary", || replica_state(&replica) == (true, true));
     let stats = client.run("INFO stats");
     assert!(stats.contains("sync_full:1\r\nsync_partial_ok:1\r\n"), "{}", stats.text());
 }
 
-fn args_of_cluster() -> Vec<&'static str> {
+fn cluster_args() -> Vec<&'static str> {
     let durable = ["--save", "3600 1", "--enable-debug-command", "yes"];
     [&["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--data-cores", "2"][..], &durable].concat()
 }
 
 #[test]
-fn a_key_that_expires_before_a_reload_does_not_take_what_is_written_after_it_with_it() {
+fn key_recreated_after_expiry_and_reload_survives_restart() {
     let mut node = Node::start(&args(&["--data-cores", "2", "--appendfsync", "always"]));
     let mut client = node.connect();
     for line in [
@@ -197,7 +197,7 @@ fn a_failed_reload_does_not_make_the_next_load_merge() {
 }
 
 #[test]
-fn a_start_without_the_manifest_destroys_no_file_of_the_log() {
+fn missing_manifest_preserves_aof_files() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET precious 1");
     kill(&mut node);
@@ -208,7 +208,7 @@ fn a_start_without_the_manifest_destroys_no_file_of_the_log() {
     assert!(node.log().contains("appendonly.aof.1.incr.aof.unlisted"));
     kill(&mut node);
     for name in ["1.base.rdb", "1.incr.aof"] {
-        std::fs::rename(file(&format!("{name}.unlisted")), file(name)).expect("what was kept");
+        std::fs::rename(file(&format!("{name}.unlisted")), file(name)).expect("the preserved file");
     }
     node.restart(&args(&[]));
     assert_eq!(node.connect().run("GET precious"), "$1\r\n1\r\n");

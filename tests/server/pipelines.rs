@@ -1,5 +1,5 @@
-//! Clients that don't wait: every command has its reply, whatever was sent before it in one go, and what was sent is done
-//! though nobody stays to hear of it. With save points, as nodes have them by default.
+//! Every pipelined command gets a reply, and is executed even if the client disconnects without reading it. These nodes run with
+//! the default save points.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -15,7 +15,7 @@ fn pipeline(lines: &[&str]) -> Vec<u8> {
     lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect()
 }
 
-/// Commands of every way that a command can take: here, to another core, to several, to all, to the bus core.
+/// Commands for every execution path: the local core, another core, several cores, all cores and the bus core.
 const KINDS: &[&str] = &[
     "SET a 1",
     "GET b",
@@ -73,7 +73,7 @@ const KINDS: &[&str] = &[
 ];
 
 #[test]
-pub fn pipelines_go_on_behind_flushall() {
+pub fn pipeline_continues_after_flushall() {
     for cores in ["1", "3"] {
         let node = node(cores);
         for command in KINDS {
@@ -101,7 +101,7 @@ fn every_command_in_a_transaction_is_answered_and_leaves_nothing_locked() {
 }
 
 #[test]
-pub fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
+pub fn replica_promotion_in_transaction_under_writes() {
     for cores in ["1", "3"] {
         let primary = node(cores);
         let replica = node(cores);
@@ -113,7 +113,7 @@ pub fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
             let mut writer = primary.connect();
             let writes: Vec<u8> = (0..3000).flat_map(|n| pipeline(&[&format!("SET key:{n} {round}")])).collect();
             writer.send(&writes);
-            // As redis-sentinel does it.
+            // Promote the replica in a transaction, as Redis Sentinel does.
             client.send(&pipeline(&["MULTI", "SLAVEOF NO ONE", "CLIENT KILL TYPE pubsub", "EXEC"]));
             let replies: Vec<String> = (0..4).map(|_| client.reply().text()).collect();
             assert_eq!(replies[3], "*2\r\n+OK\r\n:0\r\n");
@@ -124,7 +124,7 @@ pub fn a_replica_is_promoted_in_a_transaction_while_its_primary_writes() {
 }
 
 #[test]
-pub fn what_a_client_has_sent_is_done_though_it_closes_at_once() {
+pub fn pipeline_executes_after_client_disconnects() {
     for cores in ["1", "3"] {
         let node = node(cores);
         for round in 1..=20 {

@@ -55,7 +55,7 @@ fn a_node_serves_with_64_kib_of_locked_memory() {
 }
 
 #[test]
-fn an_address_space_limit_is_left_for_data() {
+fn address_space_limit_leaves_room_for_data() {
     let args = [&ARGS[..], &["--enable-debug-command", "yes"]].concat();
     let node = Node::spawn_under(&["prlimit", "--as=2147483648"], &args).ready();
     let mut client = node.connect();

@@ -1,10 +1,10 @@
-//! Bad input gets Redis's own answer, and no other client notices anything.
+//! Malformed input gets the same reply as from Redis, and does not affect other clients.
 
 use crate::common::Node;
 use crate::common::client::{Client, encode};
 use crate::common::differential::assert_same_bytes;
 
-/// A client that must never notice what the others send.
+/// A well-behaved client that must be unaffected by the input of other clients.
 struct Bystander(Client);
 
 impl Bystander {
@@ -14,7 +14,7 @@ impl Bystander {
         Bystander(client)
     }
 
-    fn notices_nothing(&mut self) {
+    fn assert_unaffected(&mut self) {
         assert_eq!(self.0.call(&["GET", "bystander"]), "$9\r\nuntouched\r\n");
     }
 }
@@ -47,7 +47,7 @@ fn malformed_requests_get_the_error_that_redis_gives() {
 }
 
 #[test]
-fn lengths_that_cannot_be_get_the_error_that_redis_gives() {
+fn invalid_lengths_match_redis_errors() {
     assert_answered_like_redis(
         &[],
         &[
@@ -80,7 +80,7 @@ fn lengths_that_cannot_be_get_the_error_that_redis_gives() {
 }
 
 #[test]
-fn empty_and_negative_requests_are_passed_over() {
+fn empty_and_negative_length_requests_are_ignored() {
     assert_answered_like_redis(
         &[],
         &[
@@ -122,9 +122,9 @@ fn inline_commands_are_parsed_like_redis_parses_them() {
     );
 }
 
-/// Redis waits for ever behind a zero byte, where its C string ends.
+/// Redis never replies to this input, because its search for the newline stops at the NUL byte.
 #[test]
-fn a_zero_byte_in_an_inline_command_is_a_byte_like_any_other() {
+fn inline_commands_accept_nul_bytes() {
     let node = Node::start(&[]);
     let mut client = node.connect();
     client.send(b"ECHO a\x00b\r\n\x00\r\n");
@@ -133,7 +133,7 @@ fn a_zero_byte_in_an_inline_command_is_a_byte_like_any_other() {
 }
 
 #[test]
-fn lines_without_an_end_are_refused_at_64_kib() {
+fn unterminated_lines_are_rejected_at_64_kib() {
     let long = |start: &str, length: usize| [start.as_bytes(), &vec![b'1'; length]].concat();
     let redis = Node::redis(&[]);
     for cores in ["1", "3"] {
@@ -146,7 +146,7 @@ fn lines_without_an_end_are_refused_at_64_kib() {
                 client.read_to_end()
             });
             assert_eq!(expected, found, "start {start:?}");
-            bystander.notices_nothing();
+            bystander.assert_unaffected();
         }
     }
 }
@@ -171,7 +171,7 @@ fn requests_before_auth_have_tight_limits() {
 }
 
 #[test]
-fn half_a_gigabyte_announced_and_not_sent_costs_nothing() {
+fn declared_bulk_length_does_not_consume_memory() {
     const ANNOUNCED: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$536870912\r\nonly this";
     let node = Node::start(&["--data-cores", "2"]);
     let mut bystander = Bystander::of(&node);
@@ -180,38 +180,38 @@ fn half_a_gigabyte_announced_and_not_sent_costs_nothing() {
     for announcer in &mut announcers {
         announcer.send(ANNOUNCED);
     }
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
     let grown = node.resident_bytes().saturating_sub(before);
     assert!(grown < 64 << 20, "50 clients that sent 9 bytes each cost {grown} bytes");
     drop(announcers);
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
     assert_eq!(bystander.0.call(&["EXISTS", "k"]), ":0\r\n");
 }
 
 #[test]
-fn a_hundred_thousand_empty_arrays_are_no_requests() {
+fn many_empty_arrays_are_ignored() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut bystander = Bystander::of(&node);
     for nothing in ["*0\r\n", "*-1\r\n", "\r\n"] {
         let mut client = node.connect();
         client.send(nothing.repeat(100_000).as_bytes());
         assert_eq!(client.call(&["PING"]), "+PONG\r\n");
-        bystander.notices_nothing();
+        bystander.assert_unaffected();
     }
 }
 
 #[test]
-fn a_hundred_thousand_nested_arrays_end_that_connection_only() {
+fn deeply_nested_arrays_close_only_that_connection() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut bystander = Bystander::of(&node);
     let mut client = node.connect();
     let _ = client.try_send("*1\r\n".repeat(100_000).as_bytes());
     assert!(client.read_to_end().starts_with(b"-ERR Protocol error: expected '$', got '*'\r\n"));
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
 }
 
 #[test]
-fn a_half_closed_connection_is_ended_after_what_it_asked() {
+fn half_closed_connection_gets_pending_replies() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut bystander = Bystander::of(&node);
     let mut whole = node.connect();
@@ -219,7 +219,7 @@ fn a_half_closed_connection_is_ended_after_what_it_asked() {
     assert_eq!(whole.reply(), "+OK\r\n");
     whole.half_close();
     assert_eq!(whole.read_to_end(), "");
-    // What other cores take part in is answered as well.
+    // Commands that involve other cores also get their replies.
     let mut asked = node.connect();
     let lines = ["SET a 1", "SET b 2", "MGET a b c", "GET b", "PING"];
     asked.send(&lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect::<Vec<u8>>());
@@ -231,11 +231,11 @@ fn a_half_closed_connection_is_ended_after_what_it_asked() {
     cut.half_close();
     assert_eq!(cut.read_to_end(), "");
     assert_eq!(bystander.0.call(&["GET", "half"]), "$6\r\nclosed\r\n");
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
 }
 
 #[test]
-fn connections_cut_in_the_middle_of_a_pipeline_leave_the_node_alive() {
+fn node_survives_disconnects_mid_pipeline() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut bystander = Bystander::of(&node);
     let pipeline: Vec<u8> = (0..1000).flat_map(|i| encode(&["SET", &format!("key:{i}"), "value"])).collect();
@@ -244,11 +244,11 @@ fn connections_cut_in_the_middle_of_a_pipeline_leave_the_node_alive() {
         client.send(&pipeline[..cut]);
         drop(client);
     }
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
 }
 
 #[test]
-fn a_request_that_comes_byte_by_byte_is_one_request() {
+fn request_is_parsed_byte_by_byte() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut client = node.connect();
     let requests = [encode(&["SET", "slow", "sender"]), encode(&["GET", "slow"])].concat();
@@ -267,22 +267,22 @@ fn a_client_that_reads_no_replies_is_closed_at_its_output_limit() {
     let mut greedy = node.connect();
     let asked = 200;
     greedy.send(&encode(&["GET", "big"]).repeat(asked));
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
     assert!(greedy.read_to_end().len() < asked << 20, "the client got more than its limit allows");
-    bystander.notices_nothing();
+    bystander.assert_unaffected();
 }
 
 #[test]
-fn garbage_from_many_connections_disturbs_nobody() {
+fn random_input_does_not_affect_other_clients() {
     const PROTOCOL: &[u8] = b"*$\r\n0123-:+ ";
     let node = Node::start(&["--data-cores", "3"]);
     let mut bystander = Bystander::of(&node);
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64; // a fixed seed: the same garbage each time
+    let mut state = 0x9e37_79b9_7f4a_7c15_u64; // A fixed seed makes the input reproducible.
     for round in 0..200 {
         let garbage: Vec<u8> = (0..1000)
             .map(|_| {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                // Half of it from the bytes that the protocol is made of, so that it gets past the first byte.
+                // Half the bytes are RESP syntax characters, so that parsing gets past the first byte.
                 if state >> 63 == 0 { PROTOCOL[(state >> 33) as usize % PROTOCOL.len()] } else { (state >> 40) as u8 }
             })
             .collect();
@@ -292,6 +292,6 @@ fn garbage_from_many_connections_disturbs_nobody() {
             client.half_close();
         }
         drop(client);
-        bystander.notices_nothing();
+        bystander.assert_unaffected();
     }
 }

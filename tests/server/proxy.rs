@@ -1,4 +1,4 @@
-//! A client that knows one address and no slots is served by the whole cluster.
+//! The proxy lets a client without cluster support use the whole cluster through one address.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 const OK: &str = "+OK\r\n";
 const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0"];
 
-/// Returns three primaries, which have the keys b, c and a, and then replicas of the last.
+/// Starts three primaries, which own the keys `b`, `c` and `a` respectively. Any further nodes replicate the third.
 fn cluster<const N: usize>() -> [Node; N] {
     cluster_with_cores("2")
 }
@@ -17,7 +17,7 @@ fn cluster_with_cores<const N: usize>(cores: &str) -> [Node; N] {
     Node::form_cluster(&nodes.each_ref(), 3);
     for replica in &nodes[3..] {
         assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {}", nodes[2].id())), OK);
-        eventually("it has the data", || nodes[2].connect().run("INFO replication").contains("state=online"));
+        eventually("the replica has the data", || nodes[2].connect().run("INFO replication").contains("state=online"));
     }
     nodes
 }
@@ -41,7 +41,7 @@ fn scan_all(client: &mut Client) -> BTreeSet<String> {
 }
 
 #[test]
-pub fn a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one() {
+pub fn mixed_cluster_pipeline_matches_standalone_redis() {
     let (one, two, foreign) = (Node::start(&CLUSTER), Node::start(&CLUSTER), Node::redis(&CLUSTER));
     Node::form_cluster(&[&one, &two, &foreign], 3);
     assert_eq!(one.connect().run(&format!("CONFIG SET proxy-port {}", one.spare_port(0))), OK);
@@ -62,16 +62,16 @@ pub fn a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one() 
     let (mut client, keys) = (proxied(&two), (0..300).map(|key| key.to_string()).collect::<BTreeSet<_>>());
     keys.iter().for_each(|key| assert_eq!(client.run(&format!("SET {key} x")), OK));
     assert_eq!(scan_all(&mut client), keys);
-    eventually("INFO tells of all", || client.run("INFO").contains("db0:keys=300,expires=0"));
+    eventually("INFO counts the keys of all nodes", || client.run("INFO").contains("db0:keys=300,expires=0"));
     assert!(client.run("RENAME a b").contains("one hash tag for all"));
     assert!(client.run("MONITOR").contains("one node only"));
 }
 
 #[test]
-fn the_owner_knows_user_and_name_and_judges_by_its_own_rules() {
+fn owner_receives_client_identity_and_applies_its_acls() {
     let nodes = cluster::<3>();
-    for (node, rights) in [(&nodes[0], "+@all"), (&nodes[2], "+get")] {
-        assert_eq!(node.connect().run(&format!("ACL SETUSER ann on >secret ~* {rights}")), OK);
+    for (node, permissions) in [(&nodes[0], "+@all"), (&nodes[2], "+get")] {
+        assert_eq!(node.connect().run(&format!("ACL SETUSER ann on >secret ~* {permissions}")), OK);
     }
     let mut client = proxied(&nodes[0]);
     assert!(client.run("HELLO 2 AUTH ann secret SETNAME shop").contains("standalone"));
@@ -88,7 +88,7 @@ fn the_owner_knows_user_and_name_and_judges_by_its_own_rules() {
 }
 
 #[test]
-fn commands_follow_a_slot_through_every_step_of_its_move() {
+fn commands_follow_slot_during_migration() {
     let nodes = cluster::<3>();
     let (mut client, mut waiter, mut count) = (proxied(&nodes[0]), proxied(&nodes[0]), 0);
     let (source, target, port) = (nodes[2].id(), nodes[1].id(), nodes[1].port());
@@ -113,17 +113,17 @@ fn commands_follow_a_slot_through_every_step_of_its_move() {
 }
 
 #[test]
-fn watches_tracking_and_subscriptions_stay_right_through_a_failover() {
+fn watch_tracking_and_subscriptions_handle_failover() {
     let mut nodes = cluster::<4>();
-    let [mut client, mut watcher, mut cache, mut hearer] = [(); 4].map(|()| proxied(&nodes[0]));
+    let [mut client, mut watcher, mut cache, mut subscriber] = [(); 4].map(|()| proxied(&nodes[0]));
     assert_eq!(client.run("SET a 1"), OK);
     assert_eq!(client.run("CONFIG SET notify-keyspace-events K$"), OK);
     assert_eq!(watcher.run("WATCH a"), OK);
     for line in ["HELLO 3", "CLIENT TRACKING ON", "GET a"] {
         cache.run(line);
     }
-    hearer.run("SUBSCRIBE __keyspace@0__:a");
-    hearer.run("SSUBSCRIBE a");
+    subscriber.run("SUBSCRIBE __keyspace@0__:a");
+    subscriber.run("SSUBSCRIBE a");
     nodes[2].signal("KILL");
     nodes[2].wait();
     assert_eq!(client.run("GET a").strings(), ["1"]);
@@ -131,20 +131,20 @@ fn watches_tracking_and_subscriptions_stay_right_through_a_failover() {
     assert_eq!(cache.reply(), ">2\r\n$10\r\ninvalidate\r\n_\r\n");
     cache.begin("GET a");
     while cache.reply() != "$1\r\n1\r\n" {}
-    eventually("it listens at the successor", || client.run("SPUBLISH a hello").int() == 1);
-    assert_eq!(hearer.reply().strings(), ["smessage", "a", "hello"]);
+    eventually("the subscription moves to the new primary", || client.run("SPUBLISH a hello").int() == 1);
+    assert_eq!(subscriber.reply().strings(), ["smessage", "a", "hello"]);
     assert_eq!(client.run("SET a 2"), OK);
-    assert_eq!(hearer.reply().strings(), ["message", "__keyspace@0__:a", "set"]);
+    assert_eq!(subscriber.reply().strings(), ["message", "__keyspace@0__:a", "set"]);
     assert_eq!(cache.reply(), ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\na\r\n");
 }
 
 #[test]
-fn a_silent_node_slows_its_own_keys_only_and_limits_have_clear_errors() {
+fn stalled_node_affects_only_its_keys_and_limits_report_errors() {
     let nodes = cluster::<3>();
     let [mut stuck, mut other, mut waiter] = [(); 3].map(|()| proxied(&nodes[0]));
     assert_eq!(stuck.run("SET a 1"), OK);
     nodes[2].signal("STOP");
-    eventually("it stands still", || nodes[2].stands_still());
+    eventually("the process has stopped", || nodes[2].is_stopped());
     stuck.begin("INCR a");
     assert_eq!(other.run("MSET b 1 c 2"), OK);
     assert_eq!(other.run("PUBLISH news x"), ":0\r\n");
@@ -154,21 +154,23 @@ fn a_silent_node_slows_its_own_keys_only_and_limits_have_clear_errors() {
     nodes[2].signal("CONT");
     assert_eq!(other.run("CONFIG SET proxy-timeout 30000"), OK);
     waiter.begin("BLPOP {c}jobs 0");
-    eventually("it waits there", || nodes[1].connect().run("INFO clients").contains("blocked_clients:1"));
+    eventually("the client blocks", || nodes[1].connect().run("INFO clients").contains("blocked_clients:1"));
     drop(waiter);
-    eventually("it waits no more", || nodes[1].connect().run("INFO clients").contains("blocked_clients:0"));
+    eventually("the blocked command is cancelled", || {
+        nodes[1].connect().run("INFO clients").contains("blocked_clients:0")
+    });
     let mut client = proxied(&nodes[1]);
     assert_eq!([client.run("CONFIG SET proxy-max-links 1").text(), client.run("WATCH b").text()], [OK, OK]);
     assert!(client.run("GET c").contains("raise proxy-max-links"));
 }
 
 #[test]
-fn a_write_whose_node_dies_ends_its_connection_as_with_a_single_server() {
+fn owner_crash_during_write_closes_client() {
     let nodes = cluster::<3>();
     let mut client = proxied(&nodes[0]);
     assert_eq!(client.run("SET a 1"), OK);
     nodes[2].signal("STOP");
-    eventually("it stands still", || nodes[2].stands_still());
+    eventually("the process has stopped", || nodes[2].is_stopped());
     client.send(b"PING\r\nINCR a\r\n");
     assert_eq!(client.reply(), "+PONG\r\n");
     nodes[2].signal("KILL");
@@ -227,7 +229,7 @@ fn reads_go_to_a_replica_in_the_zone_while_it_keeps_up() {
 }
 
 #[test]
-fn a_replica_is_a_master_to_those_that_it_forwards_for() {
+fn replica_reports_master_role_to_proxied_clients() {
     let nodes = cluster::<4>();
     let (mut direct, mut client) = (nodes[3].connect(), proxied(&nodes[3]));
     for (line, role) in [("ROLE", "slave"), ("HELLO 2", "replica"), ("INFO replication", "role:slave")] {
@@ -238,20 +240,20 @@ fn a_replica_is_a_master_to_those_that_it_forwards_for() {
 }
 
 #[test]
-fn who_does_not_read_is_closed_by_the_limit_of_its_output_and_the_link_serves_on() {
+fn output_limit_closes_client_but_keeps_link() {
     let nodes = cluster::<3>();
-    let (mut deaf, mut other) = (proxied(&nodes[0]), proxied(&nodes[0]));
+    let (mut stalled, mut other) = (proxied(&nodes[0]), proxied(&nodes[0]));
     other.send(&encode(&["CONFIG", "SET", "client-output-buffer-limit", "normal 4mb 0 0"]));
     assert_eq!(other.reply(), OK);
     assert_eq!(other.run("SETRANGE a 999999 x").int(), 1_000_000);
     for first in ["", "GET c\r\n"] {
-        // The second time the replies wait behind one that does not come.
+        // In the second iteration, the replies queue behind `GET c`, whose node is stopped.
         assert_eq!(other.run("CONFIG RESETSTAT"), OK);
-        deaf.send(format!("{first}{}", "GET a\r\n".repeat(40)).as_bytes());
+        stalled.send(format!("{first}{}", "GET a\r\n".repeat(40)).as_bytes());
         let is_closed = || nodes[0].connect().run("INFO stats").contains("client_output_buffer_limit_disconnections:1");
-        eventually("it is closed", is_closed);
+        eventually("the client is disconnected", is_closed);
         assert_eq!(other.run("STRLEN a").int(), 1_000_000);
-        deaf = proxied(&nodes[0]);
+        stalled = proxied(&nodes[0]);
         nodes[1].signal("STOP");
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the manual's procedures as written. `scripts/check/package` covers installation.
 
-use crate::common::writer::{Counting, Writer};
+use crate::common::writer::{CounterWriter, Writer};
 use crate::common::{Node, eventually};
 use crate::manual::{read, shell};
 use std::os::unix::fs::MetadataExt;
@@ -9,18 +9,19 @@ use std::path::Path;
 const ARGS: [&str; 8] =
     ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
 
-/// Runs a block of commands of the section with this title; `HOST` and `PORT` are those of `node`.
-fn follow(title: &str, block: usize, node: &Node, words: &[(&str, &str)]) {
-    follow_in(Path::new("."), title, block, node, words);
+/// Runs code block number `block` of the manual section `title`. Replaces `HOST` and `PORT` with the address of `node`, and
+/// applies the substitutions in `replacements`.
+fn run_recipe(title: &str, block: usize, node: &Node, replacements: &[(&str, &str)]) {
+    run_recipe_in(Path::new("."), title, block, node, replacements);
 }
 
-/// The same in a directory. Returns the output.
-fn follow_in(directory: &Path, title: &str, block: usize, node: &Node, words: &[(&str, &str)]) -> String {
+/// Like `run_recipe`, but runs in `directory` and returns the output.
+fn run_recipe_in(directory: &Path, title: &str, block: usize, node: &Node, replacements: &[(&str, &str)]) -> String {
     let manual = ["operation", "security", "migration", "backup"].map(|page| read(format!("docs/{page}.md"))).concat();
     let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
     let mut script = blocks.nth(block).expect("commands").to_owned();
-    for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(words) {
+    for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(replacements) {
         script = script.replace(word, value);
     }
     let output = shell(&script).current_dir(directory).output().expect("bash");
@@ -56,7 +57,7 @@ fn await_reply(node: &Node, command: &str, part: &str) {
 #[test]
 fn a_running_cluster_gets_a_password() {
     let [primary, replica] = start_primary_and_replica();
-    follow("Passwords", 1, &primary, &[]);
+    run_recipe("Passwords", 1, &primary, &[]);
     assert!(replica.connect().run("DBSIZE").starts_with(b"-NOAUTH"));
     let mut client = primary.connect();
     assert_eq!(client.run("AUTH SECRET"), "+OK\r\n");
@@ -66,13 +67,13 @@ fn a_running_cluster_gets_a_password() {
 }
 
 #[test]
-fn the_append_only_file_is_turned_on_for_good() {
+fn enable_aof_permanently() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let mut node = Node::start_with_file(file.path().to_str().expect("a name"), &[]);
+    let mut node = Node::start_with_file(file.path().to_str().expect("a UTF-8 path"), &[]);
     node.connect().run("SET a 1");
-    follow("Persistence", 0, &node, &[]);
+    run_recipe("Persistence", 0, &node, &[]);
     assert!(std::fs::read_to_string(file.path()).expect("the file").contains("appendonly yes"));
-    assert_eq!(file.path().metadata().expect("the file").mode() & 0o777, 0o600, "as secret as it was");
+    assert_eq!(file.path().metadata().expect("the file").mode() & 0o777, 0o600, "the file mode is preserved");
     await_reply(&node, "INFO persistence", "aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0");
     node.signal("KILL");
     node.wait();
@@ -85,53 +86,55 @@ fn a_backup_is_restored_and_a_flush_is_undone() {
     let (old, new, backup) =
         (start_primaries(), Node::start_cluster(&["--appendonly", "yes"]), tempfile::tempdir().unwrap());
     let aof = new.folder().join("appendonlydir");
-    let words = [("FOLDER", backup.path().to_str().unwrap()), ("AOFS", aof.to_str().unwrap())];
+    let replacements = [("FOLDER", backup.path().to_str().unwrap()), ("AOFS", aof.to_str().unwrap())];
     let count = |node| ["a", "b"].map(|key| Writer::new(node).count(key));
     count(&old[0]);
-    follow("Backing up", 0, &old[0], &words);
-    follow("Restoring", 0, &new, &words);
+    run_recipe("Backing up", 0, &old[0], &replacements);
+    run_recipe("Restoring", 0, &new, &replacements);
     assert_eq!(count(&new), [2, 2]);
     new.connect().run("FLUSHALL");
-    (0..2).for_each(|block| follow("Undoing a flush", block, &new, &words));
+    (0..2).for_each(|block| run_recipe("Undoing a flush", block, &new, &replacements));
     assert_eq!(count(&new), [3, 3]);
 }
 
 #[test]
-fn all_nodes_are_started_anew_while_a_client_writes() {
+fn rolling_restart_under_writes() {
     let [mut primary, mut replica] = start_primary_and_replica();
     let renew = |node: &mut Node| {
         assert!(node.terminate().success());
         node.restart(&ARGS);
-        follow("Upgrading", 0, node, &[("REPLICA", &address(node))]);
+        run_recipe("Upgrading", 0, node, &[("REPLICA", &address(node))]);
     };
-    let counting = Counting::start(&primary);
+    let counting = CounterWriter::start(&primary);
     renew(&mut replica);
-    follow("Upgrading", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
+    run_recipe("Upgrading", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
     counting.finish(&replica);
-    let counting = Counting::start(&replica);
+    let counting = CounterWriter::start(&replica);
     renew(&mut primary);
     counting.finish(&primary);
 }
 
 #[test]
-fn cores_and_nodes_come_and_go_while_a_client_writes() {
+fn scale_cores_and_nodes_under_writes() {
     let (old, [new, replica]) = (start_primaries(), [(); 2].map(|()| Node::start(&ARGS)));
-    let counting = Counting::start(&old[0]);
-    follow("Changing the number of cores", 0, &old[0], &[]);
-    follow("Adding and removing", 0, &old[0], &[("PRIMARY", &address(&new)), ("REPLICA", &address(&replica))]);
+    let counting = CounterWriter::start(&old[0]);
+    run_recipe("Changing the number of cores", 0, &old[0], &[]);
+    run_recipe("Adding and removing", 0, &old[0], &[("PRIMARY", &address(&new)), ("REPLICA", &address(&replica))]);
     assert!(new.connect().run("DBSIZE").int() > 100);
     await_reply(&old[0], "INFO coreslot", "data_cores:4\r\ncore_slots_to_move:0");
     counting.finish(&new);
-    follow("Adding and removing", 2, &old[0], &[("OLD", &address(&old[1]))]);
+    run_recipe("Adding and removing", 2, &old[0], &[("OLD", &address(&old[1]))]);
     await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:3");
-    eventually("all keys are left", || old[0].connect().run("DBSIZE").int() + new.connect().run("DBSIZE").int() == 500);
+    eventually("the remaining nodes have all keys", || {
+        old[0].connect().run("DBSIZE").int() + new.connect().run("DBSIZE").int() == 500
+    });
 }
 
 #[test]
-fn a_single_redis_moves_in() {
+fn migrate_standalone_redis() {
     let (old, new) = (Node::redis(&["--repl-diskless-sync-delay", "0"]), Node::start(&[]));
     old.connect().run("SET a 1");
-    (0..2).for_each(|block| follow("A standalone server", block, &old, &[("NEW", &address(&new))]));
+    (0..2).for_each(|block| run_recipe("A standalone server", block, &old, &[("NEW", &address(&new))]));
     assert_eq!(new.connect().run("INCR a").int(), 2);
 }
 
@@ -139,12 +142,12 @@ fn a_single_redis_moves_in() {
 fn a_replica_is_compared_with_its_primary() {
     let ([primary, replica], directory) = (start_primary_and_replica(), tempfile::tempdir().unwrap());
     let (mut client, addresses) = (primary.connect(), [address(&primary), address(&replica)]);
-    let words = [("PRIMARY", &*addresses[0]), ("REPLICA", &*addresses[1])];
+    let replacements = [("PRIMARY", &*addresses[0]), ("REPLICA", &*addresses[1])];
     for (replicated, verdict) in [("ALL", "identical\n"), ("NONE", "different\n")] {
         client.call(&["EVAL", &format!("redis.set_repl(redis.REPL_{replicated}) redis.call('incr', 'a')"), "0"]);
         client.run("SET short-lived 1 PX 1000");
         assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
-        follow_in(directory.path(), "Checking a replica", 0, &primary, &words);
-        assert_eq!(follow_in(directory.path(), "Checking a replica", 1, &primary, &words), verdict);
+        run_recipe_in(directory.path(), "Checking a replica", 0, &primary, &replacements);
+        assert_eq!(run_recipe_in(directory.path(), "Checking a replica", 1, &primary, &replacements), verdict);
     }
 }

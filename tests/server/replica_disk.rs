@@ -1,11 +1,11 @@
-//! What a replica has on its own disk: the same as its primary, whatever the primary did.
+//! A replica's RDB and AOF files stay consistent with the data that it received from its primary.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 use std::sync::mpsc::{TryRecvError, channel};
 
-/// With an append-only log, which is no part of how nodes are told to start in other tests.
-const LOG: [&str; 6] = ["--appendonly", "yes", "--enable-debug-command", "yes", "--pin-cores", "no"];
+/// Arguments that enable the AOF, which test nodes disable by default.
+const AOF: [&str; 6] = ["--appendonly", "yes", "--enable-debug-command", "yes", "--pin-cores", "no"];
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
@@ -18,12 +18,12 @@ fn follow(replica: &Node, primary: &Node) {
     let port = primary.port().to_string();
     assert_eq!(replica.connect().call(&["REPLICAOF", "127.0.0.1", &port]), "+OK\r\n");
     eventually("the link is up", || replica.connect().run("INFO replication").contains("master_link_status:up"));
-    await_new_log(replica);
+    await_aof_rewrite(replica);
 }
 
-/// Waits until its log has a new base: until then the disk has what the replica had before.
-fn await_new_log(replica: &Node) {
-    eventually("its log is rewritten", || {
+/// Waits for the replica's AOF rewrite to finish. Until then, its AOF holds the data from before the sync.
+fn await_aof_rewrite(replica: &Node) {
+    eventually("the AOF rewrite completes", || {
         replica.connect().run("INFO persistence").contains("aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0")
     });
 }
@@ -32,8 +32,8 @@ fn digest(node: &Node) -> String {
     node.connect().run("DEBUG DIGEST").text()
 }
 
-/// Waits until the replica has executed all that the client's node was told.
-fn has_all(client: &mut Client) {
+/// Waits until the replica has acknowledged all of the client's writes.
+fn await_replica_ack(client: &mut Client) {
     assert_eq!(client.run("WAIT 1 10000").int(), 1);
 }
 
@@ -43,7 +43,7 @@ fn kill(node: &mut Node) {
 }
 
 #[test]
-fn a_replica_that_starts_from_its_own_log_has_what_its_primary_had() {
+fn replica_aof_matches_primary() {
     let primary = start(&["--data-cores", "2"]);
     let mut replica = start(&["--data-cores", "2", "--appendonly", "yes"]);
     follow(&replica, &primary);
@@ -55,21 +55,21 @@ fn a_replica_that_starts_from_its_own_log_has_what_its_primary_had() {
         client.run(line);
     }
     assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]), "$3\r\nlib\r\n");
-    has_all(&mut client);
+    await_replica_ack(&mut client);
     kill(&mut replica);
-    replica.restart(&[&LOG[..], &["--data-cores", "3"]].concat());
+    replica.restart(&[&AOF[..], &["--data-cores", "3"]].concat());
     assert_eq!(digest(&replica), digest(&primary));
     assert_eq!(replica.connect().run("FCALL f 0"), ":1\r\n");
 }
 
-/// Returns what redis-check-rdb says of the node's snapshot file.
+/// Returns the output of redis-check-rdb for the node's snapshot file.
 fn snapshot_of(node: &Node) -> String {
     let checked = std::process::Command::new("redis-check-rdb").arg(node.folder().join("dump.rdb")).output();
     String::from_utf8_lossy(&checked.expect("redis-check-rdb").stdout).into_owned()
 }
 
 #[test]
-fn the_disk_has_the_old_data_until_it_has_the_new() {
+fn old_snapshot_is_kept_until_full_sync_completes() {
     let primary = start(&["--data-cores", "2"]);
     let own = ["--save", "3600 1", "--data-cores", "2"];
     let mut replica = start(&own);
@@ -92,7 +92,7 @@ fn the_disk_has_the_old_data_until_it_has_the_new() {
 }
 
 #[test]
-fn a_snapshot_that_has_come_is_loaded_though_its_primary_dies() {
+fn received_snapshot_loads_after_primary_crash() {
     let mut primary = start(&["--data-cores", "2"]);
     let mut replica = start(&["--data-cores", "2", "--appendonly", "yes", "--key-load-delay", "5000"]);
     let mut client = replica.connect();
@@ -101,46 +101,46 @@ fn a_snapshot_that_has_come_is_loaded_though_its_primary_dies() {
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
     eventually("the new data is being loaded", || client.run("GET old").starts_with(b"-LOADING"));
     kill(&mut primary);
-    eventually("it is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
+    eventually("the replica is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
     assert_eq!(client.run("DBSIZE"), ":203\r\n");
-    restart_with_log(&mut replica);
+    restart_with_aof(&mut replica);
     assert_eq!(replica.connect().run("DBSIZE"), ":203\r\n");
 }
 
 #[test]
-fn a_replica_that_is_promoted_without_data_has_none_on_its_disk_nor_in_its_history() {
+fn promotion_of_flushed_replica_resets_aof_and_history() {
     let mut primary = start(&["--rdb-key-save-delay", "100000"]);
     let mut replica = start(&["--appendonly", "yes", "--repl-diskless-load", "on-empty-db"]);
     let mut client = replica.connect();
-    // No key, so that it goes before anything has come.
+    // Store a function but no keys, so that `on-empty-db` flushes the old data before the snapshot arrives.
     client.call(&["FUNCTION", "LOAD", LIBRARY]);
     primary.connect().run("DEBUG POPULATE 1000 new");
     assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
     eventually("the old data is gone", || replica.log().contains("Flushing old data"));
     kill(&mut primary);
     eventually("a reload is refused", || client.run("DEBUG RELOAD").contains("has no data to save"));
-    eventually("it is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
+    eventually("the replica is promoted", || client.run("REPLICAOF NO ONE") == "+OK\r\n");
     assert!(client.run("INFO replication").contains(&format!("master_replid2:{}", "0".repeat(40))));
-    eventually("its log begins anew", || replica.log().contains("AOF rewrite finished successfully"));
+    eventually("the AOF rewrite completes", || replica.log().contains("AOF rewrite finished successfully"));
     let functions = client.run("FUNCTION LIST").text();
-    restart_with_log(&mut replica);
+    restart_with_aof(&mut replica);
     assert_eq!(replica.connect().run("FUNCTION LIST").text(), functions);
 }
 
-fn restart_with_log(node: &mut Node) {
-    await_new_log(node);
+fn restart_with_aof(node: &mut Node) {
+    await_aof_rewrite(node);
     kill(node);
-    node.restart(&LOG);
+    node.restart(&AOF);
 }
 
-/// Answers each replica that comes to `listener` with a full synchronisation, whose snapshot is `bytes`.
-fn synchronise_with(listener: std::net::TcpListener, bytes: &'static [u8]) {
+/// Runs a mock primary that sends each replica a full sync with `bytes` as the snapshot.
+fn serve_full_sync(listener: std::net::TcpListener, bytes: &'static [u8]) {
     use std::io::{BufRead, BufReader, Write};
     for stream in listener.incoming().flatten() {
         let mut lines = BufReader::new(stream.try_clone().expect("a second handle")).lines();
         let answer = |text: &[u8]| (&stream).write_all(text).is_ok();
         while let Some(Ok(line)) = lines.next() {
-            let went = match line.as_str() {
+            let sent = match line.as_str() {
                 "PING" => answer(b"+PONG\r\n"),
                 "REPLCONF" => answer(b"+OK\r\n"),
                 "PSYNC" => {
@@ -149,7 +149,7 @@ fn synchronise_with(listener: std::net::TcpListener, bytes: &'static [u8]) {
                 }
                 _ => true,
             };
-            if !went {
+            if !sent {
                 break;
             }
         }
@@ -157,8 +157,8 @@ fn synchronise_with(listener: std::net::TcpListener, bytes: &'static [u8]) {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_read_costs_a_replica_nothing() {
-    // Of a later version; damaged in its middle.
+fn invalid_snapshot_preserves_replica_data() {
+    // The first snapshot has an unsupported version, and the second is corrupt.
     let snapshots: [(&[u8], &str); 2] = [
         (b"REDIS0099\xfa and more of it that is not known", "Can't handle RDB format version 99"),
         (b"REDIS0010\xfa\x03abc\x01x\xff12345678", "Wrong RDB checksum"),
@@ -170,19 +170,19 @@ fn a_snapshot_that_cannot_be_read_costs_a_replica_nothing() {
         assert_eq!(client.run("SAVE"), "+OK\r\n");
         let port = replica.spare_port(0);
         let listener = std::net::TcpListener::bind(("127.0.0.1", port)).expect("a free port");
-        std::thread::spawn(move || synchronise_with(listener, bytes));
+        std::thread::spawn(move || serve_full_sync(listener, bytes));
         assert_eq!(client.call(&["REPLICAOF", "127.0.0.1", &port.to_string()]), "+OK\r\n");
-        eventually("it is refused", || replica.log().contains(reason));
+        eventually("the snapshot is rejected", || replica.log().contains(reason));
         assert_eq!(client.run("GET old"), "$4\r\ndata\r\n");
         assert!(snapshot_of(&replica).contains("1 keys read"));
     }
 }
 
 /// Does `work` while a client writes to `node`.
-fn beside_writes(node: &Node, work: impl FnOnce()) {
-    let (mut client, (working, news)) = (node.connect(), channel::<()>());
+fn with_concurrent_writes(node: &Node, work: impl FnOnce()) {
+    let (mut client, (working, stop_signal)) = (node.connect(), channel::<()>());
     let writer = std::thread::spawn(move || {
-        for number in (0..100).cycle().take_while(|_| news.try_recv() == Err(TryRecvError::Empty)) {
+        for number in (0..100).cycle().take_while(|_| stop_signal.try_recv() == Err(TryRecvError::Empty)) {
             client.run(&format!("INCR key:{number}"));
         }
     });
@@ -192,7 +192,7 @@ fn beside_writes(node: &Node, work: impl FnOnce()) {
 }
 
 #[test]
-fn cluster_reset_leaves_a_replica_no_key_in_memory_or_on_its_disk() {
+fn cluster_reset_clears_replica_memory_and_disk() {
     for persistence in [["--appendonly", "yes"], ["--save", "1000 1"]] {
         for lines in [&["CLUSTER RESET"][..], &["MULTI", "CLUSTER RESET HARD", "EXEC"]] {
             let args = [&["--cluster-enabled", "yes", "--data-cores", "3"][..], &persistence].concat();
@@ -201,12 +201,12 @@ fn cluster_reset_leaves_a_replica_no_key_in_memory_or_on_its_disk() {
             let mut client = replica.connect();
             let name = &primary.id();
             assert_eq!(client.call(&["CLUSTER", "REPLICATE", name]), "+OK\r\n");
-            beside_writes(&primary, || {
-                eventually("keys come", || client.run("DBSIZE") == ":100\r\n");
-                await_new_log(&replica);
+            with_concurrent_writes(&primary, || {
+                eventually("the replica has the data", || client.run("DBSIZE") == ":100\r\n");
+                await_aof_rewrite(&replica);
                 assert_eq!(client.run("SAVE"), "+OK\r\n");
                 lines.iter().for_each(|line| assert!(!client.run(line).contains("ERR"), "{line}"));
-                eventually("it is a primary", || replica.log().contains("MASTER MODE enabled"));
+                eventually("the replica is promoted", || replica.log().contains("MASTER MODE enabled"));
                 assert_eq!(client.run("DBSIZE"), ":0\r\n", "{lines:?}");
             });
             replica.terminate();

@@ -1,10 +1,10 @@
-//! Replication with real nodes: from and to the real redis-server, full and partial synchronisation, chains, writes
-//! during a synchronisation, and what clients see of it. Two nodes have the same data when DEBUG DIGEST says so.
+//! Replication to and from redis-server: full and partial syncs, chained replicas, writes during a sync, and the effects on
+//! clients. Data sets are compared with DEBUG DIGEST.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 
-/// Pings would make an offset grow just when two are compared.
+/// The long ping period keeps replication PINGs from changing offsets while a test compares them.
 const ARGS: [&str; 6] =
     ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes", "--repl-ping-replica-period", "30"];
 
@@ -21,7 +21,7 @@ fn follow(replica: &Node, primary: &Node) {
     assert_eq!(replica.connect().call(&["REPLICAOF", "127.0.0.1", &port]), "+OK\r\n");
 }
 
-/// A field of INFO.
+/// Returns the value of an INFO field.
 fn info(node: &Node, field: &str) -> String {
     let text = node.connect().run("INFO").text();
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
@@ -32,16 +32,16 @@ fn digest(node: &Node) -> String {
     node.connect().run("DEBUG DIGEST").text()
 }
 
-/// Waits until the replica has executed all that its primary has.
+/// Waits until the replica has the same offset and data as its primary.
 fn caught_up(primary: &Node, replica: &Node) {
-    eventually("the replica has all", || {
+    eventually("the replica catches up", || {
         info(replica, "master_link_status") == "up"
             && info(replica, "master_repl_offset") == info(primary, "master_repl_offset")
             && digest(replica) == digest(primary)
     });
 }
 
-/// Some of everything, in several databases; `round` makes it different.
+/// Writes keys of every type to several databases. The keys and values depend on `round`.
 fn write(node: &Node, round: u32) {
     let mut client = node.connect();
     for line in [
@@ -87,12 +87,12 @@ fn write(node: &Node, round: u32) {
         let reply = client.run(&line);
         assert!(!reply.starts_with(b"-"), "{line}: {reply:?}");
     }
-    // Its DEL is the last that is written: nothing follows by itself.
+    // Wait for the short-lived key to expire, so that its DEL is not replicated after this function returns.
     client.run("SELECT 0");
-    eventually("what expires is gone", || client.run(&format!("GET gone:{round}")) == "$-1\r\n");
+    eventually("the key expires", || client.run(&format!("GET gone:{round}")) == "$-1\r\n");
 }
 
-/// A replica finds a full node, follows it, loses the link, and goes on from where it was.
+/// Checks a full sync, streaming, a partial resync after a disconnect, and finally promotion.
 fn replicates(primary: &Node, replica: &Node) {
     let mut client = primary.connect();
     for number in 0..2000 {
@@ -121,43 +121,43 @@ fn replicates(primary: &Node, replica: &Node) {
 }
 
 #[test]
-fn this_node_copies_redis() {
+fn coreslot_replicates_redis() {
     for cores in ["1", "3"] {
         replicates(&redis(), &coreslot(cores));
     }
 }
 
 #[test]
-fn redis_copies_this_node() {
+fn redis_replicates_coreslot() {
     for cores in ["1", "3"] {
         replicates(&coreslot(cores), &redis());
     }
 }
 
 #[test]
-pub fn two_of_these_nodes_copy_each_other_whatever_their_cores() {
+pub fn replication_with_different_core_counts() {
     replicates(&coreslot("3"), &coreslot("2"));
 }
 
-/// Clients that write until told to stop; each its own keys and some that all have.
+/// Spawns four clients that each write private and shared keys for `rounds` iterations.
 fn writers(port: u16, rounds: usize) -> Vec<std::thread::JoinHandle<()>> {
-    let writer = move |who: usize| {
+    let writer = move |id: usize| {
         let mut client = Client::connect(port);
         for round in 0..rounds {
             let shared = round % 50;
-            client.run(&format!("SET {who}:{round} {}", "w".repeat(round % 100)));
+            client.run(&format!("SET {id}:{round} {}", "w".repeat(round % 100)));
             client.run(&format!("INCR shared:{shared}"));
-            client.run(&format!("MSET x:{shared} {who} y:{shared} {who} z:{shared} {who}"));
+            client.run(&format!("MSET x:{shared} {id} y:{shared} {id} z:{shared} {id}"));
             client.run(&format!("RENAME x:{shared} w:{shared}"));
-            client.run(&format!("RPUSH list:{shared} {who}"));
-            client.run(&format!("DEL {who}:{}", round / 2));
+            client.run(&format!("RPUSH list:{shared} {id}"));
+            client.run(&format!("DEL {id}:{}", round / 2));
         }
     };
-    (0..4).map(|who| std::thread::spawn(move || writer(who))).collect()
+    (0..4).map(|id| std::thread::spawn(move || writer(id))).collect()
 }
 
 #[test]
-fn nothing_is_lost_or_doubled_that_is_written_during_a_synchronisation() {
+fn writes_during_full_sync_apply_once() {
     for replica in [redis(), coreslot("2")] {
         let primary = coreslot("3");
         let mut client = primary.connect();
@@ -179,9 +179,9 @@ fn a_replica_with_several_cores_follows_redis_under_load() {
     caught_up(&primary, &replica);
 }
 
-/// A late deletion of the old data on one core once took that core's part of the new data with it.
+/// Regression test: a delayed flush of the old data on one core also deleted that core's newly loaded keys.
 #[test]
-fn a_full_synchronisation_brings_every_core_its_keys() {
+fn full_sync_loads_keys_on_every_core() {
     let (primary, replica) = (redis(), coreslot("3"));
     write(&primary, 1);
     for _ in 0..20 {
@@ -194,7 +194,7 @@ fn a_full_synchronisation_brings_every_core_its_keys() {
 }
 
 #[test]
-fn a_chain_of_replicas_goes_on_without_its_primary() {
+fn chained_replicas_resync_partially_after_promotion() {
     let (head, middle, tail) = (redis(), coreslot("3"), redis());
     write(&head, 1);
     follow(&middle, &head);
@@ -204,14 +204,14 @@ fn a_chain_of_replicas_goes_on_without_its_primary() {
     write(&head, 2);
     caught_up(&head, &middle);
     caught_up(&middle, &tail);
-    // The tail has the head's history; the middle goes on with it under a new name.
+    // The tail shares the head's replication ID. After promotion, the middle node continues that history under a new ID.
     assert_eq!(info(&tail, "master_replid"), info(&head, "master_replid"));
     drop(head);
     assert_eq!(middle.connect().run("REPLICAOF NO ONE"), "+OK\r\n");
     write(&middle, 3);
     caught_up(&middle, &tail);
     assert_eq!((info(&middle, "sync_full").as_str(), info(&middle, "sync_partial_ok").as_str()), ("1", "1"));
-    // And a primary that becomes a replica of its own replica goes on too.
+    // A primary that swaps roles with its replica also needs only a partial resync.
     assert_eq!(tail.connect().run("REPLICAOF NO ONE"), "+OK\r\n");
     follow(&middle, &tail);
     caught_up(&tail, &middle);
@@ -219,19 +219,19 @@ fn a_chain_of_replicas_goes_on_without_its_primary() {
 }
 
 #[test]
-fn a_replica_shows_its_password_and_serves_no_stale_data_if_told_so() {
+fn masterauth_and_replica_serve_stale_data() {
     let primary = Node::start(&[&ARGS[..], &["--requirepass", "secret"]].concat());
     let replica = coreslot("2");
     let mut client = replica.connect();
     client.run("CONFIG SET replica-serve-stale-data no");
     follow(&replica, &primary);
-    eventually("a replica without data says so", || client.run("GET a").starts_with(b"-MASTERDOWN"));
+    eventually("the replica replies MASTERDOWN", || client.run("GET a").starts_with(b"-MASTERDOWN"));
     client.run("CONFIG SET masterauth secret");
-    eventually("with the password it is let in", || client.run("GET a") == "$-1\r\n");
+    eventually("the replica authenticates", || client.run("GET a") == "$-1\r\n");
 }
 
 #[test]
-fn replicas_expire_keys_when_the_primary_says_so() {
+fn replica_expiry_is_driven_by_primary() {
     let (primary, replica) = (redis(), coreslot("2"));
     follow(&replica, &primary);
     caught_up(&primary, &replica);
@@ -239,10 +239,10 @@ fn replicas_expire_keys_when_the_primary_says_so() {
     writer.run("DEBUG SET-ACTIVE-EXPIRE 0");
     writer.run("SET dies soon PX 1");
     caught_up(&primary, &replica);
-    eventually("it is dead", || writer.run("TTL dies").int() == -2 || writer.run("TTL dies").int() == 0);
-    eventually("readers see it dead", || reader.run("EXISTS dies").int() == 0);
+    eventually("the key expires", || writer.run("TTL dies").int() == -2 || writer.run("TTL dies").int() == 0);
+    eventually("the replica hides the expired key", || reader.run("EXISTS dies").int() == 0);
     writer.run("GET dies");
-    eventually("the primary's DEL comes", || reader.run("DBSIZE").int() == 0);
+    eventually("the primary's DEL arrives", || reader.run("DBSIZE").int() == 0);
 }
 
 #[test]
@@ -252,22 +252,22 @@ fn min_replicas_to_write_refuses_writes() {
     client.run("CONFIG SET min-replicas-to-write 1");
     assert!(client.run("SET a b").starts_with(b"-NOREPLICAS"));
     follow(&replica, &primary);
-    eventually("with a replica they are taken", || client.run("SET a b") == "+OK\r\n");
+    eventually("writes are accepted with a replica", || client.run("SET a b") == "+OK\r\n");
     assert_eq!(client.run("CLIENT KILL TYPE replica").int(), 1);
     drop(replica);
-    eventually("without one they are not", || client.run("SET a b").starts_with(b"-NOREPLICAS"));
+    eventually("writes are rejected without a replica", || client.run("SET a b").starts_with(b"-NOREPLICAS"));
 }
 
-/// Counts under one key, one INCR after the other, until the node is gone; the last count it was told.
+/// Increments a counter until the node exits. Returns the last acknowledged value.
 fn count(port: u16, key: usize) -> i64 {
-    let (mut client, mut told) = (Client::connect(port), 0);
+    let (mut client, mut acknowledged) = (Client::connect(port), 0);
     while let Ok(reply) = client.try_call(&["INCR", &format!("count:{key}")]) {
         if !reply.starts_with(b":") {
             break;
         }
-        told = reply.int();
+        acknowledged = reply.int();
     }
-    told
+    acknowledged
 }
 
 #[test]
@@ -279,16 +279,16 @@ fn acknowledged_writes_survive_the_loss_of_the_primary() {
         caught_up(&primary, &replica);
         let port = primary.port();
         let counters: Vec<_> = (0..16).map(|key| std::thread::spawn(move || count(port, key))).collect();
-        eventually("they count", || primary.connect().run(&format!("GET count:{round}")).text().len() > 8);
-        // Dropping a node is kill -9.
+        eventually("the counters advance", || primary.connect().run(&format!("GET count:{round}")).text().len() > 8);
+        // Dropping a node sends SIGKILL.
         drop(primary);
-        let told: Vec<i64> = counters.into_iter().map(|counter| counter.join().expect("a counter")).collect();
+        let acknowledged: Vec<i64> = counters.into_iter().map(|counter| counter.join().expect("a counter")).collect();
         eventually("the link is lost", || info(&replica, "master_link_status") == "down");
         assert_eq!(replica.connect().run("REPLICAOF NO ONE"), "+OK\r\n");
         let mut client = replica.connect();
-        for (key, told) in told.into_iter().enumerate() {
+        for (key, acknowledged) in acknowledged.into_iter().enumerate() {
             let has = client.run(&format!("INCR count:{key}")).int() - 1;
-            assert!(has >= told, "round {round}: {told} were acknowledged of count:{key}, and {has} are there");
+            assert!(has >= acknowledged, "round {round}: count:{key} is {has}, but {acknowledged} was acknowledged");
         }
     }
 }
@@ -296,7 +296,7 @@ fn acknowledged_writes_survive_the_loss_of_the_primary() {
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('told', function() return 'yes' end)";
 
 #[test]
-fn functions_come_with_the_snapshot_and_with_the_stream() {
+fn functions_replicate_in_snapshot_and_stream() {
     for (primary, replica) in [(redis(), coreslot("3")), (coreslot("3"), redis())] {
         assert_eq!(primary.connect().call(&["FUNCTION", "LOAD", LIBRARY]), "$3\r\nlib\r\n");
         follow(&replica, &primary);
@@ -304,26 +304,26 @@ fn functions_come_with_the_snapshot_and_with_the_stream() {
         assert!(replica.connect().run("FUNCTION LIST").contains("told"));
         primary.connect().call(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace("told", "asked")]);
         caught_up(&primary, &replica);
-        eventually("the new library", || replica.connect().run("FUNCTION LIST").contains("asked"));
+        eventually("the new library is replicated", || replica.connect().run("FUNCTION LIST").contains("asked"));
         primary.connect().run("FUNCTION FLUSH");
-        eventually("none", || replica.connect().run("FUNCTION LIST") == "*0\r\n");
+        eventually("FUNCTION FLUSH is replicated", || replica.connect().run("FUNCTION LIST") == "*0\r\n");
     }
 }
 
 #[test]
-fn failover_to_changes_roles_and_back() {
+fn failover_to_swaps_roles() {
     let (ours, theirs) = (coreslot("3"), redis());
     follow(&theirs, &ours);
     caught_up(&ours, &theirs);
     write(&ours, 1);
     for (round, from, to) in [(2, &ours, &theirs), (3, &theirs, &ours)] {
-        // Writes go on meanwhile: they wait, or are refused.
+        // A write sent during the failover is paused, and then rejected.
         let mut client = from.connect();
         let port = to.port().to_string();
         caught_up(from, to);
         assert_eq!(client.call(&["FAILOVER", "TO", "127.0.0.1", &port, "TIMEOUT", "20000"]), "+OK\r\n");
         client.begin("SET during failover");
-        eventually("they have changed places", || {
+        eventually("the roles are swapped", || {
             info(from, "role") == "slave" && info(to, "role") == "master" && info(from, "master_link_status") == "up"
         });
         assert!(client.reply().starts_with(b"-READONLY"));
@@ -337,7 +337,7 @@ fn failover_to_changes_roles_and_back() {
 }
 
 #[test]
-pub fn nodes_that_start_again_go_on_in_the_stream() {
+pub fn partial_resync_after_restart() {
     let args = [&ARGS[..], &["--data-cores", "3", "--pin-cores", "no", "--save", "3600 1"]].concat();
     let (mut ours, theirs) = (Node::start(&args), redis());
     write(&ours, 1);
@@ -351,7 +351,7 @@ pub fn nodes_that_start_again_go_on_in_the_stream() {
     assert_eq!(info(&ours, "master_replid2"), name);
     write(&ours, 2);
     caught_up(&ours, &theirs);
-    // The other way round: the replica starts again.
+    // Swap the roles, and restart coreslot as the replica.
     assert_eq!(theirs.connect().run("REPLICAOF NO ONE"), "+OK\r\n");
     follow(&ours, &theirs);
     caught_up(&theirs, &ours);
@@ -366,14 +366,14 @@ pub fn nodes_that_start_again_go_on_in_the_stream() {
 }
 
 #[test]
-fn replicas_serve_the_old_data_until_the_new_is_there() {
+fn reads_during_full_sync_depend_on_diskless_load() {
     for load in ["disabled", "swapdb"] {
         let (primary, replica) = (redis(), coreslot("3"));
         let mut reader = replica.connect();
         reader.run(&format!("CONFIG SET repl-diskless-load {load}"));
         follow(&replica, &primary);
         caught_up(&primary, &replica);
-        // Another history, unless the old data is to serve while the new is made beside it.
+        // Replicate a key, then change the replication ID to force a slow full sync.
         primary.connect().run("SET old data");
         caught_up(&primary, &replica);
         let mut writer = primary.connect();
@@ -381,12 +381,12 @@ fn replicas_serve_the_old_data_until_the_new_is_there() {
         writer.run("CONFIG SET rdb-key-save-delay 100000");
         assert_eq!(writer.run("DEBUG CHANGE-REPL-ID"), "+OK\r\n");
         assert_eq!(writer.run("CLIENT KILL TYPE replica").int(), 1);
-        eventually("the new data is coming", || info(&replica, "master_sync_in_progress") == "1");
+        eventually("the full sync starts", || info(&replica, "master_sync_in_progress") == "1");
         let got = reader.run("GET old");
         match load {
             "disabled" => assert_eq!(got, "$4\r\ndata\r\n"),
-            // It is of another history: nobody is to take it for what the primary has.
-            _ => eventually("it loads", || reader.run("GET old").starts_with(b"-LOADING")),
+            // `swapdb` must not serve the old data, because it belongs to a different replication history.
+            _ => eventually("the replica replies LOADING", || reader.run("GET old").starts_with(b"-LOADING")),
         }
         assert_eq!(writer.run("CONFIG SET rdb-key-save-delay 0"), "+OK\r\n");
         caught_up(&primary, &replica);
@@ -394,7 +394,7 @@ fn replicas_serve_the_old_data_until_the_new_is_there() {
 }
 
 #[test]
-fn redis_cli_gets_a_snapshot_of_all_or_of_the_functions() {
+fn redis_cli_fetches_rdb_and_functions_rdb() {
     let node = coreslot("3");
     node.connect().call(&["FUNCTION", "LOAD", LIBRARY]);
     write(&node, 1);
@@ -410,11 +410,11 @@ fn redis_cli_gets_a_snapshot_of_all_or_of_the_functions() {
         assert!(has(b"REDIS0010") && has(b"told"));
         assert_eq!(has(b"number"), option == "--rdb");
     }
-    eventually("it is gone", || info(&node, "connected_slaves") == "0");
+    eventually("redis-cli has disconnected", || info(&node, "connected_slaves") == "0");
 }
 
 #[test]
-fn a_primary_that_ends_waits_for_its_replica() {
+fn shutdown_waits_for_replica() {
     let (mut primary, replica) = (coreslot("3"), redis());
     follow(&replica, &primary);
     caught_up(&primary, &replica);
@@ -422,11 +422,11 @@ fn a_primary_that_ends_waits_for_its_replica() {
     let mut client = primary.connect();
     client.run("SET last words");
     client.begin("SHUTDOWN");
-    eventually("it waits", || !info(&primary, "shutdown_in_milliseconds").is_empty());
+    eventually("the shutdown waits for the replica", || !info(&primary, "shutdown_in_milliseconds").is_empty());
     assert_eq!(primary.connect().run("SHUTDOWN ABORT"), "+OK\r\n");
     assert!(client.reply().contains("Errors trying to SHUTDOWN"));
     client.begin("SHUTDOWN NOSAVE");
-    eventually("it waits again", || !info(&primary, "shutdown_in_milliseconds").is_empty());
+    eventually("the shutdown waits for the replica", || !info(&primary, "shutdown_in_milliseconds").is_empty());
     assert!(primary.is_alive());
     replica.signal("CONT");
     assert!(primary.wait().success());
@@ -435,11 +435,11 @@ fn a_primary_that_ends_waits_for_its_replica() {
 }
 
 #[test]
-fn a_replica_that_is_promoted_has_what_lay_in_its_socket() {
+fn promotion_drains_replication_socket() {
     let (primary, replica) = (coreslot("3"), coreslot("2"));
     follow(&replica, &primary);
     caught_up(&primary, &replica);
-    // It executes nothing, and so stops reading after a while.
+    // The paused replica applies no writes, so it eventually stops reading from its socket.
     assert_eq!(replica.connect().run("CLIENT PAUSE 100000 WRITE"), "+OK\r\n");
     let (mut writer, value) = (primary.connect(), "v".repeat(1000));
     for number in 0..1700 {
@@ -449,8 +449,8 @@ fn a_replica_that_is_promoted_has_what_lay_in_its_socket() {
     primary.signal("STOP");
     let mut promoting = replica.connect();
     promoting.begin("REPLICAOF NO ONE");
-    eventually("it is to be a primary", || info(&replica, "role") == "master");
-    // A client that writes meanwhile waits, and is not refused.
+    eventually("the replica is promoted", || info(&replica, "role") == "master");
+    // A write sent during the promotion waits instead of being rejected.
     let mut early = replica.connect();
     early.begin("INCR early");
     assert_eq!(replica.connect().run("CLIENT UNPAUSE"), "+OK\r\n");
@@ -460,7 +460,7 @@ fn a_replica_that_is_promoted_has_what_lay_in_its_socket() {
 }
 
 #[test]
-fn a_script_in_the_way_of_a_full_synchronisation_can_be_killed() {
+fn script_blocking_full_sync_can_be_killed() {
     for cores in ["1", "3"] {
         let (primary, replica) = (coreslot("1"), coreslot(cores));
         primary.connect().run("SET key value");
@@ -488,7 +488,7 @@ fn a_reader_blocked_on_a_replica_gets_an_entry_that_is_deleted_at_once() {
     for (key, around) in [("alone", "PING"), ("locked", "MSET a 1 b 2 c 3 d 4 e 5")] {
         let (mut reader, mut writer) = (replica.connect(), primary.connect());
         reader.begin(&format!("XREAD BLOCK 20000 STREAMS {key} $"));
-        eventually("it blocks", || info(&replica, "blocked_clients") == "1");
+        eventually("the client blocks", || info(&replica, "blocked_clients") == "1");
         writer.send(format!("{around}\r\nXADD {key} 1 f v\r\n{around}\r\nXDEL {key} 1\r\n{around}\r\n").as_bytes());
         assert!(reader.reply().contains("1-0"), "{around}");
     }

@@ -1,5 +1,5 @@
-//! Slots that move between real nodes: MIGRATE on its own, in a transaction and in a script, what replicas get of
-//! slots that are lost, and how a slot goes on when either end of its way is killed.
+//! Key-by-key resharding: MIGRATE (also in transactions and scripts), deleting the keys of lost slots on replicas, and resuming a
+//! migration after the source or target is killed.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -14,13 +14,13 @@ fn ok(client: &mut Client, line: &str) {
     assert_eq!(client.run(line), "+OK\r\n", "{line}");
 }
 
-/// Two primaries, and a replica of the first.
+/// Starts two primaries and a replica of the first.
 fn cluster() -> [Node; 3] {
     let nodes = [Node::start(&ARGS), Node::start(&ARGS), Node::start(&ARGS)];
     Node::form_cluster(&nodes.each_ref(), 2);
     let mut replica = nodes[2].connect();
     ok(&mut replica, &format!("CLUSTER REPLICATE {}", nodes[0].id()));
-    eventually("the replica follows", || replica.run("INFO replication").contains("master_link_status:up"));
+    eventually("the replica is in sync", || replica.run("INFO replication").contains("master_link_status:up"));
     nodes
 }
 
@@ -117,7 +117,7 @@ fn migrate_to_a_silent_target_times_out_and_keeps_the_keys() {
     client.run(&format!("MIGRATE 127.0.0.1 {port} a 0 100"));
     assert_eq!(client.run("EXEC").text(), format!("*1\r\n{reading}"));
 
-    // One that sends a byte now and then is no better.
+    // A target that sends its reply very slowly also times out.
     let dripping = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = dripping.local_addr().expect("an address").port();
     let drip = std::thread::spawn(move || {
@@ -132,7 +132,7 @@ fn migrate_to_a_silent_target_times_out_and_keeps_the_keys() {
 }
 
 #[test]
-fn migrate_sends_many_and_large_values_to_a_host_name_also_after_its_restart() {
+fn migrate_by_hostname_reconnects_after_target_restart() {
     let args = ["--data-cores", "3", "--save", "", "--requirepass", "secret", "--enable-debug-command", "yes"];
     let (source, mut target) = (Node::start(&args), Node::start(&args));
     let log_in = |node: &Node| {
@@ -161,12 +161,12 @@ fn migrate_sends_many_and_large_values_to_a_host_name_also_after_its_restart() {
 }
 
 #[test]
-fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
+fn setslot_migrating_waits_for_replicas() {
     let [source, target, replica] = cluster();
     let (mut operator, mut client) = (source.connect(), source.connect());
     eventually("the primary knows its replica", || client.run("CLUSTER NODES").contains(" slave "));
     replica.signal("STOP");
-    eventually("the replica is stopped", || replica.stands_still());
+    eventually("the replica is stopped", || replica.is_stopped());
     operator.begin(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", target.id()));
     std::thread::sleep(Duration::from_millis(200));
     assert_eq!(client.run("GET {b}new"), "$-1\r\n");
@@ -176,8 +176,8 @@ fn a_slot_is_opened_when_the_replicas_of_its_owner_know_of_it() {
 }
 
 #[test]
-fn a_replica_of_redis_knows_each_slot_whose_arrival_its_primary_has_answered() {
-    // The nodes inherit this. On one CPU, whom the bus core wakes may run before it goes on.
+fn setslot_node_notifies_redis_replica_before_replying() {
+    // The nodes inherit this CPU affinity. On a single CPU, a thread that the bus core wakes can preempt it.
     assert!(core_affinity::set_for_current(core_affinity::get_core_ids().expect("CPUs")[0]));
     let (target, source, replica) = (Node::start(&ARGS), Node::start(&ARGS), Node::redis(&ARGS[..2]));
     Node::form_cluster(&[&target, &source, &replica], 2);
@@ -188,12 +188,14 @@ fn a_replica_of_redis_knows_each_slot_whose_arrival_its_primary_has_answered() {
         ok(&mut operator, &format!("CLUSTER SETSLOT {slot} IMPORTING {from}"));
         ok(&mut operator, &format!("CLUSTER SETSLOT {slot} NODE {to}"));
         target.freeze();
-        eventually("the replica knows it", || replica.connect().run("CLUSTER NODES").contains(&format!(" 0-{slot}\n")));
+        eventually("the replica sees the new slot owner", || {
+            replica.connect().run("CLUSTER NODES").contains(&format!(" 0-{slot}\n"))
+        });
         target.signal("CONT");
     }
 }
 
-/// What `redis-cli --cluster fix` sends to give a node a slot.
+/// Returns the commands that `redis-cli --cluster fix` sends to assign a slot to a node.
 fn take_slot(slot: u16) -> [String; 6] {
     let change = |name: &str| format!("CLUSTER {name} {slot}");
     let stable = format!("{} STABLE", change("SETSLOT"));
@@ -201,17 +203,17 @@ fn take_slot(slot: u16) -> [String; 6] {
 }
 
 #[test]
-fn no_packet_comes_between_the_slot_changes_of_a_transaction() {
+fn slot_changes_in_transaction_are_atomic() {
     let [taker, owner, _replica] = cluster();
     let (mut operator, mut chatter) = (taker.connect(), owner.connect());
     for slot in 16_000..16_050 {
-        // Each of these has the owner tell its slots.
+        // Each hostname change makes the owner broadcast its slots.
         (0..8).for_each(|number| chatter.begin(&format!("CONFIG SET cluster-announce-hostname n{number}")));
         let replies = take_slot(slot).map(|line| operator.run(&line).text());
         assert!(replies[5].starts_with("*4\r\n+OK\r\n+OK\r\n+OK\r\n+"), "slot {slot}: {}", replies[5]);
         (0..8).for_each(|_| assert_eq!(chatter.reply(), "+OK\r\n"));
     }
-    eventually("the owner has let go", || chatter.run("CLUSTER NODES").contains(" 16000-16049"));
+    eventually("the old owner releases the slots", || chatter.run("CLUSTER NODES").contains(" 16000-16049"));
 }
 
 #[test]
@@ -245,7 +247,7 @@ fn migrating_slots_are_remembered_after_a_kill() {
     Node::form_cluster(&[&source, &target], 2);
     for slot in [1, 2, 3] {
         let mark = format!("[{slot}->-{}]", target.id());
-        // The first of several makes a file, and the next is written into that.
+        // Make two changes: the first creates a new file, and the second updates that file.
         for slot in [100 + slot, slot] {
             ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
         }
@@ -265,8 +267,8 @@ fn keys_of_a_lost_slot_are_deleted_on_replicas_too() {
         ok(&mut from, &format!("SET {{b}}{number} value"));
     }
     ok(&mut from, "SET {f}stays value");
-    eventually("the replica has all", || copy.run("DBSIZE").int() == 1001);
-    // The other node takes the slot though its keys are not there: its claim is newer.
+    eventually("the replica catches up", || copy.run("DBSIZE").int() == 1001);
+    // The target claims the slot without migrating its keys. It wins because its epoch is higher.
     ok(&mut to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id()));
     ok(&mut to, &format!("CLUSTER SETSLOT {slot} NODE {}", target.id()));
     for client in [&mut from, &mut copy] {
@@ -276,33 +278,33 @@ fn keys_of_a_lost_slot_are_deleted_on_replicas_too() {
     assert_eq!(from.run("GET {f}stays"), "$5\r\nvalue\r\n");
 }
 
-/// The only reply that it is, of one command that is sent after ASKING.
+/// Sends ASKING and then `line`. Returns the bulk strings of the reply.
 fn asking(node: &Node, line: &str) -> Vec<String> {
     let mut client = node.connect();
     ok(&mut client, "ASKING");
     client.run(line).strings()
 }
 
-fn kill_and_wait_for(victim: &mut Node, heir: &Node) {
+fn kill_and_wait_for(victim: &mut Node, successor: &Node) {
     victim.signal("KILL");
     victim.wait();
-    eventually("the replica takes over", || heir.connect().run("ROLE").contains("master"));
-    eventually("it serves", || heir.connect().run("CLUSTER INFO").contains("cluster_state:ok"));
+    eventually("the replica takes over", || successor.connect().run("ROLE").contains("master"));
+    eventually("the node serves requests", || successor.connect().run("CLUSTER INFO").contains("cluster_state:ok"));
 }
 
 #[test]
-fn resharding_goes_on_after_failovers_of_source_and_target() {
+fn resharding_resumes_after_source_and_target_failover() {
     let args = [&ARGS[..], &["--cluster-node-timeout", "2500"]].concat();
     let mut nodes = [(); 5].map(|()| Node::start(&args));
     Node::form_cluster(&nodes.each_ref(), 3);
     for (replica, primary) in [(3, 0), (4, 1)] {
         let mut client = nodes[replica].connect();
         ok(&mut client, &format!("CLUSTER REPLICATE {}", nodes[primary].id()));
-        eventually("the replica follows", || client.run("INFO replication").contains("master_link_status:up"));
+        eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
         let known = format!(" slave {} ", nodes[primary].id());
         eventually("its primary knows it", || nodes[primary].connect().run("CLUSTER NODES").contains(&known));
     }
-    let [source, target, third, source_heir, target_heir] = &mut nodes;
+    let [source, target, third, source_replica, target_replica] = &mut nodes;
     let slot = source.connect().run("CLUSTER KEYSLOT {b}").int();
     for number in 0..10 {
         ok(&mut source.connect(), &format!("SET {{b}}{number} {number}"));
@@ -313,35 +315,37 @@ fn resharding_goes_on_after_failovers_of_source_and_target() {
         ok(&mut source.connect(), &format!("MIGRATE 127.0.0.1 {} {{b}}{number} 0 5000", target.port()));
     }
 
-    kill_and_wait_for(source, source_heir);
-    let mut heir = source_heir.connect();
-    assert_eq!(heir.run("GET {b}7").strings(), ["7"], "what has not left is served");
+    kill_and_wait_for(source, source_replica);
+    let mut successor = source_replica.connect();
+    assert_eq!(successor.run("GET {b}7").strings(), ["7"], "keys that have not migrated are served");
     let ask = format!("-ASK {slot} 127.0.0.1:{}\r\n", target.port());
-    assert_eq!(heir.run("INCR {b}2"), ask.as_str(), "and what has left is asked for where it is");
-    let moved = format!("-MOVED {slot} 127.0.0.1:{}\r\n", source_heir.port());
+    assert_eq!(successor.run("INCR {b}2"), ask.as_str(), "migrated keys get an ASK redirect");
+    let moved = format!("-MOVED {slot} 127.0.0.1:{}\r\n", source_replica.port());
     eventually("the target knows the successor", || target.connect().run("GET {b}2") == moved.as_str());
     assert_eq!(asking(target, "GET {b}2"), ["2"]);
     source.restart(&args);
     eventually("the source follows", || source.connect().run("INFO replication").contains("master_link_status:up"));
 
-    kill_and_wait_for(target, target_heir);
-    let ask = format!("-ASK {slot} 127.0.0.1:{}\r\n", target_heir.port());
-    eventually("clients are sent to the target's successor", || heir.run("GET {b}2") == ask.as_str());
-    let moved = format!("-MOVED {slot} 127.0.0.1:{}\r\n", source_heir.port());
-    eventually("who sends them back to others", || target_heir.connect().run("GET {b}2") == moved.as_str());
-    assert_eq!(asking(target_heir, "GET {b}2"), ["2"]);
+    kill_and_wait_for(target, target_replica);
+    let ask = format!("-ASK {slot} 127.0.0.1:{}\r\n", target_replica.port());
+    eventually("clients are sent to the target's successor", || successor.run("GET {b}2") == ask.as_str());
+    let moved = format!("-MOVED {slot} 127.0.0.1:{}\r\n", source_replica.port());
+    eventually("the new target redirects to the new source", || {
+        target_replica.connect().run("GET {b}2") == moved.as_str()
+    });
+    assert_eq!(asking(target_replica, "GET {b}2"), ["2"]);
 
     for number in 5..10 {
-        ok(&mut heir, &format!("MIGRATE 127.0.0.1 {} {{b}}{number} 0 5000", target_heir.port()));
+        ok(&mut successor, &format!("MIGRATE 127.0.0.1 {} {{b}}{number} 0 5000", target_replica.port()));
     }
-    for node in [&*target_heir, source_heir, third] {
-        ok(&mut node.connect(), &format!("CLUSTER SETSLOT {slot} NODE {}", target_heir.id()));
+    for node in [&*target_replica, source_replica, third] {
+        ok(&mut node.connect(), &format!("CLUSTER SETSLOT {slot} NODE {}", target_replica.id()));
     }
     for number in 0..10 {
-        assert_eq!(target_heir.connect().run(&format!("GET {{b}}{number}")).strings(), [number.to_string()]);
+        assert_eq!(target_replica.connect().run(&format!("GET {{b}}{number}")).strings(), [number.to_string()]);
     }
-    assert_eq!(heir.run("DBSIZE").int(), 0);
-    eventually("the killed source has lost them, too", || source.connect().run("DBSIZE").int() == 0);
+    assert_eq!(successor.run("DBSIZE").int(), 0);
+    eventually("the restarted source deletes the keys", || source.connect().run("DBSIZE").int() == 0);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! How nodes change their roles: who waits is told, and no data is lost that clients were told is written.
+//! Role changes unblock waiting clients and lose no acknowledged writes.
 
 use crate::common::{Node, eventually};
 use std::time::{Duration, Instant};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 const CLUSTER: [&str; 8] =
     ["--cluster-enabled", "yes", "--data-cores", "2", "--pin-cores", "no", "--repl-diskless-sync-delay", "0"];
 
-/// On a busy machine a node may take longer to start again than its replica usually waits.
-const PATIENT: [&str; 2] = ["--cluster-fast-failure-detection", "no"];
+/// Disables fast failover, which on a busy machine could promote the replica before its primary has restarted.
+const SLOW_FAILOVER: [&str; 2] = ["--cluster-fast-failure-detection", "no"];
 
-/// Three primaries, and a replica of the first, which owns the slot of `bar`.
+/// Starts three primaries and a replica of the first. The first primary owns the slot of `bar`.
 fn cluster(more: &[&str]) -> [Node; 4] {
     let args = [&CLUSTER[..], more].concat();
     let nodes = [(); 4].map(|()| Node::start(&args));
@@ -44,7 +44,7 @@ fn wait_ends_when_its_primary_becomes_a_replica() {
         assert_eq!(waiting.run("SET a 1"), "+OK\r\n");
         waiting.begin("WAIT 5 0");
         let mut client = node.connect();
-        eventually("it waits", || client.run("INFO clients").contains("blocked_clients:1"));
+        eventually("the client blocks", || client.run("INFO clients").contains("blocked_clients:1"));
         assert_eq!(client.run(&format!("REPLICAOF 127.0.0.1 {}", other.port())), "+OK\r\n");
         assert_eq!(waiting.read_to_end(), UNBLOCKED);
         assert!(client.run("INFO clients").contains("blocked_clients:0"));
@@ -57,18 +57,18 @@ fn wait_ends_when_its_cluster_primary_is_replaced() {
     let mut waiting = primary.connect();
     assert_eq!(waiting.run("SET bar 1"), "+OK\r\n");
     waiting.begin("WAIT 5 0");
-    eventually("it waits", || primary.connect().run("INFO clients").contains("blocked_clients:1"));
+    eventually("the client blocks", || primary.connect().run("INFO clients").contains("blocked_clients:1"));
     assert_eq!(replica.connect().run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");
     assert_eq!(waiting.read_to_end(), UNBLOCKED);
 }
 
-/// Kills the first primary and starts it again at once.
+/// Kills the first primary once its replica has caught up, and restarts it immediately.
 fn crash(nodes: &mut [Node; 4], more: &[&str]) {
     let [primary, .., replica] = nodes;
     let mut client = replica.connect();
     let offset =
         |text: String| text.lines().find_map(|line| line.strip_prefix("master_repl_offset:").map(str::to_owned));
-    eventually("the replica has all", || {
+    eventually("the replica catches up", || {
         offset(client.run("INFO replication").text()) == offset(primary.connect().run("INFO replication").text())
     });
     primary.signal("KILL");
@@ -77,7 +77,7 @@ fn crash(nodes: &mut [Node; 4], more: &[&str]) {
 }
 
 #[test]
-fn a_primary_that_starts_with_less_data_than_its_replica_hands_over_to_it() {
+fn primary_restarted_with_stale_data_yields_to_replica() {
     for saves in [&[][..], &["--save", "1000 1"]] {
         let mut nodes = cluster(saves);
         let mut client = nodes[0].connect();
@@ -89,7 +89,7 @@ fn a_primary_that_starts_with_less_data_than_its_replica_hands_over_to_it() {
         crash(&mut nodes, saves);
         let [primary, .., replica] = &nodes;
         eventually("the replica serves", || replica.connect().run("GET bar").strings() == ["new"]);
-        eventually("its primary follows it", || role(primary) == "slave" && is_in_sync(primary));
+        eventually("the old primary replicates the new one", || role(primary) == "slave" && is_in_sync(primary));
         let mut follower = primary.connect();
         follower.run("READONLY");
         assert_eq!(follower.run("GET bar").strings(), ["new"]);
@@ -97,7 +97,7 @@ fn a_primary_that_starts_with_less_data_than_its_replica_hands_over_to_it() {
 }
 
 #[test]
-fn a_primary_that_starts_as_a_replica_has_the_keys_that_outlived_their_deadline_in_its_snapshot() {
+fn demoted_primary_keeps_expired_snapshot_keys() {
     let saves = ["--save", "1000 1"];
     let mut nodes = cluster(&saves);
     let mut client = nodes[0].connect();
@@ -106,41 +106,41 @@ fn a_primary_that_starts_as_a_replica_has_the_keys_that_outlived_their_deadline_
     assert_eq!(client.run("PERSIST bar"), ":1\r\n");
     std::thread::sleep(Duration::from_secs(3));
     crash(&mut nodes, &saves);
-    eventually("it follows its successor", || role(&nodes[0]) == "slave" && is_in_sync(&nodes[0]));
+    eventually("the old primary replicates the new one", || role(&nodes[0]) == "slave" && is_in_sync(&nodes[0]));
     let mut follower = nodes[0].connect();
     follower.run("READONLY");
     eventually("it has the key", || follower.run("GET bar") == "$7\r\nsession\r\n");
 }
 
 #[test]
-fn a_primary_that_starts_with_all_its_data_stays_one() {
-    let log = [&PATIENT[..], &["--appendonly", "yes"]].concat();
+fn primary_restarted_with_all_data_keeps_role() {
+    let log = [&SLOW_FAILOVER[..], &["--appendonly", "yes"]].concat();
     let mut nodes = cluster(&log);
     assert_eq!(nodes[0].connect().run("SET bar new"), "+OK\r\n");
     crash(&mut nodes, &log);
     let [primary, .., replica] = &nodes;
-    eventually("it serves", || primary.connect().run("GET bar").strings() == ["new"]);
+    eventually("the node serves requests", || primary.connect().run("GET bar").strings() == ["new"]);
     eventually("the replica is back", || role(replica) == "slave" && is_in_sync(replica));
 }
 
 #[test]
-fn a_primary_that_ends_cleanly_stays_one_when_it_starts_again_at_once() {
-    let saves = [&PATIENT[..], &["--save", "1000 1"]].concat();
+fn primary_keeps_role_after_clean_restart() {
+    let saves = [&SLOW_FAILOVER[..], &["--save", "1000 1"]].concat();
     let mut nodes = cluster(&saves);
     assert_eq!(nodes[0].connect().run("SET bar new"), "+OK\r\n");
     let [primary, .., replica] = &mut nodes;
     assert!(primary.terminate().success());
     primary.restart(&[&CLUSTER[..], &saves].concat());
-    eventually("it serves", || primary.connect().run("GET bar").strings() == ["new"]);
+    eventually("the node serves requests", || primary.connect().run("GET bar").strings() == ["new"]);
     eventually("the replica is back", || role(replica) == "slave" && is_in_sync(replica));
     assert!(primary.connect().run("INFO stats").contains("sync_partial_ok:1\r\n"));
 }
 
 #[test]
-fn a_cluster_node_writes_at_once_after_a_short_stop() {
+fn writes_resume_immediately_after_short_stall() {
     let node = Node::start_cluster(&["--data-cores", "2", "--pin-cores", "no", "--enable-debug-command", "yes"]);
     let (mut sleeper, mut client) = (node.connect(), node.connect());
-    // A fixed hold after each stall would add up to six seconds. The sum tolerates one slow reply.
+    // A fixed write delay after each stall would total six seconds. Checking the total tolerates one slow reply.
     let mut held = Duration::ZERO;
     for _ in 0..3 {
         assert_eq!(sleeper.run("DEBUG SLEEP 1.6"), "+OK\r\n");

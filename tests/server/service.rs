@@ -1,4 +1,4 @@
-//! A node as a service of its machine: in the background, and under a service manager.
+//! Running a node as a daemon or under a service manager.
 
 use crate::common::{Node, eventually};
 use std::fs;
@@ -6,12 +6,12 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 #[test]
-fn a_node_in_the_background_has_its_own_session_and_leaves_its_number() {
+fn daemon_detaches_and_writes_pid_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("pid");
     let node = Node::start_in_background(&["--pidfile", path.to_str().unwrap(), "--logfile", "said"]);
     let pid = fs::read_to_string(&path).unwrap().trim().to_owned();
-    let process = Background(&pid);
+    let process = Daemon(&pid);
     let info = node.connect().call(&["INFO", "server"]);
     assert!(info.contains(&format!("process_id:{pid}\r\n")), "{info:?}");
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
@@ -21,40 +21,40 @@ fn a_node_in_the_background_has_its_own_session_and_leaves_its_number() {
     assert_ne!(Some(session), ours.rsplit(')').next().unwrap().split_whitespace().nth(3));
     assert_eq!(terminal, "0");
     let log = node.folder().join("said");
-    eventually("it has a log", || fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
+    eventually("readiness is logged", || fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
     drop(process);
-    eventually("it takes its file with it", || !path.exists());
+    eventually("the PID file is removed", || !path.exists());
 }
 
-/// A process that is no child of this one; it ends with this value.
-struct Background<'a>(&'a str);
+/// The PID of a daemon, which is terminated on drop.
+struct Daemon<'a>(&'a str);
 
-impl Drop for Background<'_> {
+impl Drop for Daemon<'_> {
     fn drop(&mut self) {
         let _ = Command::new("kill").arg(self.0).status();
     }
 }
 
 #[test]
-fn a_service_manager_hears_when_the_node_serves_and_when_it_ends() {
+fn systemd_is_notified_of_readiness_and_shutdown() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
-    let hear = || {
+    let receive = || {
         let mut bytes = [0; 200];
         let length = manager.recv(&mut bytes).unwrap();
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     };
-    // As Debian starts redis-server, whose file has `daemonize yes`.
+    // These are the settings of Debian's redis-server service, whose configuration file has `daemonize yes`.
     let args = ["--daemonize", "yes", "--supervised", "systemd"];
     let mut node = Node::start_supervised(path.to_str().unwrap(), &args);
-    assert_eq!(hear(), "READY=1\nSTATUS=Ready to accept connections\n");
+    assert_eq!(receive(), "READY=1\nSTATUS=Ready to accept connections\n");
     assert!(node.terminate().success());
-    assert_eq!(hear(), "STOPPING=1\n");
+    assert_eq!(receive(), "STOPPING=1\n");
 }
 
 #[test]
-fn a_node_that_nobody_supervises_tells_nobody() {
+fn unsupervised_node_sends_no_notifications() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let manager = UnixDatagram::bind(&path).unwrap();
@@ -65,7 +65,7 @@ fn a_node_that_nobody_supervises_tells_nobody() {
 }
 
 #[test]
-fn a_node_ends_with_its_data_saved_while_a_replica_is_synchronised() {
+fn shutdown_saves_during_full_sync() {
     let args = ["--save", "3600 1", "--repl-diskless-sync-delay", "0", "--rdb-key-save-delay", "500"];
     let mut primary = Node::start(&args);
     let mut client = primary.connect();

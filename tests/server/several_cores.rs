@@ -1,5 +1,5 @@
-//! Several data cores are one server: all of them work, whatever the node serves, and who acts because of something that he
-//! has seen finds it done.
+//! Several data cores behave as one server: slots are spread evenly over them, and a client that observes a write also observes
+//! the writes that preceded it.
 
 mod atomic_scripts;
 mod confined_scripts;
@@ -14,7 +14,7 @@ use coreslot::slot::owner::OwnerMap;
 
 const CORES: usize = 3;
 
-/// Returns what INFO says of each core: so many keys, and slots.
+/// Returns the number of keys and slots of each core, from INFO.
 fn shares(client: &mut Client) -> Vec<(usize, usize)> {
     let info = client.run("INFO coreslot").text();
     let figure = |line: &str, name: &str| {
@@ -25,7 +25,7 @@ fn shares(client: &mut Client) -> Vec<(usize, usize)> {
     lines.map(|line| (figure(line, ",keys="), figure(line, ",slots="))).collect()
 }
 
-/// Returns whether no figure is above 1.2 times another.
+/// Returns whether all values are positive and the largest is at most 1.2 times the smallest.
 fn are_even(figures: impl Iterator<Item = usize> + Clone) -> bool {
     let (least, most) = (figures.clone().min().unwrap_or(0), figures.max().unwrap_or(0));
     most * 10 <= least * 12 && least > 0
@@ -40,7 +40,7 @@ fn slots_of_a_node_are_spread_evenly_over_its_cores() {
     for node in &nodes {
         let mut client = node.connect();
         client.send(&sets);
-        // Those of other nodes are told to be there.
+        // Ignore the replies, which are MOVED for keys of other nodes.
         (0..6000).for_each(|_| _ = client.reply());
         let shares = shares(&mut client);
         assert_eq!(shares.len(), CORES);
@@ -49,40 +49,40 @@ fn slots_of_a_node_are_spread_evenly_over_its_cores() {
     }
 }
 
-/// A key of that core.
+/// Returns a key that starts with `name` and belongs to `core`.
 fn key_of(core: u8, name: &str) -> String {
     let owners = OwnerMap::new(CORES, true);
     let mut keys = (0..).map(|number| format!("{name}:{number}"));
-    keys.find(|key| owners.of(Slot::of_key(key.as_bytes())) == CoreId(core)).expect("every core has some")
+    keys.find(|key| owners.of(Slot::of_key(key.as_bytes())) == CoreId(core)).expect("every core owns slots")
 }
 
 #[test]
 pub fn blpop_wakes_after_the_writes_that_came_before_the_push() {
     let node = Node::start_cluster(&["--data-cores", "3", "--save", ""]);
     let on = |core| Client::connect(node.core_port(core));
-    let (mut somebody, mut worker, mut producer) = (on(0), on(1), on(2));
+    let (mut sorter, mut worker, mut producer) = (on(0), on(1), on(2));
     let long = key_of(0, "long");
     let elements: Vec<String> = (0..100_000).map(|element| element.to_string()).collect();
     for part in elements.chunks(10_000) {
         let words = ["RPUSH", &long].into_iter().chain(part.iter().map(String::as_str));
-        somebody.call(&words.collect::<Vec<_>>());
+        sorter.call(&words.collect::<Vec<_>>());
     }
     for round in 0..5 {
         let (job, queue) = (key_of(0, &format!("job:{round}")), key_of(1, "queue"));
         worker.begin(&format!("BLPOP {queue} 0"));
-        // The job's core is busy for a while.
-        somebody.begin(&format!("SORT {long} ALPHA LIMIT 0 1"));
+        // Keep the core that owns the job's key busy.
+        sorter.begin(&format!("SORT {long} ALPHA LIMIT 0 1"));
         std::thread::sleep(std::time::Duration::from_millis(10));
         producer.send(&[encode(&["SET", &job, "data"]), encode(&["RPUSH", &queue, &job])].concat());
         assert_eq!(worker.reply().strings(), [queue, job.clone()]);
         assert_eq!(worker.run(&format!("GET {job}")).strings(), ["data"], "round {round}");
         (0..2).for_each(|_| _ = producer.reply());
-        somebody.reply();
+        sorter.reply();
     }
 }
 
 #[test]
-fn acl_setuser_does_not_reorder_commands_under_way() {
+fn acl_setuser_does_not_reorder_in_flight_commands() {
     const JOBS: usize = 1000;
     let node = Node::start(&["--data-cores", "3", "--save", "", "--appendonly", "yes"]);
     let (mut producer, mut administrator) = (node.connect(), node.connect());
@@ -92,8 +92,8 @@ fn acl_setuser_does_not_reorder_commands_under_way() {
             std::thread::spawn(move || {
                 let mut found = 0;
                 loop {
-                    let told = worker.run("BLPOP queue 1").strings();
-                    let Some(job) = told.get(1) else { return found };
+                    let popped = worker.run("BLPOP queue 1").strings();
+                    let Some(job) = popped.get(1) else { return found };
                     assert_eq!(worker.run(&format!("GET {job}")).strings(), ["data"], "{job}");
                     found += 1;
                 }
@@ -111,7 +111,7 @@ fn acl_setuser_does_not_reorder_commands_under_way() {
 }
 
 #[test]
-fn a_transaction_that_changes_another_user_keeps_the_rights_that_it_began_with() {
+fn transaction_changing_another_user_keeps_its_permissions() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores, "--busy-reply-threshold", "60000"]);
         let (mut client, mut administrator, mut listener) = (node.connect(), node.connect(), node.connect());
@@ -132,7 +132,7 @@ fn a_transaction_that_changes_another_user_keeps_the_rights_that_it_began_with()
 }
 
 #[test]
-fn a_transaction_that_changes_its_own_user_goes_on_with_the_new_rights_as_in_redis() {
+fn transaction_changing_own_user_gets_new_permissions() {
     let changes = ["AUTH reader secret", "ACL SETUSER default -incr", "ACL SETUSER reader -get"];
     let replies_of = |node: Node| {
         changes.map(|change| {
@@ -149,8 +149,8 @@ fn a_transaction_that_changes_its_own_user_goes_on_with_the_new_rights_as_in_red
 }
 
 #[test]
-fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
-    // A core that slept over a request would do so for a second each time, hundreds of times.
+fn committed_replies_do_not_wait_for_tick() {
+    // With `hz 1`, each missed wakeup costs a second. Hundreds of them would exceed the benchmark's timeout.
     let node = Node::start(&["--data-cores", "2", "--appendonly", "yes", "--hz", "1"]);
     let mut load = std::process::Command::new("timeout");
     load.args("100 redis-benchmark -q -t set -r 1000 -c 8 -P 4 -n 40000 -p".split(' ')).arg(node.port().to_string());
@@ -159,7 +159,7 @@ fn replies_that_have_waited_for_the_log_do_not_wait_for_a_tick_too() {
 }
 
 #[test]
-fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
+fn pipeline_resumes_after_busy_script() {
     let node = Node::start_cluster(&["--data-cores", "3", "--busy-reply-threshold", "50"]);
     let (mut client, mut other) = (node.connect(), node.connect());
     for (key, tag) in [("a", ""), ("b", ""), ("c", ""), ("a", "{a}"), ("b", "{b}"), ("c", "{c}")] {
@@ -168,7 +168,7 @@ fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
         assert_eq!(client.reply(), "$-1\r\n");
         let behind: String = (0..9).map(|number| format!("INCR {tag}{key}{number}\r\n")).collect();
         client.send(format!("{script} forever\r\n{behind}").as_bytes());
-        eventually("it is busy", || other.run("PING").starts_with(b"-BUSY"));
+        eventually("the script is busy", || other.run("PING").starts_with(b"-BUSY"));
         assert_eq!(other.run("SCRIPT KILL"), "+OK\r\n");
         assert!(client.reply().contains("killed"));
         (0..9).for_each(|_| assert_eq!(client.reply(), ":1\r\n"));
@@ -176,7 +176,7 @@ fn what_a_client_has_sent_behind_its_busy_script_is_done_after_that() {
 }
 
 #[test]
-fn script_kill_waits_until_a_script_is_busy_or_over() {
+fn script_kill_waits_for_busy_threshold() {
     let slow = "local n = 0 for i = 1, 5e6 do n = n + i end return 'whole'";
     for (cores, key) in [("1", "a"), ("3", "a"), ("3", "b"), ("3", "c")] {
         let node = Node::start_cluster(&["--data-cores", cores, "--busy-reply-threshold", "600000"]);
@@ -190,7 +190,7 @@ fn script_kill_waits_until_a_script_is_busy_or_over() {
 
         assert_eq!(other.run("CONFIG SET busy-reply-threshold 300"), "+OK\r\n");
         client.send(&encode(&["EVAL", "while true do end", "1", key]));
-        eventually("it is killed", || other.run("SCRIPT KILL") == "+OK\r\n");
+        eventually("the script is killed", || other.run("SCRIPT KILL") == "+OK\r\n");
         assert!(client.reply().contains("killed") && node.log().contains("Slow script detected"));
     }
 }

@@ -1,4 +1,4 @@
-//! A node's end while clients write, and while another administrator is at work.
+//! Shutdown during client writes, failovers, saves and scripts.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -11,19 +11,19 @@ fn start(args: &[&str]) -> Node {
     Node::start(&[&own[..], &["--repl-diskless-sync-delay", "0"], args].concat())
 }
 
-/// Starts a replica of `primary`, and has it stand still behind a write.
+/// Starts a replica of `primary` and stops it with SIGSTOP, so that it lags by one write.
 fn start_lagging_replica(primary: &Node) -> Node {
     let replica = start(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
     let mut client = primary.connect();
     client.run("SET first 1");
     assert_eq!(client.run("WAIT 1 0"), ":1\r\n");
     replica.signal("STOP");
-    eventually("the replica stands still", || replica.stands_still());
+    eventually("the process has stopped", || replica.is_stopped());
     client.run("SET second 1");
     replica
 }
 
-/// Has a client count two keys up, by a script, until the node ends. Returns the last count that it was told.
+/// Spawns a client that increments two keys in a script until the node exits. The thread returns the last acknowledged value.
 fn count(node: &Node, number: usize) -> JoinHandle<i64> {
     let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     let line = ["EVAL".into(), script.into(), "2".into(), format!("left{number}"), format!("right{number}")];
@@ -32,27 +32,30 @@ fn count(node: &Node, number: usize) -> JoinHandle<i64> {
     thread::spawn(move || std::iter::from_fn(|| client.try_call(&line).ok()).last().map_or(first, |reply| reply.int()))
 }
 
-fn assert_has_counts(client: &mut Client, told: &[i64]) {
-    for (number, told) in told.iter().enumerate() {
+fn assert_has_counts(client: &mut Client, acknowledged: &[i64]) {
+    for (number, acknowledged) in acknowledged.iter().enumerate() {
         let [left, right] = ["left", "right"].map(|name| client.run(&format!("INCRBY {name}{number} 0")).int());
-        assert!(left == right && (*told..=told + 1).contains(&right), "told {told}, found {left} and {right}");
+        assert!(
+            left == right && (*acknowledged..=acknowledged + 1).contains(&right),
+            "acknowledged {acknowledged}, found {left} and {right}"
+        );
     }
 }
 
 #[test]
-fn what_clients_were_told_until_the_last_moment_is_on_the_disk() {
+fn shutdown_persists_all_acknowledged_writes() {
     for args in [["--appendonly", "yes"], ["--save", "1000 1"]].iter().cycle().take(8) {
         let mut node = start(args);
         let clients: Vec<_> = (0..12).map(|number| count(&node, number)).collect();
         assert!(node.terminate().success());
-        let told: Vec<i64> = clients.into_iter().map(|client| client.join().unwrap()).collect();
+        let acknowledged: Vec<i64> = clients.into_iter().map(|client| client.join().unwrap()).collect();
         node.restart(args);
-        assert_has_counts(&mut node.connect(), &told);
+        assert_has_counts(&mut node.connect(), &acknowledged);
     }
 }
 
 #[test]
-fn a_failover_that_is_given_up_lets_no_write_past_the_last_snapshot() {
+fn failover_abort_keeps_writes_paused_during_final_save() {
     let mut node = start(&["--save", "1000 1"]);
     let _replica = start_lagging_replica(&node);
     let mut client = node.connect();
@@ -60,58 +63,58 @@ fn a_failover_that_is_given_up_lets_no_write_past_the_last_snapshot() {
     client.run("CONFIG SET rdb-key-save-delay 2000");
     let counting = count(&node, 0);
     assert_eq!(client.run("FAILOVER"), "+OK\r\n");
-    let mut ending = node.connect();
-    ending.begin("SHUTDOWN NOW");
-    eventually("the snapshot is under way", || client.run("INFO persistence").contains("rdb_bgsave_in_progress:1"));
+    let mut shutdown_client = node.connect();
+    shutdown_client.begin("SHUTDOWN NOW");
+    eventually("the save is in progress", || client.run("INFO persistence").contains("rdb_bgsave_in_progress:1"));
     assert_eq!(client.run("FAILOVER ABORT"), "+OK\r\n");
     assert!(node.wait().success());
-    let told = counting.join().unwrap();
+    let acknowledged = counting.join().unwrap();
     node.restart(&[]);
-    assert_has_counts(&mut node.connect(), &[told]);
+    assert_has_counts(&mut node.connect(), &[acknowledged]);
 }
 
 #[test]
-fn a_failover_goes_on_after_a_shutdown_that_was_aborted() {
+fn failover_continues_after_shutdown_abort() {
     let node = start(&["--shutdown-timeout", "100"]);
     let replica = start_lagging_replica(&node);
-    let (mut client, mut ending) = (node.connect(), node.connect());
+    let (mut client, mut shutdown_client) = (node.connect(), node.connect());
     assert_eq!(client.run("FAILOVER"), "+OK\r\n");
-    ending.begin("SHUTDOWN");
+    shutdown_client.begin("SHUTDOWN");
     eventually("the shutdown is aborted", || client.run("SHUTDOWN ABORT") == "+OK\r\n");
-    assert_eq!(ending.reply(), ABORTED);
+    assert_eq!(shutdown_client.reply(), ABORTED);
     replica.signal("CONT");
-    eventually("the two have changed places", || replica.connect().run("ROLE").contains("master"));
+    eventually("the roles are swapped", || replica.connect().run("ROLE").contains("master"));
 }
 
 #[test]
-fn save_is_answered_after_a_shutdown_that_was_aborted() {
+fn save_completes_after_shutdown_abort() {
     let node = start(&["--save", "1000 1", "--rdb-key-save-delay", "20000"]);
-    let (mut client, mut saving, mut ending) = (node.connect(), node.connect(), node.connect());
+    let (mut client, mut saving, mut shutdown_client) = (node.connect(), node.connect(), node.connect());
     client.run("DEBUG POPULATE 1000");
     saving.begin("SAVE");
-    eventually("the snapshot is under way", || client.run("INFO persistence").contains("rdb_bgsave_in_progress:1"));
-    ending.begin("SHUTDOWN");
-    eventually("the last snapshot is under way", || node.log().contains("Saving the final RDB snapshot"));
+    eventually("the save is in progress", || client.run("INFO persistence").contains("rdb_bgsave_in_progress:1"));
+    shutdown_client.begin("SHUTDOWN");
+    eventually("the final save is in progress", || node.log().contains("Saving the final RDB snapshot"));
     assert_eq!(client.run("SHUTDOWN ABORT"), "+OK\r\n");
     client.run("CONFIG SET rdb-key-save-delay 0");
-    assert_eq!(ending.reply(), ABORTED);
+    assert_eq!(shutdown_client.reply(), ABORTED);
     assert_eq!(saving.reply(), "+OK\r\n");
 }
 
 #[test]
-fn shutdown_nosave_ends_a_node_whose_end_waits_for_a_script() {
+fn shutdown_nosave_overrides_shutdown_blocked_by_script() {
     let mut node = start(&["--save", "1000 1", "--busy-reply-threshold", "10"]);
     let (mut client, mut looping) = (node.connect(), node.connect());
     looping.send(&encode(&["EVAL", "redis.call('SET', 'a', 1) while true do end", "0"]));
     eventually("the script is busy", || client.run("GET a").contains("BUSY"));
     node.signal("TERM");
-    eventually("the signal has come", || node.log().contains("Received SIGTERM"));
+    eventually("the signal is received", || node.log().contains("Received SIGTERM"));
     client.begin("SHUTDOWN NOSAVE");
     assert!(node.wait().success());
 }
 
 #[test]
-fn a_node_that_saves_nothing_ends_though_a_script_never_does_and_logs_none_of_it() {
+fn sigterm_without_save_discards_unfinished_script() {
     let args = ["--appendonly", "yes", "--busy-reply-threshold", "10"];
     let mut node = start(&args);
     let (mut client, mut looping) = (node.connect(), node.connect());

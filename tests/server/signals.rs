@@ -1,15 +1,15 @@
-//! Signals that must not end a node, as a terminal that closes sends SIGHUP, and the one that reloads files.
+//! Signals that must not terminate a node, such as SIGHUP from a closing terminal, and SIGUSR1, which reloads files.
 
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually, program};
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
-/// Those that redis-server 7.0.15 ignores.
+/// The signals that redis-server 7.0.15 ignores.
 const HARMLESS: [&str; 3] = ["HUP", "PIPE", "ALRM"];
 
 #[test]
-fn a_node_outlives_the_signals_that_redis_server_ignores() {
+fn ignores_same_signals_as_redis() {
     for mut node in [Node::redis(&[]), Node::start(&["--data-cores", "2"])] {
         let mut client = node.connect();
         assert_eq!(client.run("SET a 1"), "+OK\r\n");
@@ -23,7 +23,7 @@ fn a_node_outlives_the_signals_that_redis_server_ignores() {
 }
 
 #[test]
-fn sigusr1_reads_users_and_certificates_again_and_keeps_them_if_it_can_not() {
+fn sigusr1_reloads_only_valid_acls_and_certificates() {
     let files = Certificates::make();
     let users = files.path("users.acl");
     fs::write(&users, "user default on nopass ~* &* +@all\n").unwrap();
@@ -44,9 +44,12 @@ fn sigusr1_reads_users_and_certificates_again_and_keeps_them_if_it_can_not() {
     for kind in ["crt", "key"] {
         fs::copy(files.path(&format!("stranger.{kind}")), files.path(&format!("node.{kind}"))).unwrap();
     }
-    assert!(files.greet(node.tls_port(), Some("client")).is_ok());
+    assert!(files.handshake(node.tls_port(), Some("client")).is_ok());
     reload("SIGUSR1: the certificates were read again");
-    assert!(files.greet(node.tls_port(), Some("client")).is_err(), "the stranger is shown now");
+    assert!(
+        files.handshake(node.tls_port(), Some("client")).is_err(),
+        "the node now presents the untrusted certificate"
+    );
     fs::write(files.path("node.crt"), "nonsense").unwrap();
     reload("SIGUSR1: the certificates stay as they were: ");
 }
@@ -77,7 +80,7 @@ fn a_reload_never_removes_authentication() {
 }
 
 #[test]
-fn a_node_in_the_background_outlives_a_hangup() {
+fn daemon_survives_sighup() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("pid");
     let node = Node::start_in_background(&["--pidfile", path.to_str().unwrap()]);
@@ -87,15 +90,15 @@ fn a_node_in_the_background_outlives_a_hangup() {
     let outlives = HARMLESS.iter().all(|signal| send(signal) && client.try_call(&["PING"]).is_ok());
     let ended = send("TERM");
     assert!(outlives && ended);
-    eventually("it takes its file with it", || !path.exists());
+    eventually("the PID file is removed", || !path.exists());
 }
 
 #[test]
 fn a_hangup_is_harmless_before_the_configuration_is_read() {
     let program = std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string());
-    // It waits for a configuration that never comes.
-    let mut process = Waiting(Command::new(program).arg("-").stdin(Stdio::piped()).spawn().unwrap());
-    eventually("it has handlers", || {
+    // The process blocks while reading its configuration from standard input.
+    let mut process = KillOnDrop(Command::new(program).arg("-").stdin(Stdio::piped()).spawn().unwrap());
+    eventually("the signal handlers are installed", || {
         let status = fs::read_to_string(format!("/proc/{}/status", process.0.id())).unwrap();
         let bits = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
@@ -107,10 +110,10 @@ fn a_hangup_is_harmless_before_the_configuration_is_read() {
     assert!(process.0.try_wait().unwrap().is_none());
 }
 
-/// A child that ends with this value.
-struct Waiting(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Drop for Waiting {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

@@ -1,5 +1,4 @@
-//! Slots that move as a whole between real nodes: under writes of all types, cancelled, with a broken connection, and with
-//! either end killed in the midst of it.
+//! Atomic slot migration: under concurrent writes, and after cancellation, connection loss or a crash of the source or target.
 
 use crate::common::client::{Client, Raw, encode};
 use crate::common::{Node, eventually};
@@ -24,27 +23,27 @@ fn pair(args: &[&str]) -> [Node; 2] {
     nodes
 }
 
-/// The field of the latest move that a node tells of.
+/// Returns a field of the latest migration in the node's CLUSTER GETSLOTMIGRATIONS reply.
 fn migration(node: &Node, field: &str) -> String {
-    let told = node.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
-    let place = told.iter().position(|word| word == field);
-    place.map_or(String::new(), |place| told[place + 1].clone())
+    let report = node.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
+    let place = report.iter().position(|word| word == field);
+    place.map_or(String::new(), |place| report[place + 1].clone())
 }
 
 fn state(node: &Node) -> String {
     migration(node, "state")
 }
 
-/// A client that goes where it is sent.
-struct Traveller<'n> {
+/// A client that follows MOVED redirects.
+struct ClusterClient<'n> {
     nodes: &'n [Node],
     clients: HashMap<u16, Client>,
     port: u16,
 }
 
-impl<'n> Traveller<'n> {
+impl<'n> ClusterClient<'n> {
     fn new(nodes: &'n [Node]) -> Self {
-        Traveller { nodes, clients: HashMap::new(), port: nodes[0].port() }
+        ClusterClient { nodes, clients: HashMap::new(), port: nodes[0].port() }
     }
 
     fn call(&mut self, words: &[&str]) -> Raw {
@@ -59,9 +58,9 @@ impl<'n> Traveller<'n> {
     }
 }
 
-/// Writes to keys of one tag until it is to stop; how many times.
+/// Writes to keys with the hash tag `tag` until `stop` is set. Returns the number of iterations.
 fn write(nodes: &[Node], tag: &str, stop: &AtomicBool) -> usize {
-    let (mut client, mut count) = (Traveller::new(nodes), 0);
+    let (mut client, mut count) = (ClusterClient::new(nodes), 0);
     let key = |name: &str| format!("{{{tag}}}{name}");
     while !stop.load(Ordering::Relaxed) || count < 20 {
         count += 1;
@@ -122,10 +121,10 @@ fn moves_under_writes(nodes: &[Node; 2]) {
                 slots[2]
             ),
         );
-        eventually("both moves are over", || {
-            let told = source.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
-            assert!(!told.contains(&"failed".to_owned()), "{told:?}");
-            told.iter().filter(|word| *word == "success").count() == 2
+        eventually("both migrations complete", || {
+            let report = source.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
+            assert!(!report.contains(&"failed".to_owned()), "{report:?}");
+            report.iter().filter(|word| *word == "success").count() == 2
         });
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("a writer")).collect()
@@ -142,12 +141,12 @@ fn moves_under_writes(nodes: &[Node; 2]) {
 }
 
 #[test]
-fn slots_move_whole_under_writes_of_all_types() {
+fn migration_under_writes_on_one_core() {
     moves_under_writes(&pair(&args("1")));
 }
 
 #[test]
-fn slots_move_whole_between_nodes_of_several_cores() {
+fn migration_under_writes_on_several_cores() {
     moves_under_writes(&pair(&args("3")));
 }
 
@@ -160,52 +159,52 @@ fn with_valkey(is_source: bool) {
 }
 
 #[test]
-fn slots_move_whole_to_valkey() {
+fn migration_to_valkey() {
     with_valkey(false);
 }
 
 #[test]
-fn slots_move_whole_from_valkey() {
+fn migration_from_valkey() {
     with_valkey(true);
 }
 
-/// Says something that nodes say to each other while slots move.
-fn say(client: &mut Client, words: &str) {
+/// Sends a subcommand of CLUSTER SYNCSLOTS, the protocol between the source and target of a migration.
+fn send_syncslots(client: &mut Client, words: &str) {
     let words: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.split(' ')).collect();
     client.send(&encode(&words));
 }
 
-/// A connection by which slots 0 to 8191 of `source` come to `target`, with a key.
-fn bring(source: &Node, target: &Node) -> Client {
+/// Acts as `source` to start migrating slots 0 to 8191 to `target`, and sends two keys. Returns the migration connection.
+fn begin_import(source: &Node, target: &Node) -> Client {
     let mut client = target.connect();
     let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 0 8191", source.id(), "7".repeat(40));
-    say(&mut client, &establish);
+    send_syncslots(&mut client, &establish);
     assert_eq!(client.reply(), "+OK\r\n");
-    say(&mut client, "ACK");
+    send_syncslots(&mut client, "ACK");
     client.send(&encode(&["SET", "{b}key", "value", "PXAT", "1"]));
     client.send(&encode(&["RPUSH", "{f}list", "a", "b"]));
-    say(&mut client, "SNAPSHOT-EOF");
-    await_word(&mut client, "REQUEST-PAUSE");
+    send_syncslots(&mut client, "SNAPSHOT-EOF");
+    await_message(&mut client, "REQUEST-PAUSE");
     client
 }
 
-/// Reads what a node says until it is `word`.
-fn await_word(client: &mut Client, word: &str) {
+/// Reads messages until one contains `word`, skipping ACKs.
+fn await_message(client: &mut Client, word: &str) {
     loop {
-        let said = client.reply();
-        if said.contains(word) {
+        let message = client.reply();
+        if message.contains(word) {
             return;
         }
-        assert!(said.contains("ACK"), "{said:?}");
+        assert!(message.contains("ACK"), "{message:?}");
     }
 }
 
 #[test]
-fn nobody_sees_keys_before_their_slots_have_arrived() {
+fn imported_keys_are_hidden_until_migration_completes() {
     let [source, target] = &pair(&args("3"));
     let mut client = target.connect();
     ok(&mut client, "SET a own");
-    let sender = bring(source, target);
+    let sender = begin_import(source, target);
     assert_eq!(client.run("DBSIZE").int(), 1);
     assert_eq!(client.run("KEYS *").strings(), ["a"]);
     assert_eq!(client.run("SCAN 0 COUNT 1000").strings(), ["0", "a"]);
@@ -214,18 +213,18 @@ fn nobody_sees_keys_before_their_slots_have_arrived() {
     assert!(client.run("GET {b}key").starts_with(b"-MOVED"));
     assert!(!client.run("CLUSTER NODES").contains("["));
     drop(sender);
-    eventually("it is told that it failed", || state(target) == "failed");
+    eventually("the migration fails", || state(target) == "failed");
     assert_eq!(client.run("DBSIZE").int(), 1);
     assert_eq!(source.connect().run("GET {b}key"), "$-1\r\n");
 
-    // The slots may come again, and stay this time.
-    let mut sender = bring(source, target);
-    say(&mut sender, "PAUSED");
-    await_word(&mut sender, "REQUEST-FAILOVER");
-    say(&mut sender, "FAILOVER-GRANTED");
-    eventually("it has the slots", || client.run("LRANGE {f}list 0 -1").strings() == ["a", "b"]);
-    assert_eq!(client.run("GET {b}key"), "$-1\r\n", "its time is over");
-    eventually("the other node gives way", || source.connect().run("GET {b}key").starts_with(b"-MOVED"));
+    // A second attempt to import the same slots succeeds.
+    let mut sender = begin_import(source, target);
+    send_syncslots(&mut sender, "PAUSED");
+    await_message(&mut sender, "REQUEST-FAILOVER");
+    send_syncslots(&mut sender, "FAILOVER-GRANTED");
+    eventually("the target owns the slots", || client.run("LRANGE {f}list 0 -1").strings() == ["a", "b"]);
+    assert_eq!(client.run("GET {b}key"), "$-1\r\n", "the key has expired");
+    eventually("the old owner releases the slots", || source.connect().run("GET {b}key").starts_with(b"-MOVED"));
 }
 
 #[test]
@@ -238,28 +237,28 @@ fn a_replica_hides_keys_until_its_primary_owns_them() {
         ok(&mut client, &format!("CLUSTER REPLICATE {}", target.id()));
         ok(&mut target.connect(), "SET a own");
         eventually("the replica is in sync", || client.run("DBSIZE") == ":1\r\n");
-        let mut sender = bring(&source, &target);
+        let mut sender = begin_import(&source, &target);
         eventually("the list is replicated", || client.run("CLUSTER COUNTKEYSINSLOT 3168").int() == 1);
         assert_eq!(client.run("DBSIZE").int(), 1);
         assert_eq!(client.run("KEYS *").strings(), ["a"]);
         assert_eq!(client.run("SCAN 0 COUNT 1000").strings(), ["0", "a"]);
         assert_eq!(client.run("EVAL_RO return(redis.call('KEYS','*')) 0").strings(), ["a"]);
         (0..20).for_each(|_| assert_eq!(client.run("RANDOMKEY").strings(), ["a"]));
-        say(&mut sender, "PAUSED");
-        await_word(&mut sender, "REQUEST-FAILOVER");
-        say(&mut sender, "FAILOVER-GRANTED");
+        send_syncslots(&mut sender, "PAUSED");
+        await_message(&mut sender, "REQUEST-FAILOVER");
+        send_syncslots(&mut sender, "FAILOVER-GRANTED");
         eventually("the list is visible", || client.run("KEYS *").contains("{f}list"));
     }
 }
 
 #[test]
-fn what_came_of_slots_is_gone_after_a_kill_of_the_target() {
+fn partial_import_is_discarded_after_target_crash() {
     for more in [&["--appendonly", "yes"][..], &["--dbfilename", "kept.rdb"]] {
         let args = [&args("3")[..], more].concat();
         let [source, mut target] = pair(&args);
         let own = target.connect().run("SET a own");
         assert_eq!(own, "+OK\r\n");
-        let sender = bring(&source, &target);
+        let sender = begin_import(&source, &target);
         if more[0] == "--dbfilename" {
             ok(&mut target.connect(), "SAVE");
         }
@@ -268,46 +267,48 @@ fn what_came_of_slots_is_gone_after_a_kill_of_the_target() {
         drop(sender);
         target.restart(&args);
         let mut client = target.connect();
-        eventually("only its own is there", || client.run("KEYS *").strings() == ["a"] && state(&target) == "failed");
+        eventually("the target has only its own key", || {
+            client.run("KEYS *").strings() == ["a"] && state(&target) == "failed"
+        });
         assert!(!client.run("CLUSTER NODES").contains("["));
         assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 3300").int(), 0);
-        // Nothing comes back later, either.
+        // The imported keys do not reappear after another restart.
         target.signal("KILL");
         target.wait();
         target.restart(&args);
-        eventually("its data is there", || target.connect().run("DBSIZE").int() == 1);
+        eventually("the target has only its own key", || target.connect().run("DBSIZE").int() == 1);
         assert!(!target.connect().run("CLUSTER NODES").contains("["));
     }
 }
 
 #[test]
-fn flushing_the_target_ends_the_move() {
+fn flushall_on_target_fails_migration() {
     let [source, target] = &pair(&args("1"));
-    let mut sender = bring(source, target);
+    let mut sender = begin_import(source, target);
     ok(&mut target.connect(), "FLUSHALL");
-    say(&mut sender, "PAUSED");
-    eventually("it fails", || state(target) == "failed");
+    send_syncslots(&mut sender, "PAUSED");
+    eventually("the migration fails", || state(target) == "failed");
     assert!(target.connect().run("GET {b}key").starts_with(b"-MOVED"));
 }
 
-/// Accepts a connection of a source, and answers until it has paused its writes.
+/// Acts as a migration target: accepts the source's connection, and follows the protocol until the source has paused writes.
 fn receive(listener: &TcpListener) -> Client {
     let mut client = Client::over(listener.accept().expect("the source").0);
-    await_words(&mut client, &["ESTABLISH"]);
+    skip_until(&mut client, &["ESTABLISH"]);
     client.send(b"-NOPERM INFO\r\n+OK\r\n");
-    await_words(&mut client, &["SNAPSHOT-EOF"]);
-    say(&mut client, "REQUEST-PAUSE");
-    await_words(&mut client, &["PAUSED"]);
+    skip_until(&mut client, &["SNAPSHOT-EOF"]);
+    send_syncslots(&mut client, "REQUEST-PAUSE");
+    skip_until(&mut client, &["PAUSED"]);
     client
 }
 
-/// Reads commands until one has this word.
-fn await_words(client: &mut Client, words: &[&str]) {
+/// Reads and discards commands until the expected keyword arrives.
+fn skip_until(client: &mut Client, words: &[&str]) {
     while !words.iter().any(|word| client.reply().contains(word)) {}
 }
 
-/// Two nodes, the second of which announces a port of this test for its own.
-fn with_a_false_target() -> ([Node; 2], TcpListener) {
+/// Starts two nodes. The second announces the port of the returned listener, so that the test can act as the migration target.
+fn with_mock_target() -> ([Node; 2], TcpListener) {
     let source = Node::start(&[&args("3")[..], &["--enable-debug-command", "yes"]].concat());
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port().to_string();
@@ -319,28 +320,28 @@ fn with_a_false_target() -> ([Node; 2], TcpListener) {
 }
 
 #[test]
-fn a_grant_that_comes_to_nothing_stops_writes_to_its_slots_alone_until_the_target_has_answered() {
-    let ([source, target], listener) = with_a_false_target();
+fn unresolved_grant_rejects_writes_only_to_migrating_slots() {
+    let ([source, target], listener) = with_mock_target();
     let mut client = source.connect();
     ok(&mut client, "SET {b}key value");
     ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
-    let mut false_target = receive(&listener);
+    let mut mock_target = receive(&listener);
     let mut writer = source.connect();
     writer.begin("SET {b}key new");
-    say(&mut false_target, "REQUEST-FAILOVER");
-    await_words(&mut false_target, &["FAILOVER-GRANTED"]);
-    drop(false_target);
+    send_syncslots(&mut mock_target, "REQUEST-FAILOVER");
+    skip_until(&mut mock_target, &["FAILOVER-GRANTED"]);
+    drop(mock_target);
     assert!(writer.reply().starts_with(b"-CLUSTERDOWN"));
     assert_eq!(client.run("GET {b}key").strings(), ["value"]);
     ok(&mut client, "SET {f}other value");
     assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR the slots are changing hands"));
-    eventually("it serves again", || client.run("SET {b}key new") == "+OK\r\n");
+    eventually("the source accepts writes again", || client.run("SET {b}key new") == "+OK\r\n");
     assert_eq!(state(&source), "failed");
 }
 
 #[test]
 fn writes_resume_after_the_configured_pause_timeout() {
-    let ([source, target], listener) = with_a_false_target();
+    let ([source, target], listener) = with_mock_target();
     let (mut client, start) = (source.connect(), std::time::Instant::now());
     ok(&mut client, "CONFIG SET cluster-slot-migration-write-pause-timeout 3000");
     ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
@@ -351,11 +352,11 @@ fn writes_resume_after_the_configured_pause_timeout() {
 }
 
 #[test]
-fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() {
-    let ([source, target], listener) = with_a_false_target();
+fn write_pause_covers_only_migrating_slots_and_survives_reload() {
+    let ([source, target], listener) = with_mock_target();
     let mut client = source.connect();
     ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
-    let mut false_target = receive(&listener);
+    let mut mock_target = receive(&listener);
     let mut writers = ["SET {b}key new", "EVAL redis.call('set','{b}key','new') 1 {f}other"].map(|line| {
         let mut writer = source.connect();
         writer.begin(line);
@@ -363,66 +364,66 @@ fn the_pause_holds_writes_to_the_moving_slots_alone_and_outlasts_other_pauses() 
     });
     ok(&mut client, "SET {f}other value");
     assert_eq!(state(&source), "failover-paused");
-    say(&mut false_target, "REQUEST-FAILOVER");
-    await_words(&mut false_target, &["FAILOVER-GRANTED"]);
+    send_syncslots(&mut mock_target, "REQUEST-FAILOVER");
+    skip_until(&mut mock_target, &["FAILOVER-GRANTED"]);
     ok(&mut client, "DEBUG RELOAD");
     writers.iter_mut().for_each(|writer| assert!(writer.reply().starts_with(b"-")));
     assert_eq!(client.run("EXISTS {b}key"), ":0\r\n");
 }
 
 #[test]
-fn a_target_does_not_reload_while_slots_come() {
+fn debug_reload_is_rejected_during_import() {
     let [source, target] = pair(&[&args("1")[..], &["--enable-debug-command", "yes"]].concat());
-    let (mut false_source, mut client) = (target.connect(), target.connect());
+    let (mut mock_source, mut client) = (target.connect(), target.connect());
     let name = "a".repeat(40);
     ok(
-        &mut false_source,
+        &mut mock_source,
         &format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {name} SLOTSRANGE 3300 3300", source.id()),
     );
     assert_eq!(client.run("DEBUG RELOAD"), "-ERR Slots are being imported: try again when they have arrived\r\n");
-    drop(false_source);
-    eventually("it reloads when they come no more", || client.run("DEBUG RELOAD") == "+OK\r\n");
+    drop(mock_source);
+    eventually("DEBUG RELOAD succeeds after the import is aborted", || client.run("DEBUG RELOAD") == "+OK\r\n");
 }
 
 #[test]
-fn values_of_many_megabytes_move_with_their_slots() {
+fn large_values_migrate() {
     let [source, target] = pair(&args("2"));
     let mut client = source.connect();
     assert_eq!(client.run("SETRANGE {b}large 20000000 x"), ":20000001\r\n");
     assert_eq!(client.call(&["RPUSH", "{b}list", &"y".repeat(3_000_000), "z"]), ":2\r\n");
     ok(&mut client, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
-    eventually("they have moved", || state(&source) == "success");
+    eventually("the migration completes", || state(&source) == "success");
     let mut client = target.connect();
     assert_eq!(client.run("GETRANGE {b}large 20000000 -1").strings(), ["x"]);
     assert_eq!(client.run("LINDEX {b}list 0").strings(), ["y".repeat(3_000_000)]);
 }
 
 #[test]
-fn a_move_that_is_cancelled_or_loses_its_connection_leaves_the_source_as_it_was() {
-    let ([source, target], listener) = with_a_false_target();
+fn cancelled_or_disconnected_migration_leaves_source_intact() {
+    let ([source, target], listener) = with_mock_target();
     let mut client = source.connect();
     ok(&mut client, "SET {b}key value");
     assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").starts_with(b"-ERR"));
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id());
-    ok(&mut client, &order);
-    assert!(client.run(&order).starts_with(b"-ERR"), "one at a time");
-    let false_target = receive(&listener);
-    drop(false_target);
-    eventually("it has failed", || state(&source) == "failed");
+    let migrate_command = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id());
+    ok(&mut client, &migrate_command);
+    assert!(client.run(&migrate_command).starts_with(b"-ERR"), "the slot is already migrating");
+    let mock_target = receive(&listener);
+    drop(mock_target);
+    eventually("the migration fails", || state(&source) == "failed");
     ok(&mut client, "SET {b}key new");
 
-    ok(&mut client, &order);
-    let mut false_target = receive(&listener);
+    ok(&mut client, &migrate_command);
+    let mut mock_target = receive(&listener);
     ok(&mut client, "CLUSTER CANCELSLOTMIGRATIONS");
     assert_eq!(state(&source), "cancelled");
-    // A word that shows that the source is there may have come before.
-    let end = (0..3).find_map(|_| false_target.try_reply().err());
+    // Keepalive messages may precede the end of the stream.
+    let end = (0..3).find_map(|_| mock_target.try_reply().err());
     assert_eq!(end.map(|error| error.kind()), Some(ErrorKind::UnexpectedEof));
     ok(&mut client, "SET {b}key newer");
 
-    // A target that falls silent is given up.
-    ok(&mut client, &order);
-    let _false_target = receive(&listener);
+    // The migration times out if the target stops responding.
+    ok(&mut client, &migrate_command);
+    let _mock_target = receive(&listener);
     let mut writer = source.connect();
     writer.begin("SET {b}key newest");
     assert_eq!(writer.reply(), "+OK\r\n");
@@ -430,7 +431,7 @@ fn a_move_that_is_cancelled_or_loses_its_connection_leaves_the_source_as_it_was(
 }
 
 #[test]
-fn a_killed_source_has_its_slots_and_the_target_nothing() {
+fn source_crash_leaves_keys_on_one_node() {
     let args = [&args("3")[..], &["--appendonly", "yes"]].concat();
     let [mut source, target] = pair(&args);
     let mut client = source.connect();
@@ -445,14 +446,14 @@ fn a_killed_source_has_its_slots_and_the_target_nothing() {
     source.wait();
     source.restart(&args);
     let keys = |node: &Node| node.connect().run("DBSIZE").int();
-    eventually("they are in one place", || {
+    eventually("exactly one node has the keys", || {
         let (here, there) = (keys(&source), keys(&target));
         (here, there) == (2000, 0) && state(&target) == "failed" || (here, there) == (0, 2000)
     });
 }
 
 #[test]
-fn wrong_orders_are_refused() {
+fn invalid_migration_commands_are_rejected() {
     let [source, target] = &pair(&args("1"));
     let mut client = source.connect();
     let target = target.id();
@@ -477,31 +478,31 @@ fn wrong_orders_are_refused() {
 }
 
 #[test]
-fn a_target_asks_for_slots_in_the_words_of_redis() {
+fn cluster_migration_import_pulls_slots() {
     let [source, target] = &pair(&args("1"));
     ok(&mut source.connect(), "SET {b}key value");
     let mut client = target.connect();
     let task = client.run("CLUSTER MIGRATION IMPORT 3000 3500 4000 4000").strings().remove(0);
     let status = |client: &mut Client| client.run(&format!("CLUSTER MIGRATION STATUS ID {task}"));
-    eventually("it is done", || status(&mut client).contains("completed"));
+    eventually("the migration completes", || status(&mut client).contains("completed"));
     assert!(status(&mut client).contains("3000-3500 4000-4000"));
     assert_eq!(client.run("GET {b}key"), "$5\r\nvalue\r\n");
     assert_eq!(client.run("CLUSTER MIGRATION CANCEL ALL"), ":0\r\n");
-    assert!(client.run("CLUSTER MIGRATION IMPORT 3000 3000").starts_with(b"-ERR"), "they are here");
+    assert!(client.run("CLUSTER MIGRATION IMPORT 3000 3000").starts_with(b"-ERR"), "the target already owns the slot");
     assert!(source.connect().run("CLUSTER MIGRATION STATUS").contains("write_pause_ms"));
 }
 
-/// Runs `scripts/rebalance` on the cluster of this node; what it prints.
+/// Runs `scripts/rebalance` on the cluster of `node`, and returns its output.
 fn rebalance(node: &Node, options: &[&str]) -> String {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/rebalance");
     let address = format!("127.0.0.1:{}", node.port());
-    let done = std::process::Command::new(script).arg(address).args(options).output().expect("python3 is there");
+    let done = std::process::Command::new(script).arg(address).args(options).output().expect("python3 is installed");
     assert!(done.status.success(), "{done:?}");
     String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
 #[test]
-fn a_script_gives_a_new_node_its_share_and_takes_it_back() {
+fn rebalance_script_fills_and_drains_node() {
     let nodes = [(); 3].map(|()| Node::start(&args("1")));
     Node::form_cluster(&nodes.each_ref(), 2);
     assert!(rebalance(&nodes[0], &["--dry-run"]).contains("2731 slots"));
@@ -511,14 +512,17 @@ fn a_script_gives_a_new_node_its_share_and_takes_it_back() {
     let mut leaving = nodes[2].connect();
     let keys = (0..).filter(|number| leaving.run(&format!("SET key:{number} value")).starts_with(b"+OK"));
     assert_eq!(keys.take(30).count(), 30);
-    let told = rebalance(&nodes[1], &["--without", &address, "--at-once", "16384", "--rate", "10"]);
-    assert!(told.matches("slots moved").count() >= 3, "no move has more than a second's keys: {told}");
-    let told = nodes[0].connect().run("CLUSTER NODES").text();
-    let line = told.lines().find(|line| line.contains(&nodes[2].id())).expect("it is known");
+    let report = rebalance(&nodes[1], &["--without", &address, "--at-once", "16384", "--rate", "10"]);
+    assert!(
+        report.matches("slots moved").count() >= 3,
+        "each migration is limited to one second's worth of keys: {report}"
+    );
+    let report = nodes[0].connect().run("CLUSTER NODES").text();
+    let line = report.lines().find(|line| line.contains(&nodes[2].id())).expect("the node is listed");
     assert!(line.ends_with("connected"), "{line}");
 }
 
-/// A client of `node` in this database.
+/// Connects to `node` and selects the database `db`.
 fn in_database(node: &Node, db: u8) -> Client {
     let mut client = node.connect();
     ok(&mut client, &format!("SELECT {db}"));
@@ -526,11 +530,11 @@ fn in_database(node: &Node, db: u8) -> Client {
 }
 
 #[test]
-fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
+fn atomic_and_manual_migration_move_all_databases() {
     let args = [&args("2")[..], &["--cluster-databases", "4", "--appendonly", "yes"]].concat();
     let [source, mut target] = pair(&args);
     for db in 0..4 {
-        // Slots 3300 and 7365.
+        // `{b}` is in slot 3300, and `{c}` in slot 7365.
         let mut client = in_database(&source, db);
         (0..500).for_each(|key| ok(&mut client, &format!("SET {{b}}{key} {db}")));
         ok(&mut client, &format!("SET {{c}}key {db}"));
@@ -551,7 +555,10 @@ fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
     let (from, to) = (source.id(), target.id());
     ok(&mut target.connect(), &format!("CLUSTER SETSLOT 7365 IMPORTING {from}"));
     ok(&mut source.connect(), &format!("CLUSTER SETSLOT 7365 MIGRATING {to}"));
-    assert!(client.run("MOVE {c}key 1").starts_with(b"-TRYAGAIN"), "it could come behind those that move");
+    assert!(
+        client.run("MOVE {c}key 1").starts_with(b"-TRYAGAIN"),
+        "MOVE could put the key in a database that has already migrated"
+    );
     for db in 0..4 {
         let migrate = format!("MIGRATE 127.0.0.1 {} {{c}}key {db} 5000", target.port());
         ok(&mut in_database(&source, db), &migrate);
@@ -566,7 +573,7 @@ fn all_databases_of_a_slot_move_with_it_as_a_whole_and_by_hand() {
     target.restart(&args);
     for db in 0..4 {
         let mut client = in_database(&target, db);
-        eventually("it serves", || client.run("GET {c}key").strings() == [db.to_string()]);
+        eventually("the node serves requests", || client.run("GET {c}key").strings() == [db.to_string()]);
         assert_eq!(client.run("GET {b}499").strings(), [db.to_string()]);
         assert_eq!(client.run("DBSIZE").int(), if db == 3 { 502 } else { 501 });
         eventually("nothing is left", || in_database(&source, db).run("DBSIZE").int() == 0);

@@ -1,4 +1,4 @@
-//! Snapshots and rewrites of the append-only log: what they show, what may come between, and where their files are.
+//! Snapshots and AOF rewrites: point-in-time consistency, concurrent commands and file locations.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -13,7 +13,7 @@ fn kill(node: &mut Node) {
     node.wait();
 }
 
-/// A field of INFO persistence.
+/// Returns a field of INFO persistence.
 fn info(client: &mut Client, field: &str) -> String {
     let text = client.run("INFO persistence").text();
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
@@ -21,7 +21,7 @@ fn info(client: &mut Client, field: &str) -> String {
 }
 
 #[test]
-fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
+fn snapshot_is_unaffected_by_flushdb_and_swapdb() {
     let mut node = start(&["--data-cores", "2", "--rdb-key-save-delay", "100000"]);
     let mut client = node.connect();
     client.run("DEBUG POPULATE 200 key");
@@ -33,7 +33,7 @@ fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
     }
     assert_eq!(info(&mut client, "rdb_bgsave_in_progress"), "1");
     client.run("CONFIG SET rdb-key-save-delay 0");
-    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+    eventually("the save completes", || info(&mut client, "rdb_saves") == "1");
     kill(&mut node);
     node.restart(&[]);
     let mut client = node.connect();
@@ -44,14 +44,14 @@ fn a_snapshot_shows_its_moment_whatever_is_flushed_or_swapped_meanwhile() {
 }
 
 #[test]
-fn a_rewrite_ends_though_a_database_is_flushed_all_the_time() {
+fn aof_rewrite_completes_despite_repeated_flushdb() {
     let node = start(&["--data-cores", "2", "--appendonly", "yes", "--rdb-key-save-delay", "2000"]);
     let mut client = node.connect();
     client.run("DEBUG POPULATE 200 key");
     let rewrites = info(&mut client, "aof_rewrites").parse::<u32>().expect("a number");
     assert!(client.run("BGREWRITEAOF").contains("started"));
     client.run("SELECT 9");
-    eventually("it is rewritten", || {
+    eventually("the AOF rewrite completes", || {
         client.run("FLUSHDB");
         info(&mut client, "aof_rewrite_in_progress") == "0"
     });
@@ -59,17 +59,17 @@ fn a_rewrite_ends_though_a_database_is_flushed_all_the_time() {
 }
 
 #[test]
-fn what_is_deleted_after_the_reply_to_bgsave_is_in_the_snapshot() {
+fn snapshot_includes_keys_deleted_after_bgsave_reply() {
     let mut node = start(&["--data-cores", "3"]);
     let mut client = node.connect();
     client.run("DEBUG POPULATE 50 key");
-    // One store is busy: the moment, which is the same for all, has to wait.
+    // A script keeps one shard busy. This delays the snapshot, which must start at the same instant on all shards.
     let mut other = node.connect();
     other.call(&["SET", "busy", "0"]);
     other.send(&encode(&["EVAL", "for i = 1, 3e7 do end redis.call('SET', KEYS[1], 1)", "1", "busy"]));
     assert_eq!(client.run("BGSAVE"), "+Background saving started\r\n");
     (0..50).for_each(|number| assert_eq!(client.run(&format!("DEL key:{number}")), ":1\r\n"));
-    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+    eventually("the save completes", || info(&mut client, "rdb_saves") == "1");
     kill(&mut node);
     node.restart(&[]);
     assert_eq!(node.connect().run("DBSIZE"), ":51\r\n");
@@ -82,11 +82,11 @@ fn a_transaction_that_begins_a_snapshot_does_not_wait_for_it() {
     for (line, reply) in [("MULTI", "+OK"), ("BGSAVE", "+QUEUED"), ("EXEC", "*1\r\n+Background saving started")] {
         assert_eq!(client.run(line), format!("{reply}\r\n").as_str());
     }
-    eventually("it is saved", || info(&mut client, "rdb_saves") == "1");
+    eventually("the save completes", || info(&mut client, "rdb_saves") == "1");
 }
 
 #[test]
-fn flushall_ends_a_snapshot_and_saves_what_is_left_where_there_are_save_points() {
+fn flushall_cancels_bgsave_and_saves_if_configured() {
     for (points, saves) in [("", "0"), ("3600 1", "1")] {
         let node = start(&["--data-cores", "2", "--rdb-key-save-delay", "10000", "--save", points]);
         let mut client = node.connect();
@@ -122,7 +122,9 @@ fn config_set_dir_moves_the_append_only_file() {
     client.run("DEBUG POPULATE 100 key");
     assert_eq!(client.call(&["CONFIG", "SET", "dir", &path]), "+OK\r\n");
     client.run("SET during 1");
-    eventually("it is there", || new.path().join("appendonlydir/appendonly.aof.manifest").exists());
+    eventually("the manifest is in the new directory", || {
+        new.path().join("appendonlydir/appendonly.aof.manifest").exists()
+    });
     client.run("SET after 1");
     kill(&mut node);
     node.restart(&["--appendonly", "yes", "--dir", &path]);
@@ -130,15 +132,17 @@ fn config_set_dir_moves_the_append_only_file() {
 }
 
 #[test]
-fn config_set_dir_moves_the_append_only_file_at_once_from_where_rewrites_fail() {
+fn config_set_dir_bypasses_aof_rewrite_backoff() {
     let mut node = start(&["--appendonly", "yes", "--auto-aof-rewrite-min-size", "1kb"]);
     let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
     let path = new.path().to_str().expect("a path").to_owned();
     std::fs::create_dir(node.folder().join("appendonlydir/temp-appendonly.aof.manifest")).expect("a folder in the way");
     client.call(&["SET", "long", &"x".repeat(2000)]);
-    eventually("rewrites are given up", || node.log().contains("will retry in 1 minutes"));
+    eventually("rewrites back off", || node.log().contains("will retry in 1 minutes"));
     assert_eq!(client.call(&["CONFIG", "SET", "dir", &path]), "+OK\r\n");
-    eventually("it is there", || new.path().join("appendonlydir/appendonly.aof.manifest").exists());
+    eventually("the manifest is in the new directory", || {
+        new.path().join("appendonlydir/appendonly.aof.manifest").exists()
+    });
     kill(&mut node);
     node.restart(&["--appendonly", "yes", "--dir", &path]);
     assert_eq!(node.connect().run("STRLEN long"), ":2000\r\n");
@@ -163,20 +167,20 @@ fn config_set_appendonly_off_and_on_during_a_rewrite_loses_nothing() {
     let mut client = node.connect();
     client.run("RPUSH list 1");
     client.run("DEBUG POPULATE 20 key");
-    // Plays the slow disk.
+    // Simulate a slow disk.
     client.run("DEBUG AOF-FLUSH-SLEEP 300000");
     assert!(client.run("BGREWRITEAOF").contains("started"));
-    // The writer is busy with this while the base is written.
+    // This write keeps the AOF writer busy while the base file is written.
     let mut other = node.connect();
     other.begin("RPUSH list 2");
     eventually("the base is written", || node.log().contains("rewrite terminated with success"));
     assert_eq!(client.run("CONFIG SET appendonly no"), "+OK\r\n");
     client.run("RPUSH list 3");
-    // The new log is not to be whole before the node ends.
+    // Slow down the new rewrite, so that it is unfinished when the node is killed.
     client.run("CONFIG SET rdb-key-save-delay 200000");
     assert_eq!(client.run("CONFIG SET appendonly yes"), "+OK\r\n");
     let created = || node.log().matches("Creating AOF incr file").count();
-    eventually("the new log begins", || created() == 3);
+    eventually("the new AOF is created", || created() == 3);
     client.run("DEBUG AOF-FLUSH-SLEEP 0");
     client.run("RPUSH list 4");
     kill(&mut node);
@@ -187,7 +191,7 @@ fn config_set_appendonly_off_and_on_during_a_rewrite_loses_nothing() {
 }
 
 #[test]
-fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
+fn debug_loadaof_waits_for_rewritten_base() {
     for is_on in ["yes", "no"] {
         let node = start(&["--appendonly", is_on, "--rdb-key-save-delay", "500", "--key-load-delay", "500"]);
         let mut client = node.connect();
@@ -195,7 +199,7 @@ fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
         for count in 1..=5 {
             assert_eq!(client.run("INCR count").int(), count);
             assert!(client.run("BGREWRITEAOF").contains("rewriting"));
-            eventually("it is rewritten", || info(&mut client, "aof_rewrites") == count.to_string());
+            eventually("the AOF rewrite completes", || info(&mut client, "aof_rewrites") == count.to_string());
             assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
             assert_eq!(client.run("DBSIZE"), ":201\r\n", "appendonly {is_on}");
         }
@@ -203,7 +207,7 @@ fn debug_loadaof_waits_until_the_base_of_a_rewrite_is_in_its_place() {
 }
 
 #[test]
-fn debug_loadaof_reads_a_log_that_has_not_moved_yet_where_it_is() {
+fn debug_loadaof_works_during_directory_change() {
     let node = start(&["--appendonly", "yes"]);
     let (mut client, new) = (node.connect(), tempfile::tempdir().expect("a folder"));
     client.run("SET k v");
@@ -213,7 +217,7 @@ fn debug_loadaof_reads_a_log_that_has_not_moved_yet_where_it_is() {
 }
 
 #[test]
-fn debug_loadaof_keeps_writes_that_come_meanwhile() {
+fn debug_loadaof_keeps_concurrent_writes() {
     let node = start(&["--data-cores", "3", "--appendonly", "yes"]);
     let port = node.port();
     let writer = move |number: usize| {
@@ -228,13 +232,13 @@ fn debug_loadaof_keeps_writes_that_come_meanwhile() {
     while writers.iter().any(|writer| !writer.is_finished()) {
         assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
     }
-    let acknowledged: i64 = writers.into_iter().map(|writer| writer.join().expect("it ends")).sum();
+    let acknowledged: i64 = writers.into_iter().map(|writer| writer.join().expect("the writer does not panic")).sum();
     let there: i64 = (0..7).map(|set| client.run(&format!("SCARD set:{set}")).int()).sum();
     assert_eq!(there, acknowledged);
 }
 
 #[test]
-fn a_save_that_meets_a_full_synchronisation_is_not_empty() {
+fn save_during_full_sync_is_not_empty() {
     for cores in ["1", "3"] {
         let primary = start(&["--repl-diskless-sync-delay", "0"]);
         let mut writer = primary.connect();
@@ -242,7 +246,7 @@ fn a_save_that_meets_a_full_synchronisation_is_not_empty() {
         let replica = start(&["--data-cores", cores, "--replicaof", "127.0.0.1", &primary.port().to_string()]);
         let (mut client, file) = (replica.connect(), replica.folder().join("dump.rdb"));
         for round in 0..40 {
-            eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
+            eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
             for line in ["DEBUG CHANGE-REPL-ID", "CLIENT KILL TYPE replica", &format!("SET round {round}")] {
                 writer.run(line);
             }
@@ -251,14 +255,14 @@ fn a_save_that_meets_a_full_synchronisation_is_not_empty() {
                 client.run("SAVE");
                 let bytes = file.metadata().expect("a snapshot").len();
                 assert!(bytes > 3000, "{bytes} bytes in round {round}");
-                assert!(began.elapsed().as_secs() < 30, "it does not follow");
+                assert!(began.elapsed().as_secs() < 30, "the replica did not catch up");
             }
         }
     }
 }
 
 #[test]
-fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
+fn replica_reload_keeps_concurrent_writes() {
     for (cores, command) in
         [("1", "DEBUG RELOAD"), ("3", "DEBUG RELOAD"), ("1", "DEBUG LOADAOF"), ("3", "DEBUG LOADAOF")]
     {
@@ -267,8 +271,8 @@ fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
         let replica =
             start(&["--data-cores", cores, "--appendonly", "yes", "--replicaof", "127.0.0.1", &port.to_string()]);
         let mut client = replica.connect();
-        eventually("it follows", || client.run("INFO replication").contains("master_link_status:up"));
-        eventually("it has a log", || {
+        eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
+        eventually("the AOF rewrite completes", || {
             ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].map(|field| info(&mut client, field)) == ["0"; 2]
         });
         let writer = std::thread::spawn(move || {
@@ -278,14 +282,14 @@ fn a_replica_that_reloads_keeps_what_its_primary_sends_meanwhile() {
         while !writer.is_finished() {
             assert_eq!(client.run(command), "+OK\r\n");
         }
-        writer.join().expect("it ends");
+        writer.join().expect("the writer does not panic");
         let digest = primary.connect().run("DEBUG DIGEST");
-        eventually(&format!("it has all after {command}"), || client.run("DEBUG DIGEST") == digest);
+        eventually(&format!("the data matches after {command}"), || client.run("DEBUG DIGEST") == digest);
     }
 }
 
 #[test]
-fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
+fn aof_replay_does_not_wake_blocked_clients() {
     for cores in ["1", "3"] {
         let node = start(&["--data-cores", cores, "--appendonly", "yes"]);
         let (mut waiting, mut client) = (node.connect(), node.connect());
@@ -295,7 +299,7 @@ fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
         }
         client.run("LPOP jobs 200");
         waiting.begin("BLPOP jobs 0");
-        eventually("it waits", || client.run("INFO clients").contains("blocked_clients:1"));
+        eventually("the client blocks", || client.run("INFO clients").contains("blocked_clients:1"));
         assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
         client.run("RPUSH jobs new");
         assert!(waiting.reply().strings() == ["jobs", "new"], "{cores} cores");
@@ -303,13 +307,13 @@ fn debug_loadaof_serves_no_waiting_client_with_what_was_popped_long_ago() {
 }
 
 #[test]
-fn subscribers_hear_of_a_transaction_or_script_when_it_is_in_the_log() {
+fn messages_from_transactions_and_scripts_wait_for_aof() {
     let node = start(&["--data-cores", "3", "--appendonly", "yes", "--appendfsync", "always"]);
     let (mut listener, mut client) = (node.connect(), node.connect());
     assert!(listener.run("SUBSCRIBE news").contains("subscribe"));
     client.run("DEBUG AOF-FLUSH-SLEEP 200000");
     let log = node.folder().join("appendonlydir/appendonly.aof.1.incr.aof");
-    let has = |key: &str| std::fs::read_to_string(&log).expect("the log").contains(key);
+    let has = |key: &str| std::fs::read_to_string(&log).expect("the AOF").contains(key);
     for line in ["MULTI", "SET first:1 1", "SET other 1", "PUBLISH news x"] {
         client.run(line);
     }

@@ -1,16 +1,16 @@
-//! A node starts, ends and refuses to start with a clear word and the right exit code.
+//! Startup and shutdown: error messages and exit codes.
 
 use crate::common::Node;
 use std::fs;
 
-/// The node must give up, and say each of `words`.
+/// Asserts that startup fails, and that the output contains each of `words`.
 fn assert_refused(args: &[&str], words: &[&str]) {
     let (status, log) = Node::refused(args);
-    assert!(!status.success(), "started and ended well with {args:?}\n{log}");
-    assert!(status.code().is_some(), "ended by a signal, {status}\n{log}");
-    assert!(!log.contains("panicked"), "a panic is no message\n{log}");
+    assert!(!status.success(), "startup unexpectedly succeeded with {args:?}\n{log}");
+    assert!(status.code().is_some(), "terminated by a signal: {status}\n{log}");
+    assert!(!log.contains("panicked"), "panicked instead of reporting an error\n{log}");
     for word in words {
-        assert!(log.to_lowercase().contains(&word.to_lowercase()), "does not say {word:?}\n{log}");
+        assert!(log.to_lowercase().contains(&word.to_lowercase()), "the output lacks {word:?}\n{log}");
     }
 }
 
@@ -19,7 +19,7 @@ fn a_port_in_use_is_refused() {
     let first = Node::start(&[]);
     let port = first.port().to_string();
     assert_refused(&["--port", &port], &["address already in use", &port]);
-    // Redis's test programs, for which a node with `PID:` in its log has its port, try another one at these words.
+    // Redis's test harness tries another port when it sees this message, and treats `PID:` in the log as a successful start.
     let log = Node::refused(&["--port", &port]).1;
     assert!(log.contains("Failed listening on port") && !log.contains(" PID: "), "{log}");
     assert_eq!(first.connect().call(&["PING"]), "+PONG\r\n");
@@ -39,7 +39,7 @@ fn a_core_port_in_use_is_refused() {
 fn a_missing_configuration_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("no-such.conf");
-    let path = path.to_str().expect("a name");
+    let path = path.to_str().expect("a UTF-8 path");
     let (status, log) = Node::refused_with_file(path);
     assert!(!status.success() && log.contains(path), "{status}\n{log}");
 }
@@ -48,27 +48,27 @@ fn a_missing_configuration_is_refused() {
 fn an_unreadable_configuration_is_refused() {
     // A folder in place of a file: root could read a file whatever its mode.
     let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().to_str().expect("a name");
+    let path = folder.path().to_str().expect("a UTF-8 path");
     let (status, log) = Node::refused_with_file(path);
     assert!(!status.success() && log.contains(path), "{status}\n{log}");
 }
 
 #[test]
-fn a_configuration_that_is_no_text_is_refused() {
+fn binary_configuration_is_rejected() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("binary.conf");
     fs::write(&path, b"port \xff\xfe\x00\n").expect("a file");
-    let (status, log) = Node::refused_with_file(path.to_str().expect("a name"));
+    let (status, log) = Node::refused_with_file(path.to_str().expect("a UTF-8 path"));
     assert!(status.code().is_some_and(|code| code != 0) && !log.contains("panicked"), "{status}\n{log}");
 }
 
 #[test]
-fn an_unknown_directive_is_named() {
+fn unknown_directive_is_reported() {
     assert_refused(&["--no-such-directive", "1"], &["no-such-directive"]);
 }
 
 #[test]
-fn a_value_that_cannot_be_is_named() {
+fn invalid_value_is_reported() {
     assert_refused(&["--databases", "0"], &["databases"]);
     assert_refused(&["--appendonly", "perhaps"], &["appendonly"]);
     assert_refused(&["--maxmemory", "much"], &["maxmemory"]);
@@ -77,20 +77,20 @@ fn a_value_that_cannot_be_is_named() {
 }
 
 #[test]
-fn a_directive_in_a_file_is_named_with_its_line() {
+fn configuration_error_includes_line_number() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("node.conf");
     fs::write(&path, "# a comment\nmaxclients 100\nno-such-directive 1\n").expect("a file");
-    let (status, log) = Node::refused_with_file(path.to_str().expect("a name"));
+    let (status, log) = Node::refused_with_file(path.to_str().expect("a UTF-8 path"));
     assert!(!status.success() && log.contains("no-such-directive") && log.contains('3'), "{status}\n{log}");
 }
 
 #[test]
-fn a_file_and_the_command_line_both_count() {
+fn command_line_overrides_configuration_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("node.conf");
     fs::write(&path, "maxclients 123\ntimeout 77\n").expect("a file");
-    let node = Node::start_with_file(path.to_str().expect("a name"), &["--timeout", "88"]);
+    let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &["--timeout", "88"]);
     let mut client = node.connect();
     assert_eq!(client.call(&["CONFIG", "GET", "maxclients"]), "*2\r\n$10\r\nmaxclients\r\n$3\r\n123\r\n");
     assert_eq!(client.call(&["CONFIG", "GET", "timeout"]), "*2\r\n$7\r\ntimeout\r\n$2\r\n88\r\n");
@@ -99,19 +99,19 @@ fn a_file_and_the_command_line_both_count() {
 #[test]
 fn two_nodes_do_not_share_one_nodes_conf() {
     let first = Node::start(&["--cluster-enabled", "yes"]);
-    let folder = first.folder().to_str().expect("a name");
+    let folder = first.folder().to_str().expect("a UTF-8 path");
     assert_refused(&["--cluster-enabled", "yes", "--dir", folder], &["nodes.conf"]);
     assert_eq!(first.connect().call(&["PING"]), "+PONG\r\n");
 }
 
 #[test]
-fn a_node_keeps_its_name_and_slots_over_a_restart() {
+fn node_id_and_slots_survive_restart() {
     let mut first = Node::start(&["--cluster-enabled", "yes"]);
     let mut client = first.connect();
     let name = client.call(&["CLUSTER", "MYID"]);
     assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "99", "200", "299"]), "+OK\r\n");
     assert!(first.terminate().success());
-    let folder = first.folder().to_str().expect("a name").to_string();
+    let folder = first.folder().to_str().expect("a UTF-8 path").to_string();
     let second = Node::start(&["--cluster-enabled", "yes", "--dir", &folder]);
     let mut client = second.connect();
     assert_eq!(client.call(&["CLUSTER", "MYID"]), name);
@@ -122,7 +122,7 @@ fn a_node_keeps_its_name_and_slots_over_a_restart() {
 fn a_broken_nodes_conf_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     fs::write(folder.path().join("nodes.conf"), "this is no node\n").expect("a file");
-    let dir = folder.path().to_str().expect("a name");
+    let dir = folder.path().to_str().expect("a UTF-8 path");
     assert_refused(&["--cluster-enabled", "yes", "--dir", dir], &["nodes.conf"]);
 }
 
@@ -132,7 +132,7 @@ fn a_missing_folder_is_refused() {
 }
 
 #[test]
-fn sigterm_ends_the_node_cleanly() {
+fn sigterm_exits_cleanly() {
     for cores in ["1", "3"] {
         let mut node = Node::start(&["--data-cores", cores]);
         let client = node.connect();
@@ -143,14 +143,14 @@ fn sigterm_ends_the_node_cleanly() {
 }
 
 #[test]
-fn sigint_ends_the_node_cleanly() {
+fn sigint_exits_cleanly() {
     let mut node = Node::start(&["--data-cores", "2"]);
     node.signal("INT");
     assert!(node.wait().success());
 }
 
 #[test]
-fn shutdown_ends_the_node_cleanly() {
+fn shutdown_exits_cleanly() {
     for how in [&["SHUTDOWN"][..], &["SHUTDOWN", "NOSAVE"]] {
         let mut node = Node::start(&["--data-cores", "2"]);
         let mut client = node.connect();

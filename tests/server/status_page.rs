@@ -18,7 +18,8 @@ pub fn render(url: &str, seconds: u32) -> String {
     String::from_utf8_lossy(&output.expect("chromium on PATH: apt-get install chromium").stdout).into_owned()
 }
 
-/// A node with a slow past that now executes 500 commands per second, 2% of them in 66 µs. Poll 100 fails, and 200 is the last.
+/// A mock node that was slow in the past and now executes 500 commands per second, 2% of them in 66 µs. Poll 100 fails, and poll
+/// 200 is the last to get a response.
 const SCRIPTED_NODE: &str = r#"
 let poll = 0;
 performance.now = () => 2000 * poll;

@@ -3,7 +3,7 @@
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 
-/// Keys that cover every core of a node with three.
+/// Keys that cover every core of a three-core node.
 const STREAMS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Creates a stream whose only entry is pending for a consumer that never acknowledges it.

@@ -8,7 +8,7 @@ fn trims_consumers_and_redeliveries_reach_replicas_and_the_aof() {
     let node = Node::start(&args);
     let replica = Node::redis(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
     let (mut client, mut follower) = (node.connect(), replica.connect());
-    eventually("the replica follows", || follower.run("INFO replication").contains("master_link_status:up"));
+    eventually("the replica is in sync", || follower.run("INFO replication").contains("master_link_status:up"));
     let writes = "XADD a 1 f v; XTRIM a MINID ~ 5; XADD b MINID ~ 5 1 f v; XADD c LIMIT 9 MAXLEN ~ 5 1 f v; \
         XADD limit MAXLEN ~ 5 LIMIT 9 1 f v; XGROUP CREATE c g 0; XREADGROUP GROUP g idle STREAMS c 0; \
         XREADGROUP GROUP g busy STREAMS c >; XREADGROUP GROUP g busy STREAMS c 0";

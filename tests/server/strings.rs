@@ -1,4 +1,4 @@
-//! String commands answer as redis-server does, to the byte.
+//! String commands return the same replies as redis-server, byte for byte.
 
 use crate::common::differential::{assert_same, assert_same_in_cluster};
 
@@ -95,7 +95,7 @@ fn get_with_side_effects() {
 }
 
 #[test]
-fn older_ways_to_set() {
+fn setnx_setex_and_psetex() {
     assert_same(
         r#"
         SETNX k v
@@ -116,7 +116,7 @@ fn older_ways_to_set() {
 }
 
 #[test]
-fn many_keys_at_once() {
+fn multi_key_commands() {
     assert_same(
         r#"
         MSET a 1 b 2 c 3
@@ -296,7 +296,7 @@ fn longest_common_subsequence() {
 }
 
 #[test]
-fn keys_and_deadlines() {
+fn keys_and_expiry() {
     assert_same(
         r#"
         SET a 1
@@ -518,7 +518,7 @@ fn connection_commands() {
 }
 
 #[test]
-fn a_cluster_answers_with_its_own_errors() {
+fn cluster_mode_errors() {
     assert_same_in_cluster(
         r#"
         SET a 1

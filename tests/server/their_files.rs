@@ -1,4 +1,4 @@
-//! Who comes from Redis or Valkey keeps his files, his service and the names that he has given to commands.
+//! Existing Redis and Valkey configuration files, service units and renamed commands keep working.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// What the files say that were shipped since Redis 7.0, one a line, up to Redis 8.0 and Valkey 9.1.
+/// Directives added to the stock configuration files after Redis 7.0, up to Redis 8.0 and Valkey 9.1.
 const NEWER_LINES: &str = "\
 set-max-listpack-entries 128
 set-max-listpack-value 64
@@ -22,15 +22,15 @@ commandlog-large-reply-max-len 128
 rdb-version-check strict
 ";
 
-/// Starts a node with the lines of a stock file, less those that are about its place on the machine. It has nothing to
-/// complain of.
+/// Starts a node from a stock configuration without its host-specific directives. Asserts that no directive is reported as
+/// ignored.
 fn starts_with_stock_lines(lines: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("stock.conf");
-    let places = ["dir ", "logfile ", "pidfile ", "daemonize ", "supervised ", "unixsocket ", "bind "];
-    let kept = lines.lines().filter(|line| !places.iter().any(|place| line.starts_with(place)));
+    let host_directives = ["dir ", "logfile ", "pidfile ", "daemonize ", "supervised ", "unixsocket ", "bind "];
+    let kept = lines.lines().filter(|line| !host_directives.iter().any(|directive| line.starts_with(directive)));
     fs::write(&path, kept.collect::<Vec<_>>().join("\n")).expect("a file");
-    let node = Node::start_with_file(path.to_str().expect("a name"), &[]);
+    let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &[]);
     assert_eq!(node.connect().run("SET a 1"), "+OK\r\n");
     assert!(!node.log().contains("without effect"), "{}", node.log());
 }
@@ -58,12 +58,12 @@ fn starts_with_stock_files(options: &[&str]) {
     assert!(output.status.success() && !files.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     for file in files.lines() {
         eprintln!("{file}");
-        starts_with_stock_lines(&String::from_utf8_lossy(&fs::read(file).expect("a file of root's or ours")));
+        starts_with_stock_lines(&String::from_utf8_lossy(&fs::read(file).expect("a readable file")));
     }
 }
 
 #[test]
-fn rename_command_keeps_what_commands_do() {
+fn renamed_commands_keep_their_behavior() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("redis.conf");
     let commands = [
@@ -89,7 +89,7 @@ fn rename_command_keeps_what_commands_do() {
     names.dedup();
     let lines: Vec<String> = names.iter().map(|name| format!("rename-command {name} my-{name}\n")).collect();
     fs::write(&path, lines.concat()).expect("a file");
-    let path = path.to_str().expect("a name");
+    let path = path.to_str().expect("a UTF-8 path");
     let mut node = Node::start_with_file(path, &["--enable-debug-command", "yes", "--save", ""]);
     let mut client = node.connect();
     for (line, expected) in commands {
@@ -106,16 +106,16 @@ fn rename_command_keeps_what_commands_do() {
 #[test]
 fn rename_command_hides_the_old_names() {
     let names = Node::start(&[]).connect().run("COMMAND LIST").strings();
-    // QUIT is no matter of names in Redis either: it is heard before commands are looked up.
+    // Rename every top-level command except QUIT.
     let names: Vec<&String> = names.iter().filter(|name| !name.contains('|') && *name != "quit").collect();
     assert!(names.len() > 200, "{names:?}");
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("redis.conf");
     let lines: Vec<String> = names.iter().map(|name| format!("rename-command {name} my-{name}\n")).collect();
     fs::write(&path, lines.concat()).expect("a file");
-    let node = Node::start_with_file(path.to_str().expect("a name"), &[]);
+    let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &[]);
     for name in names {
-        // So many words are wrong for each, or do no harm. Some change what a connection is for.
+        // With 30 arguments, each command is invalid or harmless. Some change the connection's mode, so each gets a new one.
         let words = "x ".repeat(30);
         let reply = node.connect().run(&format!("{name} {words}")).text();
         assert!(reply.starts_with("-ERR unknown command"), "{name}: {reply}");
@@ -135,14 +135,14 @@ fn rename_command_hides_an_old_name_that_follows_the_new_one_in_a_pipeline() {
 }
 
 #[test]
-fn rename_command_does_not_concern_the_append_only_file() {
+fn rename_command_does_not_affect_aof_or_replication() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str, lines: &str| {
         let path = folder.path().join(name);
         fs::write(&path, lines).expect("a file");
-        path.to_str().expect("a name").to_owned()
+        path.to_str().expect("a UTF-8 path").to_owned()
     };
-    // The log has what clients typed, and what the node itself adds: MULTI, EXEC, DEL, PEXPIREAT.
+    // The AOF contains the clients' commands and those that the node generates: MULTI, EXEC, DEL and PEXPIREAT.
     let renamed = "rename-command SET put\nrename-command MULTI begin\nrename-command EXEC end\nrename-command DEL \"\"\n\
                    rename-command PEXPIREAT \"\"\nrename-command LPUSH \"\"\nrename-command FLUSHALL \"\"\n";
     let renamed = file("renamed.conf", renamed);
@@ -156,15 +156,15 @@ fn rename_command_does_not_concern_the_append_only_file() {
     node.restart(&[&renamed, "--appendonly", "yes"]);
     assert_eq!(node.connect().run("DBSIZE"), ":2\r\n", "{}", node.log());
 
-    // A replica may have taken away what its primary has.
+    // A replica applies its primary's commands even if they are renamed or disabled locally.
     let primary = Node::start(&["--repl-diskless-sync-delay", "0"]);
     let mut client = primary.connect();
     let replica = Node::start_with_file(&renamed, &["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
-    eventually("the replica is in step", || replica.connect().run("INFO replication").contains("link_status:up"));
+    eventually("the replica is in sync", || replica.connect().run("INFO replication").contains("link_status:up"));
     for line in ["SET old 1", "FLUSHALL", "MULTI", "SET a 1", "LPUSH l 1", "EXEC", "SET last 1", "DEL a"] {
         assert!(!client.run(line).text().starts_with('-'), "{line}");
     }
-    eventually("the replica has all", || replica.connect().run("KEYS *").strings().len() == 2);
+    eventually("the replica catches up", || replica.connect().run("KEYS *").strings().len() == 2);
     assert_eq!(replica.connect().run("LRANGE l 0 -1").strings(), ["1"]);
 }
 
@@ -183,21 +183,21 @@ fn an_ignored_append_only_file_is_logged() {
 }
 
 #[test]
-fn a_limit_of_address_space_is_logged() {
+fn address_space_limit_is_logged() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("limited");
-    // The soft limit is raised, and no word is said of it.
-    for (limit, told) in [("-Sv 200000", false), ("-v 4000000", true)] {
+    // A soft limit is raised silently. Only a hard limit is logged.
+    for (limit, is_logged) in [("-Sv 200000", false), ("-v 4000000", true)] {
         fs::write(&path, format!("#!/bin/sh\nulimit {limit}\nexec \"$@\"\n")).expect("a file");
-        fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("rights");
-        let node = Node::start_by(path.to_str().expect("a name"), &[]);
+        fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("chmod succeeds");
+        let node = Node::start_with_wrapper(path.to_str().expect("a UTF-8 path"), &[]);
         assert_eq!(node.connect().run("SAVE"), "+OK\r\n", "{limit}");
-        assert_eq!(node.log().contains("limited to 3906 MiB"), told, "{}", node.log());
+        assert_eq!(node.log().contains("limited to 3906 MiB"), is_logged, "{}", node.log());
     }
 }
 
 #[test]
-fn check_config_reads_what_a_start_reads() {
+fn check_config_validates_nodes_conf() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("nodes.conf");
     let check = || {
@@ -217,7 +217,7 @@ fn command_info_and_docs_know_renamed_commands() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("redis.conf");
     fs::write(&path, "rename-command CONFIG cfg\nrename-command SET put\n").expect("a file");
-    let node = Node::start_with_file(path.to_str().expect("a name"), &[]);
+    let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &[]);
     let mut client = node.connect();
     for (line, expected) in [
         ("COMMAND INFO cfg|get", "config|get"),
@@ -231,8 +231,8 @@ fn command_info_and_docs_know_renamed_commands() {
     }
 }
 
-/// Runs a program under the filter of system calls that Debian's and Ubuntu's units for redis-server and valkey-server have: it
-/// kills who pins himself. Where the names of its sets are not known, this alone is forbidden.
+/// Runs a program under the seccomp filter of the Debian and Ubuntu units for redis-server and valkey-server, which kills a
+/// process that calls `sched_setaffinity`. If systemd's system call groups cannot be resolved, only that call is blocked.
 const FILTERED: &str = r##"#!/usr/bin/env python3
 import ctypes, os, re, shutil, struct, subprocess, sys
 LOAD, EQUAL, RETURN, KILL, ALLOW, SCHED_SETAFFINITY = 32, 21, 6, 0x80000000, 0x7fff0000, 203
@@ -267,25 +267,25 @@ os.execv(sys.argv[1], sys.argv[1:])
 
 #[test]
 #[cfg(target_arch = "x86_64")]
-fn a_node_starts_where_it_may_not_pin_itself() {
+fn starts_when_cpu_pinning_is_forbidden() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("filtered");
     fs::write(&path, FILTERED).expect("a file");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("its mode");
-    let node = Node::start_by(path.to_str().expect("a name"), &["--data-cores", "1"]);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("chmod succeeds");
+    let node = Node::start_with_wrapper(path.to_str().expect("a UTF-8 path"), &["--data-cores", "1"]);
     assert_eq!(node.connect().run("SET a 1"), "+OK\r\n");
     assert!(node.log().contains("The cores are not pinned to CPUs"), "{}", node.log());
 }
 
 #[test]
-fn a_log_that_is_turned_on_in_the_file_begins_with_the_snapshot() {
+fn aof_enabled_at_startup_is_seeded_from_snapshot() {
     let mut node = Node::start(&["--save", "3600 1"]);
     node.connect().run("SET a 1");
     assert!(node.terminate().success());
     node.restart(&["--save", "3600 1", "--appendonly", "yes"]);
     let mut client = node.connect();
     assert_eq!(client.run("GET a").strings(), ["1"]);
-    eventually("the log is there", || {
+    eventually("the AOF rewrite completes", || {
         let info = client.run("INFO persistence");
         info.contains("aof_enabled:1") && info.contains("aof_rewrite_in_progress:0") && info.contains("aof_base_size")
     });
@@ -299,18 +299,18 @@ fn a_log_that_is_turned_on_in_the_file_begins_with_the_snapshot() {
 
 #[test]
 fn a_node_with_63_cores_starts_as_a_service() {
-    // What systemd lets a service lock that asks for nothing, without the right to lock more.
+    // Apply systemd's defaults for a service: 8 MiB of locked memory, and no CAP_IPC_LOCK.
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("limited");
     let drop = "setpriv --bounding-set -ipc_lock --inh-caps -ipc_lock";
     let script = format!("#!/bin/sh\nulimit -l 8192\n[ $(id -u) != 0 ] || exec {drop} \"$@\"\nexec \"$@\"\n");
     fs::write(&path, script).expect("a file");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("its mode");
-    let node = Node::start_by(path.to_str().expect("a name"), &["--data-cores", "63"]);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("chmod succeeds");
+    let node = Node::start_with_wrapper(path.to_str().expect("a UTF-8 path"), &["--data-cores", "63"]);
     assert_eq!(node.connect().run("SET a 1"), "+OK\r\n");
 }
 
-/// A field of INFO memory.
+/// Returns a field of INFO memory.
 fn memory(client: &mut crate::common::client::Client, name: &str) -> f64 {
     let info = client.run("INFO memory").text();
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -318,18 +318,18 @@ fn memory(client: &mut crate::common::client::Client, name: &str) -> f64 {
 }
 
 #[test]
-fn memory_figures_of_a_healthy_node_set_off_no_alarm() {
+fn fragmentation_ratios_and_peak_memory_are_plausible() {
     let node = Node::start(&["--enable-debug-command", "yes", "--data-cores", "2"]);
     let mut client = node.connect();
-    let wastes = |client: &mut _| {
+    let assert_low_overhead = |client: &mut _| {
         for name in ["mem_fragmentation_ratio", "allocator_frag_ratio", "allocator_rss_ratio", "rss_overhead_ratio"] {
             let ratio = memory(client, name);
             assert!((1.0..1.5).contains(&ratio), "{name}: {ratio}");
         }
     };
-    wastes(&mut client);
+    assert_low_overhead(&mut client);
     assert_eq!(client.run("DEBUG POPULATE 20000 key 1000"), "+OK\r\n");
-    wastes(&mut client);
+    assert_low_overhead(&mut client);
     let full = memory(&mut client, "used_memory");
     assert!(full > 2e7);
     assert_eq!(client.run("FLUSHALL"), "+OK\r\n");
@@ -337,7 +337,7 @@ fn memory_figures_of_a_healthy_node_set_off_no_alarm() {
     let peak = memory(&mut client, "used_memory_peak");
     assert!((full..full * 1.1).contains(&peak), "{peak} after {full}");
     assert!(memory(&mut client, "mem_fragmentation_ratio") < 3.0);
-    // A peak is of all cores at one time.
+    // The peak is the highest total over all cores, not the sum of each core's peak.
     for key in 0..8 {
         client.run(&format!("SETRANGE {key} 15000000 x"));
         assert!(memory(&mut client, "used_memory") > 1.5e7);

@@ -1,6 +1,6 @@
-//! The I/O tests again, with rings, receive buffers, mesh queues and socket buffers so small that they overflow.
+//! Reruns the I/O tests with io_uring queues, receive buffers, inter-core queues and socket buffers so small that they overflow.
 //!
-//! Each test lists the overflow counters that its load must raise.
+//! Each test lists the overflow counters that it must increase.
 
 use crate::common::client::{Client, encode};
 use crate::common::secure::Certificates;
@@ -22,29 +22,29 @@ macro_rules! with_tiny_io {
 }
 
 with_tiny_io! {
-    pipelines::pipelines_go_on_behind_flushall: [MESH],
-    pipelines::a_replica_is_promoted_in_a_transaction_while_its_primary_writes: [COMPLETIONS, MESH],
-    pipelines::what_a_client_has_sent_is_done_though_it_closes_at_once: [MESH],
-    large_replies::get_of_a_long_string_answers_the_value_of_its_moment_in_its_place: [COMPLETIONS],
-    large_replies::long_strings_are_whole_in_scripts_and_transactions_and_before_a_goodbye: [SENDS],
-    large_replies::subscribers_get_the_messages_of_a_pipeline_in_order_whatever_their_protocol: [COMPLETIONS],
-    large_replies::commands_that_lie_across_receives_are_executed_in_order_and_none_after_a_goodbye: [COMPLETIONS, BUFFERS],
-    large_replies::long_arguments_of_many_clients_are_whole_and_those_that_leave_midway_leave_nothing: [COMPLETIONS],
-    tls::every_core_serves_clients_with_tls_beside_others: [SUBMISSIONS],
-    tls::a_long_pipeline_is_answered_in_order_though_nobody_reads_meanwhile: [COMPLETIONS, BUFFERS],
+    pipelines::pipeline_continues_after_flushall: [MESH],
+    pipelines::replica_promotion_in_transaction_under_writes: [COMPLETIONS, MESH],
+    pipelines::pipeline_executes_after_client_disconnects: [MESH],
+    large_replies::large_get_is_unaffected_by_later_writes: [COMPLETIONS],
+    large_replies::large_replies_in_scripts_transactions_and_before_quit: [SENDS],
+    large_replies::pipelined_messages_stay_ordered_in_resp2_and_resp3: [COMPLETIONS],
+    large_replies::split_commands_run_in_order_until_quit: [COMPLETIONS, BUFFERS],
+    large_replies::partial_large_arguments_are_isolated_and_discarded_on_disconnect: [COMPLETIONS],
+    tls::every_core_serves_tls_and_plaintext: [SUBMISSIONS],
+    tls::tls_pipeline_stays_ordered_under_backpressure: [COMPLETIONS, BUFFERS],
     tls::tls_close_notify_is_answered_after_all_replies: [SUBMISSIONS],
     tls_nodes::keys_migrate_over_tls_to_redis_and_back: [COMPLETIONS],
-    many_cores::a_pipeline_is_answered_in_its_order: [COMPLETIONS],
+    many_cores::pipeline_replies_are_ordered: [COMPLETIONS],
     many_cores::mset_and_exec_are_atomic_over_several_cores: [MESH],
     many_cores::publish_and_client_list_reach_every_core: [SUBMISSIONS],
     several_cores::blpop_wakes_after_the_writes_that_came_before_the_push: [COMPLETIONS],
-    data_cores::connections_move_to_the_core_of_their_keys_and_are_listed_once_meanwhile: [MESH],
-    proxy::a_pipeline_gets_the_replies_of_a_single_redis_also_where_a_node_is_one: [SUBMISSIONS],
-    replication::two_of_these_nodes_copy_each_other_whatever_their_cores: [MESH],
-    replication::nodes_that_start_again_go_on_in_the_stream: [SUBMISSIONS],
+    data_cores::connections_migrate_to_core_of_their_keys: [MESH],
+    proxy::mixed_cluster_pipeline_matches_standalone_redis: [SUBMISSIONS],
+    replication::replication_with_different_core_counts: [MESH],
+    replication::partial_resync_after_restart: [SUBMISSIONS],
 }
 
-/// The sockets of one channel fill up together, so their short sends overflow the completion queue.
+/// The sockets of a channel's subscribers fill up together, so their short sends overflow the completion queue.
 fn publish_to_stalled_subscribers() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "2"]);

@@ -1,4 +1,4 @@
-//! Clients that speak TLS are served as others are, and nobody else is on that port.
+//! TLS clients are served like plaintext clients, and the TLS port accepts only TLS.
 
 use crate::common::client::{Client, Raw, encode};
 use crate::common::secure::Certificates;
@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 #[test]
-pub fn every_core_serves_clients_with_tls_beside_others() {
+pub fn every_core_serves_tls_and_plaintext() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "3"]);
     for number in 0..6 {
@@ -21,17 +21,17 @@ pub fn every_core_serves_clients_with_tls_beside_others() {
 }
 
 #[test]
-fn redis_cli_speaks_tls_with_a_node_that_has_no_other_port() {
+fn redis_cli_connects_to_tls_only_node() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     assert_eq!(files.connect(node.tls_port()).run("CONFIG SET port 0"), "+OK\r\n");
     assert!(TcpStream::connect(("127.0.0.1", node.port())).is_err());
     let cli = |words: &[&str]| {
-        let shown =
+        let tls_args =
             ["--tls", "--cacert", &files.path("ca.crt"), "--cert", &files.path("client.crt")].map(str::to_owned);
         let port = node.tls_port().to_string();
         let output = Command::new("redis-cli")
-            .args(shown)
+            .args(tls_args)
             .args(["--key", &files.path("client.key"), "-p", &port])
             .args(words)
             .output()
@@ -45,7 +45,7 @@ fn redis_cli_speaks_tls_with_a_node_that_has_no_other_port() {
 }
 
 #[test]
-fn values_of_100_mb_go_both_ways() {
+fn values_of_100_mb_round_trip() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "2"]);
     let value: Vec<u8> = (0..100 << 20).map(|at: u32| (at ^ at >> 8) as u8).collect();
@@ -59,13 +59,13 @@ fn values_of_100_mb_go_both_ways() {
 }
 
 #[test]
-pub fn a_long_pipeline_is_answered_in_order_though_nobody_reads_meanwhile() {
+pub fn tls_pipeline_stays_ordered_under_backpressure() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "2"]);
     let text = "x".repeat(1000);
-    let mut stream = files.greet(node.tls_port(), Some("client")).expect("a connection");
+    let mut stream = files.handshake(node.tls_port(), Some("client")).expect("a connection");
     let commands: Vec<u8> = (0..20_000).flat_map(|number| encode(&["ECHO", &format!("{number}:{text}")])).collect();
-    // More than both sockets hold: the node has to wait with its replies, and this side with its commands.
+    // The data exceeds both socket buffers, so backpressure applies in both directions.
     let mut rest = &commands[..];
     stream.get_ref().set_nonblocking(true).expect("a socket");
     let mut replies = Vec::new();
@@ -95,7 +95,7 @@ pub fn a_long_pipeline_is_answered_in_order_though_nobody_reads_meanwhile() {
 }
 
 #[test]
-fn records_that_come_byte_by_byte_are_put_together() {
+fn fragmented_records_are_reassembled() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let (port, relay) = (node.tls_port(), std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
@@ -115,24 +115,26 @@ fn records_that_come_byte_by_byte_are_put_together() {
 }
 
 #[test]
-fn plain_text_on_the_tls_port_harms_nobody() {
+fn plaintext_on_tls_port_is_rejected() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let mut other = files.connect(node.tls_port());
     let mut client = Client::connect(node.tls_port());
     client.send(b"PING\r\n");
     assert_eq!(client.read_to_end(), "");
-    eventually("it is logged", || node.log().contains("Error accepting a client connection: error:0A00010B:SSL"));
+    eventually("the error is logged", || {
+        node.log().contains("Error accepting a client connection: error:0A00010B:SSL")
+    });
     assert_eq!(other.run("PING"), "+PONG\r\n");
     assert_eq!(node.connect().run("PING"), "+PONG\r\n");
 }
 
 #[test]
-fn tls_auth_clients_decides_who_needs_a_certificate() {
+fn tls_auth_clients_controls_certificate_checks() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let ping = |name: Option<&str>| -> Result<Raw, std::io::Error> {
-        Client::over_tls(files.greet(node.tls_port(), name)?).try_call(&["PING"])
+        Client::over_tls(files.handshake(node.tls_port(), name)?).try_call(&["PING"])
     };
     let set = |value: &str| assert_eq!(node.connect().run(&format!("CONFIG SET tls-auth-clients {value}")), "+OK\r\n");
     assert!(ping(None).is_err() && ping(Some("stranger")).is_err() && ping(Some("client")).is_ok());
@@ -143,7 +145,7 @@ fn tls_auth_clients_decides_who_needs_a_certificate() {
 }
 
 #[test]
-fn certificates_are_exchanged_at_runtime_or_stay_if_they_can_not_be_loaded() {
+fn config_set_reloads_only_valid_certificates() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let mut client = files.connect(node.tls_port());
@@ -155,8 +157,11 @@ fn certificates_are_exchanged_at_runtime_or_stay_if_they_can_not_be_loaded() {
     assert_eq!(files.connect(node.tls_port()).run("PING"), "+PONG\r\n");
     let (cert, key) = (files.path("stranger.crt"), files.path("stranger.key"));
     assert_eq!(client.run(&format!("CONFIG SET tls-cert-file {cert} tls-key-file {key}")), "+OK\r\n");
-    assert!(files.greet(node.tls_port(), Some("client")).is_err(), "the stranger is shown now");
-    // A file that has another content is read again, though its name stays.
+    assert!(
+        files.handshake(node.tls_port(), Some("client")).is_err(),
+        "the node now presents the untrusted certificate"
+    );
+    // A certificate file is reloaded even if its path is unchanged.
     for kind in ["crt", "key"] {
         let path = |name: &str| files.path(&format!("{name}.{kind}"));
         std::fs::copy(path("node"), path("stranger")).expect("a copy");
@@ -166,7 +171,7 @@ fn certificates_are_exchanged_at_runtime_or_stay_if_they_can_not_be_loaded() {
 }
 
 #[test]
-fn the_tls_port_moves_and_can_be_opened_later() {
+fn config_set_opens_and_changes_tls_port() {
     let files = Certificates::make();
     let node = Node::start(&[]);
     let mut client = node.connect();
@@ -177,7 +182,7 @@ fn the_tls_port_moves_and_can_be_opened_later() {
     assert_eq!(client.run(&format!("CONFIG SET {words} tls-port {first}")), "+OK\r\n");
     let mut early = files.connect(first);
     assert_eq!(client.run(&format!("CONFIG SET tls-port {second}")), "+OK\r\n");
-    assert!(files.greet(first, Some("client")).is_err());
+    assert!(files.handshake(first, Some("client")).is_err());
     assert_eq!(files.connect(second).run("PING"), "+PONG\r\n");
     assert_eq!(early.run("PING"), "+PONG\r\n");
 }
@@ -189,7 +194,7 @@ pub fn tls_close_notify_is_answered_after_all_replies() {
     let mut client = files.connect(node.tls_port());
     client.send(b"PING\r\nPING\r\n");
     client.half_close();
-    // The end of a connection without a goodbye would be an error here.
+    // This read would fail if the server closed the connection without sending close_notify.
     assert_eq!(client.read_to_end(), "+PONG\r\n+PONG\r\n");
     let mut client = files.connect(node.tls_port());
     assert_eq!(client.run("QUIT"), "+OK\r\n");
@@ -197,13 +202,13 @@ pub fn tls_close_notify_is_answered_after_all_replies() {
 }
 
 #[test]
-fn sessions_are_resumed_unless_that_is_forbidden() {
+fn session_resumption_follows_tls_session_caching() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--tls-auth-clients", "no"]);
     let resumed = || {
         let address = format!("127.0.0.1:{}", node.tls_port());
         let mut client = Command::new("openssl");
-        // It connects six times in all.
+        // With `-reconnect`, the client connects six times in total.
         client.args(["s_client", "-reconnect", "-tls1_2", "-connect", &address]).stdin(Stdio::null());
         let output = client.output().expect("openssl is installed");
         let lines = String::from_utf8_lossy(&output.stdout).into_owned();

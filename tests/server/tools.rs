@@ -1,4 +1,4 @@
-//! `coreslot check DIR` tells whole data from damaged ones, and `coreslot top` shows a cluster at work.
+//! `coreslot check` detects corrupt data files, and `coreslot top` shows a cluster's activity.
 
 use crate::common::{Node, eventually};
 use std::fs;
@@ -10,18 +10,18 @@ use std::process::Command;
 /// Runs a tool. Returns whether it succeeded, and what it printed.
 fn run(words: &[&str]) -> (bool, String) {
     let program = std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string());
-    let output = Command::new(program).args(words).env_remove("REDISCLI_AUTH").output().expect("it runs");
-    let (said, complained) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    (output.status.success(), said.into_owned() + &complained)
+    let output = Command::new(program).args(words).env_remove("REDISCLI_AUTH").output().expect("the tool starts");
+    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    (output.status.success(), printed.into_owned() + &errors)
 }
 
-/// Returns whether a folder is said to be whole, and all that is said.
+/// Runs `coreslot check` on a directory. Returns whether it succeeded, and its output.
 fn check(folder: &Path) -> (bool, String) {
     run(&["check", folder.to_str().expect("a path in UTF-8")])
 }
 
 #[test]
-fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
+fn top_lists_nodes_and_connection_errors() {
     let mut nodes: Vec<Node> = (0..2).map(|_| Node::start(&["--cluster-enabled", "yes"])).collect();
     Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
     let addresses: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
@@ -29,18 +29,18 @@ fn top_shows_every_node_of_a_cluster_and_why_one_does_not_answer() {
         let line = text.lines().find(|line| line.starts_with(address)).unwrap_or_else(|| panic!("{address} in {text}"));
         line.split_whitespace().map(str::to_owned).collect::<Vec<_>>()
     };
-    let (fine, text) = run(&["top", &addresses[0]]);
-    assert!(fine && text.starts_with("coreslot top: 2 nodes, "), "{text}");
+    let (succeeded, text) = run(&["top", &addresses[0]]);
+    assert!(succeeded && text.starts_with("coreslot top: 2 nodes, "), "{text}");
     for address in &addresses {
         let cells = line(&text, address);
         assert!(cells[1] == "primary" && cells.contains(&"8192".to_owned()), "{cells:?}");
     }
     nodes[1].terminate();
-    let (fine, text) = run(&["top", &addresses[0]]);
-    assert!(fine && text.contains(", 1 unreachable") && text.contains("refused"), "{text}");
+    let (succeeded, text) = run(&["top", &addresses[0]]);
+    assert!(succeeded && text.contains(", 1 unreachable") && text.contains("refused"), "{text}");
     nodes[0].connect().run("CONFIG SET requirepass secret");
-    let (fine, text) = run(&["top", &addresses[0]]);
-    assert!(!fine && text.contains("NOAUTH"), "{text}");
+    let (succeeded, text) = run(&["top", &addresses[0]]);
+    assert!(!succeeded && text.contains("NOAUTH"), "{text}");
 }
 
 #[test]
@@ -50,28 +50,28 @@ fn top_reports_outages_over_tls() {
     node.connect().run("CONFIG SET maxmemory 1 requirepass secret");
     let [ca, cert, key] = ["ca.crt", "client.crt", "client.key"].map(|name| files.path(name));
     let address = format!("127.0.0.1:{}", node.tls_port());
-    let (fine, text) =
+    let (succeeded, text) =
         run(&["top", &address, "--once", "-a", "secret", "--tls", "--cacert", &ca, "--cert", &cert, "--key", &key]);
     for shown in ["CLUSTER DOWN\n", "writes fail with OOM", "north", env!("CARGO_PKG_VERSION")] {
-        assert!(fine && text.contains(shown), "no {shown} in {text}");
+        assert!(succeeded && text.contains(shown), "no {shown} in {text}");
     }
 }
 
 #[test]
-fn top_ends_with_its_terminal() {
-    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = mute.local_addr().unwrap().to_string();
-    // Under nohup the signal would be ignored from the start.
+fn top_exits_on_sighup() {
+    let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = unresponsive.local_addr().unwrap().to_string();
+    // Restore the default action of SIGHUP, which is ignored if the tests run under nohup.
     let mut top = Command::new("env")
         .args(["--default-signal=HUP", env!("CARGO_BIN_EXE_coreslot"), "top", &address])
         .spawn()
         .unwrap();
-    let _waits = mute.accept().unwrap();
+    let _connection = unresponsive.accept().unwrap();
     assert!(Command::new("sh").args(["-c", &format!("kill -HUP {}", top.id())]).status().unwrap().success());
     assert_eq!(top.wait().unwrap().signal(), Some(libc::SIGHUP));
 }
 
-/// Changes a file of the folder.
+/// Modifies the file `name` in `folder`.
 fn edit(folder: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(folder.join(name)).expect("the file");
     change(&mut bytes);
@@ -79,7 +79,7 @@ fn edit(folder: &Path, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 #[test]
-fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
+fn check_reports_contents_and_corruption_offsets() {
     let mut node = Node::start(&["--cluster-enabled", "yes", "--appendonly", "yes"]);
     let mut client = node.connect();
     assert_eq!(client.run("CLUSTER ADDSLOTSRANGE 0 16383"), "+OK\r\n");
@@ -87,31 +87,31 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
     client.run("SET b 1 EX 1000");
     client.run("SAVE");
     client.run("BGREWRITEAOF");
-    eventually("the log is rewritten", || client.run("INFO persistence").contains("aof_rewrite_in_progress:0"));
+    eventually("the AOF rewrite completes", || client.run("INFO persistence").contains("aof_rewrite_in_progress:0"));
     client.run("SET c 1");
     client.run("SET d 1");
     assert!(node.terminate().success());
     let folder = node.folder();
-    let (whole, text) = check(folder);
+    let (valid, text) = check(folder);
     let snapshot = "by version 7.0.15: 2 keys, db0: 2, 1 with a TTL\n";
-    assert!(whole && text.matches(snapshot).count() == 2 && text.ends_with("All files are valid.\n"), "{text}");
+    assert!(valid && text.matches(snapshot).count() == 2 && text.ends_with("All files are valid.\n"), "{text}");
     assert!(text.contains("a primary with 16384 slots, in a cluster of 1\n"), "{text}");
-    let incr = text.lines().find(|line| line.contains(".incr.aof")).expect("the changes").to_owned();
+    let incr = text.lines().find(|line| line.contains(".incr.aof")).expect("the incremental AOF").to_owned();
     assert!(incr.ends_with(" commands and transactions"), "{incr}");
 
     let log = incr.split_whitespace().next().expect("a name").to_owned();
     edit(folder, &log, |bytes| bytes.truncate(bytes.len() - 3));
-    let (whole, text) = check(folder);
-    assert!(whole && text.contains("an incomplete tail of "), "{text}");
+    let (valid, text) = check(folder);
+    assert!(valid && text.contains("an incomplete tail of "), "{text}");
     let (manifest, next) = ("appendonlydir/appendonly.aof.manifest", folder.join("appendonlydir/next.aof"));
     edit(folder, manifest, |bytes| bytes.extend(b"file next.aof seq 9 type i\n"));
-    for (behind, is_whole) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
-        fs::write(&next, behind).expect("a file behind the torn one");
-        assert_eq!(check(folder).0, is_whole, "{behind:?}");
+    for (behind, is_valid) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
+        fs::write(&next, behind).expect("a file after the truncated one");
+        assert_eq!(check(folder).0, is_valid, "{behind:?}");
     }
     edit(folder, &log, |bytes| bytes[0] = b'!');
-    let (whole, text) = check(folder);
-    assert!(!whole && text.contains("DAMAGED: invalid data after byte 0"), "{text}");
+    let (valid, text) = check(folder);
+    assert!(!valid && text.contains("DAMAGED: invalid data after byte 0"), "{text}");
 
     edit(folder, "dump.rdb", |bytes| bytes.truncate(40));
     let (_, text) = check(folder);
@@ -121,22 +121,22 @@ fn a_folder_is_told_with_all_that_it_holds_and_damage_with_its_place() {
 }
 
 #[test]
-fn the_folder_of_redis_server_is_read_as_well() {
+fn check_reads_redis_directory() {
     let node = Node::redis(&["--appendonly", "yes"]);
     let mut client = node.connect();
     client.run("SELECT 3");
     client.run("RPUSH list a b c");
     client.run("SAVE");
-    let (whole, text) = check(node.folder());
-    assert!(whole && text.contains(": 1 keys, db3: 1, 0 with a TTL\n"), "{text}");
+    let (valid, text) = check(node.folder());
+    assert!(valid && text.contains(": 1 keys, db3: 1, 0 with a TTL\n"), "{text}");
     let empty = tempfile::tempdir().expect("a folder");
-    let (whole, text) = check(empty.path());
-    assert!(whole && text.contains("would start empty"), "{text}");
+    let (valid, text) = check(empty.path());
+    assert!(valid && text.contains("would start empty"), "{text}");
     assert!(!check(Path::new("/no/such/folder")).0);
 }
 
 #[test]
-fn every_script_in_python_starts_and_tells_what_it_takes() {
+fn python_scripts_print_usage() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = ["scripts", "scripts/measure", "tuning"].map(|folder| fs::read_dir(root.join(folder)).expect(folder));
     let is_python = |path: &std::path::PathBuf| {
@@ -147,8 +147,8 @@ fn every_script_in_python_starts_and_tells_what_it_takes() {
     assert!(scripts.len() > 10, "{scripts:?}");
     for script in scripts {
         let output = Command::new(&script).arg("--help").output().expect("python3");
-        let said = String::from_utf8_lossy(&output.stderr);
+        let printed = String::from_utf8_lossy(&output.stderr);
         let help = String::from_utf8_lossy(&output.stdout).to_lowercase();
-        assert!(output.status.success() && help.contains("usage:"), "{}: {said}", script.display());
+        assert!(output.status.success() && help.contains("usage:"), "{}: {printed}", script.display());
     }
 }

@@ -1,4 +1,4 @@
-//! A node's files stay together when its folder is renamed, or another one is set.
+//! A node's files stay together when its directory is renamed, or changed with CONFIG SET.
 
 use crate::common::{Node, eventually};
 use std::path::Path;
@@ -18,7 +18,7 @@ fn assert_slots(node: &Node, count: usize) {
 }
 
 #[test]
-fn config_set_dir_takes_nodes_conf_along_and_back() {
+fn config_set_dir_moves_nodes_conf() {
     let unprotected = ["--enable-protected-configs", "yes"];
     let mut node = Node::start_cluster(&unprotected);
     let (before, new) = (node.id(), tempfile::tempdir().expect("a folder"));
@@ -38,17 +38,17 @@ fn config_set_dir_takes_nodes_conf_along_and_back() {
 }
 
 #[test]
-fn config_set_dir_spares_the_nodes_conf_of_a_node_that_runs() {
+fn config_set_dir_preserves_other_nodes_conf() {
     let (node, other) = (Node::start_cluster(&["--enable-protected-configs", "yes"]), Node::start_cluster(&[]));
     set_dir(&node, other.folder());
-    eventually("the log says so", || node.log().contains("stays in the former 'dir'"));
+    eventually("the reason is logged", || node.log().contains("stays in the former 'dir'"));
     assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), "+OK\r\n");
     let theirs = std::fs::read_to_string(other.folder().join("nodes.conf")).expect("nodes.conf");
     assert!(theirs.starts_with(&other.id()), "{theirs}");
 }
 
 #[test]
-fn a_renamed_folder_goes_on_getting_all_files() {
+fn files_follow_renamed_directory() {
     let parent = tempfile::tempdir().expect("a folder");
     let (old, new) = (parent.path().join("old"), parent.path().join("new"));
     std::fs::create_dir(&old).expect("a folder");
@@ -58,7 +58,7 @@ fn a_renamed_folder_goes_on_getting_all_files() {
     std::fs::rename(&old, &new).expect("a new name");
     assert_eq!(client.run("SAVE"), "+OK\r\n");
     client.run("BGREWRITEAOF");
-    eventually("the log is rewritten", || node.log().contains("rewrite finished successfully"));
+    eventually("the AOF rewrite completes", || node.log().contains("rewrite finished successfully"));
     client.run("SET after 1");
     assert_eq!(client.run("CLUSTER DELSLOTS 0"), "+OK\r\n");
     assert!(client.run("CONFIG GET dir").contains("/new\r"));
