@@ -1,7 +1,7 @@
-//! A load that keeps a server of one CPU busy from one other CPU, which memtier_benchmark does not.
+//! A load generator that can saturate a single-CPU server from one other CPU, which memtier_benchmark cannot.
 //!
-//! All requests are made beforehand, replies are compared and not parsed, and one system call serves all connections. It prints how many
-//! requests were answered, and in how many seconds. `scripts/measure/cores --saturated` uses it.
+//! Requests are prebuilt, replies are compared rather than parsed, and one system call serves all connections. Prints the
+//! number of completed requests and the elapsed seconds. Used by `scripts/measure/cores --saturated`.
 //!
 //! `cargo run --release --example cheap_client -- set --seconds 0 --ports 7100,7101`
 
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 const VALUE: [u8; 64] = [b'x'; 64];
 
-/// No server takes so long for a reply.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The run fails if no reply arrives within this time.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Options {
     writes: bool,
@@ -56,7 +56,7 @@ impl Options {
     }
 }
 
-/// The pipelines for one port, which are sent round and round.
+/// The prebuilt pipelines for one port, sent in a cycle.
 struct Pipelines {
     all: Vec<Vec<u8>>,
     sent: usize,
@@ -82,7 +82,7 @@ impl Pipelines {
         Pipelines { all: (0..keys.len()).step_by(options.pipeline).map(pipeline).collect(), sent: 0 }
     }
 
-    /// Plans to send the next one.
+    /// Queues the next pipeline for sending.
     fn send(&mut self, socket: Socket, buffer: &mut SendBuffer) {
         let start = buffer.bytes.len();
         buffer.bytes.extend_from_slice(&self.all[self.sent % self.all.len()]);
@@ -91,7 +91,7 @@ impl Pipelines {
     }
 }
 
-/// Returns the replies to a pipeline.
+/// Returns the expected replies to one pipeline.
 fn expect_replies(options: &Options) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Proto::Resp2);
@@ -116,12 +116,12 @@ fn main() -> io::Result<()> {
     }
     let (expected, mut received, mut completions) = (expect_replies(&options), vec![0; buffer.sends.len()], Vec::new());
     let (began, mut waiting) = (Instant::now(), received.len());
-    let mut heard = began;
+    let mut last_event = began;
     while waiting > 0 {
-        ring.turn(&buffer, Wait::AtMost(PATIENCE))?;
+        ring.turn(&buffer, Wait::AtMost(REPLY_TIMEOUT))?;
         buffer.clear(1 << 20);
         ring.completions(&mut completions)?;
-        if std::mem::replace(&mut heard, Instant::now()).elapsed() >= PATIENCE {
+        if std::mem::replace(&mut last_event, Instant::now()).elapsed() >= REPLY_TIMEOUT {
             return Err(io::Error::other("the server does not answer"));
         }
         for completion in completions.drain(..) {
@@ -140,12 +140,12 @@ fn main() -> io::Result<()> {
             *received = (*received + length) % expected.len();
             ring.release(id);
             let port = &mut ports[port_of(socket)];
-            let goes_on = match options.seconds {
+            let continues = match options.seconds {
                 0 => port.sent < port.all.len(),
-                seconds => (heard - began).as_secs() < seconds,
+                seconds => (last_event - began).as_secs() < seconds,
             };
             match *received {
-                0 if goes_on => port.send(socket, &mut buffer),
+                0 if continues => port.send(socket, &mut buffer),
                 0 => waiting -= 1,
                 _ => {}
             }

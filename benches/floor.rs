@@ -1,12 +1,11 @@
-//! The plain floor: what io_uring and TCP alone cost here. A server that answers without reading what it is asked.
+//! A baseline server that replies without parsing, to measure the cost of io_uring and TCP alone.
 //!
-//! It has the data core's ring and its turn (all that came, one send a client, one system call), and nothing else: no
-//! parser, no store. It counts the asterisks that come: `*2` begins a GET and gets `VALUE` bytes, `*3` a SET and gets OK.
-//! So it is right only for a load generator whose keys and values hold no asterisk, and a request that comes in two
-//! pieces is answered at its first. `scripts/bench --floor` puts it beside the servers: what a server takes above it is
-//! the server's own.
+//! It uses a data core's ring and event loop (read all input, one send per client, one system call), but has no parser or
+//! store. It scans for asterisks: `*2` starts a GET and gets `VALUE` bytes, and `*3` starts a SET and gets OK. Keys and values
+//! must therefore contain no asterisk, and a fragmented request is answered as soon as its start arrives. `scripts/bench
+//! --floor` runs it next to the real servers: any cost above this baseline is the server's own.
 //!
-//! `cargo run --release --example floor -- --port 7300`; other options of a server are taken and mean nothing.
+//! `cargo run --release --example floor -- --port 7300`; other server options are accepted and ignored.
 
 use coreslot::ring::{Completion, PlannedSend, Ring, RingOptions, SendBuffer, Socket, Wait};
 use std::io::{self, Write};
@@ -14,27 +13,27 @@ use std::net::TcpListener;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-/// Bytes of a value.
+/// The value size in bytes.
 const VALUE: usize = 64;
 
-/// How a data core waits (`cores::data_core::busy`, `batch-wait-us`): for half of those who are connected.
+/// Like a data core (`cores::data_core::busy`, `batch-wait-us`), the server waits for input from half of its clients.
 const SHARE: usize = 2;
-const FEWEST: usize = 4;
-const MOST: usize = 32;
-const PATIENCE: Duration = Duration::from_micros(150);
+const MIN_EVENTS: usize = 4;
+const MAX_EVENTS: usize = 32;
+const BATCH_WAIT: Duration = Duration::from_micros(150);
 const IDLE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct Floor {
     clients: usize,
-    /// SETs so far, for DBSIZE.
+    /// The number of SETs received, which DBSIZE reports.
     sets: u64,
     /// For each socket, whether its bytes so far end with an asterisk.
     begun: Vec<bool>,
 }
 
 impl Floor {
-    /// The replies to `input`, behind those to others.
+    /// Appends the replies to `input` to `out`.
     fn answer(&mut self, slot: usize, input: &[u8], out: &mut Vec<u8>) {
         const GET: [u8; VALUE + 7] = get_reply();
         let begun = self.begun[slot].then_some(0);
@@ -43,8 +42,8 @@ impl Floor {
         for at in begun.into_iter().chain(counts).filter(|at| *at < input.len()) {
             match (input[at], input.get(at + 4)) {
                 (b'2', _) => out.extend_from_slice(&GET),
-                // Only DBSIZE is as long as that and alone.
-                (b'1', Some(b'6')) => write!(out, ":{}\r\n", self.sets).expect("a Vec takes all"),
+                // A six-letter command without arguments is assumed to be DBSIZE.
+                (b'1', Some(b'6')) => write!(out, ":{}\r\n", self.sets).expect("writing to a Vec cannot fail"),
                 (kind, _) => {
                     self.sets += u64::from(kind == b'3');
                     out.extend_from_slice(b"+OK\r\n");
@@ -56,8 +55,8 @@ impl Floor {
     /// Returns how long to sleep.
     fn wait(&self) -> Wait {
         match self.clients / SHARE {
-            0..FEWEST => Wait::AtMost(IDLE),
-            share => Wait::Gather { events: share.min(MOST), patience: PATIENCE, time: IDLE },
+            0..MIN_EVENTS => Wait::AtMost(IDLE),
+            share => Wait::Gather { events: share.min(MAX_EVENTS), patience: BATCH_WAIT, time: IDLE },
         }
     }
 }
@@ -113,7 +112,7 @@ fn main() -> io::Result<()> {
                     }
                     ring.watch(listener.as_raw_fd(), 0);
                 }
-                // A client that does not take its replies loses them: the load is read by who sent it.
+                // Incomplete sends are not retried: the load generator is expected to read its replies promptly.
                 _ => {}
             }
         }

@@ -1,7 +1,6 @@
-//! What a hop between two pinned threads costs while both are awake.
+//! Measures the cost of a hop (a message between cores), using two pinned, busy-polling threads.
 //!
-//! No part of it sleeps: the price of a wake-up is the kernel's and is measured where the kernel is
-//! asked, in `ring`.
+//! Neither thread sleeps. Wakeups are a kernel cost, and are measured in `ring`.
 
 use coreslot::cores::clock::monotonic_ns;
 use coreslot::mesh::{Endpoint, Mesh};
@@ -10,13 +9,13 @@ use std::hint::{black_box, spin_loop};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A message as large as a request that travels with its scratch pointers.
+/// A message the size of a forwarded request, including its pointers to scratch memory.
 type Message = [u64; 8];
 
-/// Ends the other thread.
+/// Stops the echo thread.
 const STOP: u64 = u64::MAX;
 
-/// Two ports, the second on a thread pinned to another core, which sends back all it gets.
+/// Starts an echo thread pinned to another CPU. Returns the local endpoint and the thread's handle.
 fn echo() -> (Endpoint<Message>, JoinHandle<()>) {
     let mut ports = Mesh::new(1024, monotonic_ns).begin::<Message>(2);
     let (mut there, here) = (ports.pop().expect("two ports"), ports.pop().expect("two ports"));
@@ -30,7 +29,7 @@ fn echo() -> (Endpoint<Message>, JoinHandle<()>) {
                 if message[0] == STOP {
                     return;
                 }
-                there.push(0, message).expect("no more is under way than the queue holds");
+                there.push(0, message).expect("the messages in flight fit in the queue");
             }
             there.flush(|_| {});
             spin_loop();
@@ -57,7 +56,7 @@ fn round_trips(port: &mut Endpoint<Message>, rounds: u64, batch: u64) -> Duratio
     start.elapsed()
 }
 
-/// Sends without waiting, as far ahead as the queue allows; counts when all have come back.
+/// Streams `count` messages with up to 512 in flight. Returns the time until the last echo arrives.
 fn stream(port: &mut Endpoint<Message>, count: u64) -> Duration {
     let start = Instant::now();
     let (mut sent, mut received) = (0, 0);
@@ -90,7 +89,7 @@ fn hops(criterion: &mut Criterion) {
 
     port.push(1, [STOP; 8]).expect("the queue is empty");
     port.flush(|_| {});
-    echoing.join().expect("the echo ends without a panic");
+    echoing.join().expect("the echo thread does not panic");
 }
 
 fn one_thread(criterion: &mut Criterion) {

@@ -1,10 +1,10 @@
-//! What a command costs to parse, in batches as pipelining clients send them.
+//! Measures the parsing cost per command for pipelined input.
 
 use coreslot::resp::parse::{Args, Limits, ParseState, Parsed, parse};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
 
-/// `count` commands with keys of 16 bytes; the value makes it a SET.
+/// Encodes `count` commands with 16-byte keys: SETs if `value` gives a value size, otherwise GETs.
 fn pipeline(count: usize, value: Option<usize>) -> Vec<u8> {
     let mut bytes = Vec::new();
     for index in 0..count {

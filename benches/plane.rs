@@ -1,9 +1,9 @@
-//! What data cores spend on a command beside the kernel: pipelines of bytes in, replies out, on one plane; and on two, where each
-//! key is the other core's (`get_hop`) or every other one is (`get_half_hop`), with the queues between them and all that both do.
-//! There one client sends in a turn, or many (`get_busy_hop`).
+//! Measures a data core's user-space cost per command, from pipelined request bytes to replies. The `_hop` scenarios use two
+//! cores, and include the work of both and the queues between them. The remote core owns every key (`get_hop`) or half of the
+//! keys (`get_half_hop`). One client sends per event loop iteration, or several in `get_busy_hop`.
 //!
-//! `cargo bench --bench plane` tells wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
-//! counts instructions (BENCH: the program that `cargo bench --no-run` names). `BENCH scaling set 64` runs 64 cores in cluster
+//! `cargo bench --bench plane` reports wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
+//! counts instructions (BENCH: the binary that `cargo bench --no-run` prints). `BENCH scaling set 64` runs 64 cores in cluster
 //! mode on one thread, each with the same load: see [`run_scaling`].
 
 use bumpalo::Bump;
@@ -28,16 +28,16 @@ use std::time::Instant;
 
 const COMMANDS: usize = 1_000_000;
 
-/// Keys of the core that is asked by another one, about.
+/// The approximate number of keys on the remote core.
 const HOP_KEYS: u64 = 200_000;
 
-/// Returns the time since the start, at a thousandth of its pace: under callgrind a script would use up its slice.
+/// Returns the elapsed time, slowed about 1000-fold so that a script does not exhaust its time slice under callgrind.
 fn clock() -> u64 {
     static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
     START.elapsed().as_nanos() as u64 >> 10
 }
 
-/// The planes of a node with so many data cores.
+/// Creates one data plane for each of a node's `cores` data cores.
 fn planes(cores: usize, cluster_enabled: bool) -> Vec<Plane> {
     let hasher = KeyHasher::new(1);
     let facts = NodeFacts {
@@ -89,8 +89,8 @@ impl Core {
         self.plane.clients.iter().any(|client| !client.queue.is_empty())
     }
 
-    /// Ends a turn: hands over what is for others.
-    fn hand_over(&mut self) {
+    /// Ends an event loop iteration, and flushes the messages for other cores.
+    fn flush_messages(&mut self) {
         if self.plane.end_turn() {
             self.endpoint.order_next_flush();
         }
@@ -100,7 +100,7 @@ impl Core {
         self.endpoint.flush(|_| {});
     }
 
-    /// Deals with what others have sent. Returns the number of messages.
+    /// Handles the messages from other cores, and returns their number.
     fn take_messages(&mut self, bump: &Bump) -> usize {
         let mut count = 0;
         self.endpoint.look();
@@ -113,8 +113,8 @@ impl Core {
     }
 }
 
-/// What is measured: its name, what each key holds beforehand (`K` is the key), and the command, with `K` a key, `R` any, `V` a
-/// value of 64 bytes and `N` a small number. Semicolons part commands that count as one. The last column is the number of keys.
+/// Each scenario's name, setup command (run per key), measured command and key count. `K` is the current key, `R` a random key,
+/// `V` a 64-byte value and `N` a small number. Commands separated by semicolons count as one.
 const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("get", "SET K V", "GET K", 200_000),
     ("set", "SET K V", "SET K V", 200_000),
@@ -153,10 +153,10 @@ const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
 ];
 
-/// Sets a group back, so that one entry does for all reads.
+/// Rewinds the consumer group first, so that every read can return the same entry.
 const CONSUME: &str = "XGROUP SETID K g 0;XREADGROUP GROUP g c COUNT 1 STREAMS K >;XACK K g 1-1";
 
-/// The key with this number.
+/// Returns the key name for a key number.
 fn name_of(key: u64) -> String {
     format!("memtier-{key:08}")
 }
@@ -189,24 +189,24 @@ fn measured(plane: &mut Plane, client: ClientRef, pipelines: &[Vec<u8>], bump: &
         plane.received(client.index, bytes, bump);
         plane.output.replies.close();
         plane.output.replies.clear();
-        plane.clients.get_mut(client).expect("it stays").segment = NO_SEGMENT;
+        plane.clients.get_mut(client).expect("the client is still connected").segment = NO_SEGMENT;
         bump.reset();
     }
 }
 
-/// The same, where keys are the other core's, and so many clients send in each turn.
+/// Runs the pipelines on two cores, with `clients` clients sending in each event loop iteration.
 #[inline(never)]
 fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump: &mut Bump) {
     let [here, there] = cores else { unreachable!("two cores") };
     for turn in pipelines.chunks(clients) {
         turn.iter().zip(0..).for_each(|(bytes, client)| here.plane.received(ClientSlot(client), bytes, bump));
-        here.hand_over();
+        here.flush_messages();
         there.take_messages(bump);
-        there.hand_over();
+        there.flush_messages();
         here.take_messages(bump);
-        // A core answers its own share of a round by a queue, too.
+        // The replies for a core's own keys can also pass through a queue.
         if here.has_pending_replies() {
-            here.hand_over();
+            here.flush_messages();
             here.take_messages(bump);
         }
         here.plane.output.replies.close();
@@ -217,7 +217,7 @@ fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump
     }
 }
 
-/// Runs a scenario on two cores whose client is served by the one that has none of its keys, or half of them.
+/// Runs a scenario on two cores. The core that serves the clients owns none or half of the keys.
 fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let (name, fill, template, _) = *scenario;
     let owners = OwnerMap::even(2);
@@ -241,7 +241,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         cores[core].plane.connected(ClientRef { index, ..client }, Ends { local: true, ..Ends::default() }, 1);
     }
     for key in &keys {
-        prepared(&mut cores[owner(*key)].plane, client, &command(fill, *key, &mut random), &mut bump);
+        run_setup(&mut cores[owner(*key)].plane, client, &command(fill, *key, &mut random), &mut bump);
     }
     let mut each = || command(template, keys[random.next_u64() as usize % keys.len()], &mut random);
     let pipelines: Vec<_> = (0..commands / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect();
@@ -266,7 +266,7 @@ fn serve_wave(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) -> usi
                 .flatten()
                 .zip(0..)
                 .for_each(|(bytes, at)| core.plane.received(ClientSlot(at), bytes, bump));
-            core.hand_over();
+            core.flush_messages();
             let Plane { output, clients, .. } = &mut core.plane;
             assert!(!output.replies.bytes.starts_with(b"-"), "{}", output.replies.bytes.escape_ascii());
             output.replies.close();
@@ -305,7 +305,7 @@ fn run_scaling(name: &str, count: usize) {
         (0..=CLIENTS_PER_CORE)
             .for_each(|index| core.plane.connected(client(index), Ends { local: true, ..Ends::default() }, 1));
     }
-    prepared(&mut cores[0].plane, client(CLIENTS_PER_CORE), b"SUBSCRIBE news\r\n", &mut bump);
+    run_setup(&mut cores[0].plane, client(CLIENTS_PER_CORE), b"SUBSCRIBE news\r\n", &mut bump);
     let mut pipelines = |template: &str| -> Vec<Vec<u8>> {
         let mut each = || command(template, random.next_u64() % 10_000, &mut random);
         (0..SCALING_REQUESTS / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect()
@@ -332,7 +332,7 @@ fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let filled = if keys == 1 { 100 } else { keys };
     for key in 0..filled {
         let bytes = command(fill, key % keys, &mut random);
-        prepared(&mut plane, client, &bytes, &mut bump);
+        run_setup(&mut plane, client, &bytes, &mut bump);
     }
     let mut each = || command(template, random.next_u64() % keys, &mut random);
     let pipelines: Vec<_> = (0..commands / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect();
@@ -343,12 +343,12 @@ fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     println!("{name:10} pipeline {depth:3}: {each:8.1} ns a command");
 }
 
-/// One command beforehand: must not be refused, else the bench measures errors.
-fn prepared(plane: &mut Plane, client: ClientRef, bytes: &[u8], bump: &mut Bump) {
+/// Runs a setup command. It must succeed, or the benchmark would measure error replies.
+fn run_setup(plane: &mut Plane, client: ClientRef, bytes: &[u8], bump: &mut Bump) {
     plane.received(client.index, bytes, bump);
     assert!(!plane.output.replies.bytes.starts_with(b"-"), "{}", plane.output.replies.bytes.escape_ascii());
     plane.output.replies.clear();
-    plane.clients.get_mut(client).expect("it stays").segment = NO_SEGMENT;
+    plane.clients.get_mut(client).expect("the client is still connected").segment = NO_SEGMENT;
     bump.reset();
 }
 

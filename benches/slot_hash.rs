@@ -1,4 +1,4 @@
-//! What it costs to find a key's slot.
+//! Measures the cost of computing a key's hash slot.
 
 use coreslot::slot::{Slot, hash_tag};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};

@@ -1,11 +1,11 @@
-//! The longest single steps of a store with a large value: growing, being frozen, changed and written, being freed.
+//! Measures the longest single step while a large value is grown, snapshotted, modified and freed.
 //!
-//! `cargo bench --bench steps` does for each type what a data core does in turns, one step at a time, and measures each step's
-//! CPU time: a million elements of 100 bytes; inside the tests, few. All of it is done several times, each time in a fresh
-//! process; the steps are the same each time, so of each step the least is what it takes itself, and not what interrupts or
-//! other virtual machines take of the CPU. Of all steps of a kind, the longest and the 99.9th percentile are told.
+//! `cargo bench --bench steps` runs a data core's incremental work for each type, and records each step's CPU time. Values have
+//! a million 100-byte elements (fewer under `cargo test`). The same steps run in several fresh processes, and each step's
+//! minimum is kept, to exclude interrupts and steal time. The median, 99.9th percentile and maximum are reported for each kind
+//! of step.
 //!
-//! `cargo bench --bench steps -- hash,set` does some of the types. `STEPS_ELEMENTS` and `STEPS_ROUNDS` set other numbers.
+//! `cargo bench --bench steps -- hash,set` selects types. `STEPS_ELEMENTS` and `STEPS_ROUNDS` override the defaults.
 
 use coreslot::base::ids::Db;
 use coreslot::contract::settings::EncodingLimits;
@@ -26,16 +26,16 @@ use std::process::{Command, Stdio};
 
 const TYPES: [&str; 6] = ["hash", "set", "zset", "list", "stream", "string"];
 const VALUE: [u8; 90] = [b'v'; 90];
-/// What a part of a snapshot may take, and how far a turn frees.
+/// The size budget of one snapshot step.
 const PART: usize = coreslot::base::limits::SNAPSHOT_PART;
 const NOW: u64 = 1_700_000_000_000;
-/// What the process of a round is told.
+/// The environment variable that names the type a child process measures.
 const ROUND: &str = "STEPS_ROUND_OF";
 
 fn main() {
     if let Ok(kind) = std::env::var(ROUND) {
-        // As in a node, not on the first thread, whose memory the allocator has elsewhere.
-        return std::thread::spawn(move || round(&kind)).join().expect("a round ends well");
+        // Like a data core, run off the main thread, for which the allocator uses a different arena.
+        return std::thread::spawn(move || round(&kind)).join().expect("the round does not panic");
     }
     // cargo bench passes --bench, cargo test does not.
     let is_test = !std::env::args().any(|argument| argument == "--bench");
@@ -62,9 +62,9 @@ fn setting(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// A round in a process of its own: what each step took, by kind of step.
+/// Runs one round in a child process. Returns the step durations, grouped by kind of step.
 fn run(kind: &str, elements: &str) -> BTreeMap<String, Vec<u32>> {
-    let program = std::env::current_exe().expect("Linux tells");
+    let program = std::env::current_exe().expect("the executable's path is available");
     let mut command = Command::new(program);
     let output = command.env(ROUND, kind).env("STEPS_ELEMENTS", elements).stderr(Stdio::inherit()).output();
     let output = output.expect("a round can be started");
@@ -85,7 +85,7 @@ fn merge(least: &mut BTreeMap<String, Vec<u32>>, round: &BTreeMap<String, Vec<u3
     }
 }
 
-/// What was measured in this process.
+/// The step durations measured in this process, in nanoseconds.
 #[derive(Default)]
 struct Times(BTreeMap<&'static str, Vec<u32>>);
 
@@ -101,19 +101,19 @@ impl Times {
 
 fn round(kind: &str) {
     let (elements, mut times) = (setting("STEPS_ELEMENTS", 1000), Times::default());
-    // Grown by this thread, saved while it changes, and deleted.
+    // Build a value on this thread, snapshot it while modifying it, and delete it.
     let mut big = Big::new(kind);
     (0..elements).for_each(|number| times.of("1 grow", || big.add(number)));
     big.save(elements, &mut times);
     big.end(&mut times, ["6 delete", "7 free", "7 allocate after that"]);
-    // Grown by a thread that loads, as a replica has it, and deleted by this one.
+    // Build a value on a loader thread, as a replica does, and delete it on this thread.
     let name = kind.to_owned();
     let loader = std::thread::spawn(move || {
         let mut big = Big::new(&name);
         (0..elements).for_each(|number| big.add(number));
         big
     });
-    let mut loaded = loader.join().expect("it loads");
+    let mut loaded = loader.join().expect("the loader does not panic");
     loaded.end(&mut times, ["8 delete what was loaded", "9 free what was loaded", "9 allocate after that"]);
     let mut out = std::io::stdout().lock();
     for (step, times) in times.0 {
@@ -148,29 +148,31 @@ impl Big {
     }
 
     fn edit<C: Collection>(&mut self, change: impl FnOnce(&mut C, EncodingConfig<'_>)) {
-        let forms = EncodingConfig { limits: &self.limits, hasher: self.hasher };
+        let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
         let edited = self.store.edit(Db(0), &self.key, NOW, |collection: &mut C| {
-            change(collection, forms);
+            change(collection, encoding);
             ((), true)
         });
         assert_eq!(edited, Ok(Some(())));
     }
 
-    /// Adds an element, which no other is like.
+    /// Adds a unique element.
     fn add(&mut self, number: usize) {
         let name = format!("{number:09}");
         let text = [name.as_bytes(), &VALUE].concat();
         match self.kind.as_str() {
-            "hash" => self.edit(|hash: &mut Hash, forms| _ = hash.set(name.as_bytes(), &VALUE, forms)),
-            "set" => self.edit(|set: &mut Set, forms| _ = set.insert(&text, forms)),
-            "zset" => self.edit(|zset: &mut Zset, forms| _ = zset.set(&text, number as f64, forms.limits)),
-            "list" => self.edit(|list: &mut List, forms| list.push(End::Tail, &text, &limits(forms))),
-            "stream" => self.edit(|stream: &mut Stream, forms| {
-                let limits =
-                    NodeLimits { bytes: forms.limits.stream_node_bytes, entries: forms.limits.stream_node_entries };
-                stream.push(stream.last_id.next().expect("there are more"), &[b"field", &VALUE], limits);
+            "hash" => self.edit(|hash: &mut Hash, encoding| _ = hash.set(name.as_bytes(), &VALUE, encoding)),
+            "set" => self.edit(|set: &mut Set, encoding| _ = set.insert(&text, encoding)),
+            "zset" => self.edit(|zset: &mut Zset, encoding| _ = zset.set(&text, number as f64, encoding.limits)),
+            "list" => self.edit(|list: &mut List, encoding| list.push(End::Tail, &text, &limits(encoding))),
+            "stream" => self.edit(|stream: &mut Stream, encoding| {
+                let limits = NodeLimits {
+                    bytes: encoding.limits.stream_node_bytes,
+                    entries: encoding.limits.stream_node_entries,
+                };
+                stream.push(stream.last_id.next().expect("stream IDs are not exhausted"), &[b"field", &VALUE], limits);
             }),
-            // All at once: a string grows as nothing else does.
+            // A string has no elements, so create it at full size in one step.
             _ if number == 0 => {
                 let bytes = vec![b'v'; VALUE.len() * setting("STEPS_ELEMENTS", 1000)];
                 self.store.set_string_owned(Db(0), &self.key, bytes, Deadline::Clear, NOW);
@@ -179,15 +181,15 @@ impl Big {
         }
     }
 
-    /// Changes it, by an element that is there where it can.
+    /// Modifies the value, without growing it if the type allows.
     fn touch(&mut self, number: usize, elements: usize) {
         let text = [format!("{number:09}").as_bytes(), &VALUE].concat();
         match self.kind.as_str() {
             "hash" | "string" => self.add(number),
-            "zset" => self.edit(|zset: &mut Zset, forms| _ = zset.set(&text, (number + 1) as f64, forms.limits)),
-            "list" => self.edit(|list: &mut List, forms| {
+            "zset" => self.edit(|zset: &mut Zset, encoding| _ = zset.set(&text, (number + 1) as f64, encoding.limits)),
+            "list" => self.edit(|list: &mut List, encoding| {
                 list.pop(End::Head, |_| ());
-                list.push(End::Tail, &text, &limits(forms));
+                list.push(End::Tail, &text, &limits(encoding));
             }),
             _ => self.add(elements + number),
         }
@@ -210,7 +212,7 @@ impl Big {
         while times.of("5 free the copy", || self.store.reclaim(1)) {}
     }
 
-    /// Deletes it and frees its memory, while other memory is wanted and given back, as by clients.
+    /// Deletes the value and frees it incrementally, interleaved with allocations like those that clients cause.
     fn end(&mut self, times: &mut Times, [delete, free, allocate]: [&'static str; 3]) {
         times.of(delete, || self.store.remove(Db(0), &self.key, NOW));
         while times.of(free, || self.store.reclaim(1)) {
@@ -219,6 +221,6 @@ impl Big {
     }
 }
 
-fn limits(forms: EncodingConfig<'_>) -> Limits {
-    Limits { fill: forms.limits.list_size, large: LARGE, depth: forms.limits.list_compress_depth }
+fn limits(encoding: EncodingConfig<'_>) -> Limits {
+    Limits { fill: encoding.limits.list_size, large: LARGE, depth: encoding.limits.list_compress_depth }
 }

@@ -1,7 +1,7 @@
-//! What the store costs for each key, one by one and with a turn's keys prefetched.
+//! Measures the store's cost per key, with and without batch prefetching.
 //!
 //! Keys are drawn at random from 200 thousand, with values of 64 bytes, as in the project's main measurement.
-//! `STORE_KEYS` sets another number.
+//! `STORE_KEYS` overrides the key count.
 
 use coreslot::base::ids::Db;
 use coreslot::data::key::{Key, KeyHasher};
@@ -9,7 +9,7 @@ use coreslot::data::store::{Deadline, Store, StoreOptions};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use std::hint::black_box;
 
-/// Keys in a turn.
+/// The number of keys per batch.
 const BATCH: usize = 16;
 const NOW: u64 = 1_700_000_000_000;
 
@@ -32,7 +32,7 @@ impl Bench {
         Bench { store, hasher, names, state: 1 }
     }
 
-    /// Names at random, one after the other in memory, as requests are in a buffer.
+    /// Returns random key names, contiguous in memory like requests in an input buffer.
     fn draw(&mut self, count: usize) -> Vec<[u8; 16]> {
         let mut draw = || {
             self.state = self.state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
@@ -65,7 +65,7 @@ fn set(store: &mut Store, keys: &[Key<'_>]) {
 fn benches(criterion: &mut Criterion) {
     let mut bench = Bench::new();
     let names = bench.draw(BATCH << 16);
-    // Hashed here: what a command pays before it comes to the store is not measured.
+    // Hash the keys in advance, so that only the store's own work is measured.
     let keys: Vec<Key<'_>> = names.iter().map(|name| bench.hasher.key(name)).collect();
     let turns: Vec<&[Key<'_>]> = keys.chunks(BATCH).collect();
     let mut group = criterion.benchmark_group("store");

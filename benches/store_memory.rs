@@ -1,7 +1,7 @@
-//! Memory a key takes beyond key and value: as the store counts it, and as the system sees it.
+//! Measures the memory overhead per key, both by the store's accounting and by RSS.
 //!
 //! `cargo bench --bench store_memory` fills stores with 2 million keys of 16 bytes, then with collections of 2 million
-//! elements in all; inside the tests, with few.
+//! elements in total. Under `cargo test`, the counts are much smaller.
 
 use coreslot::base::ids::Db;
 use coreslot::contract::settings::EncodingLimits;
@@ -22,16 +22,16 @@ fn main() {
     }
     println!("collections of {keys} elements of 10 bytes (hashes: fields, and values of 10); bytes per element");
     for elements in [10, 100, 10_000] {
-        measure_collections("hashes", keys, elements, |forms| {
+        measure_collections("hashes", keys, elements, |encoding| {
             let mut hash = Hash::new();
             for number in 0..elements {
-                hash.set(format!("field{number:05}").as_bytes(), format!("value{number:05}").as_bytes(), forms);
+                hash.set(format!("field{number:05}").as_bytes(), format!("value{number:05}").as_bytes(), encoding);
             }
             Object::Hash(hash)
         });
-        measure_collections("sets", keys, elements, |forms| {
+        measure_collections("sets", keys, elements, |encoding| {
             let mut set = Set::new();
-            (0..elements).for_each(|number| _ = set.insert(format!("field{number:05}").as_bytes(), forms));
+            (0..elements).for_each(|number| _ = set.insert(format!("field{number:05}").as_bytes(), encoding));
             Object::Set(set)
         });
     }
@@ -52,7 +52,7 @@ fn measure_collections(name: &str, total: usize, elements: usize, make: impl Fn(
         each(store.used_bytes()),
         each(resident().saturating_sub(before))
     );
-    // The next measurement is to find no memory that was given back.
+    // Leak the store, so that the next measurement cannot reuse its memory.
     std::mem::forget(store);
 }
 
@@ -85,9 +85,9 @@ fn measure(keys: usize, value: usize) {
     );
 }
 
-/// Bytes this process has in memory.
+/// Returns this process's RSS in bytes.
 fn resident() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux tells");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is readable");
     let pages: usize = statm.split(' ').nth(1).expect("the second field").parse().expect("a number");
     pages * 4096
 }
