@@ -1,5 +1,5 @@
-//! The reader of users must take any file, and the line of a user it has read must make the same user again. A byte from 0x80
-//! on stands for a word of such files.
+//! Fuzzes the ACL file parser. It must not panic, and each parsed user must survive a round trip through its ACL line. Input
+//! bytes of 0x80 and above expand to ACL tokens.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run acl`.
 #![no_main]
 
@@ -57,9 +57,9 @@ fuzz_target!(|bytes: &[u8]| {
     let Ok(users) = Users::new(b"").read("f", &file, false) else { return };
     for user in users.iter() {
         let line = user.line();
-        // A rule may hold what ends a line, or a selector what quotes: no file has those.
+        // Skip rules that an ACL file cannot represent, such as those containing line breaks or quotes.
         if line.iter().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\'' | b'\\') || *byte == b' ') {
-            let again = Users::new(b"").read("f", &line, false).expect("what was told can be read");
+            let again = Users::new(b"").read("f", &line, false).expect("a serialized user can be parsed");
             assert_eq!(again.get(&user.name).map(|user| user.line()), Some(line));
         }
     }

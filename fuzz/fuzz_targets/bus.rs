@@ -1,15 +1,15 @@
-//! The control plane must take any sequence of packets, over any links, of known nodes and of strangers: nothing that others
-//! say may make it panic or contradict itself. The input is read as steps: real packets with some bytes changed, and time.
+//! Fuzzes the cluster state machine. No packet sequence, on any link, from known or unknown nodes, may cause a panic or an
+//! inconsistent state. The input encodes a series of steps: mutated valid packets, link events and clock ticks.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run bus`.
 #![no_main]
 
 use coreslot::cluster::load::LoadError;
 use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
-use coreslot::contract::topology::{Direction, NodeId};
 use coreslot::cluster::wire::codec::{decode, encode};
 use coreslot::cluster::wire::{Body, OpenSlot, OpenSlots, Packet};
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId};
+use coreslot::contract::topology::{Direction, NodeId};
 use coreslot::slot::Slot;
 use libfuzzer_sys::fuzz_target;
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -18,7 +18,8 @@ use std::sync::LazyLock;
 
 const NODES: usize = 4;
 
-/// Three primaries and a replica of the first, as node `me` has them on its disk. Few slots are soon loaded.
+/// Returns the nodes.conf of node `me`: three primaries and a replica of the first. Few slots are assigned, so it loads
+/// quickly.
 fn nodes_conf(me: usize) -> String {
     let id = |node: usize| char::from(b'a' + node as u8).to_string().repeat(40);
     let line = |node: usize| {
@@ -45,7 +46,7 @@ fn node(me: usize, now: Now) -> Cluster {
 
 const START: Now = Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000_000 };
 
-/// A packet of each kind from each node: what it sends when it begins, and the like with all else that there is to say.
+/// Valid packets from each node: those that it sends at startup, and the other message types with the same header.
 static TEMPLATES: LazyLock<Vec<Vec<u8>>> =
     LazyLock::new(|| (0..NODES).flat_map(|me| packets_of(me).into_iter().map(|packet| encoded(&packet))).collect());
 
@@ -125,7 +126,7 @@ fuzz_target!(|input: &[u8]| {
                 Action::Connect { link, .. } => dialed.push(*link),
                 Action::SaveConfig => saved = Some(cluster.nodes_conf()),
                 Action::Send(_, packet) => {
-                    assert!(decode(&encoded(packet)).is_ok(), "others would drop {packet:?}");
+                    assert!(decode(&encoded(packet)).is_ok(), "peers would reject {packet:?}");
                 }
                 _ => {}
             }
@@ -133,6 +134,6 @@ fuzz_target!(|input: &[u8]| {
     }
     if let Some(text) = saved {
         let loaded = load(&text, now);
-        assert!(loaded.is_ok(), "what was saved cannot be loaded: {text}");
+        assert!(loaded.is_ok(), "the saved nodes.conf cannot be loaded: {text}");
     }
 });

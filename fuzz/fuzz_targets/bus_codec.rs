@@ -1,8 +1,8 @@
-//! The decoder of bus packets must take any bytes, and what it makes of them must survive being written.
+//! Fuzzes the cluster bus decoder. It must not panic, and each decoded packet must survive an encoding round trip.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run bus_codec`.
 //!
-//! Bytes that no packet begins with get no further than the signature. So the input is also laid over an empty packet,
-//! but for its slots, of which any will do; and has the right length.
+//! Most random inputs fail the signature check. The input is therefore also XORed onto a valid empty packet, whose length field
+//! is then corrected. The slot bitmap is skipped, because any value is valid there.
 #![no_main]
 
 use coreslot::cluster::wire::codec::{decode, encode, need};

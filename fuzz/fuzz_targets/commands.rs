@@ -1,4 +1,4 @@
-//! Whatever a node is asked, it answers and goes on: every command of the table with arguments of every kind.
+//! Fuzzes every command with arbitrary arguments. The node must reply and keep running.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run commands`.
 #![no_main]
 

@@ -1,16 +1,16 @@
-//! The reader of redis.conf must take any file; of what it has read, CONFIG REWRITE must make a file that it reads again, and
-//! that says the same. A byte from 0x80 on at the start of a line, and the next one, stand for the name of a directive; each
-//! further one stands for a value that it may have.
+//! Fuzzes the redis.conf parser. It must not panic, and CONFIG REWRITE must produce a file with the same settings. If a line
+//! starts with a byte of 0x80 or above, its first two bytes select a directive, and each later byte of 0x80 or above selects a
+//! valid value.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run config`.
 #![no_main]
 
-use coreslot::node::config::{table, Config};
 use coreslot::node::config::directive::Directive;
 use coreslot::node::config::value::Kind;
+use coreslot::node::config::{Config, table};
 use libfuzzer_sys::fuzz_target;
 use std::slice;
 
-/// Directives with an effect on other files at once.
+/// Directives that access the file system as soon as they are parsed. Inputs that contain them are skipped.
 const OUTSIDE: &[&str] = &["include", "logfile", "dir", "loadmodule", "aclfile"];
 
 fuzz_target!(|bytes: &[u8]| {
@@ -48,7 +48,7 @@ fuzz_target!(|bytes: &[u8]| {
     assert_eq!(config.get(&[b"*"]), again.get(&[b"*"]), "{}", String::from_utf8_lossy(&rewritten));
 });
 
-/// A value that `row` may have.
+/// Returns a valid value for the directive `row`.
 fn value(row: &Directive, which: usize) -> &'static str {
     let values: &[&'static str] = match row.kind {
         Kind::Bool => &["yes", "no"],

@@ -1,5 +1,5 @@
-//! The reader of nodes.conf must take any file; and what it has read, it must write so that it reads the same again. The input
-//! is a file, or from a byte of 0x80 on at its start a real one with some bytes changed.
+//! Fuzzes the nodes.conf parser. It must not panic, and a parsed file must survive a save and reload. The input is the file
+//! itself or, if its first byte is 0x80 or above, a list of mutations to a valid file.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run nodes_conf`.
 #![no_main]
 
@@ -36,7 +36,7 @@ fn load(text: &str) -> Result<Cluster, coreslot::cluster::load::LoadError> {
     Cluster::load(options, Xoshiro256PlusPlus::seed_from_u64(1), text, NOW)
 }
 
-/// Three bytes a change: a place, and what is there then; above 0x7F it is cut out.
+/// Mutates the valid file. Each mutation is a two-byte offset and a byte to write or insert; a byte above 0x7F deletes instead.
 fn changed(changes: &[u8]) -> String {
     let mut text = REAL.as_bytes().to_vec();
     for change in changes.chunks_exact(3) {

@@ -1,4 +1,4 @@
-//! The request parser must take any bytes, and give the same however they are cut.
+//! Fuzzes the request parser. It must not panic, and its result must not depend on how the input is fragmented.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run parser`.
 #![no_main]
 
@@ -11,7 +11,7 @@ fuzz_target!(|input: (u8, bool, &[u8])| {
     assert_eq!(commands(bytes, usize::from(piece) + 1, &limits), commands(bytes, bytes.len().max(1), &limits));
 });
 
-/// Returns what a connection makes of `bytes` that come in pieces of `piece`.
+/// Parses `bytes` in chunks of `piece` bytes. Returns the commands and any protocol error.
 fn commands(bytes: &[u8], piece: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let (mut state, mut out, mut commands) = (ParseState::default(), Args::new(), Vec::new());
     let (mut start, mut end) = (0, 0);

@@ -1,5 +1,5 @@
-//! The reader of serialised data must take any bytes, and give the same however they are cut; so must RESTORE.
-//! The input is a file without its header, or a real value of some key with some bytes changed.
+//! Fuzzes the RDB reader and RESTORE. Neither may panic, and the reader's result must not depend on how the input is
+//! fragmented. The input is an RDB file without its header, or a mutation of a valid value.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run rdb`.
 #![no_main]
 
@@ -20,13 +20,13 @@ fuzz_target!(|input: (u8, bool, &[u8])| {
     _ = dump::restore(bytes, EncodingConfig { limits: &limits, hasher: KeyHasher::new(1) });
 });
 
-/// Returns what follows the header where this value is all there is.
+/// Returns the body of an RDB file that contains only this value.
 fn file_of(payload: &[u8]) -> Vec<u8> {
     let Some((kind, value)) = payload.split_first() else { return Vec::new() };
     [&[*kind], &b"\x03key"[..], value, b"\xFFchecksum"].concat()
 }
 
-/// Returns what a reader makes of `bytes` that come in pieces of `piece`.
+/// Reads `bytes` in chunks of `piece` bytes. Returns the items and any error.
 fn read(bytes: &[u8], piece: usize) -> (Vec<Item>, Option<Error>) {
     let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(1), false);
     let mut items = Vec::new();

@@ -1,4 +1,4 @@
-//! Whatever RESTORE takes for a value, every command of its type can work with.
+//! Fuzzes RESTORE. Any value that it accepts must work with every command of that type.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run restore`.
 #![no_main]
 

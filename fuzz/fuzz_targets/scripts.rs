@@ -1,4 +1,4 @@
-//! What scripts can decode, they can be given by anybody: cjson, cmsgpack and struct must take any bytes, and any format.
+//! Fuzzes cjson, cmsgpack and struct with arbitrary data and format strings, because scripts pass them untrusted input.
 //! Run with `RUSTC_BOOTSTRAP=1 cargo fuzz run scripts`.
 #![no_main]
 
@@ -28,7 +28,7 @@ thread_local! {
     };
 }
 
-// The first byte chooses a script, the second tells the length of its second argument.
+// The first byte selects a script, and the second sets the length of its second argument.
 fuzz_target!(|input: (u8, u8, &[u8])| {
     let (script, length, bytes) = input;
     let (second, first) = bytes.split_at(bytes.len().min(usize::from(length % 16)));
