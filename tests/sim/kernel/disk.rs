@@ -14,7 +14,7 @@ pub type Inode = usize;
 
 const ROOT: Inode = 0;
 
-/// What is wrong with a disk.
+/// The fault that is currently injected into a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     #[default]
@@ -23,7 +23,7 @@ pub enum Health {
     Slow { up_to: u64, stalls_writes: bool },
     /// Files can grow by this many more bytes in total.
     Full { room: usize },
-    /// Changes and fsyncs fail with this probability.
+    /// One in `once_in` modifications and fsyncs fails.
     Failing { once_in: u64 },
 }
 
@@ -65,7 +65,7 @@ struct Node {
     cached: Content,
     durable: Content,
     unsynced: VecDeque<Change>,
-    /// The number of changes before the unsynced ones.
+    /// The number of changes that are already durable.
     synced: usize,
     modified: u64,
 }
@@ -109,7 +109,7 @@ impl Disk {
         (0..self.nodes.len()).for_each(|inode| self.persist(inode, self.changes(inode)));
     }
 
-    /// Discards the page cache. Unless `loses_all`, a random part of it had reached the disk.
+    /// Discards the page cache. Unless `loses_all` is set, a random prefix of each inode's unsynced changes survives.
     pub fn lose_power(&mut self, loses_all: bool) {
         for inode in 0..self.nodes.len() {
             let unsynced = self.nodes[inode].unsynced.len() as u64;

@@ -14,7 +14,7 @@ use std::ptr::null;
 const DONOR_STACK: usize = 256 * 1024;
 
 thread_local! {
-    /// Set in the storage of a fiber only.
+    /// The current fiber's yielder. Null on a real thread.
     static YIELDER: Cell<*const Yielder<(), ()>> = const { Cell::new(null()) };
 }
 
@@ -141,7 +141,7 @@ mod arch {
     /// # Safety
     /// `pointer` must be the thread pointer of a live thread whose storage nothing else is using.
     pub unsafe fn set_thread_pointer(pointer: usize) {
-        // SAFETY: the caller's guarantee.
+        // SAFETY: the caller guarantees that the storage is live and otherwise unused.
         unsafe { asm!("msr tpidr_el0, {}", in(reg) pointer) };
     }
 

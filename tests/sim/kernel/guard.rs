@@ -3,7 +3,7 @@
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, c_int, c_long, c_void, siginfo_t, sock_filter};
 
-/// What the allocators, the donor threads and the trace need.
+/// The system calls that the allocators, the fibers' donor threads and tracing need.
 const ALLOWED: &[c_long] = &[
     libc::SYS_brk,
     libc::SYS_mmap,

@@ -57,7 +57,7 @@ enum Object {
 struct Host {
     name: String,
     disk: Disk,
-    /// The error of its wall clock.
+    /// The skew of the host's wall clock, in nanoseconds.
     clock_offset: i64,
 }
 
@@ -68,7 +68,7 @@ pub struct Kernel {
     hosts: Vec<Host>,
     processes: Vec<Process>,
     /// Threads that have no fiber yet, with their stack sizes.
-    unborn: BTreeMap<ThreadId, (usize, Body)>,
+    unstarted: BTreeMap<ThreadId, (usize, Body)>,
     is_tracing: bool,
     /// A hash of every scheduling decision.
     fingerprint: u64,
@@ -76,7 +76,7 @@ pub struct Kernel {
 
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
-/// Runs `main` as the first process of a simulation. It must end the real process, by [`finish`].
+/// Runs `main` as the first process of a simulation. It must exit the real process by calling [`finish`].
 pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) -> ! {
     let mut chance = Chance::new(seed);
     let mut kernel = Kernel {
@@ -85,7 +85,7 @@ pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) ->
         chance,
         hosts: Vec::new(),
         processes: Vec::new(),
-        unborn: BTreeMap::new(),
+        unstarted: BTreeMap::new(),
         is_tracing,
         fingerprint: 0,
     };
@@ -95,23 +95,23 @@ pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) ->
     guard::install();
     let mut fibers: BTreeMap<ThreadId, Fiber> = BTreeMap::new();
     loop {
-        let (thread, unborn) = with(Kernel::next_thread);
-        fibers.extend(unborn.map(|(stack, body)| (thread, Fiber::new(stack, body))));
-        if !fibers.get_mut(&thread).expect("it has started").resume() {
+        let (thread, unstarted) = with(Kernel::next_thread);
+        fibers.extend(unstarted.map(|(stack, body)| (thread, Fiber::new(stack, body))));
+        if !fibers.get_mut(&thread).expect("the thread has a fiber").resume() {
             fibers.remove(&thread);
             with(|kernel| kernel.scheduler.exit(thread));
         }
     }
 }
 
-/// Prints `report` and ends the real process.
+/// Prints `report` and exits the real process.
 pub fn finish(report: &str, succeeded: bool) -> ! {
     print(report);
-    // SAFETY: it takes no pointer. Unlike `exit`, it runs no destructors, and is not simulated.
+    // SAFETY: `_exit` takes no pointer. Unlike `exit`, it runs no destructors, and is not simulated.
     unsafe { ::libc::_exit(i32::from(!succeeded)) }
 }
 
-/// Returns the calling thread's backtrace, if one is wanted. The thread must call [`finish`] next.
+/// Returns the calling thread's backtrace, if `SIM_BACKTRACE` is set. The thread must call [`finish`] next.
 pub fn backtrace() -> Option<String> {
     fiber::leave_simulation();
     guard::wants_backtrace().then(|| std::backtrace::Backtrace::force_capture().to_string())
@@ -132,7 +132,7 @@ pub fn with<T>(work: impl FnOnce(&mut Kernel) -> T) -> T {
     let kernel = guard.as_mut().expect("a simulation is running");
     kernel.network.set_time(kernel.scheduler.now());
     let result = work(kernel);
-    kernel.pass_on_edges();
+    kernel.dispatch_edges();
     result
 }
 
@@ -157,7 +157,7 @@ pub fn trace(line: fmt::Arguments<'_>) {
     }
 }
 
-/// Returns the time, host and thread, if the kernel is in a state to tell.
+/// Returns the current time, host and thread, or an empty string if the kernel is locked or not running.
 pub fn location() -> String {
     KERNEL.try_lock().ok().and_then(|kernel| kernel.as_ref().map(Kernel::location)).unwrap_or_default()
 }
@@ -174,7 +174,7 @@ fn block(waits: &[Wait], deadline: Option<u64>) {
     fiber::suspend();
 }
 
-/// Ends the calling thread's process.
+/// Exits the calling thread's process.
 pub fn exit(status: i32) -> ! {
     with(|kernel| kernel.end(kernel.scheduler.process(), status));
     fiber::suspend();
@@ -215,11 +215,11 @@ impl Kernel {
 
     fn spawn_thread(&mut self, pid: Pid, stack: usize, body: Body) -> ThreadId {
         let thread = self.scheduler.add(pid);
-        self.unborn.insert(thread, (stack, body));
+        self.unstarted.insert(thread, (stack, body));
         thread
     }
 
-    /// Returns the exit status of a process that has ended.
+    /// Returns the exit status of a process that has exited.
     pub fn status(&self, pid: Pid) -> Option<i32> {
         self.processes[pid].status()
     }
@@ -229,7 +229,7 @@ impl Kernel {
         self.end(pid, 128 + ::libc::SIGKILL);
     }
 
-    /// Turns off a machine: its processes end without closing their connections, and its page cache is lost.
+    /// Turns off a machine: its processes die without closing their connections, and its page cache is lost.
     pub fn cut_power(&mut self, host: HostId) {
         self.network.set_power(host, false);
         for pid in 0..self.processes.len() {
@@ -301,16 +301,16 @@ impl Kernel {
                 self.scheduler.advance(time);
                 self.network.set_time(time);
                 self.network.run_timer();
-                self.pass_on_edges();
+                self.dispatch_edges();
             } else if let Some(thread) = self.scheduler.switch() {
                 self.fingerprint =
                     (self.fingerprint.rotate_left(5) ^ due ^ thread as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-                return (thread, self.unborn.remove(&thread));
+                return (thread, self.unstarted.remove(&thread));
             }
         }
     }
 
-    fn pass_on_edges(&mut self) {
+    fn dispatch_edges(&mut self) {
         for (socket, events) in self.network.take_edges() {
             let object = Object::Socket(socket);
             if let Some(pid) = self.processes.iter().rposition(|process| process.owns(object)) {

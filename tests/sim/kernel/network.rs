@@ -26,7 +26,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 pub struct Rule {
     pub from: HostId,
     pub to: HostId,
-    /// Only of connections that have this port at either end.
+    /// If set, the rule applies only to connections with this port at either end.
     pub port: Option<u16>,
     pub verdict: Verdict,
 }
@@ -78,7 +78,7 @@ struct Socket {
     closed: Option<bool>,
     wants_room: bool,
     is_transmitting: bool,
-    /// Since when, and how often, transmissions have gone unacknowledged.
+    /// The time of the first unacknowledged transmission, and the number of attempts since.
     stall: Option<(u64, u32)>,
     missed_probes: u32,
 }
@@ -97,7 +97,7 @@ pub struct Network {
     sockets: BTreeMap<SocketId, Socket>,
     last_id: u64,
     timers: BTreeMap<(u64, u64), (SocketId, Timer)>,
-    /// Changes of readiness that the kernel has yet to pass on.
+    /// Readiness changes that the kernel has not yet delivered to waiters.
     edges: Vec<(SocketId, Events)>,
     rules: Vec<Rule>,
     latency: u64,
@@ -298,7 +298,7 @@ impl Network {
             return socket.error.take().or((!socket.has_eof).then_some(EAGAIN)).map_or(Ok(0), Err);
         }
         let count = buffer.len().min(socket.input.len());
-        std::io::Read::read_exact(&mut socket.input, &mut buffer[..count]).expect("there is that much");
+        std::io::Read::read_exact(&mut socket.input, &mut buffer[..count]).expect("enough bytes are buffered");
         if let Some(peer) = socket.peer {
             self.start_transmitting(peer);
         }
@@ -491,7 +491,7 @@ impl Network {
         }
     }
 
-    /// Handles a reset from a peer that has closed its socket. What that peer sent before still arrives.
+    /// Handles a reset from a peer that has closed its socket. Data that the peer sent earlier is still delivered.
     fn reset_by_peer(&mut self, id: SocketId) {
         if let Some(peer) =
             self.sockets[&id].peer.filter(|it| self.sockets.get(it).is_some_and(|it| it.closed.is_some()))
@@ -510,7 +510,7 @@ impl Network {
         }
         let sender = self.socket(from);
         let mut bytes = vec![0; count];
-        std::io::Read::read_exact(&mut sender.output, &mut bytes).expect("there is that much");
+        std::io::Read::read_exact(&mut sender.output, &mut bytes).expect("enough bytes are buffered");
         let has_fin = sender.is_shut && sender.output.is_empty() && sender.closed != Some(true);
         if count > 0 && std::mem::take(&mut sender.wants_room) {
             self.edges.push((from, EPOLLOUT));

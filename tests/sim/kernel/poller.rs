@@ -34,7 +34,7 @@ impl Poller {
         Ok(())
     }
 
-    /// Records an edge. Returns whether any registration is interested in it.
+    /// Records a readiness change. Returns whether any registration is interested in it.
     pub fn notify(&mut self, object: Object, events: Events) -> bool {
         let mut is_interested = false;
         for (key, _) in self.interests.range((object, 0)..=(object, i32::MAX)).filter(|(_, it)| it.0 & events != 0) {

@@ -109,7 +109,7 @@ impl Process {
     /// Closes a descriptor. Returns its object if that was the last reference.
     pub fn close(&mut self, fd: i32) -> Result<Option<Object>, Errno> {
         let object = self.descriptors.remove(&fd).ok_or(EBADF)?;
-        let references = self.references.get_mut(&object).expect("it is counted");
+        let references = self.references.get_mut(&object).expect("an open object has a reference count");
         *references -= 1;
         if *references > 0 {
             return Ok(None);
@@ -143,7 +143,7 @@ impl Process {
         self.pollers.get_mut(&id).expect("an open poller")
     }
 
-    /// Returns the pollers that are interested in this edge.
+    /// Notifies the pollers of a readiness change, and returns those that are interested.
     pub fn notify_pollers(&mut self, object: Object, events: Events) -> Vec<Object> {
         let pollers = self.pollers.iter_mut();
         pollers.filter_map(|(id, poller)| poller.notify(object, events).then_some(Object::Poller(*id))).collect()

@@ -20,7 +20,7 @@ pub enum Wait {
 struct Thread {
     process: Pid,
     name: String,
-    /// Its key in the run queue.
+    /// The thread's key in the run queue, if it is scheduled.
     queued: Option<(u64, u64)>,
     waits: Vec<Wait>,
     /// Up to this much time is added to each call.
@@ -35,13 +35,13 @@ pub struct Scheduler {
     chance: Chance,
     threads: Vec<Thread>,
     current: ThreadId,
-    /// By time, then by order of insertion.
+    /// The run queue, ordered by due time and then by insertion.
     queue: BTreeMap<(u64, u64), ThreadId>,
     insertions: u64,
     waiters: BTreeMap<Wait, Vec<ThreadId>>,
     /// For each paused process, its threads that are due.
     paused: BTreeMap<Pid, BTreeSet<ThreadId>>,
-    /// Once in so many calls, a thread loses its CPU.
+    /// A thread is preempted once in this many calls, on average.
     preemption: u64,
 }
 

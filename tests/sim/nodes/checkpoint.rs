@@ -1,4 +1,4 @@
-//! What must hold after a round, once its faults are gone.
+//! Checks the invariants that must hold after a round, once its faults are removed.
 
 use super::client::{self, Fields};
 use super::faults::Fault;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// With `appendfsync everysec`, everything is durable after this time.
 const FSYNC_DELAY: u64 = 1300 * MS;
 
-/// Without the `server` section, whose length depends on the commit and would change how a seed runs.
+/// Omits the `server` section, whose length depends on the commit and would change how a seed runs.
 const INFO: &str = "INFO clients memory persistence stats replication coreslot";
 
 /// `INFO` fields that must be 0 on an idle, healthy node.
@@ -48,9 +48,9 @@ const CLIENT_FIELDS: [&str; 10] = [
 /// The roles that all nodes agree on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// By shard.
+    /// The primary of each shard.
     pub primaries: Vec<Node>,
-    /// By tag.
+    /// The node that owns each hash tag in `TAGS`.
     pub owners: Vec<Node>,
     /// The cluster ID of each node.
     pub ids: Vec<String>,
@@ -121,7 +121,7 @@ fn digest(fleet: &Fleet, node: Node) -> Result<String, String> {
     Ok(fleet.run(node, "DEBUG DIGEST")?.text().to_owned())
 }
 
-/// Waits until the nodes agree, every hold is lifted, writes succeed, and each replica has its primary's data.
+/// Waits until the nodes agree, none holds back commands, writes succeed, and each replica has its primary's data.
 pub fn converge(fleet: &Fleet) -> Layout {
     eventually("the nodes have converged", || {
         require(!kernel::with(|kernel| kernel.network.has_stalled_connections()), || "TCP is backing off".into())?;
@@ -166,7 +166,7 @@ fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
 
 #[derive(Default)]
 pub struct Checkpoints {
-    /// The ledger of each earlier round.
+    /// The final values of each earlier round's ledger keys.
     settled: Vec<Values>,
 }
 
@@ -177,11 +177,11 @@ impl Checkpoints {
         trace!("=== checkpoint, after {:?}", round.risks());
         let risks_disk_errors = round.has_fault(|fault| matches!(fault, Fault::FullDisk | Fault::FailingDisk));
         for node in fleet.nodes() {
-            fleet.insist(node, "CONFIG SET maxmemory 0");
+            fleet.run_until_ok(node, "CONFIG SET maxmemory 0");
             // A failed snapshot blocks writes until one succeeds.
             if eventually("INFO answers", || info(fleet, node)).get("rdb_last_bgsave_status") != "ok" {
                 assert!(risks_disk_errors, "a snapshot of node{node} failed on a working disk");
-                fleet.insist(node, "SAVE");
+                fleet.run_until_ok(node, "SAVE");
             }
         }
         if round.has_operation(Operation::MoveSlot) && !round.risks().is_lossless() {
@@ -223,7 +223,7 @@ impl Checkpoints {
     }
 }
 
-/// Repairs a source that has restarted from files that predate its handover, as `docs/resharding.md` says.
+/// Repairs a migration source that restarted from files older than the slot handover, following `docs/resharding.md`.
 fn delete_outdated_keys(fleet: &Fleet, node: Node) -> Result<(), String> {
     require_zero(node, &info(fleet, node)?, &["loading"])?;
     let view = fleet.run(node, "CLUSTER NODES")?;
@@ -259,10 +259,10 @@ fn check_call_counts(fleet: &Fleet) {
     assert!(counted <= sent, "the nodes count {counted} calls of EVAL, but only {sent} were sent");
 }
 
-/// Does what the persistence settings need for everything to be on disk.
+/// Makes all writes durable, in the way that the persistence mode requires.
 fn make_durable(fleet: &Fleet) {
     match fleet.plan.persistence {
-        Persistence::Snapshots => fleet.nodes().for_each(|node| _ = fleet.insist(node, "SAVE")),
+        Persistence::Snapshots => fleet.nodes().for_each(|node| _ = fleet.run_until_ok(node, "SAVE")),
         Persistence::AofNoFsync => {
             fleet.nodes().for_each(|node| kernel::with(|kernel| kernel.disk(fleet.host(node)).sync_all()))
         }
@@ -289,7 +289,7 @@ fn check_files(fleet: &Fleet, node: Node) {
         });
         fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\n");
         eventually("the copy has loaded", || require_zero(spare, &info(fleet, spare)?, &["loading"]));
-        // A former replica expires keys only now.
+        // If the copy was made from a replica, it needs time to expire keys.
         kernel::sleep(200 * MS);
         let (copy, after) = (digest(fleet, spare)?, digest(fleet, node)?);
         let difference = (copy != after).then(|| describe_difference(fleet, spare, node));

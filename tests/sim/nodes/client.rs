@@ -89,7 +89,7 @@ impl Client {
         }
     }
 
-    /// After a timeout, the connection is out of step and must be dropped.
+    /// Sends a command and reads its reply. After a timeout, drop the connection: the late reply could still arrive.
     pub fn call(&mut self, command: Args) -> Result<Value, Lost> {
         self.send(&[command])?;
         self.read(TIMEOUT)
@@ -116,7 +116,7 @@ pub fn lines(reply: &Value) -> impl Iterator<Item = &str> {
 pub struct Fields(BTreeMap<String, String>);
 
 impl Fields {
-    /// Returns a field, or an empty text.
+    /// Returns a field, or an empty string if it is missing.
     pub fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }

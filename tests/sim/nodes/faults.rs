@@ -13,7 +13,7 @@ use crate::kernel::{self, MS, Pid, SECOND, US};
 use crate::net::Verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A service manager kills a node that has not shut down by then.
+/// How long a node may take to shut down before it is killed, as a service manager would do.
 const STOP_TIMEOUT: u64 = 3 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Fault {
 }
 
 #[derive(Debug)]
-enum Cure {
+enum Repair {
     Start(Node),
     Resume(Pid),
     Unblock(Vec<Rule>),
@@ -84,8 +84,8 @@ pub struct Injector<'a> {
     round: &'a Round,
     fleet: &'a Fleet,
     chance: Chance,
-    cures: Vec<(u64, Cure)>,
-    /// Nodes whose stop is recorded, and which wait for their start.
+    repairs: Vec<(u64, Repair)>,
+    /// Stopped nodes that are waiting to be restarted.
     stopped: BTreeSet<Node>,
     /// Processes that may exit by themselves, because their disk has returned errors.
     doomed: BTreeSet<Pid>,
@@ -100,13 +100,13 @@ pub struct Injector<'a> {
 impl<'a> Injector<'a> {
     pub fn new(round: &'a Round, chance: Chance) -> Injector<'a> {
         let [stopped, doomed, broken_disks, erased] = Default::default();
-        let (fleet, cures, flood) = (&*round.fleet, Vec::new(), Vec::new());
+        let (fleet, repairs, flood) = (&*round.fleet, Vec::new(), Vec::new());
         let (has_promoted, has_swapped) = (false, false);
         Injector {
             round,
             fleet,
             chance,
-            cures,
+            repairs,
             stopped,
             doomed,
             broken_disks,
@@ -126,20 +126,20 @@ impl<'a> Injector<'a> {
             let least = if self.round.escalates { self.round.end - time } else { 0 };
             let duration = least + self.chance.within(MS..=longest);
             trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
-            let cures = self.inject(*fault, node);
-            self.cures.extend(cures.into_iter().map(|cure| (kernel::now() + duration, cure)));
+            let repairs = self.inject(*fault, node);
+            self.repairs.extend(repairs.into_iter().map(|repair| (kernel::now() + duration, repair)));
         }
-        let last = self.cures.iter().map(|(time, _)| *time).max().unwrap_or(0);
+        let last = self.repairs.iter().map(|(time, _)| *time).max().unwrap_or(0);
         self.run_until(last.clamp(self.round.end, self.round.end + 2 * SECOND));
         // Repair the disks first, so that every start can succeed.
-        self.cures.sort_by_key(|(_, cure)| matches!(cure, Cure::Start(_)));
-        std::mem::take(&mut self.cures).into_iter().for_each(|(_, cure)| self.cure(cure));
+        self.repairs.sort_by_key(|(_, repair)| matches!(repair, Repair::Start(_)));
+        std::mem::take(&mut self.repairs).into_iter().for_each(|(_, repair)| self.repair(repair));
         self.restart_exited();
     }
 
     /// Restores the deployment as an operator would.
     pub fn heal(&mut self) {
-        // A doomed process can take a while to act on its error.
+        // A process can take a while to exit after a disk error.
         while !self.doomed.is_empty() {
             kernel::sleep(SECOND);
             if !self.restart_exited() {
@@ -148,7 +148,7 @@ impl<'a> Injector<'a> {
         }
         self.restart_exited();
         if self.has_promoted {
-            self.fleet.nodes().for_each(|node| _ = self.fleet.insist(node, &self.replicaof(node)));
+            self.fleet.nodes().for_each(|node| _ = self.fleet.run_until_ok(node, &self.replicaof(node)));
         }
         self.erased.iter().for_each(|node| self.readmit(*node));
         trace!("=== healed");
@@ -156,10 +156,10 @@ impl<'a> Injector<'a> {
     }
 
     fn run_until(&mut self, time: u64) {
-        self.cures.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
-        while let Some((due, cure)) = self.cures.pop_if(|(due, _)| *due <= time) {
+        self.repairs.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+        while let Some((due, repair)) = self.repairs.pop_if(|(due, _)| *due <= time) {
             kernel::sleep(due.saturating_sub(kernel::now()));
-            self.cure(cure);
+            self.repair(repair);
         }
         kernel::sleep(time.saturating_sub(kernel::now()));
     }
@@ -174,7 +174,7 @@ impl<'a> Injector<'a> {
         self.round.risks().disrupt(node, self.is_replica(node), &self.fleet.plan);
     }
 
-    fn inject(&mut self, fault: Fault, node: Node) -> Vec<Cure> {
+    fn inject(&mut self, fault: Fault, node: Node) -> Vec<Repair> {
         let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
         let others: Vec<Node> = self.fleet.nodes().filter(|other| *other != node).collect();
         match fault {
@@ -185,15 +185,15 @@ impl<'a> Injector<'a> {
                 self.disrupt(node);
                 self.round.risks().impair_disk(node);
                 kernel::with(|kernel| kernel.pause(pid));
-                vec![Cure::Resume(pid)]
+                vec![Repair::Resume(pid)]
             }
             Fault::ReturnEmpty => {
                 let stop = self.chance.pick(&[Stop::Crash, Stop::PowerLoss]);
-                let cures = self.stop(node, stop);
+                let repairs = self.stop(node, stop);
                 self.round.risks().erase();
                 self.erased.insert(node);
                 kernel::with(|kernel| kernel.disk(host).erase());
-                cures
+                repairs
             }
             // After a second swap, a node and its peers might know no valid address of each other.
             Fault::SwapAddresses if std::mem::replace(&mut self.has_swapped, true) => Vec::new(),
@@ -219,7 +219,7 @@ impl<'a> Injector<'a> {
                 self.fleet.nodes().for_each(|node| self.disrupt(node));
                 let (jitter, losses) = self.chance.pick(&[(20 * MS, None), (0, Some(10)), (MS, Some(100))]);
                 kernel::with(|kernel| kernel.network.degrade(jitter, losses));
-                vec![Cure::RestoreNetwork]
+                vec![Repair::RestoreNetwork]
             }
             Fault::SlowDisk => {
                 let (up_to, stalls_writes) = (self.chance.pick(&[100 * MS, 3 * SECOND]), self.chance.once_in(3));
@@ -237,20 +237,20 @@ impl<'a> Injector<'a> {
                 let size = self.chance.pick(&[SECOND, 3600 * SECOND]);
                 let offset = self.chance.below(2 * size) as i64 - size as i64;
                 kernel::with(|kernel| kernel.set_clock_offset(host, offset));
-                vec![Cure::SetClock(node)]
+                vec![Repair::SetClock(node)]
             }
             Fault::SlowThread | Fault::SlowBusCore => self.slow_down(node, fault == Fault::SlowBusCore),
             Fault::ConnectionFlood => {
                 self.disrupt(node);
                 let connections = (0..self.fleet.plan.open_files).map_while(|_| self.fleet.connect(node).ok());
                 self.flood.extend(connections);
-                vec![Cure::EndFlood]
+                vec![Repair::EndFlood]
             }
             Fault::Promote => self.promote(),
         }
     }
 
-    fn stop(&mut self, node: Node, mut stop: Stop) -> Vec<Cure> {
+    fn stop(&mut self, node: Node, mut stop: Stop) -> Vec<Repair> {
         let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
         self.record_own_exit(node);
         if stop == Stop::Clean && self.fleet.exit_status(node).is_none() {
@@ -267,7 +267,7 @@ impl<'a> Injector<'a> {
         trace!("=== node{node} stops: {stop:?}");
         kernel::with(|kernel| if stop == Stop::PowerLoss { kernel.cut_power(host) } else { kernel.kill(pid) });
         self.record_stop(node, stop);
-        vec![Cure::Start(node)]
+        vec![Repair::Start(node)]
     }
 
     fn record_stop(&mut self, node: Node, stop: Stop) {
@@ -283,7 +283,7 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Returns whether the node was down.
+    /// Restarts the node if it is down. Returns whether it was.
     fn start(&mut self, node: Node) -> bool {
         self.record_own_exit(node);
         let was_stopped = self.stopped.remove(&node);
@@ -298,17 +298,17 @@ impl<'a> Injector<'a> {
         self.fleet.nodes().filter(|node| self.start(*node)).count() > 0
     }
 
-    fn swap_addresses(&mut self, one: Node, other: Node) -> Vec<Cure> {
-        let cures = [one, other].into_iter().flat_map(|node| self.stop(node, Stop::Crash)).collect();
+    fn swap_addresses(&mut self, one: Node, other: Node) -> Vec<Repair> {
+        let repairs = [one, other].into_iter().flat_map(|node| self.stop(node, Stop::Crash)).collect();
         // Let the connections close.
         kernel::sleep(MS);
         for (node, address) in [(one, self.fleet.address(other)), (other, self.fleet.address(one))] {
             kernel::with(|kernel| kernel.network.set_address(self.fleet.host(node), *address.ip()));
         }
-        cures
+        repairs
     }
 
-    fn block(&mut self, near: &[Node], far: &[Node], port: Option<u16>, is_one_way: bool) -> Vec<Cure> {
+    fn block(&mut self, near: &[Node], far: &[Node], port: Option<u16>, is_one_way: bool) -> Vec<Repair> {
         if port != Some(PORT) {
             near.iter().for_each(|node| self.disrupt(*node));
             far.iter().filter(|_| near.len() > 1).for_each(|node| self.disrupt(*node));
@@ -326,10 +326,10 @@ impl<'a> Injector<'a> {
             }));
         }
         kernel::with(|kernel| kernel.network.add_rules(&rules));
-        vec![Cure::Unblock(rules)]
+        vec![Repair::Unblock(rules)]
     }
 
-    fn impair_disk(&mut self, node: Node, health: Health) -> Vec<Cure> {
+    fn impair_disk(&mut self, node: Node, health: Health) -> Vec<Repair> {
         trace!("=== {health:?}");
         self.disrupt(node);
         self.round.risks().impair_disk(node);
@@ -338,10 +338,10 @@ impl<'a> Injector<'a> {
             self.broken_disks.insert(node);
         }
         kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(health));
-        vec![Cure::RepairDisk(node)]
+        vec![Repair::RepairDisk(node)]
     }
 
-    fn slow_down(&mut self, node: Node, is_bus_core: bool) -> Vec<Cure> {
+    fn slow_down(&mut self, node: Node, is_bus_core: bool) -> Vec<Repair> {
         let names = [
             "data-0",
             "data-1",
@@ -362,7 +362,7 @@ impl<'a> Injector<'a> {
         }
         self.round.risks().impair_disk(node);
         kernel::with(|kernel| kernel.set_lag(pid, name, lag));
-        vec![Cure::RemoveLag(pid)]
+        vec![Repair::RemoveLag(pid)]
     }
 
     fn replicaof(&self, node: Node) -> String {
@@ -372,7 +372,7 @@ impl<'a> Injector<'a> {
         }
     }
 
-    fn promote(&mut self) -> Vec<Cure> {
+    fn promote(&mut self) -> Vec<Repair> {
         if !std::mem::replace(&mut self.has_promoted, true) {
             let primary = self.chance.pick(&self.fleet.siblings(self.fleet.standalone_primary()));
             self.round.risks().force_failover();
@@ -414,20 +414,20 @@ impl<'a> Injector<'a> {
         fleet.replicate(node, primary);
     }
 
-    fn cure(&mut self, cure: Cure) {
-        trace!("=== {:.100}", format!("{cure:?}"));
-        match cure {
-            Cure::Start(node) => _ = self.start(node),
-            Cure::Resume(pid) => kernel::with(|kernel| kernel.resume(pid)),
-            Cure::Unblock(rules) => kernel::with(|kernel| kernel.network.remove_rules(&rules)),
-            Cure::RestoreNetwork => kernel::with(|kernel| kernel.network.degrade(0, None)),
-            Cure::RepairDisk(node) => {
+    fn repair(&mut self, repair: Repair) {
+        trace!("=== {:.100}", format!("{repair:?}"));
+        match repair {
+            Repair::Start(node) => _ = self.start(node),
+            Repair::Resume(pid) => kernel::with(|kernel| kernel.resume(pid)),
+            Repair::Unblock(rules) => kernel::with(|kernel| kernel.network.remove_rules(&rules)),
+            Repair::RestoreNetwork => kernel::with(|kernel| kernel.network.degrade(0, None)),
+            Repair::RepairDisk(node) => {
                 self.broken_disks.remove(&node);
                 kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(Health::Good));
             }
-            Cure::SetClock(node) => kernel::with(|kernel| kernel.set_clock_offset(self.fleet.host(node), 0)),
-            Cure::RemoveLag(pid) => kernel::with(|kernel| kernel.set_lag(pid, "", 0)),
-            Cure::EndFlood => self.flood.clear(),
+            Repair::SetClock(node) => kernel::with(|kernel| kernel.set_clock_offset(self.fleet.host(node), 0)),
+            Repair::RemoveLag(pid) => kernel::with(|kernel| kernel.set_lag(pid, "", 0)),
+            Repair::EndFlood => self.flood.clear(),
         }
     }
 }

@@ -26,7 +26,7 @@ pub const PROXY_PORT: u16 = 6380;
 pub const BUS_PORT: u16 = 16379;
 
 /// How long anything may take once the faults have stopped.
-pub const PATIENCE: u64 = 120 * SECOND;
+pub const RECOVERY_TIMEOUT: u64 = 120 * SECOND;
 
 /// The index of a machine. Node `n` belongs to shard `n % shards`.
 pub type Node = usize;
@@ -65,9 +65,9 @@ fn serve(config_text: &str) {
     }
 }
 
-/// Polls until `attempt` succeeds. Fails with its last error after [`PATIENCE`].
+/// Polls until `attempt` succeeds. Fails with its last error after [`RECOVERY_TIMEOUT`].
 pub fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let (deadline, mut interval) = (kernel::now() + PATIENCE, 10 * MS);
+    let (deadline, mut interval) = (kernel::now() + RECOVERY_TIMEOUT, 10 * MS);
     loop {
         match attempt() {
             Ok(result) => return result,
@@ -90,7 +90,7 @@ pub struct Fleet {
     pub grammar: Grammar,
     /// One per node, and a spare one.
     hosts: Vec<HostId>,
-    /// The latest process on each.
+    /// The most recent process on each host.
     pids: Mutex<Vec<Pid>>,
     /// In standalone mode, the node that the operator has made the primary.
     primary: AtomicUsize,
@@ -110,7 +110,7 @@ impl Fleet {
             fleet.launch(node);
             kernel::sleep(chance.below(100 * MS));
         }
-        fleet.nodes().for_each(|node| _ = fleet.insist(node, "PING"));
+        fleet.nodes().for_each(|node| _ = fleet.run_until_ok(node, "PING"));
         let mut client = fleet.connect(0).expect("node 0 is up").quiet();
         fleet.grammar = grammar::read(|line| client.run(line).expect("node 0 is up"));
         if fleet.plan.is_cluster {
@@ -123,19 +123,19 @@ impl Fleet {
         let shards = self.plan.shards;
         for shard in 0..shards {
             let (first, end) = (shard * SLOTS / shards, (shard + 1) * SLOTS / shards);
-            self.insist(shard, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1));
-            self.insist(shard, &format!("CLUSTER SET-CONFIG-EPOCH {}", shard + 1));
+            self.run_until_ok(shard, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1));
+            self.run_until_ok(shard, &format!("CLUSTER SET-CONFIG-EPOCH {}", shard + 1));
         }
         self.nodes().skip(1).for_each(|node| self.meet(node, 0));
         self.nodes().skip(shards).for_each(|node| self.replicate(node, node % shards));
     }
 
     pub fn meet(&self, node: Node, member: Node) {
-        self.insist(node, &format!("CLUSTER MEET {} {PORT}", self.address(member).ip()));
+        self.run_until_ok(node, &format!("CLUSTER MEET {} {PORT}", self.address(member).ip()));
     }
 
     pub fn replicate(&self, node: Node, primary: Node) {
-        self.insist(node, &format!("CLUSTER REPLICATE {}", self.insist(primary, "CLUSTER MYID").text()));
+        self.run_until_ok(node, &format!("CLUSTER REPLICATE {}", self.run_until_ok(primary, "CLUSTER MYID").text()));
     }
 
     pub fn nodes(&self) -> std::ops::Range<Node> {
@@ -219,7 +219,7 @@ impl Fleet {
     }
 
     /// Repeats a command until the node accepts it.
-    pub fn insist(&self, node: Node, line: &str) -> Value {
+    pub fn run_until_ok(&self, node: Node, line: &str) -> Value {
         eventually(&format!("{line} succeeds"), || self.run(node, line))
     }
 }

@@ -19,11 +19,11 @@ pub struct Key {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// It was acknowledged, and the key then had this length.
+    /// The append was acknowledged, and its reply reported this length.
     Appended(Key, Id, usize),
     /// There was no reply, or `UNCONFIRMED`.
     MayHaveAppended(Key, Id),
-    /// The reply said that it was not executed.
+    /// The append was rejected without being executed.
     Rejected(Key, Id),
     Read(Key, Vec<Id>),
 }
@@ -34,7 +34,7 @@ pub struct Transaction {
     pub ops: Vec<Op>,
     /// Transactions of one session take effect in the order in which they are recorded.
     pub session: u64,
-    /// The process whose order it must respect, if that is known.
+    /// The server process that executed it, if known. Transactions on one process must respect real-time order.
     pub server: Option<Pid>,
     /// Whether a replica may have executed it.
     pub may_be_stale: bool,
@@ -43,13 +43,13 @@ pub struct Transaction {
     pub protection: Protection,
 }
 
-/// What the deployment promises in this round.
+/// The guarantees that apply in this round.
 pub struct Promises<'a> {
-    /// Tells whether a write to a tag, acknowledged at some time, may be lost.
+    /// Returns whether a write to a tag, acknowledged at some time, may be lost.
     pub may_lose: &'a dyn Fn(usize, u64, Protection) -> bool,
     /// Whether primaries never return stale data.
     pub has_fresh_reads: bool,
-    /// Whether each tag has its own history, of which a loss keeps a prefix.
+    /// Whether each hash tag has an independent history, so that data loss truncates each one separately.
     pub is_sharded: bool,
 }
 
@@ -115,7 +115,7 @@ struct Checker<'a> {
     values: &'a Values,
     promises: &'a Promises<'a>,
     writers: BTreeMap<(Key, Id), usize>,
-    /// Where the surviving appends are in their keys.
+    /// The index of each surviving append in its key's final value.
     positions: BTreeMap<(Key, Id), usize>,
 }
 
@@ -168,7 +168,7 @@ impl Checker<'_> {
             if self.positions.contains_key(&(key, *id)) {
                 return Err(format!("read {id} at another index than its final one in {:?}", self.values[&key]));
             }
-            // Without a promise to the writer, the time of the read still bounds the loss.
+            // Judge the loss by the later of the write's reply and the read's start. An unacknowledged write has no time bound.
             let time = self.transactions[*writer].completed.unwrap_or(u64::MAX).max(reader.invoked);
             let is_confirmed = self.promises.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
             let protection = Protection { on_disk: false, on_replica: is_confirmed };
@@ -179,7 +179,8 @@ impl Checker<'_> {
         Ok(common < ids.len())
     }
 
-    /// Checks that a loss keeps a prefix of each session's acknowledged writes. A session through a proxy can outlive a loss.
+    /// Checks that data loss leaves a prefix of each session's acknowledged writes. Proxied sessions are exempt, because they
+    /// can continue after a node has lost data.
     fn check_prefixes(&self) -> Result<(), String> {
         let mut lost = BTreeMap::new();
         for transaction in self.transactions.iter().filter(|it| it.server.is_some()) {
@@ -234,7 +235,8 @@ impl Checker<'_> {
         ))
     }
 
-    /// Orders each of some transactions before those that were invoked after its reply, through a chain of points in time.
+    /// Adds real-time edges: each selected transaction precedes those invoked after its reply. The edges pass through a chain
+    /// of auxiliary vertices, one per completion.
     fn add_real_time(&self, graph: &mut Graph, survivors: &[usize], applies: impl Fn(&Transaction) -> bool) {
         let mut events = Vec::new();
         for (index, transaction) in
@@ -257,7 +259,7 @@ impl Checker<'_> {
     }
 }
 
-/// For each vertex, its successors and the reasons.
+/// An adjacency list in which each edge is labelled with the reason for the dependency.
 struct Graph(Vec<Vec<(usize, &'static str)>>);
 
 impl Graph {
@@ -278,7 +280,7 @@ impl Graph {
 
     /// Returns a short cycle, as each vertex with the reason for its edge.
     fn find_cycle(&self) -> Option<Vec<(usize, &'static str)>> {
-        /// Vertices behind a cycle are candidates too, so the search is bounded.
+        /// Limits the cycles compared. The candidates also include vertices that are merely reachable from a cycle.
         const SEARCHES: usize = 500;
         let mut predecessors = vec![0; self.0.len()];
         self.0.iter().flatten().for_each(|(to, _)| predecessors[*to] += 1);

@@ -61,7 +61,7 @@ pub fn install(plan: &Plan) {
     }));
 }
 
-/// Prints the fingerprint, the simulated time and the count of each rare path, and ends the process.
+/// Prints the fingerprint, the simulated time and the count of each rare path, and exits the process.
 pub fn succeed() -> ! {
     let counts: Vec<_> = REACHED.iter().map(|count| count.load(Ordering::Relaxed).to_string()).collect();
     let fingerprint = kernel::with(|kernel| kernel.fingerprint());

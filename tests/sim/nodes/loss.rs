@@ -7,21 +7,21 @@ use super::plan::{Persistence, Plan};
 use crate::kernel::MS;
 use std::collections::BTreeSet;
 
-/// The documented 0.3 s of an early failover, and the time for a report to arrive.
+/// The documented 0.3 s loss window of an early failover, plus the delivery time of a replication offset report.
 const EARLY_FAILOVER_WINDOW: u64 = 400 * MS;
-/// `appendfsync everysec` on a healthy disk: a second, a tick and an fsync.
+/// The loss window of `appendfsync everysec` on a healthy disk: one second, plus a timer tick and an fsync.
 const FSYNC_WINDOW: u64 = 1300 * MS;
-/// How long a healthy fsync can keep writes in the process.
+/// How long writes can stay buffered in the process during an fsync on a healthy disk.
 const BUFFER_WINDOW: u64 = 200 * MS;
 
-/// What a write's reply has promised.
+/// The durability that a write's acknowledgement guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Protection {
     pub on_disk: bool,
     pub on_replica: bool,
 }
 
-/// How a process ended.
+/// How a process terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
     Clean,
@@ -47,14 +47,14 @@ pub struct Risks {
     disrupted: BTreeSet<Node>,
     /// Nodes whose disk, or a thread that writes to it, was slow or failed.
     bad_disks: BTreeSet<Node>,
-    /// Whether offset reports may have been delayed or forgotten.
+    /// Whether replication offset reports on the cluster bus may have been delayed or lost.
     has_bus_trouble: bool,
     /// Tags whose slot may have moved to another shard.
     moved: BTreeSet<usize>,
 }
 
 impl Risks {
-    /// Records that a node is unreachable or slow. A replica's trouble does not delay its primary's reports.
+    /// Records that a node is unreachable or slow. A fault on a replica does not delay its primary's offset reports.
     pub fn disrupt(&mut self, node: Node, is_replica: bool, plan: &Plan) {
         self.disrupted.insert(node);
         self.has_bus_trouble |= !is_replica;
@@ -71,7 +71,7 @@ impl Risks {
         let window = match (plan.persistence, stop) {
             _ if self.bad_disks.contains(&node) => Some(u64::MAX),
             (_, Stop::Clean) => None,
-            // Replicas can get, and show, a write before the AOF has it and the client is answered.
+            // A replica can receive and serve a write before it reaches the primary's AOF and is acknowledged.
             (Persistence::AofAlways, _) | (Persistence::AofEverySecond | Persistence::AofNoFsync, Stop::Crash) => {
                 Some(BUFFER_WINDOW)
             }
@@ -88,7 +88,7 @@ impl Risks {
         self.disrupt(node, is_replica, plan);
     }
 
-    /// Records that a primary has lost its files, so that any replica must be elected.
+    /// Records that a primary has lost its files, so a replica must be elected however far it lags.
     pub fn erase(&mut self) {
         self.exposures.push(Exposure::Failover { since: 0 });
     }
@@ -108,7 +108,7 @@ impl Risks {
     /// Returns whether a write to `tag` may be lost. `acknowledged` is `None` if it was durable everywhere before this round.
     pub fn may_lose(&self, tag: usize, acknowledged: Option<u64>, protection: Protection, plan: &Plan) -> bool {
         let has_moved = self.moved.contains(&tag);
-        // A migration writes the slot again, and protects it as far as the target's settings allow.
+        // A migration rewrites the slot's data, which is then only as durable as the target's settings make it.
         let Some(acknowledged) = (if has_moved { Some(u64::MAX) } else { acknowledged }) else { return false };
         let on_disk = protection.on_disk && (!has_moved || plan.syncs_aof());
         let shards: BTreeSet<_> = self.disrupted.iter().map(|node| node % plan.shards).collect();

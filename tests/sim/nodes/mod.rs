@@ -40,7 +40,7 @@ use plan::Plan;
 use round::Round;
 use std::sync::Arc;
 
-/// Simulates one seed, and ends the process.
+/// Simulates one seed, and exits the process.
 fn simulate(seed: u64, is_tracing: bool) -> ! {
     let mut chance = Chance::new(seed);
     let plan = Plan::choose(&mut chance);

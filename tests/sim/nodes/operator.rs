@@ -33,7 +33,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the operations that apply to a plan. Some promise nothing unless the round `is_gentle`.
+    /// Returns the operations that apply to a plan. Some are safe only if the round `is_gentle`: its only fault is a slow
+    /// thread.
     pub fn choices(plan: &Plan, is_gentle: bool) -> Vec<Operation> {
         use Operation::*;
         let mut choices =
@@ -107,9 +108,9 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::MoveSlot => move_slot(round, chance),
         Operation::MoveKeys => move_keys(round, chance),
         Operation::RestartAof => {
-            fleet.insist(node, "CONFIG SET appendonly no");
+            fleet.run_until_ok(node, "CONFIG SET appendonly no");
             kernel::sleep(chance.below(20 * MS));
-            fleet.insist(node, "CONFIG SET appendonly yes");
+            fleet.run_until_ok(node, "CONFIG SET appendonly yes");
             Ok(())
         }
     }
@@ -127,7 +128,7 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
     if has_failed_over {
         fleet.set_standalone_primary(new);
         let line = format!("REPLICAOF {} {PORT}", fleet.address(new).ip());
-        fleet.siblings(new).into_iter().for_each(|node| _ = fleet.insist(node, &line));
+        fleet.siblings(new).into_iter().for_each(|node| _ = fleet.run_until_ok(node, &line));
     }
     result.map(drop)
 }
@@ -157,20 +158,23 @@ fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
         return Err("the target has the slot".into());
     }
     round.risks().move_slot(tag);
-    fleet.insist(target, "CONFIG SET maxmemory 0");
-    fleet.insist(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", layout.ids[source]));
-    fleet.insist(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
+    fleet.run_until_ok(target, "CONFIG SET maxmemory 0");
+    fleet.run_until_ok(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", layout.ids[source]));
+    fleet.run_until_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
     loop {
-        let keys = fleet.insist(source, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=10)));
+        let keys = fleet.run_until_ok(source, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=10)));
         if keys.items().is_empty() {
             break;
         }
         let keys = keys.texts().collect::<Vec<_>>().join(" ");
-        fleet.insist(source, &format!("MIGRATE {} {PORT}  0 60000 REPLACE KEYS {keys}", fleet.address(target).ip()));
+        fleet.run_until_ok(
+            source,
+            &format!("MIGRATE {} {PORT}  0 60000 REPLACE KEYS {keys}", fleet.address(target).ip()),
+        );
         kernel::sleep(chance.below(5 * MS));
     }
     for node in [target, source] {
-        fleet.insist(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
+        fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a seed deploys: the topology, the settings and the shrunken thresholds.
+//! The deployment that a seed selects: its topology, settings and reduced thresholds.
 
 use crate::chance::Chance;
 use coreslot::base::simulation::Threshold;
@@ -68,14 +68,14 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"]),
 ];
 
-/// What every simulated node needs. io_uring, pinning and jemalloc's thread exist only in the real kernel.
+/// Settings that every simulated node needs. io_uring, pinning and jemalloc's thread exist only in the real kernel.
 const BASE: &str = "io-backend epoll\npin-cores no\njemalloc-bg-thread no\nbind 0.0.0.0\nprotected-mode no\ndir /data\n\
     enable-debug-command yes\ntcp-keepalive 3\nshutdown-timeout 1\nproto-max-bulk-len 1mb\nnotify-keyspace-events K$\n";
 
 pub struct Plan {
     pub is_cluster: bool,
     pub shards: usize,
-    /// Per shard.
+    /// The number of replicas per shard.
     pub replicas: usize,
     pub persistence: Persistence,
     pub ack_policy: AckPolicy,
@@ -188,7 +188,7 @@ impl Plan {
 
 fn choose_tunables(chance: &mut Chance) -> String {
     let line = |(name, values): &(&str, &[&str])| format!("{name} {}\n", chance.pick(values));
-    // Only the default makes a standby batch its reads.
+    // Omit `batch-wait-us 0`, because a standby replica batches its reads only with the default setting.
     TUNABLES.iter().map(line).filter(|line| line != "batch-wait-us 0\n").collect()
 }
 
@@ -196,7 +196,7 @@ fn choose_tunables(chance: &mut Chance) -> String {
 fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
     let once_in = chance.pick(&[1, 2, 4, 8]);
     let choose = |threshold: &Threshold| {
-        // Computation takes no simulated time, so a standard slice would never end.
+        // Computation takes no simulated time, so a script's default time slice would never expire.
         match threshold {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),

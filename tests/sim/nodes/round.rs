@@ -31,7 +31,7 @@ pub struct Round {
     pub fleet: Arc<Fleet>,
     /// The roles at the start.
     pub layout: Layout,
-    /// By time.
+    /// The faults and their injection times, in chronological order.
     pub faults: Vec<(u64, Fault)>,
     pub operations: Vec<(u64, Operation)>,
     /// The only node that faults are aimed at, if the round has one.
@@ -50,7 +50,7 @@ pub struct Round {
     risks: Mutex<Risks>,
 }
 
-/// Returns up to `most` events at random times, of up to `kinds` of the `choices`.
+/// Returns up to `most` events at random times, using at most `kinds` distinct entries of `choices`.
 fn schedule<T: Copy>(choices: &[T], kinds: u64, most: u64, start: u64, end: u64, chance: &mut Chance) -> Vec<(u64, T)> {
     let kinds: Vec<T> = (0..chance.within(1..=kinds)).map(|_| chance.pick(choices)).collect();
     let count = chance.within(kinds.len() as u64..=most) as usize;
@@ -156,7 +156,7 @@ impl Round {
     }
 
     /// Returns for how long there has been no fault.
-    pub fn calm_for(&self) -> u64 {
+    pub fn time_since_healed(&self) -> u64 {
         self.healed.get().map_or(0, |healed| kernel::now() - healed)
     }
 

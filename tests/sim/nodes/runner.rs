@@ -16,11 +16,11 @@ const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 const FIXED_SEEDS: &[u64] = &[780_006, 780_065, 780_004, 780_056, 780_124, 780_021, 780_142];
 /// Code changes alter what a seed reaches, so up to this many more run until every path was reached.
 const EXTRA_SEEDS: u64 = 100;
-/// Short ones, because each runs three times.
+/// Seeds with short runs, because the determinism test runs each three times.
 const DETERMINISM_SEEDS: [u64; 2] = [780_004, 780_181];
 /// A seed that needs more CPU time is in a livelock.
 const CPU_SECONDS: u64 = 300;
-/// A run stops after so many failures.
+/// A run stops after this many failures.
 const ENOUGH_FAILURES: usize = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 

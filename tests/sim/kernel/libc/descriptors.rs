@@ -9,7 +9,7 @@ pub fn object(fd: c_int) -> Result<Object, Errno> {
     with(|kernel| kernel.process().object(fd))
 }
 
-/// Returns a number for a new poller, counter or open file.
+/// Returns an ID for a new epoll instance, eventfd or open file.
 pub fn new_id(kernel: &mut Kernel) -> u64 {
     kernel.chance.below(u64::MAX)
 }
@@ -35,7 +35,7 @@ fn write_to(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
     match object(fd)? {
         Object::Socket(_) => return Ok(sockets::send_bytes(fd, bytes, 0)? as isize),
         Object::File(_) => return Ok(files::write(fd, bytes, None)? as isize),
-        // It takes no time, because the lock of `stderr` is shared with the other processes.
+        // Console writes take no simulated time, because all simulated processes share the `stderr` lock.
         Object::Console if bytes.trim_ascii().is_empty() => {}
         Object::Console => kernel::trace(format_args!("{}", String::from_utf8_lossy(bytes).trim_end())),
         counter @ Object::Counter(_) => call(|kernel| {
@@ -51,7 +51,7 @@ fn write_to(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
 /// # Safety
 /// The vectors and their memory must be valid.
 pub unsafe fn gather(vectors: *const iovec, count: usize) -> Vec<u8> {
-    // SAFETY: the caller's guarantee.
+    // SAFETY: the caller guarantees that the vectors and their buffers are valid.
     let part = |index| unsafe { bytes((*vectors.add(index)).iov_base.cast(), (*vectors.add(index)).iov_len) };
     (0..count).map(part).collect::<Vec<_>>().concat()
 }
@@ -102,7 +102,7 @@ unsafe fn wait_for_events(fd: c_int, events: *mut epoll_event, limit: c_int, tim
         false => with(|kernel| kernel.scheduler.made_progress()),
     }
     for (index, (flags, data)) in found.iter().enumerate() {
-        // SAFETY: the caller's guarantee.
+        // SAFETY: the caller guarantees room for `limit` entries, and at most that many were collected.
         unsafe { events.add(index).write(epoll_event { events: *flags as u32, u64: *data }) };
     }
     Ok(found.len() as c_int)

@@ -25,8 +25,8 @@ fn resolve(path: &[u8]) -> PathBuf {
     with(|kernel| kernel.process().resolve(Path::new(OsStr::from_bytes(path))))
 }
 
-/// Runs a call on a path. One that does not exist takes no time: libraries probe system files while they hold locks that all
-/// simulated processes share.
+/// Runs a system call on a path. A missing path costs no simulated time, because libraries probe system files while they hold
+/// locks that all simulated processes share.
 fn on_path<T>(path: &[u8], work: impl FnOnce(&mut Kernel, &Path) -> Result<T, Errno>) -> Result<T, Errno> {
     let path = resolve(path);
     let result = with(|kernel| work(kernel, &path));
@@ -118,7 +118,7 @@ fn metadata_at(fd: c_int, path: &[u8]) -> Result<Metadata, Errno> {
 /// # Safety
 /// `out` must have room for the text and a terminator.
 unsafe fn write_text(text: &[u8], out: *mut c_char) -> *mut c_char {
-    // SAFETY: the caller's guarantee.
+    // SAFETY: the caller guarantees room for the text and its terminator.
     unsafe { bytes_mut(out.cast(), text.len() + 1) }.copy_from_slice(&[text, b"\0"].concat());
     out
 }
@@ -140,7 +140,7 @@ replace! {
         Ok(write(fd, bytes(buffer, length), Some(offset as usize))? as isize)
     }
 
-    // A disk fills up without warning here, so that writes fail.
+    // Always reports free space, so that a full disk is first noticed when a write fails.
     fn statvfs64(path: *const c_char, status: *mut libc::statvfs64) -> c_int {
         status.write_bytes(0, 1);
         ((*status).f_bavail, (*status).f_frsize) = (1 << 20, 4096);

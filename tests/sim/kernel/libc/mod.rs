@@ -96,20 +96,20 @@ fn call<T>(work: impl FnOnce(&mut Kernel) -> Result<T, Errno>) -> Result<T, Errn
 /// # Safety
 /// `pointer` must be valid for `length` bytes, unless that is 0.
 unsafe fn bytes<'a>(pointer: *const u8, length: usize) -> &'a [u8] {
-    // SAFETY: the caller's guarantee.
+    // SAFETY: the caller guarantees that `pointer` is valid for `length` bytes.
     if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(pointer, length) } }
 }
 
 /// # Safety
 /// As for [`bytes`], and nothing else may use the memory.
 unsafe fn bytes_mut<'a>(pointer: *mut u8, length: usize) -> &'a mut [u8] {
-    // SAFETY: the caller's guarantee.
+    // SAFETY: the caller guarantees exclusive access to `length` valid bytes.
     if length == 0 { &mut [] } else { unsafe { std::slice::from_raw_parts_mut(pointer, length) } }
 }
 
 /// # Safety
 /// `pointer` must be a C string.
 unsafe fn text<'a>(pointer: *const c_char) -> &'a [u8] {
-    // SAFETY: the caller's guarantee.
+    // SAFETY: the caller guarantees that `pointer` is a C string.
     unsafe { CStr::from_ptr(pointer) }.to_bytes()
 }

@@ -57,7 +57,7 @@ fn limit(resource: u32) -> rlimit64 {
 /// The start routine of a thread, and its argument.
 struct Start(extern "C" fn(*mut c_void) -> *mut c_void, *mut c_void);
 
-// SAFETY: `pthread_create` is meant to pass them to another thread.
+// SAFETY: the contract of `pthread_create` allows the routine and its argument to move to another thread.
 unsafe impl Send for Start {}
 
 impl Start {
@@ -135,7 +135,7 @@ replace! {
         Ok(0)
     }
 
-    // Reports that a signal stack is installed, so that `std` leaves the real thread's alone.
+    // Reports that a signal stack is installed, so that `std` does not replace the real thread's signal stack.
     fn sigaltstack(new: *const libc::stack_t, old: *mut libc::stack_t) -> c_int {
         old.as_mut().into_iter().for_each(|old| old.ss_flags = 0);
         Ok(0)

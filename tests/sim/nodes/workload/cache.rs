@@ -41,7 +41,7 @@ fn generate(session: &mut Session<'_>, largest: u64) -> Vec<Args> {
             );
         }
         _ => {
-            // Neither eviction nor expiry may take a key from a running script.
+            // Neither eviction nor expiry may remove a key while a script is using it.
             let (work, ttl) = (script::work(&mut session.chance), session.chance.pick(&[1, 1000 * TTL]));
             let text = format!(
                 "for i=1,#KEYS do redis.call('set',KEYS[i],ARGV[1],'px',{ttl}) end {work}{work}\
@@ -59,7 +59,7 @@ fn check(command: &Args, reply: &Value) {
             let (length, letters) = reply.text().split_once(':').expect("a length");
             let is_intact =
                 length.parse() == Ok(letters.len()) && letters.trim_matches(letters.as_bytes()[0] as char).is_empty();
-            assert!(is_intact, "{command:?} returned a value that nobody wrote: {reply:?}");
+            assert!(is_intact, "{command:?} returned a value that was never written: {reply:?}");
         }
         ("MGET", '*') => {
             assert_eq!(reply.items()[0], reply.items()[1], "{command:?} saw half of an MSET");

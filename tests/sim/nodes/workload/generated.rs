@@ -96,7 +96,7 @@ fn avoid_negative_zero(mut command: Args) -> Args {
     command
 }
 
-/// Returns two calls of a new script, of which the second leaves its slot between two writes.
+/// Returns two calls of a new script. The second call accesses data outside its slot between two writes.
 fn detour(session: &mut Session<'_>, tag: usize) -> [Args; 2] {
     let (detour, other) = (session.chance.pick(&DETOURS), session.tag());
     let header = if detour.contains("ARGV") || session.chance.once_in(2) { "" } else { "#!lua\n" };

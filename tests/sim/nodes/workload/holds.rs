@@ -1,5 +1,5 @@
-//! An observer that checks what a node says about its own delays. A write that waits must be explained by a hold in `INFO`, and
-//! AOF backpressure must not delay reads.
+//! Checks that a node reports why it delays commands. A delayed write must be explained by a *hold* (a `hold_*` field in
+//! `INFO`), and AOF backpressure must not delay reads.
 
 use super::Session;
 use crate::kernel::{MS, SECOND};
@@ -11,7 +11,7 @@ use crate::nodes::round::TAGS;
 const NOTABLE_DELAY: u64 = 1500 * MS;
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
-    // These delay commands where the node cannot see it.
+    // These faults delay commands in ways that the node cannot detect.
     let has_hidden_delays = session
         .round
         .has_fault(|it| matches!(it, Fault::Pause | Fault::PacketLoss | Fault::SlowThread | Fault::SlowBusCore));

@@ -15,7 +15,7 @@ use crate::nodes::plan::{AckPolicy, Persistence};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
 
-/// Of the keys of a tag, this one is a list. The others are strings.
+/// The index of each hash tag's list key. The other keys are strings.
 const LIST: usize = 2;
 const KEYS_PER_TAG: usize = 3;
 const ID_WIDTH: usize = 6;
@@ -64,8 +64,10 @@ fn parse_ids(value: &Value) -> Vec<Id> {
 /// Reads the keys of a round from their primaries.
 pub fn read_values(fleet: &Fleet, layout: &Layout, round: usize) -> Values {
     let keys = (0..TAGS.len()).flat_map(|tag| (0..KEYS_PER_TAG).map(move |index| Key { tag, index }));
-    keys.map(|key| (key, parse_ids(&fleet.insist(layout.owners[key.tag], &command(round, (key, None)).join(" ")))))
-        .collect()
+    keys.map(|key| {
+        (key, parse_ids(&fleet.run_until_ok(layout.owners[key.tag], &command(round, (key, None)).join(" "))))
+    })
+    .collect()
 }
 
 pub fn write(session: &mut Session<'_>) -> Result<(), Lost> {
@@ -187,7 +189,7 @@ fn renew(step: &Step, session: &Session<'_>) -> Unit {
     Unit { steps: vec![step], is_multi: false }
 }
 
-/// Returns what the replies say about a unit. There are none if the connection was lost.
+/// Converts a unit's replies to history operations. `replies` is empty if the connection was lost.
 fn interpret(unit: &Unit, replies: &[Value]) -> Vec<Op> {
     let mut ops = Vec::new();
     for (index, step) in unit.steps.iter().enumerate() {
@@ -201,7 +203,7 @@ fn interpret(unit: &Unit, replies: &[Value]) -> Vec<Op> {
                 ops.extend(id.map(|id| Op::MayHaveAppended(key, id)));
                 continue;
             };
-            // This ends a script midway, which is harmless only for reads.
+            // These errors abort a script midway, which is harmless only for reads.
             let is_denied =
                 id.is_none() && ["non local key", "the same slot"].iter().any(|it| reply.text().contains(it));
             if is_aborted || is_denied || is_rejection(reply) {

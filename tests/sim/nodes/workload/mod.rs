@@ -10,7 +10,7 @@ mod script;
 mod tracking;
 
 use super::client::{Client, Lost};
-use super::fleet::{Node, PATIENCE, PROXY_PORT};
+use super::fleet::{Node, PROXY_PORT, RECOVERY_TIMEOUT};
 use super::grammar::Args;
 use super::round::{self, Round, TAGS, slot_of};
 use super::value::Value;
@@ -19,7 +19,7 @@ use crate::kernel::{self, Pid, SECOND};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Errors with which a node declines a command, without executing any of it.
+/// Errors with which a node rejects a command, without executing any of it.
 const REJECTIONS: [&str; 13] = [
     "MOVED ",
     "ASK ",
@@ -52,7 +52,7 @@ enum Target {
     AnyNode,
 }
 
-/// Each workload with its target, and the most clients that run it.
+/// Each workload's name, function, target and maximum number of clients.
 const WORKLOADS: [(&str, Workload, Target, u64); 11] = [
     ("ledger", ledger::write, Target::PrimaryOrProxy, 4),
     ("reader", ledger::read, Target::AnyNode, 2),
@@ -155,7 +155,9 @@ impl<'a> Session<'a> {
     fn reply(&mut self) -> Result<Value, Lost> {
         loop {
             match self.reply_within(5 * SECOND) {
-                Err(Lost::Timeout) => assert!(self.round.calm_for() < PATIENCE, "node{} never answered", self.node),
+                Err(Lost::Timeout) => {
+                    assert!(self.round.time_since_healed() < RECOVERY_TIMEOUT, "node{} never answered", self.node)
+                }
                 result => return result,
             }
         }
@@ -189,7 +191,7 @@ impl<'a> Session<'a> {
         commands.iter().map(|_| self.reply()).collect()
     }
 
-    /// Runs a command without which the session is useless.
+    /// Runs a connection setup command. A rejection ends the session.
     fn set_up(&mut self, line: &str) -> Result<(), Lost> {
         let reply = self.pipeline(&[super::client::args(line)])?.remove(0);
         assert!(!reply.is_error() || is_rejection(&reply), "{line}: {reply:?}");

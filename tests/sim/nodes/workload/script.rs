@@ -8,13 +8,13 @@ use coreslot::base::simulation::Threshold;
 pub enum Style {
     /// Every key is in `KEYS`.
     Declared,
-    /// Likewise, with a `#!lua` line.
+    /// Every key is in `KEYS`, and the script starts with `#!lua`.
     Flagged,
     /// Only the first key is declared.
     Undeclared,
 }
 
-/// Returns an `EVAL` of `commands`, which replies with an array of their results. `is_key` tells which arguments are keys. The
+/// Returns an `EVAL` of `commands`, which replies with an array of their results. `is_key` identifies the key arguments. The
 /// script computes between the calls, long enough to be suspended. `call` is `call` or `pcall`.
 pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call: &str, chance: &mut Chance) -> Args {
     let (mut keys, mut values) = (Args::new(), Args::new());
