@@ -1,5 +1,5 @@
-//! No circle between modules: of two modules in one folder, with all that is below them, only one may import from the other,
-//! by whatever way. A module and its children may know each other.
+//! Forbids direct and indirect import cycles between sibling modules. A module's imports include those of its descendants. A
+//! parent and its children may import from each other.
 
 use super::{Source, blank, without_tests};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A module's path below the crate: `["data", "plane"]`.
 type Path = Vec<String>;
 
-/// For each folder, which of its modules imports from which.
+/// The import graph of the modules in each directory.
 type Edges = BTreeMap<Path, BTreeMap<String, BTreeSet<String>>>;
 
-/// Adds a violation for each circle.
+/// Adds a violation for each cycle.
 pub fn check(sources: &[Source], violations: &mut Vec<String>) {
     for (folder, edges) in imports_by_folder(sources) {
-        for circle in circles(&edges) {
+        for cycle in circles(&edges) {
             violations.push(format!(
-                "src/{}: {} import from each other. Cure: move what they share below them.",
+                "src/{}: {} import from each other. Fix: move what they share below them.",
                 folder.join("/"),
-                circle.join(", ")
+                cycle.join(", ")
             ));
         }
     }
@@ -45,7 +45,7 @@ fn imports_by_folder(sources: &[Source]) -> Edges {
     edges
 }
 
-/// The path of the module in a file below `src`; none: it belongs to no library module.
+/// Returns the module path of a file under `src`, or `None` if the file is not part of the library.
 fn module_path(file: &str) -> Option<Path> {
     let path = file.strip_prefix("src/")?.strip_suffix(".rs")?;
     let mut names: Path = path.split('/').map(str::to_string).collect();
@@ -61,7 +61,7 @@ fn is_for_tests(module: &str) -> bool {
     module.ends_with("tests") || matches!(module, "testing" | "exploits" | "arbitrary" | "any_command" | "any_payload")
 }
 
-/// Every path in `code` that begins in this crate, from the crate's root.
+/// Returns every crate-internal path in `code`, resolved from the crate root.
 fn named_paths(code: &str, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices("::") {
@@ -98,7 +98,8 @@ fn word_before(code: &str, end: usize) -> &str {
     &code[start..end]
 }
 
-/// Adds the paths that `rest` names behind `base`: `a::b`, or `{a, b::{c, d}}`. Returns what follows them.
+/// Expands the path or group at the start of `rest`, such as `a::b` or `{a, b::{c, d}}`, and adds each path to `found` with the
+/// prefix `base`. Returns the remaining text.
 fn expand<'c>(mut base: Path, mut rest: &'c str, found: &mut Vec<Path>) -> &'c str {
     loop {
         rest = rest.trim_start();
@@ -128,7 +129,7 @@ fn expand<'c>(mut base: Path, mut rest: &'c str, found: &mut Vec<Path>) -> &'c s
     }
 }
 
-/// The modules that reach themselves, in groups that reach each other.
+/// Returns the groups of modules that form cycles (the strongly connected components).
 fn circles(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
     let reached: BTreeMap<&String, BTreeSet<&String>> = edges.keys().map(|from| (from, reach(edges, from))).collect();
     let mut groups = BTreeSet::new();
@@ -154,7 +155,7 @@ fn reach<'e>(edges: &'e BTreeMap<String, BTreeSet<String>>, from: &String) -> BT
 }
 
 #[test]
-fn a_circle_is_found_by_whatever_way_it_goes() {
+fn detects_indirect_cycles() {
     let source = |path: &str, text: &str| Source { path: path.into(), text: text.into(), code: blank(text) };
     let sources = [
         source("src/lib.rs", "mod a; mod b; mod c;"),
@@ -166,5 +167,5 @@ fn a_circle_is_found_by_whatever_way_it_goes() {
     ];
     let edges = imports_by_folder(&sources);
     assert_eq!(circles(&edges[&Path::new()]), [["a", "b", "c"]]);
-    assert_eq!(edges.len(), 1, "a module and its children may know each other");
+    assert_eq!(edges.len(), 1, "a module and its children may import from each other");
 }

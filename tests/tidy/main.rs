@@ -1,5 +1,5 @@
-//! The house rules that the compiler does not check: who may import whom, who may name what, how large
-//! files, functions, folders and structs are, and that nothing is dead. All violations are printed at once, each with its cure.
+//! Checks the project rules that the compiler does not: layering, restricted identifiers, file and function sizes, and unused
+//! files. All violations are reported together, each with a suggested fix.
 
 mod circles;
 mod sizes;
@@ -8,8 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What each top-level module may import of ours. Imports go down only: the order of the rows is that
-/// of the layers, and no row names one that follows it.
+/// The modules that each top-level module may import, lowest layer first. A row may list only modules of earlier rows.
 const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("slot", &["base"]),
@@ -26,49 +25,49 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("tools", &["base", "slot", "resp", "contract", "data", "cluster", "node", "tls"]),
 ];
 
-/// Words that only some modules may name, outside of tests.
+/// Identifiers that only certain modules may use outside tests.
 const OWNED: &[Owned] = &[
-    Owned { words: &["io_uring"], owners: &["ring"], cure: "go through `ring`, which owns io_uring" },
-    Owned { words: &["openssl"], owners: &["tls"], cure: "go through `tls`, which owns OpenSSL" },
-    Owned { words: &["glommio", "tokio"], owners: &["cores"], cure: "go through `cores::bus::runtime`" },
+    Owned { words: &["io_uring"], owners: &["ring"], fix: "go through `ring`, which owns io_uring" },
+    Owned { words: &["openssl"], owners: &["tls"], fix: "go through `tls`, which owns OpenSSL" },
+    Owned { words: &["glommio", "tokio"], owners: &["cores"], fix: "go through `cores::bus::runtime`" },
     Owned {
         words: &["atomic", "AtomicBool", "AtomicU64", "AtomicUsize"],
         owners: &["mesh"],
-        cure: "send a message over `mesh`, or list the file in ATOMICS_TOO with the reason",
+        fix: "send a message over `mesh`, or list the file in ATOMICS_ALLOWED with the reason",
     },
     Owned {
         words: &["socket2", "TcpStream", "TcpListener", "UdpSocket", "UnixStream", "UnixListener"],
         owners: &["ring", "cores", "node"],
-        cure: "return an action; sockets belong to `cores`, `ring` and `node`",
+        fix: "return an action; sockets belong to `cores`, `ring` and `node`",
     },
 ];
 
 /// Files outside `mesh` that need an atomic, each with its reason.
-const ATOMICS_TOO: &[(&str, &str)] = &[
+const ATOMICS_ALLOWED: &[(&str, &str)] = &[
     ("src/ring/buffers.rs", "the tail of a buffer ring is shared with the kernel, not with a core"),
     ("src/base/user_data.rs", "a process-wide switch of the log"),
 ];
 
-/// The most lines a file has: one can still be read in one go.
+/// The maximum file length, so that a file can be read in one sitting.
 const MAX_LINES: usize = 620;
 
 struct Owned {
     words: &'static [&'static str],
     owners: &'static [&'static str],
-    cure: &'static str,
+    fix: &'static str,
 }
 
-/// A file with what the rules look at.
+/// A source file, prepared for the checks.
 struct Source {
-    /// Relative to the repository.
+    /// The path relative to the repository root.
     path: String,
     text: String,
-    /// `text` with comments and literals blanked; lines stay where they are.
+    /// `text` with comments and literals blanked. Line numbers are preserved.
     code: String,
 }
 
 #[test]
-fn the_house_is_tidy() {
+fn sources_follow_project_rules() {
     let sources = read_all(&["src", "tests", "benches", "fuzz/fuzz_targets"]);
     let mut violations = Vec::new();
     for source in &sources {
@@ -89,10 +88,10 @@ fn the_house_is_tidy() {
 fn check_shape(source: &Source, violations: &mut Vec<String>) {
     let lines = source.text.lines().count();
     if lines > MAX_LINES {
-        violations.push(format!("{}: {lines} lines, above {MAX_LINES}. Cure: split it by purpose.", source.path));
+        violations.push(format!("{}: {lines} lines, above {MAX_LINES}. Fix: split it by purpose.", source.path));
     }
     if !source.text.starts_with("//!") {
-        violations.push(format!("{}: no header. Cure: begin with `//!`: purpose, owner, invariants.", source.path));
+        violations.push(format!("{}: no header. Fix: begin with `//!`: purpose, owner, invariants.", source.path));
     }
 }
 
@@ -100,7 +99,7 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
     let Some(module) = source.module() else { return };
     let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == module) else {
         if !matches!(module, "lib" | "main") {
-            violations.push(format!("{}: `{module}` is in no layer. Cure: give it a row in LAYERS.", source.path));
+            violations.push(format!("{}: `{module}` is in no layer. Fix: give it a row in LAYERS.", source.path));
         }
         return;
     };
@@ -108,7 +107,7 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
         let ours = LAYERS.iter().any(|(name, _)| *name == import);
         if ours && import != module && !allowed.contains(&import.as_str()) {
             violations.push(format!(
-                "{}:{line}: `{module}` imports `{import}`. Cure: imports go down only; move what is shared into {}.",
+                "{}:{line}: `{module}` imports `{import}`. Fix: imports go down only; move what is shared into {}.",
                 source.path,
                 if module == "base" { "`base`" } else { "`contract` or below" },
             ));
@@ -123,9 +122,9 @@ fn check_owned_words(source: &Source, violations: &mut Vec<String>) {
     }
     let code = without_tests(&source.code);
     for owned in OWNED.iter().filter(|owned| !owned.owners.contains(&module)) {
-        let excused = owned.owners == ["mesh"] && ATOMICS_TOO.iter().any(|(path, _)| *path == source.path);
+        let excused = owned.owners == ["mesh"] && ATOMICS_ALLOWED.iter().any(|(path, _)| *path == source.path);
         for (line, word) in words(code).filter(|(_, word)| owned.words.contains(word) && !excused) {
-            violations.push(format!("{}:{line}: names `{word}`. Cure: {}.", source.path, owned.cure));
+            violations.push(format!("{}:{line}: names `{word}`. Fix: {}.", source.path, owned.fix));
         }
     }
 }
@@ -133,17 +132,17 @@ fn check_owned_words(source: &Source, violations: &mut Vec<String>) {
 fn check_unfinished(source: &Source, violations: &mut Vec<String>) {
     for (index, line) in source.code.lines().enumerate() {
         for name in ["todo!", "unimplemented!", "dbg!"].into_iter().filter(|name| line.contains(name)) {
-            violations.push(format!("{}:{}: `{name}`. Cure: finish it or take it out.", source.path, index + 1));
+            violations.push(format!("{}:{}: `{name}`. Fix: finish it or take it out.", source.path, index + 1));
         }
     }
     for (index, line) in source.text.lines().enumerate() {
         for mark in ["TODO", "FIXME", "XXX"].into_iter().filter(|mark| line.contains(mark)) {
-            violations.push(format!("{}:{}: {mark}. Cure: do it, or open an issue.", source.path, index + 1));
+            violations.push(format!("{}:{}: {mark}. Fix: do it, or open an issue.", source.path, index + 1));
         }
     }
 }
 
-/// Functions whose description is a question: it begins with what the function does.
+/// Reports functions whose doc comment begins with a question word instead of a verb.
 fn check_descriptions(source: &Source, violations: &mut Vec<String>) {
     const QUESTIONS: [&str; 8] = ["Whether", "What", "Who", "Whose", "Which", "How", "Where", "When"];
     let mut first: Option<&str> = None;
@@ -158,7 +157,7 @@ fn check_descriptions(source: &Source, violations: &mut Vec<String>) {
                     && let Some(word) = word.filter(|word| QUESTIONS.contains(word))
                 {
                     violations.push(format!(
-                        "{}:{}: the description begins with {word}. Cure: begin with a verb (Returns, Sends, ..).",
+                        "{}:{}: the description begins with {word}. Fix: begin with a verb (Returns, Sends, ..).",
                         source.path,
                         index + 1
                     ));
@@ -168,7 +167,7 @@ fn check_descriptions(source: &Source, violations: &mut Vec<String>) {
     }
 }
 
-/// Files below `src` that no `mod` line leads to.
+/// Reports files under `src` that are not reachable through `mod` declarations.
 fn check_dead_files(sources: &[Source], violations: &mut Vec<String>) {
     let mut reached = BTreeSet::new();
     let mut waiting = vec!["src/lib.rs".to_string(), "src/main.rs".to_string()];
@@ -181,11 +180,11 @@ fn check_dead_files(sources: &[Source], violations: &mut Vec<String>) {
         }
     }
     for source in sources.iter().filter(|source| source.path.starts_with("src/") && !reached.contains(&source.path)) {
-        violations.push(format!("{}: no `mod` line leads here. Cure: declare it or delete it.", source.path));
+        violations.push(format!("{}: no `mod` line leads here. Fix: declare it or delete it.", source.path));
     }
 }
 
-/// Returns where the submodules of the module in `path` lie.
+/// Returns the directory that holds the submodules of the file at `path`.
 fn submodule_folder(path: &str) -> String {
     let (folder, name) = path.rsplit_once('/').expect("below src");
     match name {
@@ -194,7 +193,7 @@ fn submodule_folder(path: &str) -> String {
     }
 }
 
-/// The names of all `mod name;`.
+/// Returns the name in each `mod name;` declaration.
 fn declared_modules(code: &str) -> impl Iterator<Item = &str> {
     code.lines().filter_map(|line| {
         let declaration = line.trim().strip_suffix(';')?;
@@ -203,8 +202,8 @@ fn declared_modules(code: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The top-level modules that `code` names, with their lines: behind `crate::` (also in a group) and
-/// behind a `super::super::` that may reach the top.
+/// Returns the top-level modules that `code` refers to, with line numbers. These are the names after `crate::`, `coreslot::` or
+/// `super::super::` (which may reach the crate root), including those in groups.
 fn imports(code: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for anchor in ["crate::", "super::super::", "coreslot::"] {
@@ -223,7 +222,7 @@ fn imports(code: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// The first names of the paths in `{a::b, c::{d, e}}`, given what follows the first brace.
+/// Returns the first segment of each path in a group such as `{a::b, c::{d, e}}`. `group` starts after the opening brace.
 fn group_heads(group: &str) -> Vec<String> {
     let (mut heads, mut depth, mut at_head) = (Vec::new(), 0, true);
     for (at, letter) in group.char_indices() {
@@ -246,7 +245,7 @@ fn identifier(text: &str) -> &str {
     &text[..text.find(|letter: char| !letter.is_alphanumeric() && letter != '_').unwrap_or(text.len())]
 }
 
-/// All identifiers with their lines.
+/// Returns all identifiers with their line numbers.
 fn words(code: &str) -> impl Iterator<Item = (usize, &str)> {
     code.lines().enumerate().flat_map(|(index, line)| {
         let words = line.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
@@ -254,7 +253,7 @@ fn words(code: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// `code` up to the test module, which by our custom comes last.
+/// Returns `code` without its test module, which by convention comes last.
 fn without_tests(code: &str) -> &str {
     code.split_once("#[cfg(test)]\nmod tests {").map_or(code, |(before, _)| before)
 }
@@ -329,7 +328,7 @@ fn read_all(folders: &[&str]) -> Vec<Source> {
     paths.into_iter().map(read).collect()
 }
 
-/// All Rust files below `folder`, if there is one.
+/// Recursively adds the Rust files in `folder` to `paths`. Ignores a missing directory.
 fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(folder) else { return };
     for path in entries.map(|entry| entry.expect("a folder is readable").path()) {
@@ -341,7 +340,7 @@ fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
     }
 }
 
-mod the_rules_themselves {
+mod rule_tests {
     use super::*;
 
     fn source(path: &str, text: &str) -> Source {
@@ -355,7 +354,7 @@ mod the_rules_themselves {
     }
 
     #[test]
-    fn layers_only_look_down() {
+    fn layers_import_only_lower_layers() {
         for (row, (name, allowed)) in LAYERS.iter().enumerate() {
             for lower in *allowed {
                 assert!(LAYERS[..row].iter().any(|(above, _)| above == lower), "{name} may import {lower}");
@@ -380,7 +379,7 @@ mod the_rules_themselves {
     }
 
     #[test]
-    fn owned_words_are_for_owners_and_tests() {
+    fn restricts_identifiers_to_owners_and_tests() {
         let text = "use std::sync::atomic::AtomicU64;";
         assert_eq!(violations(check_owned_words, "src/data/key.rs", text), 2);
         assert_eq!(violations(check_owned_words, "src/mesh/parker.rs", text), 0);
@@ -406,14 +405,14 @@ mod the_rules_themselves {
     }
 
     #[test]
-    fn descriptions_that_ask_are_found() {
+    fn detects_question_descriptions() {
         let text =
             "/// Whether it is.\n#[inline]\npub fn a() {}\n/// Returns whether.\nfn b() {}\n/// What it is.\nstruct C;";
         assert_eq!(violations(check_descriptions, "src/a.rs", text), 1);
     }
 
     #[test]
-    fn what_is_unfinished_is_found() {
+    fn detects_unfinished_code() {
         assert_eq!(violations(check_unfinished, "src/a.rs", &["to", "do!() // TO", "DO: later"].concat()), 2);
         assert_eq!(violations(check_shape, "src/a.rs", &"\n".repeat(MAX_LINES + 1)), 2);
     }

@@ -2,17 +2,17 @@
 
 use super::{Source, identifier};
 
-/// The most lines a function has.
+/// The maximum function length.
 const MAX_LINES: usize = 80;
 
-/// Finds what is too large below `src`.
+/// Reports functions under `src` that exceed the limit.
 pub fn check(sources: &[Source], violations: &mut Vec<String>) {
     for source in sources.iter().filter(|source| source.module().is_some()) {
         for (line, name, function) in items(&source.code, "fn ") {
             let lines = function.lines().count();
             if lines > MAX_LINES {
                 violations.push(format!(
-                    "{}:{line}: `{name}` has {lines} lines, above {MAX_LINES}. Cure: give its steps names.",
+                    "{}:{line}: `{name}` has {lines} lines, above {MAX_LINES}. Fix: extract helper functions.",
                     source.path
                 ));
             }
@@ -20,7 +20,7 @@ pub fn check(sources: &[Source], violations: &mut Vec<String>) {
     }
 }
 
-/// Returns what begins with `keyword` and has a body in braces: its line, its name, and its text up to the end of the body.
+/// Returns the line number, name and text of each item that starts with `keyword` and has a body in braces.
 fn items<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = (usize, &'a str, &'a str)> {
     code.match_indices(keyword).filter_map(move |(at, _)| {
         let is_word = !code[..at].ends_with(|before: char| before.is_alphanumeric() || before == '_');
@@ -30,7 +30,7 @@ fn items<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = (usize, &'
     })
 }
 
-/// Returns where the body in braces ends that comes first in `item`; nothing, if the item has none.
+/// Returns the offset just past the item's closing brace, or `None` if it has no body.
 fn end_of_body(item: &str) -> Option<usize> {
     let (mut braces, mut others) = (0, 0);
     for (at, letter) in item.char_indices() {
@@ -50,7 +50,7 @@ fn end_of_body(item: &str) -> Option<usize> {
 }
 
 #[test]
-fn sizes_are_those_of_whole_items() {
+fn measures_whole_items() {
     let code = "fn a(b: [u8; 2]) -> C {\n    if d {\n    }\n}\ntrait E {\n    fn f(&self);\n}\nfn g() {}\n";
     let found: Vec<_> = items(code, "fn ").map(|(line, name, text)| (line, name, text.lines().count())).collect();
     assert_eq!(found, [(1, "a", 4), (8, "g", 1)]);
