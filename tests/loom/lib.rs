@@ -1,4 +1,4 @@
-//! The queues between cores alone, with their tests, so that loom can run those in every interleaving.
+//! Builds only the inter-core queues and their tests, so that loom can explore every interleaving.
 #![allow(dead_code, reason = "the node uses what the tests do not")]
 
 #[path = "../../src/mesh/mod.rs"]
