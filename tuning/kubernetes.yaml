@@ -42,7 +42,7 @@ spec:
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app: coreslot}}
-      # Not a second spread constraint: the scheduler ignores all of them on machines that have no zone label.
+      # Uses anti-affinity because the scheduler ignores all spread constraints on machines that have no zone label.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -63,7 +63,7 @@ spec:
             - --maxmemory=1536mb
             - --http-port=9121
             - --http-bind=* -::*
-            # Keeps the node closed if the secret is empty.
+            # Denies remote clients if the secret is empty.
             - --protected-mode=yes
             - --requirepass=$(REDISCLI_AUTH)
             - --masterauth=$(REDISCLI_AUTH)
