@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What the binary is built from. A change to anything else does not make it dirty.
+/// The binary's inputs. Only changes to these mark the build as dirty.
 const SOURCES: &[&str] = &["src", "Cargo.toml", "Cargo.lock", "scripts/build.rs", "scripts/build_lua.rs"];
 
 /// Runs git in `directory`. Returns its output if it succeeds.

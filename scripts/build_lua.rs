@@ -21,7 +21,7 @@ pub fn link() {
         directory
     });
     println!("cargo:rustc-link-search=native={}", directory.display());
-    // The whole archive, because mlua follows it on the linker's command line.
+    // Link the whole archive, because mlua comes after it on the linker's command line.
     println!("cargo:rustc-link-lib=static:+whole-archive=lua5.1");
 }
 

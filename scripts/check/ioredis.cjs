@@ -1,4 +1,4 @@
-// ioredis against a node: its documentation's examples of each type and feature, not one error allowed.
+// Runs examples from the ioredis documentation, for each type and feature, against a node. Any error fails the check.
 //
 //   NODE_PATH=.../node_modules node scripts/check/ioredis.cjs PORT plain|cluster      (scripts/check/clients.py runs it)
 //

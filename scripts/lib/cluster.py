@@ -1,4 +1,4 @@
-"""A cluster of real nodes on this machine, for scripts that measure one."""
+"""Forms a cluster of local node processes for tests and benchmarks."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from itertools import cycle
 from lib.node import SLOTS, Connection, Node
 
 PATIENCE_SECONDS = 120
-VALUE = "x" * 64  # of the keys that `Cluster.load` sets
+VALUE = "x" * 64  # the value that `Cluster.load` writes
 
 
 def slot_of(key: str) -> int:
-    """The slot of a key: that of its hash tag, if it has one."""
+    """Returns a key's hash slot, honoring hash tags."""
     tag, end, _ = key.partition("{")[2].partition("}")
     return binascii.crc_hqx((tag if tag and end else key).encode(), 0) % SLOTS
 
 
 def wait_until(what: str, condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
-    """Waits until `condition` holds; nodes that do not answer do not fulfil it."""
+    """Polls until `condition` is true. Connection errors and error replies count as false."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         try:
@@ -29,16 +29,16 @@ def wait_until(what: str, condition: Callable[[], object], seconds: float = PATI
         except (OSError, RuntimeError):
             pass
         time.sleep(0.05)
-    raise RuntimeError(f"not within {seconds} s: {what}")
+    raise RuntimeError(f"timed out after {seconds} s waiting for: {what}")
 
 
 def fields(text: str) -> dict[str, str]:
-    """The lines of INFO and its kin."""
+    """Parses the `name:value` lines of a reply such as INFO."""
     return {name: value for name, colon, value in (line.partition(":") for line in text.split("\r\n")) if colon}
 
 
 class Cluster:
-    """Nodes that make up one cluster: the primaries, then their replicas, which are dealt out."""
+    """A cluster whose first nodes are the primaries. The rest are assigned to them round-robin as replicas."""
 
     def __init__(self, nodes: Sequence[Node], primaries: int = 3) -> None:
         self.nodes = {node.port: node for node in nodes}
@@ -55,12 +55,12 @@ class Cluster:
         self.wait_until_whole()
 
     def replicate(self, replica: Node, primary: Node) -> None:
-        """Makes one a replica of the other, as soon as it knows it."""
+        """Sends CLUSTER REPLICATE, retrying until the replica has discovered the primary."""
         name = primary.call("CLUSTER", "MYID")
         wait_until("a replica knows its primary", lambda: replica.call("CLUSTER", "REPLICATE", name) == "OK")
 
     def wait_until_whole(self) -> None:
-        """Every node sees every other, and every replica has what its primary has."""
+        """Waits until all nodes see each other as healthy and every replica has caught up."""
 
         def whole() -> bool:
             offsets: dict[int, list[int]] = {}
@@ -80,7 +80,7 @@ class Cluster:
             replicated = all(len(each) > 1 for each in offsets.values()) or not self.replicated
             return len(offsets) == self.primaries and replicated and all(len(set(each)) == 1 for each in offsets.values())
 
-        wait_until("a whole cluster whose replicas have all data", whole)
+        wait_until("a healthy cluster whose replicas have caught up", whole)
 
     def owners(self) -> dict[int, set[int]]:
         """The slots of each primary, by its port."""
@@ -90,7 +90,7 @@ class Cluster:
         return found
 
     def load(self, count: int) -> list[str]:
-        """Sets so many keys; returns their names."""
+        """Writes `count` keys and returns their names."""
         keys = [f"loaded:{number}" for number in range(count)]
         for port, slots in self.owners().items():
             connection = Connection(port)

@@ -1,9 +1,9 @@
-"""Clients of a cluster that know what they were told, for `cluster-soak`: whatever befalls the cluster meanwhile, nothing
-that was acknowledged may be lost, nothing may be done twice, and no error may come that the protocol does not define.
+"""The clients of `cluster-soak`. They check that no fault loses an acknowledged write, executes a command twice, or causes an
+error that the cluster protocol does not define.
 
-Of our own: one that knows of each command whether it was done, not done, or may have been; one that changes pairs of keys
-together; two that send pipelines of everything; one that asks who has the slots. Then redis-py, whose own retries would count
-twice, so that it adds members to sets, each once; and memtier_benchmark, if it is installed.
+Custom clients increment counters, update key pairs atomically, send random pipelines and poll CLUSTER SLOTS. redis-py adds
+unique set members, because its automatic retries could increment a counter twice. memtier_benchmark also runs, if it is
+installed.
 """
 
 from __future__ import annotations
@@ -34,40 +34,40 @@ PAIRS = 100
 SETS = 200
 HOT_TAGS = (460, 450, 335)  # one for each primary, in the slots that a reshard takes first
 REDIRECTIONS = 10
-REFUSED_SECONDS = 60  # from a kill to the end of what repairs it, and some more
+REFUSED_SECONDS = 60  # the time from a kill to full recovery, plus a margin
 STUCK_SECONDS = 10
-PAUSE_SECONDS = 0.002  # after each piece of work: the cluster, not its clients, is to be what is busy
-# What a client of a cluster has to know: https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
+PAUSE_SECONDS = 0.002  # between operations, so that the clients leave CPU time for the cluster
+# Errors that clients must handle: https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
 DEFINED = ("MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING")
-# A command and its key, answered by who has the key.
+# Runs a command on a key, at the node that holds the key.
 Ask = Callable[[str, str], Any]
-# What memtier_benchmark says of a reply that is none.
+# memtier_benchmark's messages for an invalid reply.
 NO_REPLY = ("response parsing failed", "authentication failed", "HELLO failed", "caught")
-# What it says of nodes that come and go. One that was removed knows no slots, and it does not say who that was: see `Routes`.
+# memtier_benchmark's messages for unavailable nodes. A removed node has no slot map, and the message does not name the node, so
+# `Routes` checks the remaining nodes instead.
 UNREACHED = "onnection dropped|onnection error|connect failed|Connection timeout|cluster slot failed"
 
 
 class Client(threading.Thread):
-    """A client at work until it is stopped. `done` counts what was acknowledged, `strange` what must not happen; `wrong`
-    tells, when all is quiet, what is wrong with the data, `report` what else is worth knowing."""
+    """A client thread that runs until stopped. `done` counts acknowledged operations, and `unexpected` counts violations."""
 
     kind = ""
 
     def __init__(self) -> None:
         super().__init__(daemon=True)
         self.done, self.stopping = 0, False
-        self.strange: Counter[str] = Counter()
+        self.unexpected: Counter[str] = Counter()
 
     def work(self) -> None:
-        """A piece of work."""
+        """Performs one unit of work."""
         raise NotImplementedError
 
     def wrong(self, ask: Ask) -> Iterable[str]:
-        """What is wrong with the data."""
+        """Returns the problems in the data. Called after all clients have stopped."""
         return ()
 
     def report(self) -> str:
-        """What else there is to tell."""
+        """Returns additional statistics for the log."""
         return ""
 
     def run(self) -> None:
@@ -75,18 +75,18 @@ class Client(threading.Thread):
             while not self.stopping:
                 self.work()
                 time.sleep(PAUSE_SECONDS)
-        except Exception as error:  # whatever it is: a thread that ended in silence would seem to be content
-            self.strange[f"it ended with {error!r}"] += 1
+        except Exception as error:  # report every exception, or a dead thread would look like a pass
+            self.unexpected[f"the client failed with {error!r}"] += 1
 
     def stop(self) -> None:
         self.stopping = True
         self.join(90)
         if self.is_alive():
-            self.strange["it is stuck"] += 1
+            self.unexpected["the client is stuck"] += 1
 
 
 class Counting(Client):
-    """Counts up counters of its own, each INCR sent once, following redirections."""
+    """Increments its own counters. Follows redirects, but never resends an INCR that may have been executed."""
 
     kind, count = "counting", COUNTERS
 
@@ -95,21 +95,21 @@ class Counting(Client):
         self.random, self.number, self.ports = random.Random(f"{self.kind} {number}"), number, ports
         self.connections: dict[int, soak_client.Client] = {}
         self.owners: dict[int, int] = {}
-        # By counter: INCRs that were done, and that may have been: their connection ended before the reply.
+        # Per counter: acknowledged INCRs, and INCRs with an unknown outcome because the connection was lost.
         self.known: Counter[int] = Counter()
         self.unsure: Counter[int] = Counter()
-        self.refused: dict[int, tuple[float, str]] = {}  # since when, and why
+        self.refused: dict[int, tuple[float, str]] = {}  # per counter: the time and reason of the first rejection
 
     def names(self, counter: int) -> list[str]:
         """The keys of a counter, all of one slot."""
         return [f"counter:{self.number}:{counter}"]
 
     def change(self, counter: int) -> list[Command]:
-        """What counts all of them up."""
+        """Returns the commands that increment all keys of a counter."""
         return [["INCR", name] for name in self.names(counter)]
 
     def work(self) -> None:
-        """Counts once, and remembers how sure it is."""
+        """Increments one counter and records the outcome."""
         counter = self._choose_counter()
         slot = slot_of(self.names(counter)[0])
         try:
@@ -121,32 +121,32 @@ class Counting(Client):
             self._note_refusal(counter, refusal)
         except OSError:
             self.unsure[counter] += 1
-        # Somebody else may own the slot by now, but it takes him a while.
+        # The slot may be moving to a new owner, which takes a while.
         self.owners.pop(slot, None)
         time.sleep(0.05)
 
     def _choose_counter(self) -> int:
-        """Often one that was refused: left alone until the next outage, it would seem to have been refused ever since."""
+        """Prefers a rejected counter. If it were not retried before the next outage, the two outages would look like one."""
         if self.refused and self.random.random() < 0.5:
             return self.random.choice(list(self.refused))
         return self.random.randrange(self.count)
 
     def _note_refusal(self, counter: int, refusal: str) -> None:
-        """A key may be out of reach for a while, not for ever: no error is strange, but they don't end."""
+        """Records a rejection, and reports a key that stays unavailable for too long, even if the errors are valid."""
         since, _ = self.refused.setdefault(counter, (time.monotonic(), refusal))
         if time.monotonic() > since + REFUSED_SECONDS:
-            self.strange[f"no {self.kind} in {REFUSED_SECONDS} s, but: {refusal}"] += 1
+            self.unexpected[f"{self.kind} rejected for {REFUSED_SECONDS} s: {refusal}"] += 1
             del self.refused[counter]
 
     def _send(self, slot: int, commands: list[Command]) -> str | None:
-        """Why it was not done, or None: it was; OSError: it may have been."""
+        """Returns None on success, or the reason for a rejection. Raises OSError if the outcome is unknown."""
         port, asking = self.owners.get(slot) or self.random.choice(self.ports), False
         for _ in range(REDIRECTIONS):
             connection = self.connections.setdefault(port, soak_client.Client(port))
             try:
                 connection.socket = connection.socket or connection.connect()
             except OSError:
-                return "nobody listens"
+                return "connection failed"
             begin: list[Command] = [["ASKING"]] if asking else []
             if not (error := self._refusal(connection.pipeline(begin + commands))):
                 if not asking:
@@ -157,46 +157,46 @@ class Counting(Client):
             if word not in ("MOVED", "ASK"):
                 return word
             port = int(rest[1].rpartition(":")[2])
-        return "redirected without end"
+        return "too many redirects"
 
     def _refusal(self, replies: list[Any]) -> str | None:
-        """The first error, if there is one. What was done in part is strange, and so is what no client of a cluster knows."""
+        """Returns the first error, if any. Records partial transactions and undefined errors as violations."""
         for reply in replies:
             if isinstance(reply, ReplyError):
                 if not str(reply).startswith(DEFINED):
-                    self.strange[str(reply)] += 1
+                    self.unexpected[str(reply)] += 1
                 return str(reply)
             if isinstance(reply, list) and (errors := [str(each) for each in reply if isinstance(each, ReplyError)]):
-                self.strange[f"a transaction was done in part: {errors[0]}"] += 1
+                self.unexpected[f"a transaction was partially executed: {errors[0]}"] += 1
                 return errors[0]
         return None
 
     def wrong(self, ask: Ask) -> Iterable[str]:
-        """The counters whose value can't be; `ask` gets it."""
+        """Reports counters whose values contradict the recorded outcomes."""
         for counter in {**self.known, **self.unsure}:
             least, most = self.known[counter], self.known[counter] + self.unsure[counter]
             values = [int(ask("GET", name) or 0) for name in self.names(counter)]
             if len(set(values)) > 1:
-                yield f"{self.names(counter)} are {values}: they change together"
+                yield f"{self.names(counter)} are {values}, but must be equal"
             if not least <= values[0] <= most:
-                yield f"{self.names(counter)} are {values}: {least} INCRs were done, {self.unsure[counter]} may have been"
+                yield f"{self.names(counter)} are {values}: {least} INCRs were acknowledged, {self.unsure[counter]} unknown"
 
     def report(self) -> str:
-        """How much it does not know."""
-        return f"{self.unsure.total()} may have been done"
+        """Returns a summary of the increments whose outcome is unknown."""
+        return f"{self.unsure.total()} with unknown outcome"
 
 
 class Pairs(Counting):
-    """Counts up two keys together, in scripts and transactions, some of them slow."""
+    """Increments two keys atomically in scripts and transactions, some of them slow."""
 
     kind, count = "pairs", PAIRS
 
     def names(self, counter: int) -> list[str]:
-        """Two keys."""
+        """Returns the pair's two keys."""
         return [f"{{pair:{self.number}:{counter}}}:{side}" for side in "ab"]
 
     def change(self, counter: int) -> list[Command]:
-        """A script of up to 30 ms, by itself or between two commands."""
+        """Returns a script that runs for up to 30 ms, either alone or between two commands of a transaction."""
         names, loops = self.names(counter), int(LOOPS_PER_MS * self.random.choice((0, 1, 3, 10, 30)))
         if self.random.random() < 0.7:
             return [["EVAL", TWO_KEYS, 2, *names, loops]]
@@ -204,7 +204,7 @@ class Pairs(Counting):
 
 
 class Everything(Client):
-    """Sends pipelines of everything to any node, and leaves now and then without reading. It looks at no value."""
+    """Sends random pipelines to random nodes, and sometimes disconnects without reading. Does not check values."""
 
     kind = "everything"
 
@@ -212,14 +212,14 @@ class Everything(Client):
         super().__init__()
         self.random, self.ports, self.for_redis = random.Random(f"{self.kind} {seed}"), ports, for_redis
         self.mix = Mix(self.random, databases=1, tags=range(30), for_redis=for_redis)
-        self.told: Counter[str] = Counter()
+        self.reported: Counter[str] = Counter()
 
     def choose_port(self) -> int:
         """Returns where the next pipelines go."""
         return self.random.choice(self.ports)
 
     def work(self) -> None:
-        """Some pipelines on one connection."""
+        """Sends several pipelines on one connection."""
         with soak_client.Client(self.choose_port()) as connection:
             try:
                 for _ in range(self.random.randrange(10)):
@@ -227,31 +227,31 @@ class Everything(Client):
                 connection.leave(self.mix.pipeline(), self.random.choice(LEAVING), self.random.uniform(0, 0.01))
             except OSError:
                 time.sleep(0.05)
-            self.strange += connection.strange
-            self.told.update({text.split()[0]: count for text, count in connection.errors.items()})
+            self.unexpected += connection.unexpected
+            self.reported.update({text.split()[0]: count for text, count in connection.errors.items()})
 
     def report(self) -> str:
-        """The errors that it met most."""
-        return f"errors: {dict(self.told.most_common(5))}"
+        """Returns the most frequent errors."""
+        return f"errors: {dict(self.reported.most_common(5))}"
 
 
 class HotKeys(Everything):
-    """The same on few keys, at the node that has them: values grow large, and deadlines are moved before they come."""
+    """Sends random pipelines for a few keys to their owner, so that values grow large and TTLs change before expiry."""
 
     kind = "hot keys"
 
     def choose_port(self) -> int:
-        """Chooses a hash tag, and returns who has its keys."""
+        """Chooses a hash tag, and returns its owner's port."""
         tag, port = self.random.choice(HOT_TAGS), super().choose_port()
         self.mix = Mix(self.random, databases=1, keys=8, tags=[tag], for_redis=self.for_redis)
         with soak_client.Client(port) as connection, suppress(OSError):
-            if (told := str(connection.ask("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
-                return int(told.rpartition(":")[2])
+            if (reported := str(connection.ask("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
+                return int(reported.rpartition(":")[2])
         return port
 
 
 class Routes(Client):
-    """Asks the nodes that stay in the cluster who has the slots: each knows, from its first reply on."""
+    """Polls CLUSTER SLOTS on the permanent nodes. Each must return a slot map, even directly after startup."""
 
     kind = "routes"
 
@@ -260,18 +260,18 @@ class Routes(Client):
         self.connections = cycle([soak_client.Client(port) for port in ports])
 
     def work(self) -> None:
-        """Asks the next one."""
+        """Queries the next node."""
         connection = next(self.connections)
         with suppress(OSError):
             table = connection.ask("CLUSTER", "SLOTS")
             if isinstance(table, list) and table:
                 self.done += 1
             elif not str(table).startswith("LOADING"):
-                self.strange[f"CLUSTER SLOTS on port {connection.port} is answered by {table!r}"] += 1
+                self.unexpected[f"CLUSTER SLOTS on port {connection.port} is answered by {table!r}"] += 1
 
 
 class Library(Client):
-    """redis-py as it comes, with its own redirections and retries: it adds members to sets, each member once."""
+    """Uses redis-py with its default redirect and retry handling, and adds unique members to sets."""
 
     kind = "redis-py"
 
@@ -282,10 +282,10 @@ class Library(Client):
         self.turn = 0
         self.added: dict[str, set[str]] = {}
         self.errors: Counter[str] = Counter()
-        self.values: dict[str, list[str | None]] = {}  # by key: what it was set to last, acknowledged or not, and before
+        self.values: dict[str, list[str | None]] = {}  # per key: the last acknowledged value, and later unacknowledged ones
 
     def work(self) -> None:
-        """A piece of work."""
+        """Writes and reads a string, then adds set members."""
         self.turn += 1
         try:
             self.write_and_read()
@@ -293,24 +293,24 @@ class Library(Client):
         except (self.redis.RedisError, self.redis.exceptions.RedisClusterException, OSError) as error:
             self.errors[type(error).__name__] += 1
             if not self.is_defined(error):
-                self.strange[f"{type(error).__name__}: {str(error)[:150]}"] += 1
+                self.unexpected[f"{type(error).__name__}: {str(error)[:150]}"] += 1
             time.sleep(0.1)
 
     def is_defined(self, error: Exception) -> bool:
-        """Whether this is of the network, of the protocol, or that redis-py gave up following it."""
+        """Returns whether the error is expected: a network error, a cluster error or exhausted retries."""
         errors = self.redis.exceptions
         kinds = (OSError, errors.ConnectionError, errors.TimeoutError, errors.ClusterError, errors.RedisClusterException)
         return isinstance(error, kinds) or str(error).removeprefix("-").startswith(DEFINED)
 
     def write_and_read(self) -> None:
-        """Reads what it has just written."""
+        """Writes a key and checks that it reads back."""
         key, value = f"py:{self.turn % 3000}", f"value {self.turn}".encode()
         self.values.setdefault(key, [None]).append(value.decode())
         self.client.set(key, value)
         self.values[key] = [value.decode()]
         found = self.client.get(key)
         if found != value:
-            self.strange[f"{key} holds {found!r} in place of {value!r}, which was acknowledged"] += 1
+            self.unexpected[f"{key} holds {found!r} in place of {value!r}, which was acknowledged"] += 1
         self.done += 2
 
     def add_members(self) -> None:
@@ -324,7 +324,7 @@ class Library(Client):
         self.done += len(turns)
 
     def wrong(self, ask: Ask) -> Iterable[str]:
-        """The strings that are none of what they may be; the sets that lack members, or have some that nobody added."""
+        """Reports strings with impossible values, and sets with missing or unexpected members."""
         for key, values in self.values.items():
             if (value := ask("GET", key)) not in values:
                 yield f"{key} is {value}, and not one of {values}"
@@ -332,22 +332,21 @@ class Library(Client):
             found = set(ask("SMEMBERS", key) or ())
             if missing := added - found:
                 yield f"{key} lacks {len(missing)} of {len(added)} members: {sorted(missing)[:3]}"
-            if strange := [
+            if unexpected := [
                 member
                 for member in found
                 if int(member) % SETS != int(key.partition(":")[2]) or int(member) >= self.turn * 20 + 20
             ]:
-                yield f"{key} has members that were never added: {strange[:3]}"
+                yield f"{key} has members that were never added: {unexpected[:3]}"
 
     def report(self) -> str:
-        """What it was told."""
-        return f"errors that it gave up for: {dict(self.errors)}"
+        """Returns the counts of the errors that redis-py raised."""
+        return f"errors after retries: {dict(self.errors)}"
 
 
 class Memtier(Client):
-    """memtier_benchmark in cluster mode, which prints each error it is told. It does not always survive the end of a
-    connection: where it ends or gets stuck, it is started again, which is counted. (That a node answers is for the others
-    to see.)"""
+    """Runs memtier_benchmark in cluster mode and checks the errors that it prints. It can exit or hang after a disconnect, so
+    it is restarted and the restarts are counted. The other clients check that nodes respond."""
 
     kind = "memtier_benchmark"
 
@@ -355,10 +354,10 @@ class Memtier(Client):
         super().__init__()
         self.program, self.port, self.path = program, port, folder / "memtier"
         self.endings: Counter[str] = Counter()
-        self.told: Counter[str] = Counter()
+        self.reported: Counter[str] = Counter()
 
     def work(self) -> None:
-        """A piece of work."""
+        """Runs memtier_benchmark once and checks its output."""
         command = [
             self.program,
             "-s",
@@ -380,55 +379,55 @@ class Memtier(Client):
             process = subprocess.Popen(command, stdout=out, stderr=out)
         self.follow(process)
         if not self.stopping:
-            how = "got stuck" if process.poll() is None else f"ended with {process.returncode}"
+            how = "got stuck" if process.poll() is None else f"exited with {process.returncode}"
             last = next((line for line in reversed(self.lines()) if line and "[RUN" not in line), "nothing")
             self.endings[f"{how} after {re.sub(r'[0-9]+', 'N', last)[:100]!r}"] += 1
         process.kill()
         process.wait()
-        self.judge()
+        self.verify()
 
     def follow(self, process: subprocess.Popen[bytes]) -> None:
-        """Counts what it does, until it ends, gets stuck, or is to stop."""
+        """Tracks the process's progress until it exits, hangs or is asked to stop."""
         last, since = 0, time.monotonic()
         while process.poll() is None and not self.stopping and time.monotonic() < since + STUCK_SECONDS:
             time.sleep(0.2)
             now = self.ops()
             if now != last:
-                # It counts from 0 again when all its connections had ended.
+                # Its counter resets after it has lost all connections.
                 self.done += now - last if now > last else now
                 last, since = now, time.monotonic()
 
-    def judge(self) -> None:
-        """Looks at what it was told: errors of nodes, and what it says itself of connections and of replies."""
+    def verify(self) -> None:
+        """Classifies the error replies, protocol errors and connection errors in the output."""
         for line in self.lines():
-            told = line.partition("handle error response: ")[2].removeprefix("-")
-            if told and not told.startswith(DEFINED):
-                self.strange[told] += 1
-            elif told:
-                self.told[told.split()[0]] += 1
+            reported = line.partition("handle error response: ")[2].removeprefix("-")
+            if reported and not reported.startswith(DEFINED):
+                self.unexpected[reported] += 1
+            elif reported:
+                self.reported[reported.split()[0]] += 1
             elif any(word in line for word in NO_REPLY):
-                self.strange[line] += 1
+                self.unexpected[line] += 1
             elif found := re.search(UNREACHED, line):
-                self.told[found[0]] += 1
+                self.reported[found[0]] += 1
 
     def lines(self) -> list[str]:
-        """What it has printed."""
+        """Returns the output so far."""
         return self.path.read_text(errors="replace").replace("\r", "\n").splitlines()
 
     def ops(self) -> int:
-        """What it has done: it tells so every second."""
-        told = [re.search(r"(\d+) ops,", line) for line in self.lines()[-3:]]
-        return max((int(found[1]) for found in told if found), default=0)
+        """Returns the latest operation count, which memtier_benchmark prints every second."""
+        reported = [re.search(r"(\d+) ops,", line) for line in self.lines()[-3:]]
+        return max((int(found[1]) for found in reported if found), default=0)
 
     def report(self) -> str:
-        """What it was told."""
+        """Returns the restart and error counts."""
         endings = ", ".join(f"{count} times it {how}" for how, count in self.endings.items())
-        return f"{self.endings.total()} times started again: {endings or 'never'}; errors that it told of: {dict(self.told)}"
+        return f"{self.endings.total()} restarts: {endings or 'none'}; errors: {dict(self.reported)}"
 
     def __str__(self) -> str:
-        return f"memtier_benchmark, which said {self.lines()[-6:]},"
+        return f"memtier_benchmark, which printed {self.lines()[-6:]},"
 
 
 def memtier() -> str | None:
-    """The program, if there is one."""
+    """Returns the path of memtier_benchmark, if it is installed."""
     return os.environ.get("MEMTIER") or shutil.which("memtier_benchmark")

@@ -20,7 +20,7 @@ IDLE_SECONDS = 0.05
 
 @dataclass
 class Account:
-    """What clients were told of the keys with one hash tag."""
+    """The acknowledged writes and the read statistics of one hash tag."""
 
     tag: str
     values: list[str] = field(default_factory=list)
@@ -37,7 +37,7 @@ class Account:
 
 
 def work(port: int, accounts: list[Account], pause: float) -> None:
-    """Is the client of one node, until the script ends."""
+    """Runs the client for one node until the script exits."""
     numbers = itertools.count()
     while True:
         with suppress(OSError, RuntimeError), closing(Connection(port, 60)) as connection:
@@ -83,7 +83,7 @@ class Trial:
         return max(self.nodes, key=lambda node: account.written_at.get(node.port, 0))
 
     def settle(self) -> None:
-        """Waits until no node is missed, all replicas follow, and all keys are written again."""
+        """Waits until no node is flagged as failing, all replicas are online, and writes succeed for every hash tag."""
 
         def is_whole() -> bool:
             infos = [fields(node.call("INFO", "replication")) for node in self.nodes]
@@ -91,7 +91,7 @@ class Trial:
             is_linked = linked == len(self.nodes) - self.primaries
             return is_linked and not any("fail" in node.call("CLUSTER", "NODES") for node in self.nodes)
 
-        wait_until("a whole cluster", is_whole)
+        wait_until("a healthy cluster", is_whole)
         since = time.monotonic() + 0.1
         wait_until("writes", lambda: all(max(one.written_at.values(), default=0) > since for one in self.accounts))
 
@@ -107,7 +107,7 @@ class Trial:
         if kind == "kill":
             node.start()
         elif kind == "stop":
-            # The first thing that it sees when it goes on is a read.
+            # Queue a read, so that it is the first request that the node sees when it resumes.
             with closing(Connection(node.port)) as connection:
                 least = account.count
                 connection.socket.sendall(f"GET {account.tag}\r\n".encode())
@@ -117,7 +117,7 @@ class Trial:
             partition.cut(self.nodes.index(node), is_cut=False)
 
     def fail_over(self, kind: str, accounts: list[Account]) -> None:
-        """Strikes the primaries of these, until others have taken their places."""
+        """Injects a fault into the primaries of `accounts`, and removes it after the failover."""
         victims, began = [(account, self.owner(account)) for account in accounts], time.monotonic()
         for _, node in victims:
             self.strike(kind, node)
@@ -137,7 +137,7 @@ class Trial:
         self.settle()
 
     def move(self, kind: str, chance: random.Random) -> None:
-        """Strikes one end of a move, for a shorter or a longer time than a failover takes."""
+        """Injects a fault into a migration's source or target. The fault may or may not last long enough for a failover."""
         account = chance.choice(self.accounts)
         source, slot = self.owner(account), slot_of(account.tag)
         target = chance.choice([node for node in self.nodes if node is not source and node.call("ROLE")[0] == "master"])
@@ -151,7 +151,7 @@ class Trial:
         self.lost[f"{kind} in a move"].append(sum(map(self.audit, self.accounts)))
 
     def audit(self, account: Account) -> int:
-        """Returns how many of the values are missing that were acknowledged since the last time."""
+        """Returns the number of lost values among those acknowledged since the last audit."""
         values, found = account.values[:], list[int]()
 
         def look() -> bool:
@@ -161,12 +161,12 @@ class Trial:
         wait_until("the values are read", look)
         del account.values[: len(values)]
         self.written += len(values)
-        with suppress(RuntimeError):  # it only keeps the sets small
+        with suppress(RuntimeError):  # best effort: this only keeps the sets small
             self.owner(account).call("SREM", f"{{{account.tag}}}", "", *values)
         return found.count(0)
 
     def report(self) -> int:
-        """Prints what was lost. Returns how much was lost or stale."""
+        """Prints a summary. Returns the total of lost writes and stale reads."""
         total = sum(map(sum, self.lost.values())) + sum(map(self.audit, self.accounts))
         for kind, lost in self.lost.items():
             pause = f"; served again after {median(self.pauses[kind]):.2f} s" if self.pauses[kind] else ""

@@ -1,11 +1,11 @@
-"""A celery application that knows one address, $JOBS_URL. Its keys share a hash tag, since it waits for several at once."""
+"""A Celery application that connects only to $JOBS_URL. Its keys share a hash tag, because it blocks on several at once."""
 
 import os
 
 from lib.node import require
 
 require("redis")
-require("packaging")  # celery uses it, and does not say so
+require("packaging")  # an undeclared dependency of Celery
 app = require("celery").Celery("jobs", broker=os.environ["JOBS_URL"], backend=os.environ["JOBS_URL"])
 app.conf.broker_transport_options = {"global_keyprefix": "{jobs}"}
 

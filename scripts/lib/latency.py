@@ -1,4 +1,4 @@
-"""The latency that a client sees while its server does something else, on a machine that has few CPUs for both."""
+"""Measures client latency during a server's background work, on a machine with few CPUs."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ CPUS = sorted(os.sched_getaffinity(0))
 
 
 class Client:
-    """Sends its commands in turn, one at a time. One that is answered with MOVED is not sent again."""
+    """Cycles through its commands, one at a time. Drops any command that gets a MOVED reply."""
 
     def __init__(self, node: Node, commands: Sequence[Sequence[str]]) -> None:
         self.connection, self.commands, self.times = Connection(node.port), list(commands), list[float]()
@@ -74,7 +74,7 @@ def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
 
 @contextmanager
 def keep_cpus_busy() -> Iterator[None]:
-    """Lets two CPUs spin whenever nobody wants them, for a minute at most: a control for what a host does to a busy guest."""
+    """Spins on two CPUs at idle priority, for up to a minute. This is a control for hypervisor effects on a busy guest."""
     with ExitStack() as stack:
         for cpu in CPUS[:2]:
             spin = ["chrt", "--idle", "0", "taskset", "-c", str(cpu), "bash", "-c", "while ((SECONDS < 60)); do :; done"]

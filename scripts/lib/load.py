@@ -1,8 +1,8 @@
 """The load generators of `bench`: memtier_benchmark where it is installed, else redis-benchmark.
 
-One run gives a `Sample`: what was done, how long it took the clients, and what CPU time it took the server.
-Requests per second are always counted requests over the time that the load was asked to last: memtier_benchmark's own
-`Ops/sec` divides by a duration that is off by up to a second now and then, which a short run does not forgive.
+Each run produces a `Sample`: the request count, the client latencies and the server's CPU time.
+Throughput is the request count divided by the requested duration. memtier_benchmark's own `Ops/sec` uses a duration that can be
+off by up to a second, which distorts short runs.
 """
 
 import csv
@@ -29,7 +29,7 @@ HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed; redis-benchmark is u
 
 
 def split_cpus(text_server: str | None, text_load: str | None) -> tuple[list[int], list[int]]:
-    """CPUs for the servers and for the load: half each unless told; the same single CPU for both if there is but one."""
+    """Returns the CPUs for the servers and for the load generator: half each by default. A single CPU is shared."""
     own = sorted(os.sched_getaffinity(0))
     half = max(1, len(own) // 2)
     server = [int(cpu) for cpu in text_server.split(",")] if text_server else own[:half]
@@ -39,26 +39,26 @@ def split_cpus(text_server: str | None, text_load: str | None) -> tuple[list[int
 
 @dataclass(frozen=True)
 class Scenario:
-    """What one run asks for."""
+    """The workload of one run."""
 
     name: str
     write: bool
     pipeline: int
     clients: int
-    # Lines that each client sends in turn, with memtier_benchmark's __key__ and __data__. None: GET or SET.
+    # Commands that each client sends in turn, with memtier_benchmark's __key__ and __data__. If empty, GET or SET.
     commands: tuple[str, ...] = ()
-    # A Lua script that makes what they need. It runs before each load; ARGV[1] is the number of requests, and
-    # `number(n)` is how the load writes n in a key.
+    # A Lua script that creates the data before each run. ARGV[1] is the number of requests, and `number(n)` formats n as the
+    # load generator does in key names.
     before: str = ""
-    # Requests for each second of a run. None: the run goes by the clock.
+    # The number of requests per nominal second of a run. If None, the run is limited by time instead.
     rate: int | None = None
-    # Where they differ from the generator's.
+    # Overrides for the generator's defaults.
     keys: int | None = None
     size: int | None = None
     prefix: str = "memtier-"
-    # More for memtier_benchmark.
+    # Extra arguments for memtier_benchmark.
     options: tuple[str, ...] = ()
-    # The share of Valkey's CPU that the project aims at.
+    # The target CPU cost, as a fraction of Valkey's.
     goal: float | None = None
 
     def needs_memtier(self) -> bool:
@@ -74,7 +74,7 @@ SCENARIOS = [
 
 @dataclass
 class Sample:
-    """What one run gave. Latencies in milliseconds; None where the load generator does not tell."""
+    """The result of one run. Latencies are in milliseconds, or None if the load generator does not report them."""
 
     requests: int
     seconds: float
@@ -95,7 +95,7 @@ def memtier_command(program: str, address: str, port: int, scenario: Scenario, t
     command += ["--key-prefix", scenario.prefix, "--key-maximum", str(scenario.keys or keys)]
     command += [] if "--data-size-list" in scenario.options else ["-d", str(scenario.size or size)]
     for line in scenario.commands:
-        # Of commands that belong together, each client's go through its own keys in step.
+        # Related commands must use the same key, so each client walks its own key range sequentially.
         pattern = "P" if len(scenario.commands) > 1 and "MULTI" not in scenario.commands else "R"
         command += ["--command", line, "--command-key-pattern", pattern]
     command += [] if scenario.commands else ["--ratio", "1:0" if scenario.write else "0:1"]
@@ -111,11 +111,11 @@ class Generator:
         if not self.memtier and not shutil.which("redis-benchmark"):
             raise SystemExit(f"no load generator: apt-get install redis-tools, or\n{HOW_TO_GET_MEMTIER}")
         self.threads = len(cpus) if cpus else 1
-        # Requests a second, for redis-benchmark, which knows no time limit.
+        # Estimated requests per second, used to size runs of redis-benchmark, which has no time limit option.
         self.guessed: dict[tuple[int, Scenario], float] = {}
 
     def describe(self) -> str:
-        """Name and version, for the record."""
+        """Returns the generator's name and version for the result file."""
         program = self.memtier or "redis-benchmark"
         out = subprocess.run([program, "--version"], capture_output=True, text=True).stdout.strip()
         return f"{os.path.basename(program)}: {out.splitlines()[0] if out else 'version unknown'}"
@@ -135,7 +135,7 @@ class Generator:
             node.call("EVAL", script, 0, (scenario.rate or 0) * self.seconds, timeout=60)
 
     def run(self, node: Any, scenario: Scenario) -> Sample:
-        """Puts `scenario` on `node` for the time that was chosen."""
+        """Runs `scenario` against `node` for the configured duration."""
         count = scenario.rate and scenario.rate * self.seconds
         self.prepare(node, scenario)
         cpu_before = node.cpu_seconds()
@@ -163,7 +163,7 @@ class Generator:
                 with open(out) as file:
                     return json.load(file)["ALL STATS"]
             except (OSError, KeyError, ValueError) as error:
-                raise RuntimeError(f"memtier_benchmark gave no figures ({error}): {' '.join(command)}") from error
+                raise RuntimeError(f"memtier_benchmark produced no results ({error}): {' '.join(command)}") from error
 
     def _timed_redis_benchmark(self, port: int, scenario: Scenario, count: int | None) -> Timed:
         known = self.guessed.get((port, scenario), 20_000 * min(scenario.pipeline, 10))
@@ -185,7 +185,7 @@ class Generator:
         table = out[out.index('"test"') :] if '"test"' in out else ""
         rows = list(csv.DictReader(io.StringIO(table)))
         if not rows:
-            raise RuntimeError(f"redis-benchmark gave no figures: {' '.join(command)}\n{out[-400:]}")
+            raise RuntimeError(f"redis-benchmark produced no results: {' '.join(command)}\n{out[-400:]}")
         return rows[-1]
 
     def _call(self, command: list[str]) -> subprocess.CompletedProcess[str]:
@@ -193,17 +193,17 @@ class Generator:
         try:
             return subprocess.run(pinned, capture_output=True, text=True, timeout=self.seconds + 120)
         except subprocess.TimeoutExpired as expired:
-            raise RuntimeError(f"the load did not end: {' '.join(command)}") from expired
+            raise RuntimeError(f"the load generator timed out: {' '.join(command)}") from expired
 
     def _run(self, command: list[str]) -> str:
         done = self._call(command)
         if refused := re.search(r"handle error response.*", done.stderr):
-            raise RuntimeError(f"the load was refused, {refused[0]}: {' '.join(command)}")
+            raise RuntimeError(f"the server returned an error, {refused[0]}: {' '.join(command)}")
         return done.stdout
 
 
 class CheapClient(Generator):
-    """The load of benches/cheap_client.rs: GET and SET, enough to keep a CPU busy. It tells no latencies."""
+    """Runs benches/cheap_client.rs, which can saturate a CPU with GET or SET. It does not report latencies."""
 
     def __init__(self, program: str, ports: list[int], cpus: list[int], keys: int) -> None:
         self.program, self.ports, self.cpus, self.keys, self.seconds = program, ports, cpus, keys, 1

@@ -1,7 +1,7 @@
-"""Random commands of all types, for `soak`: few keys, so that they meet, over all slots and so over all cores.
+"""Generates random commands of all types for `soak`. Keys are few, so that commands conflict, and span all cores.
 
-A mix is drawn from its `random.Random` alone, so a seed says what was sent. Every type has keys of its own, and any
-command may go to a key of another type now and then. `Administration` adds what administrators send.
+The commands depend only on the given `random.Random`, so a seed reproduces them. Each type has its own keys, but a command
+occasionally targets a key of another type. `Administration` adds administrative commands.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from random import Random
 from lib.soaks.administration import Administration
 
 TYPES = ("str", "num", "bit", "hll", "list", "set", "zset", "hash", "stream", "geo")
-BIG = 3000  # elements of a large collection, about
-# How much of all is of administrators, and empties or swaps databases.
+BIG = 3000  # the approximate element count of a large collection
+# The fraction of commands that are administrative, and the fraction that flush or swap databases.
 ADMINISTRATION, EMPTYING = 0.03, 0.0005
 
 ADD_TO_ALL = """local n = 0
@@ -25,14 +25,15 @@ RECORD = "redis.call('del', KEYS[1]) return redis.call('hset', KEYS[1], unpack(A
 WIDE = """local n = 0
 for i = 1, 20 do n = n + redis.call('exists', 'str:' .. i) end
 redis.call('set', KEYS[1], n) return n"""
-# PFADD of redis-server 7.0 may change a damaged HyperLogLog, then fail, and tell no replica. PFCOUNT of two keys fails first.
+# In Redis 7.0, PFADD can modify a corrupt HyperLogLog and then fail without replicating the change. A two-key PFCOUNT detects
+# the corruption first.
 ADD_IF_INTACT = "redis.call('pfcount', KEYS[1], KEYS[1]) return redis.call('pfadd', KEYS[1], unpack(ARGV))"
 
 
 class Mix:
-    """Draws commands. `databases` is how many of them it moves keys between; `tags`: the hash tags that keys have, those
-    of a command or a transaction the same one, as a cluster wants it. `flushes`: see `Administration`. `for_redis`:
-    redis-server may be the primary."""
+    """Generates commands for the first `databases` databases. All keys of a command or transaction share one of the hash
+    `tags`, as a cluster requires. `flushes` is passed to `Administration`. Set `for_redis` if the primary may be
+    redis-server."""
 
     def __init__(
         self, random: Random, databases: int = 3, keys: int = 30, tags: Sequence[int] = (), flushes: str = "nothing",
@@ -44,14 +45,14 @@ class Mix:
         self.makers = [getattr(self, name) for name in dir(self) if name.startswith("make_")]
 
     def command(self) -> list[str]:
-        """The next one: a list of words."""
+        """Returns the next command as a list of arguments."""
         drawn = self.random.random()
         if drawn < ADMINISTRATION:
             return self.administration.emptying() if drawn < EMPTYING else self.administration.command(self.key("num"))
         words: list[str] = self.random.choice(self.makers)()
         return words
 
-    # What commands are made of.
+    # Argument generators.
 
     def key(self, kind: str | None = None) -> str:
         if kind is None or self.random.random() < 0.03:
@@ -86,7 +87,7 @@ class Mix:
     def one(self, *choices: tuple[object, ...]) -> list[str]:
         return [str(word) for word in self.random.choice(choices)]
 
-    # One method a family.
+    # One method per command family.
 
     def make_string(self) -> list[str]:
         key, r = self.key("str"), self.random
@@ -204,7 +205,7 @@ class Mix:
         )
 
     def transaction(self) -> list[list[str]]:
-        """MULTI ... EXEC, the keys of it watched sometimes."""
+        """Returns a transaction, sometimes preceded by WATCH."""
         before = [["WATCH", *self.some(None)]] if self.random.random() < 0.3 else []
         body = [self.command() for _ in range(self.random.randint(0, 12))]
         body = [command for command in body if command[0] != "WAIT"]
@@ -212,7 +213,7 @@ class Mix:
         return [*before, ["MULTI"], *body, [end]]
 
     def pipeline(self) -> list[list[str]]:
-        """What a client sends before it reads replies."""
+        """Returns a pipeline of commands and transactions."""
         commands = []
         for _ in range(self.random.choice((1, 1, 2, 5, 20, 100))):
             self.tag = f"{{{self.random.choice(self.tags)}}}" if self.tags else ""

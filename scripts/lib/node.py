@@ -1,8 +1,8 @@
-"""Starts one node for a script, waits until it answers, and ends what it started.
+"""Starts and stops server processes for scripts, and provides a minimal client.
 
-A node here is any server that speaks RESP: this project's binary, redis-server or valkey-server. Only its own child is ever
-killed. Standard library only: `compare` runs on servers where nothing can be installed. What needs more of a
-client than `Connection` has takes redis-py or hiredis by `require`.
+A node is any RESP server: coreslot, redis-server or valkey-server. Only child processes are ever killed. This module uses only
+the standard library, because `compare` runs on hosts where nothing can be installed. Scripts that need more than `Connection`
+load redis-py or hiredis with `require`.
 """
 
 from __future__ import annotations
@@ -36,18 +36,16 @@ def target_dir() -> Path:
 
 
 def binary() -> str:
-    """This project's program: $CORESLOT if set, else the one that `cargo build --release` made. Ends the script where there
-    is none."""
+    """Returns the coreslot binary: $CORESLOT if set, otherwise the release build. Exits if it does not exist."""
     program = os.environ.get("CORESLOT") or str(target_dir() / "release" / "coreslot")
     if not shutil.which(program):
-        sys.exit(f"no program {program}: run `cargo build --release`, or name another one by $CORESLOT")
+        sys.exit(f"{program} not found: run `cargo build --release`, or set $CORESLOT")
     return program
 
 
 def free_port(following: int = 0) -> int:
-    """A port that nobody listens on, nor on the `following` ports after it, nor on the bus port 10000 above it.
-
-    Looked for above 20000 and below the range that the kernel hands to outgoing connections."""
+    """Returns a free port whose next `following` ports and bus port (+10000) are also free. The search starts at 20000 and
+    stays below the ephemeral port range."""
     for port in range(20000 + os.getpid() % 2000, 32000, following + 7):
         wanted = [*range(port, port + following + 1), port + 10000]
         if all(_unused(candidate) for candidate in wanted):
@@ -66,12 +64,12 @@ def _unused(port: int) -> bool:
 
 
 def end_on_sigterm() -> None:
-    """Makes SIGTERM end the script by way of its `with` blocks, so that its servers end with it."""
+    """Makes SIGTERM raise SystemExit, so that `with` blocks stop the script's servers."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
 
 def require(module: str, package: str | None = None) -> Any:
-    """Imports `module`; where it is missing, installs its package by pip into target/python first, not into the system."""
+    """Imports `module`. If it is missing, first installs its package into target/python with pip."""
     packages = str(target_dir() / "python")
     if packages not in sys.path:
         sys.path.append(packages)
@@ -85,14 +83,14 @@ def require(module: str, package: str | None = None) -> Any:
 
 
 def bulks(words: Iterable[bytes]) -> bytes:
-    """Words as they are sent: what follows the number of them in a command."""
+    """Encodes arguments as RESP bulk strings, without the array header."""
     return b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
 class Connection:
-    """The smallest RESP2 client that scripts need: one command, one reply.
+    """A minimal blocking RESP2 client.
 
-    `wrap` puts TLS around the socket. Bytes that are no text are lost in replies, unless `errors` is "surrogateescape"."""
+    `wrap` can add TLS to the socket. Invalid UTF-8 in replies is replaced, unless `errors` is "surrogateescape"."""
 
     def __init__(
         self,
@@ -115,8 +113,8 @@ class Connection:
         return self._reply()
 
     def pipeline(self, commands: Iterable[Sequence[object]]) -> list[Any]:
-        """Sends many commands and returns their replies; an error is a value. What is under way is bounded, so that no side
-        waits for the other to read."""
+        """Sends commands and returns their replies, with errors as values. The bytes in flight are bounded, so that full socket
+        buffers cannot cause a deadlock."""
         replies: list[Any] = []
         waiting, batch = 0, b""
         for command in commands:
@@ -127,7 +125,7 @@ class Connection:
         return replies + self.exchange(batch, waiting)
 
     def exchange(self, batch: bytes, count: int) -> list[Any]:
-        """Sends `count` commands that are packed already, and returns their replies; an error is a value."""
+        """Sends `count` encoded commands, and returns their replies, with errors as values."""
         self.socket.sendall(batch)
         replies: list[Any] = []
         for _ in range(count):
@@ -175,7 +173,7 @@ class Node:
         name: str | None = None,
         copy_of: Path | None = None,
     ) -> None:
-        """Starts it in a folder of its own, with the files of the folder `copy_of`, if one is named."""
+        """Starts the server in a new temporary directory, initialized from the directory `copy_of` if given."""
         self.port, self.name = port, name or "node"
         pinned = ["taskset", "-c", ",".join(map(str, cpus))] if cpus else []
         self.command = pinned + (shlex.split(command) if isinstance(command, str) else list(command))
@@ -186,7 +184,7 @@ class Node:
         self.start()
 
     def start(self) -> None:
-        """Starts the server and waits until it answers; again in the same folder, after `kill`."""
+        """Starts the server and waits until it responds. After `kill`, this restarts it in the same directory."""
         began = time.monotonic()
         self.process = subprocess.Popen(
             self.command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log
@@ -209,7 +207,7 @@ class Node:
         while time.monotonic() < end:
             if self.process.poll() is not None:
                 code = self.process.returncode
-                raise RuntimeError(f"{self.name} ended with code {code} at its start:\n{self.log_tail()}")
+                raise RuntimeError(f"{self.name} exited with status {code} during startup:\n{self.log_tail()}")
             try:
                 self.call("PING")
                 return
@@ -220,7 +218,7 @@ class Node:
         raise RuntimeError(f"{self.name} does not answer on port {self.port}:\n{self.log_tail()}")
 
     def call(self, *args: object, timeout: float = 10) -> Any:
-        """One command on a connection of its own."""
+        """Runs one command on a new connection."""
         connection = Connection(self.port, timeout)
         try:
             return connection.call(*args)
@@ -228,7 +226,7 @@ class Node:
             connection.close()
 
     def serve_all_slots(self) -> None:
-        """Makes the node a cluster of one, and waits until it says that the cluster is up."""
+        """Assigns all slots to this node, and waits for cluster_state:ok."""
         self.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1)
         end = time.monotonic() + START_SECONDS
         while "cluster_state:ok" not in self.call("CLUSTER", "INFO"):
@@ -243,14 +241,14 @@ class Node:
             try:
                 total += int(stat.read_text().split()[0])
             except OSError:
-                pass  # a thread that ended meanwhile
+                pass  # the thread has exited
         return total / 1e9
 
     def describe_threads(self) -> str:
-        """Tells each thread's state and where it waits in the kernel: a disk that hangs looks like a deadlock from outside."""
+        """Returns each thread's state and kernel wait channel, to distinguish a hung disk from a deadlock."""
         told = []
         for task in Path(f"/proc/{self.process.pid}/task").glob("*"):
-            with suppress(OSError):  # a thread that ended meanwhile
+            with suppress(OSError):  # the thread has exited
                 name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
                 told.append(f"{name} {rest.split()[0]} in {(task / 'wchan').read_text()}")
         return ", ".join(told)
@@ -260,7 +258,7 @@ class Node:
         return self.process.poll() is None
 
     def log_tail(self, lines: int = 20) -> str:
-        """The end of what the server printed."""
+        """Returns the last lines of the server's log."""
         return "\n".join((self.folder / "log").read_text(errors="replace").splitlines()[-lines:])
 
     def kill(self) -> None:
@@ -269,7 +267,7 @@ class Node:
         self.process.wait()
 
     def stop(self) -> None:
-        """Asks the process to end, then makes it; removes its folder."""
+        """Sends SIGTERM, then SIGKILL if necessary, and removes the node's directory."""
         try:
             self.process.terminate()
             self.process.wait(timeout=10)
@@ -282,7 +280,7 @@ class Node:
 
 
 def make_certificate(folder: Path | str) -> tuple[str, str]:
-    """A certificate that vouches for itself, good for both sides, and its key: two files in `folder`, by openssl."""
+    """Creates a self-signed certificate for both client and server use in `folder`. Returns its path and the key's path."""
     cert, key = str(Path(folder) / "node.crt"), str(Path(folder) / "node.key")
     command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
     subprocess.run([*command, "-subj", "/CN=node", "-keyout", key, "-out", cert], check=True, capture_output=True)
@@ -297,7 +295,7 @@ def node_command(
     core_ports: int | None = None,
     extra: Iterable[str] = (),
 ) -> list[str]:
-    """The command line of this project's node for scripts: nothing on disk, everything else as asked."""
+    """Returns a coreslot command line, with persistence disabled unless `extra` enables it."""
     command = [*shlex.split(program), "--port", str(port), "--data-cores", str(cores), "--save", "", "--appendonly", "no"]
     command += ["--cluster-enabled", "yes"] if cluster else []
     command += ["--core-port-base", str(core_ports), "--core-port-shards", "yes"] if core_ports else []
@@ -305,8 +303,8 @@ def node_command(
 
 
 def peer_command(program: str, port: int, cluster: bool = False, extra: Iterable[str] = ()) -> list[str]:
-    """The same for redis-server and valkey-server. `program` may be a whole command line (a chroot, for one)."""
+    """Like `node_command`, for redis-server or valkey-server. `program` may be a command line, such as a chroot invocation."""
     command = [*shlex.split(program), "--port", str(port), "--save", "", "--appendonly", "no"]
-    if cluster:  # a name that was never used: a peer in a chroot does not start in a folder of ours
+    if cluster:  # use a unique file name, because a server in a chroot does not start in our temporary directory
         command += ["--cluster-enabled", "yes", "--cluster-config-file", f"nodes-{port}-{time.time_ns()}.conf"]
     return [*command, *extra]

@@ -1,6 +1,6 @@
-"""Cuts nodes off from each other, in a network namespace that the script has to itself.
+"""Creates network partitions between nodes, in a private network namespace.
 
-Each node speaks from an address of its own. Clients come from 127.0.0.1, and reach both sides.
+Each node has its own source address. Clients connect from 127.0.0.1, and can reach both sides of a partition.
 """
 
 import os
@@ -11,12 +11,12 @@ import sys
 INSIDE = "CORESLOT_OWN_NETWORK"
 NODES = "127.0.1.0/24"
 UNSHARE = ["unshare", "--map-root-user", "--net", "--mount"]
-# Local addresses are looked up before all rules, unless their table is moved behind these.
+# The local routing table normally takes precedence, so move it after the blackhole rules.
 SETUP = "link set lo up\nrule add pref 100 lookup local\nrule del pref 0\n"
 
 
 def enter_own_network() -> bool:
-    """Starts this script again in a namespace of its own. Returns whether it is in one."""
+    """Re-executes this script in a private network namespace. Returns whether it is running in one."""
     if os.environ.get(INSIDE) == str(os.getpid()):
         run_ip(SETUP)
         return True
@@ -26,12 +26,12 @@ def enter_own_network() -> bool:
 
 
 def directives(number: int) -> list[str]:
-    """Returns what gives the node with this number its address."""
+    """Returns the directives that assign node `number` its address."""
     return ["--cluster-announce-ip", address(number), "--bind-source-addr", address(number)]
 
 
 def cut(number: int, is_cut: bool = True) -> None:
-    """Drops all between this node and the others, or no longer."""
+    """Drops all traffic between this node and the others, or restores it if `is_cut` is false."""
     ways = [(address(number), NODES), (NODES, address(number))]
     run_ip("".join(f"rule {'add' if is_cut else 'del'} pref 10 from {one} to {other} blackhole\n" for one, other in ways))
 

@@ -1,16 +1,16 @@
-# Shared by the shell scripts: sourced, not run. Needs only bash, coreutils and cargo: a fresh machine has no redis-tools.
+# Helpers sourced by the shell scripts. They need only bash, coreutils and cargo, because a fresh machine has no redis-tools.
 # shellcheck shell=bash
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 node= # the program to start; set by build_node
-profile=release # by which of Cargo.toml's profiles that builds it
+profile=release # the Cargo profile that build_node uses
 
 die() {
   echo "${0##*/}: $*" >&2
   exit 1
 }
 
-# Prints the comment block at the head of the script: its help.
+# Prints a script's leading comment block as its help text.
 help_of() {
   awk 'NR > 1 && !/^#/ {exit} NR > 1 {sub(/^# ?/, ""); print}' "$1"
 }
@@ -86,14 +86,14 @@ debian_mirror() {
   { grep -shE '^(deb|URIs:) ' /etc/apt/sources.list{,.d/debian.sources} || true; } | grep -m1 -oE '[a-z+]+://[^ ]*/debian(/|\.list)?( |$)'
 }
 
-# What cargo needs beside itself to build the node.
+# Installs the C toolchain and OpenSSL headers that the build needs.
 install_compilers() {
-  command -v cargo >/dev/null || die "cargo is needed: install Rust's toolchain by rustup"
+  command -v cargo >/dev/null || die "cargo is required: install Rust with rustup"
   { command -v cc && command -v make && pkg-config --exists openssl; } >/dev/null 2>&1 ||
     apt_install build-essential libssl-dev pkg-config
 }
 
-# Builds the release binary where needed and sets $node to it. $CORESLOT names another one, which is not built.
+# Builds the binary and sets $node to its path. If $CORESLOT is set, uses that binary without building.
 build_node() {
   node=${CORESLOT:-}
   if [[ -n $node ]]; then
@@ -104,13 +104,14 @@ build_node() {
   node=${CARGO_TARGET_DIR:-$root/target}/$profile/coreslot
   (
     cd "$root" || exit
-    # jemalloc asks for debugging information by itself, and builds a second library that nobody links: both take time.
+    # To save build time, disable jemalloc's default debug information and its unused second library.
     [[ $profile != first ]] || export CFLAGS="-g0 ${CFLAGS:-}" MAKEFLAGS=STATIC_LIBS=lib/libjemalloc_pic.a
     cargo build --profile "$profile" --locked
   )
 }
 
-# ask PORT WORD...: sends one command, prints the raw reply. Fails if nobody listens. $REDISCLI_AUTH is the password, if it is set.
+# ask PORT ARG...: sends one command and prints the raw reply. Fails if it cannot connect. Authenticates with $REDISCLI_AUTH if
+# set.
 ask() {
   local port=$1
   shift
@@ -125,7 +126,7 @@ ask() {
   ) 2>/dev/null
 }
 
-# wait_for SECONDS COMMAND...: until the command succeeds. Fails after that time.
+# wait_for SECONDS COMMAND...: retries the command until it succeeds. Fails on timeout.
 wait_for() {
   local end=$((SECONDS + $1))
   shift
@@ -135,7 +136,7 @@ wait_for() {
   done
 }
 
-# answers PORT: whether a server there answers at all; an error such as NOAUTH is an answer.
+# answers PORT: succeeds if a server replies on the port, even with an error such as NOAUTH.
 answers() {
   [[ $(ask "$1" PING) == [+-]* ]]
 }

@@ -1,7 +1,7 @@
-"""Compares what two nodes have, value by value, whichever servers they are.
+"""Compares the data of two Redis-compatible servers, value by value.
 
-Every key is read by the commands of its type, so nothing depends on how a server stores or dumps it. Clients may write
-meanwhile: a key that differs is read again, until both nodes have the same or the first one's value stays as it is.
+Each key is read with the commands of its type, so the result does not depend on encodings or dump formats. Clients may write
+concurrently: a differing key is reread until it matches, and is reported only if it stays unchanged on the first node.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from lib.node import Connection
 
 KEYS_AT_ONCE = 500
-# Collections with more elements are read in pieces of so many, so that one command never takes long.
+# Larger collections are read in chunks of this many elements, so that no command runs for long.
 LARGE = 5000
 LENGTHS = {"string": "STRLEN", "list": "LLEN", "set": "SCARD", "zset": "ZCARD", "hash": "HLEN", "stream": "XLEN"}
 WHOLE: dict[str, tuple[object, ...]] = {
@@ -24,19 +24,19 @@ WHOLE: dict[str, tuple[object, ...]] = {
     "hash": ("HGETALL",),
     "stream": ("XRANGE", "-", "+"),
 }
-# MIGRATE tells how long a key has to live, not until when: what is under way for some time lives longer.
+# The tolerance for expiry times. MIGRATE sends a relative TTL, so the time in flight delays a key's expiry.
 MOST_DELAY_MS = 2000
-# How long a replica may take to get what its primary has.
+# How long a replica may take to catch up.
 PATIENCE_SECONDS = 10.0
 
 
 def pairs(flat: list[Any]) -> Iterator[tuple[Any, Any]]:
-    """The elements two by two."""
+    """Groups a flat list into pairs."""
     return zip(flat[::2], flat[1::2], strict=True)
 
 
 def plain(kind: str, reply: Any) -> Any:
-    """A value as it does not depend on the server: sets and hashes have any order, and scores are written in two ways."""
+    """Normalizes a value, because servers differ in the order of set and hash elements and in score formatting."""
     if not isinstance(reply, list):
         return str(reply)
     if kind == "set":
@@ -47,18 +47,18 @@ def plain(kind: str, reply: Any) -> Any:
 
 
 def named(group: list[Any]) -> list[str]:
-    """What every server tells of a stream's group."""
+    """Returns the consumer group fields that all servers report."""
     fields = dict(pairs(group))
     return [str(fields.get(name)) for name in ("name", "pending", "last-delivered-id")]
 
 
 def ask(node: Connection, questions: dict[int, Sequence[object]]) -> dict[int, Any]:
-    """Returns the replies under the numbers of the commands."""
+    """Runs the commands in a pipeline, and returns the replies under the same dictionary keys."""
     return dict(zip(questions, node.pipeline(list(questions.values())), strict=True))
 
 
 def in_pieces(node: Connection, name: str, kind: str) -> list[Any]:
-    """Returns a large collection as the command for the whole would."""
+    """Reads a large collection in chunks, and returns it in the format of a single full read."""
     found: list[Any] = []
     if kind in ("set", "hash"):
         cursor = "0"
@@ -82,7 +82,7 @@ def in_pieces(node: Connection, name: str, kind: str) -> list[Any]:
 
 
 class Key(NamedTuple):
-    """All there is to know of a key."""
+    """A key's type, expiry time, length, value and metadata."""
 
     kind: str
     deadline: int
@@ -91,18 +91,18 @@ class Key(NamedTuple):
     details: Any
 
     def equals(self, other: Key) -> bool:
-        """Returns whether the other is the same, and lives about as long."""
+        """Returns whether the keys are equal, allowing a small difference in expiry time."""
         late = abs(self.deadline - other.deadline) < MOST_DELAY_MS and min(self.deadline, other.deadline) > 0
         return self._replace(deadline=0) == other._replace(deadline=0) and (late or self.deadline == other.deadline)
 
 
 class Comparison:
-    """What was found when two nodes were compared."""
+    """Compares two nodes and holds the result."""
 
     def __init__(self, expected: Connection, found: Connection, tell: Callable[[int], object] = lambda _: None) -> None:
-        """`tell` hears again and again how many keys were compared."""
+        """`tell` is a progress callback, which receives the number of keys compared so far."""
         self.nodes, self.tell = (expected, found), tell
-        # Keys that were compared; how many of them clients changed all the time, and how many no command reads.
+        # The numbers of keys compared, of keys that kept changing, and of keys with an unsupported type.
         self.keys = self.changing = self.unread = 0
         self.different: list[str] = []
         known = [node.call("COMMAND", "INFO", "PEXPIRETIME", "HPEXPIRETIME") for node in self.nodes]
@@ -113,7 +113,7 @@ class Comparison:
         lines = [line for node in self.nodes for line in node.call("INFO", "keyspace").splitlines()]
         for database in sorted({int(line[2:].split(":")[0]) for line in lines if line.startswith("db")}):
             for node in self.nodes:
-                node.pipeline([("SELECT", database)])  # an error in a cluster, which has one only
+                node.pipeline([("SELECT", database)])  # may fail in a cluster, which has only database 0
             for names in self._names(self.nodes[0]):
                 self._compare(database, names)
             for names in self._names(self.nodes[1]):
@@ -143,7 +143,7 @@ class Comparison:
         self.tell(self.keys)
 
     def _becomes_equal(self, name: str) -> bool:
-        """Reads a key that differs again and again: the second node may get a write later than the first."""
+        """Rereads a differing key, because the second node may lag. Returns True if it matches or keeps changing."""
         end = time.monotonic() + PATIENCE_SECONDS
         changes = False
         while time.monotonic() < end:
@@ -175,7 +175,7 @@ class Comparison:
         ]
 
     def _details(self, node: Connection, names: list[str], kinds: list[str], values: dict[int, Any]) -> dict[int, Any]:
-        """Returns what belongs to a value beside its elements: groups of streams, deadlines of fields."""
+        """Returns the values' metadata: consumer groups of streams, and expiry times of hash fields."""
         streams = [number for number, kind in enumerate(kinds) if kind == "stream"]
         groups = ask(node, {number: ("XINFO", "GROUPS", names[number]) for number in streams})
         found: dict[int, Any] = {}

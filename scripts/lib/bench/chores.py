@@ -1,4 +1,4 @@
-"""The suites about what a server does besides commands: loading, saving, and the memory that it takes."""
+"""The benchmark suites for load time, latency during background tasks, and memory use."""
 
 import os
 import shutil
@@ -14,7 +14,7 @@ from lib.latency import Client, can_isolate, find_p999_us, isolate, keep_cpus_bu
 from lib.node import Connection, Node
 
 LOADED_KEYS, SAVED_KEYS, WEIGHED_KEYS = 10_000_000, 2_000_000, 2_000_000
-MOST_ROUNDS = 3
+MAX_ROUNDS = 3
 DEBUG = ["--enable-debug-command", "yes"]
 
 
@@ -28,7 +28,7 @@ def is_saving(node: Node) -> bool:
 
 
 def measure_loading(contest: Contest) -> None:
-    """From the start of the process until it serves, once. All load the same files, which this project's node has made."""
+    """Measures the time from process start to serving, once per server. All load the same files, written by coreslot."""
     with tempfile.TemporaryDirectory() as folder:
         files = {kind: Path(folder) / kind for kind in ("RDB", "AOF")}
         with contest.start(OWN, [*DEBUG, "--aof-use-rdb-preamble", "no"], pinned=False) as maker:
@@ -48,8 +48,8 @@ def measure_loading(contest: Contest) -> None:
                     node.kill()
 
 
-def list_chores(node: Node, replica: Node) -> Iterator[tuple[str, Callable[[], bool]]]:
-    """Begins one after the other. Each comes with what tells whether it is still under way."""
+def start_tasks(node: Node, replica: Node) -> Iterator[tuple[str, Callable[[], bool]]]:
+    """Starts each background task in turn. Yields its name and a function that returns whether it is still running."""
     until = time.monotonic() + 1
     yield "nothing", lambda: time.monotonic() < until
     with keep_cpus_busy():
@@ -66,7 +66,7 @@ def list_chores(node: Node, replica: Node) -> Iterator[tuple[str, Callable[[], b
 
 
 def measure_background(contest: Contest) -> None:
-    """The latency of GETs of one client, over all rounds together."""
+    """Measures one client's GET latency during background tasks, pooled over all rounds."""
     if not can_isolate():
         raise SystemExit("bench: the suite 'background' needs root and two CPUs")
     rest = ",".join(map(str, sorted(os.sched_getaffinity(0))[1:]))
@@ -77,13 +77,13 @@ def measure_background(contest: Contest) -> None:
             node.call("DEBUG", "POPULATE", SAVED_KEYS, "key", 64, timeout=120)
             client = Client(node, [("GET", f"key:{number}") for number in range(0, SAVED_KEYS, 997)])
             with isolate(node, [replica]):
-                for _ in range(min(contest.rounds, MOST_ROUNDS)):
-                    for chore, is_under_way in list_chores(node, replica):
-                        while is_under_way():
+                for _ in range(min(contest.rounds, MAX_ROUNDS)):
+                    for task, is_running in start_tasks(node, replica):
+                        while is_running():
                             client.work(0.05)
-                        times.setdefault(chore, []).extend(client.take_times())
-        for chore, taken in times.items():
-            contest.note("background", f"p99.9 of GET during {chore}, us", node.name, find_p999_us(taken))
+                        times.setdefault(task, []).extend(client.take_times())
+        for task, taken in times.items():
+            contest.note("background", f"p99.9 of GET during {task}, us", node.name, find_p999_us(taken))
 
 
 def read_resident(node: Node) -> int:
@@ -91,7 +91,7 @@ def read_resident(node: Node) -> int:
 
 
 def weigh(contest: Contest, name: str, command: bytes, count: int) -> tuple[str, float]:
-    """Returns a new server's name, and by how many bytes it grows for each of `count` commands. They have a place for a key."""
+    """Runs `count` commands on a new server. Returns its name and RSS growth per command. `command` has a key placeholder."""
     with contest.start(name) as node, closing(Connection(node.port)) as connection:
         before, step = read_resident(node), max(1, 100_000 // len(command))
         for first in range(0, count, step):
@@ -101,18 +101,18 @@ def weigh(contest: Contest, name: str, command: bytes, count: int) -> tuple[str,
                 connection.file.readline()
         time.sleep(1)
         if node.call("DBSIZE") != count:
-            raise RuntimeError(f"{node.name} has not taken all keys")
+            raise RuntimeError(f"{node.name} did not store all keys")
         return node.name, (read_resident(node) - before) / count
 
 
 def make_command(name: str, words: list[str]) -> bytes:
-    """Returns a command whose key of 16 bytes is yet to be filled in."""
+    """Returns an encoded command with a placeholder for a 16-byte key."""
     tail = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
     return f"*{len(words) + 2}\r\n${len(name)}\r\n{name}\r\n$16\r\n%016d\r\n{tail}".encode()
 
 
 def measure_memory(contest: Contest) -> None:
-    """By the growth of the resident memory."""
+    """Measures memory per key from the growth of RSS."""
     hash_of_100 = make_command("HSET", [word for n in range(100) for word in (f"field:{n}", f"value-{n:04}")])
     set_of_100 = make_command("SADD", [f"member:{n}" for n in range(100)])
     for name in contest.list_servers():

@@ -24,16 +24,15 @@ Row = dict[str, Any]
 # Half of the CPUs each, as in scripts/bench.
 SERVER_CPUS, LOAD_CPUS = split_cpus(None, None)
 
-# Figures by setup, then by what they are.
+# Results by setup name, then by metric.
 Table = dict[str, dict[str, float]]
 Server = TypeVar("Server")
 
 
 @dataclass
 class Contest:
-    """`programs`: command lines by name. `only`: names of the scenarios that are wanted; none: all.
-
-    `profiles`: whether this project's node, which is always the first, gets one more round under perf."""
+    """A comparison of servers. `programs` maps names to command lines, with coreslot first. `only` selects scenarios by name,
+    or all if it is empty. `profiles` adds a round of coreslot under perf."""
 
     programs: dict[str, str]
     generator: Generator
@@ -42,12 +41,13 @@ class Contest:
     only: Sequence[str] = ()
     profiles: bool = False
     cores: int = 1
-    # CPU and throughput under loads, and all other figures.
+    # `results` holds CPU and throughput under load, and `figures` holds all other measurements.
     results: list[Row] = field(default_factory=list)
     figures: list[Row] = field(default_factory=list)
 
     def start(self, name: str, extra: Sequence[str] = (), files: Path | None = None, pinned: bool = True) -> Node:
-        """Starts one server, whose name becomes what it calls itself. A peer gets an I/O thread for each core."""
+        """Starts one server. Other servers get one I/O thread per core, and Redis and Valkey are labelled with their
+        version."""
         port, cluster, program = free_port(following=self.cores + 1), self.generator.cluster, self.programs[name]
         extra = [word.format(next_port=port + 1) for word in extra]
         if name == OWN:
@@ -73,20 +73,20 @@ class Contest:
         return [name for name in self.programs if name != "floor"]
 
     def list_rivals(self) -> list[str]:
-        """Returns the servers without redis-server where Valkey is the ruler: for suites of many rows."""
+        """Returns the servers for long suites, omitting redis-server if Valkey is available as the baseline."""
         return [name for name in self.list_servers() if name != "redis-server" or "valkey-server" not in self.programs]
 
     def choose(self, scenarios: Sequence[Scenario]) -> list[Scenario]:
-        """Returns those that are wanted, by their names with or without the pipeline, and can be sent."""
+        """Returns the selected scenarios that the load generator supports. A name in `only` may omit the pipeline depth."""
         wanted = [each for each in scenarios if not self.only or {each.name, each.name.split()[0]} & {*self.only}]
         if lacking := [each.name for each in wanted if each.needs_memtier() and not self.generator.memtier]:
-            print(f"bench: left out for lack of memtier_benchmark: {', '.join(lacking)}", file=sys.stderr)
+            print(f"bench: skipped without memtier_benchmark: {', '.join(lacking)}", file=sys.stderr)
         return [each for each in wanted if each.name not in lacking]
 
     def compete(
         self, suite: str, nodes: Sequence[Node], scenario: Scenario, reach: Callable[[Node], Any] = lambda node: node
     ) -> None:
-        """Has the servers take turns under one load."""
+        """Runs one scenario on each server in alternating rounds, and records the results."""
         servers = {node.name: reach(node) for node in nodes}
         samples = alternate(servers, self.rounds, lambda server: self.generator.run(server, scenario).as_json())
         for server, rounds in samples.items():
@@ -105,20 +105,20 @@ class Contest:
                     self.generator.run(reach(nodes[0]), replace(scenario, before=""))
 
     def note(self, suite: str, what: str, server: str, figure: float) -> None:
-        """Keeps one round's figure."""
+        """Records one measurement."""
         print(f"{suite}: {what:40s} {server:14s} {figure:.2f}", file=sys.stderr)
         self.figures.append({"suite": suite, "what": what, "server": server, "figure": figure})
 
 
 @dataclass(frozen=True)
 class Setup:
-    """Where clients connect, and whose CPU time counts."""
+    """A deployment under test: the port that clients use, and the nodes whose CPU time is measured."""
 
     name: str
     port: int
     nodes: Sequence[Node]
     load: Generator
-    # Whether its threads go on spinning after a load, at the cost of the next setup: it is stopped while others are measured.
+    # Whether its threads keep spinning after a run. If so, it is suspended while other setups are measured.
     spins: bool = False
 
     def cpu_seconds(self) -> float:
@@ -126,10 +126,10 @@ class Setup:
 
 
 def make_parser(description: str | None) -> argparse.ArgumentParser:
-    """Returns the options that all contests have."""
+    """Returns a parser with the options that all comparisons share."""
     end_on_sigterm()
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=5, help="turns that each setup gets (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="rounds per setup (%(default)s)")
     parser.add_argument("--out", type=Path, default=RESULTS, help="folder for the raw result")
     return parser
 
@@ -146,7 +146,7 @@ def alternate(
 
 
 def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int, lone: Sequence[str] = ()) -> Table:
-    """Returns the medians of CPU and throughput, and of the latency of a client that is alone with the command `lone`."""
+    """Returns the median CPU cost and throughput of each setup, and the single-client latency of the command `lone`."""
     samples: dict[str, list[dict[str, float]]] = {setup.name: [{} for _ in range(rounds)] for setup in setups}
     for setup in setups:
         setup.load.fill(setup)
@@ -186,7 +186,7 @@ def measure_latency(port: int, command: Sequence[str]) -> float:
 
 
 def publish(table: Table, kind: str, args: argparse.Namespace) -> None:
-    """Prints the table, and leaves it in a file."""
+    """Prints the table and saves it to a file."""
     print(" " * 36, *(f"{what:>12}" for what in next(iter(table.values()))))
     for name, row in table.items():
         print(f"{name:36}", *(f"{figure:12.2f}" for figure in row.values()))

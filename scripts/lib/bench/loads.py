@@ -1,4 +1,4 @@
-"""The suites that put loads on the servers and tell CPU and throughput."""
+"""The benchmark suites that measure CPU cost and throughput under load."""
 
 import resource
 import selectors
@@ -34,7 +34,7 @@ def measure_strings(contest: Contest) -> None:
 
 @contextmanager
 def subscribe(nodes: Sequence[Node]) -> Iterator[None]:
-    """Gives each server subscribers, which throw away what they get."""
+    """Connects subscribers to each server. They discard the messages that they receive."""
     over = threading.Event()
 
     def drain() -> None:
@@ -84,7 +84,7 @@ def measure_durability(contest: Contest) -> None:
 
 
 class TlsPort:
-    """A server as a load with TLS sees it."""
+    """Wraps a node so that `port` is its TLS port."""
 
     def __init__(self, node: Node) -> None:
         self.node, self.port = node, node.port + 1
@@ -99,7 +99,7 @@ def make_tls_options(folder: str) -> list[str]:
 
 
 def measure_long_reply(node: Node) -> float:
-    """Returns the CPU time of the node's longest turn meanwhile."""
+    """Returns the CPU time, in microseconds, of the longest event loop iteration while sending a 100 MB reply."""
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     node.call("SETRANGE", "long", 100_000_000, "x")

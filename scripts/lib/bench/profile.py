@@ -1,4 +1,4 @@
-"""Where a server's CPU time goes, by perf."""
+"""Profiles a server's CPU time with perf."""
 
 import re
 import signal
@@ -13,7 +13,7 @@ KERNEL, FUNCTIONS = "kernel", 8
 
 @contextmanager
 def record(pid: int) -> Iterator[dict[str, float]]:
-    """Gives shares of the time that the process takes during the block: the kernel's, and those of its costliest functions."""
+    """Profiles the block. On exit, the yielded dict holds the CPU shares of the kernel and the hottest functions."""
     shares: dict[str, float] = {}
     with tempfile.NamedTemporaryFile() as data:
         perf = subprocess.Popen(["perf", "record", "-qNB", "-F", "5000", "-p", str(pid), "-o", "-"], stdout=data)

@@ -1,4 +1,4 @@
-"""The loads of `scripts/bench` beyond plain GET and SET, one row each."""
+"""The workloads of `scripts/bench` other than plain GET and SET."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -8,7 +8,7 @@ from lib.load import Scenario
 CLIENTS = {1: 50, 16: 20}
 GOALS = {1: 0.75, 16: 0.55}
 SCRIPT_GOALS = {1: 0.70, 16: 0.60}
-# Requests that fill most of a second with the cheapest commands.
+# By pipeline depth, the number of the cheapest requests that takes just under a second.
 RATES = {1: 30_000, 16: 240_000}
 SUBSCRIBERS, CHANNEL = 10, "news"
 LIBRARY = "#!lua name=bench\nredis.register_function('fetch', function(keys) return redis.call('get', keys[1]) end)"
@@ -29,12 +29,12 @@ def top_up(length: str, add: str, key: str) -> str:
 
 
 def make_row(name: str, *commands: str, before: str = "", cost: int = 1, keys: int = 100_000, prefix: str = "k:") -> Scenario:
-    """Returns a row without its pipeline. `cost`: how many cheap requests one of these takes as long as."""
+    """Returns a scenario without a pipeline depth. `cost` is its time per request relative to the cheapest commands."""
     return Scenario(name, True, 0, 0, commands, before, cost, keys, prefix=prefix)
 
 
 STRINGS = make_once("strings", 100_000, f"redis.call('set', 'k:' .. number(n), {VALUE})")
-MORTALS = make_once("mortals", 100_000, f"redis.call('set', 'e:' .. number(n), {VALUE})")
+EXPIRING = make_once("mortals", 100_000, f"redis.call('set', 'e:' .. number(n), {VALUE})")
 HUNDRED = make_once("hundred", 99, "redis.call('rpush', 'hundred', 'element:' .. n)")
 FIELDS = make_once("fields", 100_000, f"redis.call('hset', 'fields', 'k:' .. number(n), {VALUE})")
 SETS = make_once("sets", 199, "redis.call('sadd', 'left', 'm' .. n) redis.call('sadd', 'right', 'm' .. n + 190)")
@@ -42,14 +42,14 @@ SCORES = make_once("scores", 100_000, "redis.call('zadd', 'scores', n, 'k:' .. n
 HASHES = make_once("hashes", 10_000, "for f = 0, 9 do redis.call('hset', 'h:' .. number(n), 'field:' .. f, 1000 + f) end")
 STREAMS = make_once(
     "streams",
-    2100,  # memtier_benchmark goes a little beyond its greatest key
+    2100,  # memtier_benchmark slightly exceeds its maximum key
     f"local key = 'x:' .. n redis.call('xadd', key, '1-1', 'field', {VALUE}) redis.call('xgroup', 'create', key, 'g', 0)",
 )
-# The group is set back each time, so that one entry does for all reads.
+# Rewinds the consumer group first, so that every read can return the same entry.
 CONSUME = "XGROUP SETID __key__ g 0", "XREADGROUP GROUP g c COUNT 1 STREAMS __key__ >", "XACK __key__ g 1-1"
 ROWS = [
     make_row("INCR", "INCR __key__", prefix="n:"),
-    make_row("EXPIRE", "EXPIRE __key__ 100000", before=MORTALS, prefix="e:"),
+    make_row("EXPIRE", "EXPIRE __key__ 100000", before=EXPIRING, prefix="e:"),
     make_row("MGET_10", f"MGET {KEYS}", before=STRINGS, cost=4),
     make_row("MSET_10", f"MSET {PAIRS}", before=STRINGS, cost=4),
     make_row("BITFIELD", "BITFIELD bits INCRBY u8 __key__ 1", prefix=""),

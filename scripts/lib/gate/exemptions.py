@@ -32,7 +32,7 @@ class Exemption:
         return verdict == "err" and self.names(test) and any(contains(details, message) for message in self.messages)
 
     def staleness(self, verdicts: Verdicts, must_exist: bool) -> str | None:
-        """Why a run of its file shows the exemption to be unnecessary, if it does."""
+        """Returns why these results make the exemption unnecessary, or None if it is still needed."""
         found = {verdict for test, (verdict, _) in verdicts.items() if self.names(test)}
         if not found and must_exist:
             return "it matches no test"

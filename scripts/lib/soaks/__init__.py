@@ -1,1 +1,1 @@
-"""What the soaks share: clients that behave as badly as real ones do, and checks of what nodes have."""
+"""Shared code of the soak tests: realistically misbehaving clients, fault injection and data checks."""

@@ -1,6 +1,6 @@
-"""What administrators and their programs send, for `mix.py`: it stands in any pipeline, transaction and script.
+"""Generates administrative commands for `mix.py`, which may place them in any pipeline, transaction or script.
 
-Nothing here takes the data of others away, but for `FLUSHALL` and its kin, which are drawn only where that is known.
+Only `FLUSHALL` and similar commands remove other clients' data, and they are generated only if the caller allows it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ USERS = 4
 LIBRARIES = 3
 LIBRARY = """#!lua name={name}
 redis.register_function('{name}', function(keys, args) return redis.call('incrby', keys[1], {step}) end)"""
-# Each with a value other than its own, and its own.
+# Each setting's name, an unusual value and its normal value.
 SETTINGS = (
     ("hash-max-listpack-entries", "4", "128"),
     ("zset-max-listpack-entries", "4", "128"),
@@ -28,21 +28,21 @@ SECTIONS = ("server", "clients", "memory", "persistence", "stats", "replication"
 
 
 class Administration:
-    """Draws commands of administrators. `flushes` says what may be emptied: "nothing", "databases", or "all", where writes
-    may be paused, too."""
+    """Generates administrative commands. `flushes` sets what may be flushed: "nothing", "databases" or "all". With "all",
+    clients may also be paused."""
 
     def __init__(self, random: Random, databases: int, flushes: str) -> None:
         self.random, self.databases, self.flushes = random, databases, flushes
 
     def command(self, key: str) -> list[str]:
-        """The next one; `key` is for those that need one."""
+        """Returns the next command, using `key` if it needs one."""
         family = self.random.choice(
-            (self._look, self._look, self._clients, self._settings, self._rights, self._saving, self._scripts)
+            (self._look, self._look, self._clients, self._settings, self._acl, self._saving, self._scripts)
         )
         return [str(word) for word in (family() if self.random.random() < 0.8 else self._functions(key))]
 
     def emptying(self) -> list[str]:
-        """Empties or swaps databases, as far as that is allowed."""
+        """Returns a command that flushes or swaps databases, or DBSIZE if that is not allowed."""
         how = self.random.choice(("ASYNC", "SYNC"))
         some = [
             ["FLUSHDB"],
@@ -78,7 +78,7 @@ class Administration:
         )
 
     def _clients(self) -> tuple[object, ...]:
-        if self.flushes == "all" and self.random.random() < 0.3:  # what would end somebody else's pause
+        if self.flushes == "all" and self.random.random() < 0.3:  # in other rounds, these could end a pause under test
             return self.random.choice(
                 (("CLIENT", "PAUSE", self.random.randint(1, 20), self.random.choice(("ALL", "WRITE"))), ("CLIENT", "UNPAUSE"))
             )
@@ -107,7 +107,7 @@ class Administration:
             )
         )
 
-    def _rights(self) -> tuple[object, ...]:
+    def _acl(self) -> tuple[object, ...]:
         user = f"user{self.random.randrange(USERS)}"
         return self.random.choice(
             (

@@ -1,4 +1,4 @@
-"""What is looked at when all is quiet."""
+"""The checks that run after a soak round, once the clients have stopped."""
 
 from __future__ import annotations
 
@@ -8,37 +8,37 @@ from random import Random
 from lib.cluster import wait_until
 from lib.node import Node
 from lib.soaks import disks
-from lib.soaks.client import Wrong
+from lib.soaks.client import CheckFailed
 from lib.soaks.contents import contents, describe_differences
 from lib.soaks.scene import Scene
 from lib.soaks.situations import Situations
 from lib.soaks.starts import start
 
 SAME_SECONDS = 30
-DATASET_BYTES = 3_000_000  # of an empty node
+DATASET_BYTES = 3_000_000  # the maximum used_memory_dataset of an empty node
 NAMES = ("same", "idle", "disk", "memory", "situations")
 
 
 class Checks:
-    """Each public method is one, in the order in which they are made."""
+    """The checks listed in `NAMES`, one method each, in execution order."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene = scene
 
     def run(self) -> None:
-        """Makes all, until one fails."""
+        """Runs the enabled checks, stopping at the first failure."""
         for name in NAMES:
             if self.scene.runs(name) and not self.scene.problems:
                 getattr(self, name)()
 
     def same(self) -> None:
-        """Replicas have what their primary has."""
+        """Checks that the replicas have the same data as their primary."""
 
         def same() -> bool:
             return all(map(self.scene.follows, self.scene.nodes[1:])) and len(set(self._digests())) == 1
 
         try:
-            wait_until("all have the same", same, SAME_SECONDS)
+            wait_until("all digests match", same, SAME_SECONDS)
         except RuntimeError as error:
             links = [self.scene.info(node, "replication").get("master_link_status") for node in self.scene.nodes[1:]]
             self.scene.found(f"{error}: {self._digests()}, links {links}")
@@ -50,7 +50,7 @@ class Checks:
         return [str(self.scene.ask(node, "DEBUG", "DIGEST")) for node in self.scene.nodes]
 
     def idle(self) -> None:
-        """No thread works while nobody asks for anything (and no save goes on)."""
+        """Checks that a node uses little CPU when there are no requests and no save is running."""
         for node in self.scene.nodes[:2]:
             wait_until("nothing is being saved", lambda node=node: not self._saves(node))  # type: ignore[misc]
             used = [self._cpu_of_a_second(node)]
@@ -81,7 +81,7 @@ class Checks:
                 self.scene.found(f"INFO of the {node.name}, which is idle: {name} is {info[name]}")
 
     def disk(self) -> None:
-        """Each node, ended and started alone from its own disk, has what the primary had. Then all go on together."""
+        """Checks that each node's files hold the primary's data by loading them in isolation. Then restarts the node."""
         expected = contents(self.scene.primary.port, self.scene.count_databases)
         told = []
         for node in reversed(self.scene.nodes):
@@ -94,32 +94,32 @@ class Checks:
                 self.scene.found(problem)
             start(self.scene, node)
             told.append(f"{node.name} by {how}")
-        self.scene.say(f"  ended and started: {', '.join(told)}; {len(expected.keys)} keys")
+        self.scene.say(f"  restarted: {', '.join(told)}; {len(expected.keys)} keys")
         self.same()
 
     def _synchronise(self, node: Node) -> None:
-        """Has a replica take all of its primary's data anew: what it received is on its disk then."""
+        """Forces a full sync, after which the received snapshot is on the replica's disk."""
         again = ["REPLICAOF", "127.0.0.1", self.scene.primary.port]
         self.scene.ask_all(node, [["REPLICAOF", "NO", "ONE"], ["SET", "astray", 1], again])
         wait_until(f"the {node.name} has its primary's data", lambda: self.scene.follows(node), SAME_SECONDS)
 
     def situations(self) -> None:
-        """Some of the situations, so that a seed's rounds have all of them."""
+        """Runs this round's share of the fixed scenarios, so that each runs once per seed."""
         number, rounds = self.scene.round - 1, self.scene.options.rounds
         every = Situations(self.scene).all()
         for name in sorted(every, key=lambda name: Random(f"{self.scene.seed} {name}").random())[number::rounds]:
             try:
                 every[name]()
-            except (OSError, RuntimeError, Wrong) as error:
+            except (OSError, RuntimeError, CheckFailed) as error:
                 self.scene.found(f"situation {name}: {error!r}")
 
     def memory(self) -> None:
-        """FLUSHALL gives it back."""
+        """Checks, in a quarter of the rounds, that FLUSHALL frees the dataset's memory."""
         if self.scene.random.random() > 0.25:
             return
         self.scene.ask(self.scene.primary, "FLUSHALL")
         try:
-            wait_until("memory is back after FLUSHALL", lambda: self._dataset() < DATASET_BYTES)
+            wait_until("memory is freed after FLUSHALL", lambda: self._dataset() < DATASET_BYTES)
         except RuntimeError as error:
             self.scene.found(f"{error}: {self.scene.primary.call('INFO', 'memory')}")
         if size := self.scene.ask(self.scene.primary, "DBSIZE"):

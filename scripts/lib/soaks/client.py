@@ -1,4 +1,4 @@
-"""A connection for soaks: pipelines of anything, errors as values, a time limit for every reply, and ways to leave early."""
+"""The soak tests' client. Supports arbitrary pipelines, errors as values, reply timeouts and abrupt disconnects."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from lib.node import require
 hiredis = require("hiredis")
 ReplyError: type[Exception] = hiredis.ReplyError
 
-Command = Sequence[Any]  # words: text, bytes and numbers
+Command = Sequence[Any]  # arguments: strings, bytes or numbers
 
-PATIENCE_SECONDS = 30.0  # no reply may take so long, however busy the machine is
+REPLY_SECONDS = 30.0  # the reply timeout, long enough for a busy machine
 LEAVING = ("close", "reset", "half-close")
-TOLD_COMMANDS = 60
-# What clients may be told, by how it begins.
+LOGGED_COMMANDS = 60
+# The prefixes of acceptable error replies.
 EXPECTED = tuple(
     [
         "ERR",
@@ -49,28 +49,28 @@ EXPECTED = tuple(
 WORRYING = ("internal", "panic", "unexpected", "Protocol error")
 
 
-class Wrong(Exception):
-    """What was found to be wrong."""
+class CheckFailed(Exception):
+    """A check failed."""
 
 
-class Silence(Wrong):
-    """A reply that does not come."""
+class ReplyTimeout(CheckFailed):
+    """A reply timed out."""
 
 
 def shown(command: Command) -> str:
-    """The command as a log line has room for it."""
+    """Abbreviates a command for the log."""
     return " ".join(text if len(text := str(word)) < 40 else f"{text[:30]!r}...({len(text)})" for word in command[:12])
 
 
 class Client:
     """One connection to a node of this machine."""
 
-    def __init__(self, port: int, patience: float = PATIENCE_SECONDS) -> None:
-        self.port, self.patience = port, patience
+    def __init__(self, port: int, reply_timeout: float = REPLY_SECONDS) -> None:
+        self.port, self.reply_timeout = port, reply_timeout
         self.socket: socket.socket | None = None
         self.sent = 0
         self.errors: Counter[str] = Counter()
-        self.strange: Counter[str] = Counter()
+        self.unexpected: Counter[str] = Counter()
 
     def __enter__(self) -> Client:
         return self
@@ -79,25 +79,25 @@ class Client:
         self.close()
 
     def connect(self) -> socket.socket:
-        """Connects anew."""
+        """Opens a new connection, closing any existing one."""
         self.close()
         self.reader = hiredis.Reader()
-        self.socket = socket.create_connection(("127.0.0.1", self.port), timeout=self.patience)
+        self.socket = socket.create_connection(("127.0.0.1", self.port), timeout=self.reply_timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return self.socket
 
     def close(self) -> None:
-        """Ends the connection, if there is one."""
+        """Closes the connection, if there is one."""
         if self.socket:
             self.socket.close()
             self.socket = None
 
     def ask(self, *words: object) -> Any:
-        """Returns the reply to one command; an error is a value."""
+        """Sends one command and returns its reply. Error replies are returned, not raised."""
         return self.pipeline([words])[0]
 
     def pipeline(self, commands: Iterable[Command]) -> list[Any]:
-        """Sends all, then returns all replies. OSError: the connection has ended; Wrong: a reply did not come in time."""
+        """Sends the commands and returns their replies. Raises OSError on a disconnect, and ReplyTimeout on a timeout."""
         commands = list(commands)
         self.send(commands)
         replies: list[Any] = []
@@ -105,11 +105,11 @@ class Client:
             for _ in commands:
                 replies.append(self._next())
         except TimeoutError:
-            raise Silence(self._silence(commands, len(replies))) from None
+            raise ReplyTimeout(self._silence(commands, len(replies))) from None
         return replies
 
     def send(self, commands: Iterable[Command]) -> None:
-        """Begins to send these, whose replies are for `receive`."""
+        """Starts sending the commands. Read their replies with `receive`."""
         commands = list(commands)
         connection = self.socket or self.connect()
         self.unsent = memoryview(packed(commands))
@@ -121,15 +121,15 @@ class Client:
             raise
 
     def receive(self) -> Any:
-        """Returns the next reply, or what a subscriber or monitor is told."""
+        """Returns the next reply, Pub/Sub message or MONITOR line."""
         try:
             return self._next()
         except TimeoutError:
-            raise Wrong(f"nothing came in {self.patience:.0f} s on port {self.port}") from None
+            raise CheckFailed(f"no reply in {self.reply_timeout:.0f} s on port {self.port}") from None
 
     def _next(self) -> Any:
         try:
-            while (reply := self.reader.gets()) is False:  # not all of it is here
+            while (reply := self.reader.gets()) is False:  # the reply is incomplete
                 self._exchange()
         except BaseException:
             self.close()
@@ -138,15 +138,15 @@ class Client:
         return reply
 
     def _push(self, connection: socket.socket) -> None:
-        """Sends what there is room for."""
+        """Sends as much pending output as the socket accepts."""
         with suppress(BlockingIOError):
             self.unsent = self.unsent[connection.send(self.unsent[:65536], socket.MSG_DONTWAIT) :]
 
     def _exchange(self) -> None:
-        """Sends what there is room for, and reads what has come."""
+        """Waits until the socket is ready, then sends pending output and reads available input."""
         if not self.socket:
             raise ConnectionError("closed")
-        readable, writable, _ = select.select([self.socket], [self.socket] if self.unsent else [], [], self.patience)
+        readable, writable, _ = select.select([self.socket], [self.socket] if self.unsent else [], [], self.reply_timeout)
         if not readable and not writable:
             raise TimeoutError
         if writable:
@@ -157,11 +157,11 @@ class Client:
             self.reader.feed(data)
 
     def _silence(self, commands: list[Command], answered: int) -> str:
-        """What was asked when no reply came."""
-        first = max(0, answered - TOLD_COMMANDS // 2)
-        told = [f"[{n}] {shown(command)}" for n, command in enumerate(commands[first : first + TOLD_COMMANDS], first)]
+        """Describes a timeout, including the commands around the unanswered one."""
+        first = max(0, answered - LOGGED_COMMANDS // 2)
+        told = [f"[{n}] {shown(command)}" for n, command in enumerate(commands[first : first + LOGGED_COMMANDS], first)]
         return (
-            f"no reply in {self.patience:.0f} s to [{answered}] {shown(commands[answered])}, one of {len(commands)} "
+            f"no reply in {self.reply_timeout:.0f} s to [{answered}] {shown(commands[answered])}, one of {len(commands)} "
             f"in a pipeline on port {self.port}: {' | '.join(told)}"
         )
 
@@ -170,10 +170,10 @@ class Client:
             text = str(reply)
             self.errors[text[:60]] += 1
             if not text.startswith(EXPECTED) or any(word in text for word in WORRYING):
-                self.strange[text] += 1
+                self.unexpected[text] += 1
 
     def leave(self, commands: Iterable[Command], how: str, after: float = 0) -> None:
-        """Sends all at once and goes without reading: by `close`, `reset`, or `half-close` (which waits for the node's end)."""
+        """Sends the commands and disconnects, ignoring replies. `how` is `close`, `reset` or `half-close` (waits for EOF)."""
         commands = list(commands)
         connection = self.socket or self.connect()
         connection.sendall(packed(commands))
@@ -192,9 +192,9 @@ class Client:
                 pass
         except TimeoutError:
             self.close()
-            raise Wrong(f"a connection whose sending side was closed does not end after {self._silence(commands, 0)}") from None
+            raise CheckFailed(f"the node did not close a half-closed connection: {self._silence(commands, 0)}") from None
 
 
 def packed(commands: Iterable[Command]) -> bytes:
-    """The commands as they are sent."""
+    """Encodes the commands as RESP."""
     return b"".join(hiredis.pack_command(tuple(command)) for command in commands)

@@ -1,4 +1,4 @@
-"""What a node has, key by key, so that what differs between two can be told."""
+"""Reads a node's data key by key, to report the differences between two nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from lib.soaks.client import Client, Command
 
-SOON_MS = 3000  # a key with less to live may be gone on one of two nodes
+SOON_MS = 3000  # a key with a shorter TTL may have expired on only one of the nodes
 READERS: dict[str, tuple[object, ...]] = {
     "string": ("GET",),
     "list": ("LRANGE", 0, -1),
@@ -23,30 +23,30 @@ READERS: dict[str, tuple[object, ...]] = {
 
 @dataclass
 class Contents:
-    """Digest and deadline of each key (database and name), and the functions."""
+    """The digest and expiry time of each key, by database and name, and the function libraries."""
 
     keys: dict[tuple[int, str], tuple[str, int]]
     functions: str
 
 
 def contents(port: int, databases: int) -> Contents:
-    """Everything that the node on this port has."""
+    """Reads all keys and functions of the node on this port."""
     keys = {}
     with Client(port) as client:
-        client.ask("READONLY")  # a cluster's replica would send us away
+        client.ask("READONLY")  # otherwise a cluster replica replies with MOVED
         for database in range(databases):
             names = client.pipeline([["SELECT", database], ["KEYS", "*"]])[1]
             questions = [command for name in names for command in (["DEBUG", "DIGEST-VALUE", name], ["PEXPIRETIME", name])]
             replies = client.pipeline(questions)
             for name, digest, deadline in zip(names, replies[::2], replies[1::2], strict=True):
-                if deadline != -2:  # it is gone meanwhile
+                if deadline != -2:  # -2 means that the key no longer exists
                     keys[database, name.decode()] = (str(digest), deadline)
         libraries = client.ask("FUNCTION", "LIST", "WITHCODE")
     return Contents(keys, "; ".join(sorted(map(str, libraries))) if isinstance(libraries, list) else str(libraries))
 
 
 def differences(expected: Contents, found: Contents) -> list[str]:
-    """What the second lacks, or has beyond the first, but for keys that had not long to live."""
+    """Describes how `found` differs from `expected`, ignoring keys that are about to expire."""
     soon = time.time() * 1000 + SOON_MS
 
     def lasting(all_keys: dict[tuple[int, str], tuple[str, int]]) -> dict[tuple[int, str], tuple[str, int]]:
@@ -56,15 +56,15 @@ def differences(expected: Contents, found: Contents) -> list[str]:
     told = [f"{len(each)} keys {what}: {sorted(each)[:5]}" for what, each in (
         ("are missing", wanted.keys() - there.keys()),
         ("should not be there", there.keys() - wanted.keys()),
-        ("have another value or deadline", {key for key in wanted.keys() & there.keys() if wanted[key] != there[key]}),
+        ("differ in value or expiry time", {key for key in wanted.keys() & there.keys() if wanted[key] != there[key]}),
     ) if each]  # fmt: skip
     if expected.functions != found.functions:
-        told.append(f"functions are {found.functions[:300] or 'none'} in the place of {expected.functions[:300] or 'none'}")
+        told.append(f"functions are {found.functions[:300] or 'none'} instead of {expected.functions[:300] or 'none'}")
     return told
 
 
 def describe_differences(primary: int, replica: int, databases: int) -> Iterator[str]:
-    """Names the keys in which the nodes on these ports differ, and shows where some of the values do."""
+    """Reports the keys that differ between the nodes on these ports, with a sample of the differing values."""
     wanted, found = contents(primary, databases), contents(replica, databases)
     yield from differences(wanted, found)
     unequal = [key for key in sorted(wanted.keys.keys() | found.keys.keys()) if wanted.keys.get(key) != found.keys.get(key)]

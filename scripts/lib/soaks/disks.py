@@ -1,4 +1,4 @@
-"""Ends nodes, and starts each alone from a copy of its folder: it must have everything, and nothing that was deleted."""
+"""Stops nodes and starts each in isolation from a copy of its files. No key may be missing, and no deleted key may return."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from lib.soaks.setups import Setup
 
 END_SECONDS = 30
 FULL_SYNC = "a full synchronisation, then kill"
-# What would make a copy something else than a node by itself.
+# The settings to remove so that the copy runs standalone and without eviction.
 ALONE: dict[str, str | None] = dict.fromkeys(
     ("replicaof", "cluster_enabled", "cluster_replica_no_failover", "cluster_node_timeout", "maxmemory", "maxmemory_policy")
 )
 
 
 def endings(setup: Setup) -> list[str]:
-    """The ways to end a node after which all is on its disk."""
+    """Returns the ways to stop a node that leave all its data on disk."""
     ways = ["SIGTERM", "SHUTDOWN", "SHUTDOWN SAVE"] if setup.appends or setup.saves else ["SHUTDOWN SAVE"]
     if setup.appends:
         return [*ways, "kill", "kill", "kill"]
@@ -32,7 +32,7 @@ def endings(setup: Setup) -> list[str]:
 
 
 def end(node: Node, how: str) -> list[str]:
-    """Ends a node. Returns what is wrong."""
+    """Stops a node. Returns the problems found."""
     if how == "SIGTERM":
         node.process.send_signal(signal.SIGTERM)
     elif how.startswith("SHUTDOWN"):
@@ -46,24 +46,24 @@ def end(node: Node, how: str) -> list[str]:
         node.process.wait(END_SECONDS)
     except subprocess.TimeoutExpired:
         node.kill()
-        return [f"the {node.name} does not end in {END_SECONDS} s after {how}"]
-    # Its own: a killed one before it may have left some.
+        return [f"the {node.name} did not exit within {END_SECONDS} s after {how}"]
+    # Check only this process's temporary files: an earlier, killed process may have left others.
     own = [path.name for path in node.folder.glob("temp-*") if str(node.process.pid) in re.split("[-.]", path.name)]
     left = own if how.startswith(("SIG", "SHUT")) else []
-    return [f"the {node.name} ended by {how} and left {left} behind"] if left else []
+    return [f"the {node.name} was stopped by {how} and left {left} behind"] if left else []
 
 
 def look(setup: Setup, node: Node, how: str, expected: Contents, databases: int) -> list[str]:
-    """Starts a copy of a node that has ended. Returns what differs from the expected."""
+    """Starts a copy of a stopped node. Returns its differences from `expected`."""
     port = free_port()
     with Node(setup.command(port=str(port), **ALONE), port, name=f"{node.name}-alone", copy_of=node.folder):
         found = contents(port, databases)
-    told = f"the {node.name}, ended by {how} and started alone from its own disk"
+    told = f"the {node.name}, stopped by {how} and restarted in isolation"
     return [f"{told}: {difference}" for difference in differences(expected, found)]
 
 
 def keep(node: Node, place: Path) -> None:
-    """Copies the files of a node to where they stay. One that runs may remove some meanwhile."""
+    """Saves a node's files for debugging. A running node may delete some during the copy."""
     shutil.rmtree(place, ignore_errors=True)
     with suppress(shutil.Error):
         shutil.copytree(node.folder, place)

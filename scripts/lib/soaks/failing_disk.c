@@ -1,6 +1,6 @@
-// A disk that fails on demand, for a process that has this in LD_PRELOAD. `failing_disk.py` builds and steers it.
+// An LD_PRELOAD library that injects disk faults. `failing_disk.py` builds and controls it.
 //
-// Only calls about the folder in which the process was started count, and none about its standard output.
+// It affects only files under the process's initial working directory, and never standard output.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -20,13 +20,13 @@
 enum trouble { NONE, FAILS_ONCE, FAILS, STALLS, KILLS, SYNCS_NO_FOLDER };
 enum { STALL_MICROSECONDS = 250000 };
 
-// Shared with whoever steers, by the file that $FAILING_DISK names.
+// Shared with the controlling process through the memory-mapped file $FAILING_DISK.
 static volatile struct {
     int trouble;
-    int at;             // the call with which it begins, from 1
-    int counts_appends; // whether the log's writes and syncs count, which would outnumber all other calls
+    int at;             // the 1-based number of the call at which the fault starts
+    int counts_appends; // whether to count AOF writes and syncs, which outnumber all other calls
     int calls;
-    char met[240]; // that call, in words
+    char met[240]; // a description of the call at which the fault started
 } *plan;
 static char folder[PATH_MAX];
 
@@ -41,7 +41,7 @@ __attribute__((constructor)) static void read_plan(void) {
     close(file);
 }
 
-// Returns whether this call is to fail, with errno set.
+// Returns whether this call should fail, and sets errno if so.
 static bool fails(const char *call, const char *path, bool is_append) {
     if (!plan || plan->trouble == NONE) return false;
     if (path[0] == '/' && strncmp(path, folder, strlen(folder))) return false;
@@ -65,7 +65,7 @@ static bool fails_for(const char *call, int file) {
     return readlink(link, path, sizeof path - 1) > 0 && path[0] == '/' && fails(call, path, strstr(path, ".incr"));
 }
 
-// As on a disk that runs full, a part is written, and the next call tells the error.
+// Simulates a disk filling up: a short write, followed by ENOSPC on the next call.
 ssize_t write(int file, const void *bytes, size_t length) {
     static __thread int torn = -1;
     if (torn == file) {

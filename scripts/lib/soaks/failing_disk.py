@@ -1,4 +1,4 @@
-"""A disk that fails, stalls or takes its node with it, at any call about a file: `failing_disk.c`, built and steered."""
+"""Builds and controls `failing_disk.c`, which makes a chosen file system call fail, stall or kill the node."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from pathlib import Path
 PLAN = struct.Struct("4i240s")
 
 
-class Trouble(IntEnum):
-    """What befalls a call."""
+class DiskFault(IntEnum):
+    """The fault to inject into a file system call."""
 
     NONE = 0
     FAILS_ONCE = 1
-    FAILS = 2  # and all that follow it
+    FAILS = 2  # this call and all later ones fail
     STALLS = 3
     KILLS = 4
-    SYNCS_NO_FOLDER = 5  # from the first call on, as the shared folder of a virtual machine
+    SYNCS_NO_FOLDER = 5  # every directory fsync fails, as on a virtual machine's shared folder
 
 
 class FailingDisk:
-    """The disk of the node whose command line begins with `prefix`."""
+    """Injects disk faults into any node whose command line starts with `prefix`."""
 
     def __init__(self, scratch: Path) -> None:
         library, plan = scratch / "failing_disk.so", scratch / "plan"
@@ -34,16 +34,16 @@ class FailingDisk:
             self.plan = mmap.mmap(file.fileno(), PLAN.size)
         self.prefix = ["env", f"LD_PRELOAD={library}", f"FAILING_DISK={plan}"]
 
-    def expect(self, trouble: Trouble, at: int, counts_appends: bool) -> None:
-        """Has `trouble` begin with call number `at` from now on."""
-        self.plan[:] = PLAN.pack(Trouble.NONE, at, counts_appends, 0, b"")
-        struct.pack_into("i", self.plan, 0, trouble)
+    def expect(self, fault: DiskFault, at: int, counts_appends: bool) -> None:
+        """Schedules a fault to start at call number `at`, counting from now."""
+        self.plan[:] = PLAN.pack(DiskFault.NONE, at, counts_appends, 0, b"")
+        struct.pack_into("i", self.plan, 0, fault)
 
     def calls(self) -> int:
-        """How many were counted since trouble is expected."""
+        """Returns the number of calls counted since `expect`."""
         return int(PLAN.unpack(self.plan)[3])
 
     def heal(self) -> str:
-        """Ends the trouble. Returns the call with which it began, if it has."""
-        struct.pack_into("i", self.plan, 0, Trouble.NONE)
+        """Removes the fault. Returns the call that triggered it, or an empty string if none did."""
+        struct.pack_into("i", self.plan, 0, DiskFault.NONE)
         return str(PLAN.unpack(self.plan)[-1].partition(b"\0")[0].decode())

@@ -1,4 +1,4 @@
-"""What operators do, and what befalls nodes, while clients are at work."""
+"""The operator actions and injected faults that occur under client load."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from collections.abc import Callable
 from lib.cluster import wait_until
 from lib.node import Node
 from lib.soaks import disks
-from lib.soaks.client import LEAVING, Client, Command, ReplyError, Wrong
+from lib.soaks.client import LEAVING, CheckFailed, Client, Command, ReplyError
 from lib.soaks.scene import Scene
 from lib.soaks.starts import start
 from lib.soaks.workers import PASSWORD, USER
 
 PAUSE_MS = 500
-# What a primary sends to its replicas that is no write: a PING now and then, and a question for each WAIT.
+# Possible growth of the replication offset without writes: periodic PINGs (14 bytes), and a GETACK (37 bytes) per WAIT.
 NO_WRITES = {14 * pings + 37 * questions for pings in range(2) for questions in range(20)}
 LEFT = 10
 SENTINEL_PROMOTES = (
@@ -27,15 +27,15 @@ SENTINEL_PROMOTES = (
 )
 
 
-class Mishaps:
-    """Each public method is one."""
+class Events:
+    """The events of a soak round. Each public method other than `possible` is one event."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene, self.random = scene, scene.random
         self.primary, self.replica, self.peer = scene.nodes
 
     def possible(self) -> dict[str, Callable[[], None]]:
-        """Those that this scene's settings allow."""
+        """Returns the events that the deployment's settings allow, by name."""
         every = {name: getattr(self, name) for name in NAMES}
         setup, impossible = self.scene.setups["primary"], set()
         if self.scene.cluster:
@@ -53,15 +53,15 @@ class Mishaps:
     # On the primary.
 
     def save(self) -> None:
-        """A snapshot, with or without others waiting for it."""
+        """Takes a blocking or background snapshot."""
         self.scene.ask(self.primary, self.random.choice(("BGSAVE", "BGSAVE", "SAVE")))
 
     def rewrite(self) -> None:
-        """A new append-only file, if there is one."""
+        """Starts an AOF rewrite."""
         self.scene.ask(self.primary, "BGREWRITEAOF")
 
     def kill_client(self) -> None:
-        """Ends some connections, then all of a kind."""
+        """Kills a few random clients, then all clients of one type."""
         for _ in range(5):
             lines = self.scene.ask(self.primary, "CLIENT", "LIST", "TYPE", "normal")
             if isinstance(lines, bytes):
@@ -71,15 +71,15 @@ class Mishaps:
         self.scene.ask(self.primary, "CLIENT", "KILL", "TYPE", self.random.choice(("replica", "pubsub", "normal")))
 
     def limit(self) -> None:
-        """Too little memory for a while. What has no deadline is not evicted."""
+        """Lowers maxmemory temporarily. Keys without a TTL are never evicted."""
         policy = self.random.choice(("noeviction", "volatile-ttl", "volatile-lru"))
         most = self.random.choice(("1mb", "5mb", "20mb"))
-        self.scene.insist(self.primary, "CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", most)
+        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", most)
         time.sleep(2)
-        self.scene.insist(self.primary, "CONFIG", "SET", "maxmemory", "0")
+        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "maxmemory", "0")
 
     def debug_reload(self) -> None:
-        """Saves and loads everything, in a transaction too."""
+        """Saves and reloads the data, sometimes inside a transaction."""
         self._transaction_or_not("DEBUG", "RELOAD")
 
     def debug_loadaof(self) -> None:
@@ -88,7 +88,7 @@ class Mishaps:
         self._transaction_or_not("DEBUG", "LOADAOF")
 
     def _transaction_or_not(self, *words: str) -> None:
-        """Redis 7.0 does not survive this in a transaction."""
+        """Runs a command, sometimes inside a transaction, except on Redis 7.0, which would crash."""
         in_transaction = self.random.random() < 0.5 and not self.scene.options.redis
         self.scene.ask_all(self.primary, [["MULTI"], words, ["EXEC"]] if in_transaction else [words])
 
@@ -97,17 +97,17 @@ class Mishaps:
         self.scene.ask(self.primary, "SWAPDB", "0", "1")
 
     def flush(self) -> None:
-        """Empties the databases that nobody counts in."""
+        """Flushes the databases that hold no verified counters."""
         how = self.random.choice(("ASYNC", "SYNC"))
         words = [command for database in range(self.scene.databases) for command in (["SELECT", database], ["FLUSHDB", how])]
         self.scene.ask_all(self.primary, words)
 
     def subscribe(self) -> None:
-        """Somebody who subscribes and never reads."""
+        """Connects a subscriber that never reads its messages."""
         self._idle_reader(["SUBSCRIBE", "news"])
 
     def monitor(self) -> None:
-        """Somebody who watches everything and never reads."""
+        """Connects a MONITOR client that never reads its output."""
         self._idle_reader(["MONITOR"])
 
     def _idle_reader(self, command: Command) -> None:
@@ -119,11 +119,11 @@ class Mishaps:
                 pass
 
     def sleep(self) -> None:
-        """A node that does nothing for a while."""
+        """Blocks the primary briefly with DEBUG SLEEP."""
         self.scene.ask(self.primary, "DEBUG", "SLEEP", "0.3")
 
     def few_clients(self) -> None:
-        """No more connections are let in. Who is in can end that."""
+        """Lowers maxclients so that new connections are rejected, then restores it over an existing connection."""
         with Client(self.primary.port) as client:
             try:
                 client.ask("CONFIG", "SET", "maxclients", 12)
@@ -132,24 +132,24 @@ class Mishaps:
                 client.ask("CONFIG", "SET", "maxclients", 10000)
 
     def resize(self) -> None:
-        """Other numbers of data cores, without a wait until the slots have moved."""
+        """Changes the number of data cores, without waiting for slots to be reassigned."""
         for node in (self.primary, self.replica):
-            self.scene.insist(node, "CONFIG", "SET", "data-cores", self.random.randint(1, 4))
+            self.scene.retry_until_ok(node, "CONFIG", "SET", "data-cores", self.random.randint(1, 4))
 
     def hang_up(self) -> None:
-        """SIGHUP, as a closed terminal and a log rotation send it."""
+        """Sends SIGHUP, as closing a terminal or rotating logs does."""
         node = self.random.choice(self.scene.nodes)
         node.process.send_signal(signal.SIGHUP)
 
     def rights(self) -> None:
-        """Gives a user rights, takes them in the middle of its work, and deletes it."""
+        """Grants and revokes an active user's ACL permissions, then deletes the user."""
         for change in (["on", f">{PASSWORD}", "~*", "&*", "+@all"], ["-incr"], ["+incr"], ["-incr"], ["+incr"]):
-            self.scene.insist(self.primary, "ACL", "SETUSER", USER, *change)
+            self.scene.retry_until_ok(self.primary, "ACL", "SETUSER", USER, *change)
             time.sleep(self.random.uniform(0.02, 0.2))
         self.scene.ask(self.primary, "ACL", "DELUSER", USER)
 
     def pause(self) -> None:
-        """Pauses all writes: from the reply on, nothing is written."""
+        """Checks that nothing is written after CLIENT PAUSE WRITE is acknowledged."""
         began = time.monotonic()
         if self.scene.ask(self.primary, "CLIENT", "PAUSE", PAUSE_MS, "WRITE") != b"OK":
             return
@@ -158,20 +158,20 @@ class Mishaps:
         after = self._offset()
         is_over = time.monotonic() > began + PAUSE_MS / 1000
         if after - before not in NO_WRITES and not is_over:
-            self.scene.found(f"CLIENT PAUSE has said OK, and {after - before} bytes were written after that")
+            self.scene.found(f"{after - before} bytes were written after CLIENT PAUSE was acknowledged")
 
     def pause_replica(self) -> None:
-        """Pauses a replica for longer than any reply may take: it saves all the same."""
+        """Checks that SAVE completes on a replica that is paused for longer than the reply timeout."""
         self.scene.ask(self.replica, "CLIENT", "PAUSE", 3_600_000, "WRITE")
         time.sleep(0.2)
         self.scene.ask(self.replica, "SAVE")
-        self.scene.insist(self.replica, "CLIENT", "UNPAUSE")
+        self.scene.retry_until_ok(self.replica, "CLIENT", "UNPAUSE")
 
     def _offset(self) -> int:
         return int(self.scene.info(self.primary, "replication")["master_repl_offset"])
 
     def leave(self) -> None:
-        """Clients who leave without reading: all that they have sent is done."""
+        """Checks that all commands are executed even if their client disconnects without reading the replies."""
         how = self.random.choice(LEAVING[::2])
         pairs = [(f"left:{number}", f"too:{number}") for number in range(5)]
         if self.scene.cluster:
@@ -180,7 +180,7 @@ class Mishaps:
         keys = [key for each in pairs for key in each]
         before = self.scene.ask_all(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
         if any(isinstance(value, ReplyError) for value in before):
-            return  # A cluster's node that was started a moment ago serves nobody yet.
+            return  # A cluster node rejects commands for a short time after startup.
         for one, other in pairs:
             with Client(self.primary.port) as client:
                 client.leave([*select, *([["MULTI"], ["INCR", one], ["INCR", other], ["EXEC"]] * LEFT)], how)
@@ -191,15 +191,15 @@ class Mishaps:
             return [int(value or 0) for value in values] == wanted
 
         try:
-            wait_until("all is done", done, 10)
+            wait_until("all transactions are executed", done, 10)
         except RuntimeError:
             values = self.scene.ask_all(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
             self.scene.found(f"{LEFT} transactions were sent, then {how} without reading: {keys} are {values}, not {wanted}")
 
-    # Roles, ends and starts.
+    # Role changes and restarts.
 
     def full_sync(self) -> None:
-        """Makes a replica a primary, by hand or as redis-sentinel does, and a replica again."""
+        """Promotes a replica, directly or as Sentinel does, and demotes it again to force a full sync."""
         node = self.random.choice((self.replica, self.peer))
         commands = self.random.choice(([["REPLICAOF", "NO", "ONE"]], list(SENTINEL_PROMOTES)))
         with Client(node.port) as client:
@@ -207,26 +207,26 @@ class Mishaps:
                 client.pipeline(commands)
             except OSError:
                 pass
-            except Wrong as wrong:
+            except CheckFailed as wrong:
                 self.scene.found(str(wrong))
         self.scene.ask(node, "SET", "astray", "1")
         time.sleep(self.random.random() * 0.3)
         self.scene.ask(node, "REPLICAOF", "127.0.0.1", self.primary.port)
 
     def promote(self) -> None:
-        """Asks the primary to be one, which it is."""
+        """Sends REPLICAOF NO ONE to the primary, which should have no effect."""
         self.scene.ask(self.primary, "REPLICAOF", "NO", "ONE")
 
     def kill_replica(self) -> None:
-        """kill -9 of a replica, which comes back."""
+        """Kills a replica with SIGKILL and restarts it."""
         self._restart(self.random.choice((self.replica, self.peer)), "kill")
 
     def kill_primary(self) -> None:
-        """kill -9 of the primary, which comes back."""
+        """Kills the primary with SIGKILL and restarts it."""
         self._restart(self.primary, "kill")
 
     def restart_primary(self) -> None:
-        """A restart as for an update."""
+        """Restarts the primary gracefully, as in an upgrade."""
         ways = [how for how in disks.endings(self.scene.setups["primary"]) if "kill" not in how]
         self._restart(self.primary, self.random.choice(ways))
 
@@ -236,10 +236,10 @@ class Mishaps:
         start(self.scene, node)
 
     def append_off_and_on(self) -> None:
-        """Ends the append-only file, and begins a new one."""
-        self.scene.insist(self.primary, "CONFIG", "SET", "appendonly", "no")
+        """Disables the AOF and enables it again."""
+        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "appendonly", "no")
         time.sleep(0.5)
-        self.scene.insist(self.primary, "CONFIG", "SET", "appendonly", "yes")
+        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "appendonly", "yes")
         wait_until("the first rewrite is done", lambda: not self._rewrites())
 
     def _rewrites(self) -> bool:
@@ -247,4 +247,4 @@ class Mishaps:
         return "1" in (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"])
 
 
-NAMES = tuple(name for name in vars(Mishaps) if not name.startswith("_") and name != "possible")
+NAMES = tuple(name for name in vars(Events) if not name.startswith("_") and name != "possible")

@@ -1,4 +1,4 @@
-"""The three nodes of a soak, as an operator sets them up: the settings are Redis's defaults, but for what the seed draws."""
+"""The three nodes of a soak test. They use Redis's default settings, except for those that the seed selects."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from typing import Any
 
 from lib.cluster import Cluster, fields, wait_until
 from lib.node import Node, binary, free_port
-from lib.soaks.client import Client, Wrong
+from lib.soaks.client import CheckFailed, Client
 from lib.soaks.setups import Setup, draw_persistence
 
 DATABASES = 3
 TAGS = 8
-MOST_MEMORY = 1 << 30  # no node of a soak has use for so much
+MAX_RSS = 1 << 30  # far more than a node in a soak test should need
 
 
 @dataclass
 class Options:
-    """What the command line says."""
+    """The command-line options."""
 
     seed: int
     rounds: int
@@ -40,7 +40,7 @@ class Options:
 
 
 class Scene:
-    """A primary and its two replicas, what they are asked, and what is found to be wrong."""
+    """A primary and two replicas, with helpers to send them commands and record problems."""
 
     def __init__(self, options: Options, seed: int, running: ExitStack) -> None:
         self.options, self.seed, self.running, self.random = options, seed, running, random.Random(seed)
@@ -48,7 +48,8 @@ class Scene:
         self.errors: Counter[str] = Counter()
         self.cluster = options.cluster
         self.round, self.stopping, self.over, self.flushes = 0, False, False, "nothing"
-        # Clients may do anything to the first databases, and nobody flushes or swaps the one that is kept, nor the next.
+        # Clients may do anything to the first `databases` databases. Databases `kept` and `kept + 1` hold verified data, and
+        # are not targets of FLUSHDB or SWAPDB.
         self.databases, self.kept, self.tags = (1, 0, range(TAGS)) if options.cluster else (DATABASES, DATABASES, range(0))
         self.count_databases = 1 if options.cluster else DATABASES + 2
         self.setups: dict[str, Setup] = {}
@@ -77,7 +78,7 @@ class Scene:
                 "maxmemory": "200mb",
                 "maxmemory-policy": self.random.choice(("noeviction", "volatile-lru", "volatile-ttl")),
             }
-        if self.options.cluster:  # the primary stays one, though it is killed now and then
+        if self.options.cluster:  # disable failover, so that the primary keeps its role when it is killed
             settings |= {"cluster-enabled": "yes", "cluster-replica-no-failover": "yes"}
         elif number:
             settings["replicaof"] = f"127.0.0.1 {self.setups['primary'].port}"
@@ -85,20 +86,20 @@ class Scene:
         return running.enter_context(Node(setup.command(), port, name=name))
 
     def _watch_memory(self) -> None:
-        """Ends a node that takes all memory, before it takes the machine's."""
+        """Kills a node with runaway memory use before it exhausts the machine's memory."""
         while not self.over:
             for node in self.nodes:
-                if node.alive() and resident(node) > MOST_MEMORY:
+                if node.alive() and resident(node) > MAX_RSS:
                     node.process.kill()
-                    self.found(f"the {node.name} took {MOST_MEMORY >> 20} MB, and was killed")
+                    self.found(f"the {node.name} exceeded {MAX_RSS >> 20} MB, and was killed")
             time.sleep(0.1)
 
     def ended(self) -> None:
-        """Looks for nodes that have ended by themselves, or panicked."""
+        """Reports nodes that exited unexpectedly or panicked."""
         self.over = True
         for node in self.nodes:
             if not node.alive():
-                self.found(f"the {node.name} has ended with {node.process.returncode}: {node.log_tail(5)}")
+                self.found(f"the {node.name} exited with status {node.process.returncode}: {node.log_tail(5)}")
             if "panicked" in node.log_tail(100_000):
                 self.found(f"the {node.name} has panicked")
 
@@ -107,39 +108,39 @@ class Scene:
         print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
     def found(self, problem: str) -> None:
-        """Notes what is wrong."""
+        """Records and prints a problem."""
         self.problems.append(problem)
         self.say(f"WRONG (seed {self.seed}, round {self.round}): {problem}")
 
     def runs(self, name: str) -> bool:
-        """Whether the event, check or client of this name is wanted."""
+        """Returns whether the named event, check or client is enabled."""
         return name not in self.options.skip
 
     def ask(self, node: Node, *words: object) -> Any:
-        """One command on a connection of its own; an error, and the end of the connection, are values."""
+        """Runs one command on a new connection. Error replies and connection errors are returned, not raised."""
         return self.ask_all(node, [words])[0]
 
-    def insist(self, node: Node, *words: object) -> None:
-        """The same until the reply is OK: others may have taken the last connection, or ended this one."""
+    def retry_until_ok(self, node: Node, *words: object) -> None:
+        """Retries a command until it returns OK. Other clients may exhaust maxclients or kill the connection."""
         wait_until(f"{' '.join(map(str, words))} on the {node.name} is OK", lambda: self.ask(node, *words) == b"OK", 30)
 
     def ask_all(self, node: Node, commands: list[Any]) -> list[Any]:
-        """The same for a pipeline."""
+        """Like `ask`, for a pipeline."""
         with Client(node.port) as client:
             try:
                 return client.pipeline([[str(word) for word in command] for command in commands])
             except OSError as error:
                 return [error] * len(commands)
-            except Wrong as wrong:
+            except CheckFailed as wrong:
                 self.found(str(wrong))
                 return [wrong] * len(commands)
             finally:
                 self.note_errors(client)
 
     def note_errors(self, client: Client) -> None:
-        """Counts what a client was told, and tells what no client may be."""
+        """Adds a client's errors to the totals, and reports the unexpected ones."""
         self.errors += client.errors
-        for text, count in client.strange.items():
+        for text, count in client.unexpected.items():
             self.found(f"{count} times {text}")
 
     def info(self, node: Node, section: str = "everything") -> dict[str, str]:
@@ -147,13 +148,13 @@ class Scene:
         return fields(node.call("INFO", section, timeout=60))
 
     def follows(self, node: Node) -> bool:
-        """Whether a replica has what its primary has, and hears of what comes."""
+        """Returns whether a replica is connected and has finished syncing."""
         info = self.info(node, "replication")
         return info.get("master_link_status") == "up" and info["master_sync_in_progress"] == "0"
 
 
 def resident(node: Node) -> int:
-    """How many bytes of memory a node has."""
+    """Returns a node's RSS in bytes."""
     try:
         return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]) * 4096
     except (OSError, IndexError):

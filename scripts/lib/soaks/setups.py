@@ -1,4 +1,4 @@
-"""How nodes of soaks are started: as they are by default, but for what a seed draws."""
+"""Node configurations for the soak tests: the defaults, plus settings that the seed selects."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Setup:
     settings: dict[str, str] = field(default_factory=dict)
 
     def command(self, **changes: str | None) -> list[str]:
-        """The command line; `changes` are settings in the place of its own, or None for those to leave out."""
+        """Returns the command line. `changes` overrides settings, and a value of None removes one."""
         settings: dict[str, str | None] = {"port": str(self.port), **self.settings}
         settings |= {name.replace("_", "-"): value for name, value in changes.items()}
         words = [word for name, value in settings.items() if value is not None for word in (f"--{name}", value)]
@@ -29,12 +29,12 @@ class Setup:
 
     @property
     def saves(self) -> bool:
-        """Whether it has save points, and so saves at its end."""
+        """Whether the node has save points, and therefore saves on shutdown."""
         return self.settings.get("save") != ""
 
 
 def draw_persistence(random: random.Random) -> dict[str, str]:
-    """Mostly what is there without a configuration file: save points, and no append-only file."""
+    """Picks random persistence settings: an AOF in 60% of cases, and usually the default save points."""
     drawn = {}
     if random.random() < 0.6:
         drawn = {"appendonly": "yes", "appendfsync": random.choice(("always", "always", "everysec", "no"))}

@@ -1,4 +1,4 @@
-"""Starts nodes the way that they are started in life: clients and replicas try all the time, and are there at once."""
+"""Restarts nodes as in production, where clients and replicas keep retrying and connect as soon as the port opens."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import threading
 import time
 
 from lib.node import Node
-from lib.soaks.client import Client, Command, Wrong, packed
+from lib.soaks.client import CheckFailed, Client, Command, packed
 from lib.soaks.scene import Scene
 
 CLIENTS = 3
-AT_FIRST_SECONDS = 0.3  # after the first reply
+AT_FIRST_SECONDS = 0.3  # how long a client keeps running once the node is reachable
 BEFORE_SECONDS = 30.0
 
 
 def start(scene: Scene, node: Node) -> None:
-    """Starts a node that has ended, with clients at the door."""
+    """Restarts a stopped node while clients are already trying to connect."""
     early: list[Early] = [EagerWriter(scene, node, number) for number in range(CLIENTS)]
     early.append(EagerReplica(scene, node, CLIENTS))
     for one in early:
@@ -28,7 +28,7 @@ def start(scene: Scene, node: Node) -> None:
 
 
 class Early(threading.Thread):
-    """Somebody who connects before the node listens, again and again."""
+    """A client that retries connecting until the node listens."""
 
     kind = ""
 
@@ -45,44 +45,44 @@ class Early(threading.Thread):
                 break
             except OSError:
                 time.sleep(0.0005)
-            except Wrong as wrong:
-                self.scene.found(f"in the first moments of the {self.node.name}: {wrong}")
+            except CheckFailed as wrong:
+                self.scene.found(f"during startup of the {self.node.name}: {wrong}")
                 break
         self.client.close()
 
     def at_first(self) -> None:
-        """What it does in the node's first moments."""
+        """Runs the client's workload directly after connecting."""
         raise NotImplementedError
 
 
 class EagerWriter(Early):
-    """Counts up a key. A node that follows another one takes no write, and says what it is."""
+    """Increments a key. A replica must reject the write, and every node must report its correct role."""
 
     kind = "early_writer"
 
     def at_first(self) -> None:
         follows = self.node is not self.scene.primary
-        # redis-server learns its role in a cluster a moment after it serves.
+        # In a cluster, redis-server starts serving shortly before it learns its role.
         knows_role = self.node.name != "redis"
         commands: list[Command] = [["SELECT", self.scene.kept], ["ROLE"], ["INCR", f"early:{self.number}"]]
         end = time.monotonic() + AT_FIRST_SECONDS
         while time.monotonic() < end:
             _, role, value = self.client.pipeline(commands)
             if follows and isinstance(value, int):
-                raise Wrong("it took a write, though it is a replica")
+                raise CheckFailed("a replica accepted a write")
             if knows_role and isinstance(role, list) and (role[0] == b"master") == follows:
-                raise Wrong(f"it says that it is a {role[0].decode()}")
+                raise CheckFailed(f"ROLE wrongly reports {role[0].decode()}")
 
 
 class EagerReplica(Early):
-    """A replica that wants all data at once, and goes while it comes."""
+    """A mock replica that requests a full sync immediately, and disconnects during the transfer."""
 
     kind = "early_replica"
 
     def at_first(self) -> None:
         connection = self.client.connect()
         while self.client.ask("PING") != b"PONG":
-            pass  # it loads
+            pass  # the node is still loading
         greeting = (["REPLCONF", "listening-port", 1, "capa", "psync2"], ["PSYNC", "?", -1])
         connection.settimeout(1)
         end = time.monotonic() + AT_FIRST_SECONDS

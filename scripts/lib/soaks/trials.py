@@ -1,4 +1,4 @@
-"""The command line and the run of soaks that consist of short trials, each with a seed of its own."""
+"""The command line and main loop of soak tests that consist of short, separately seeded trials."""
 
 from __future__ import annotations
 
@@ -14,32 +14,32 @@ from pathlib import Path
 from typing import Protocol
 
 from lib.node import Node, end_on_sigterm, target_dir
-from lib.soaks.client import Wrong
+from lib.soaks.client import CheckFailed
 from lib.soaks.failing_disk import FailingDisk
 
-TOLD_EVERY = 25
+REPORT_EVERY = 25
 
 
 class Trial(Protocol):
-    """One seed. As text, it tells what was drawn and done."""
+    """A trial generated from one seed. `str()` describes its settings and actions."""
 
     nodes: list[Node]
 
     def run(self) -> str:
-        """Raises what is wrong. Returns of which kind the trial was."""
+        """Runs the trial and returns its category. Raises an exception if a check fails."""
 
 
 def parser(description: str | None) -> argparse.ArgumentParser:
-    """The options that all have."""
+    """Returns a parser with the shared options."""
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seed", type=int, default=1, help="of the first trial (1)")
-    options.add_argument("--trials", type=int, default=25, help="each with the next seed (25)")
-    options.add_argument("--keep", type=Path, default=target_dir() / "soak-failed", help="where files of nodes found wrong go")
+    options.add_argument("--seed", type=int, default=1, help="seed of the first trial (1)")
+    options.add_argument("--trials", type=int, default=25, help="number of trials, with consecutive seeds (25)")
+    options.add_argument("--keep", type=Path, default=target_dir() / "soak-failed", help="where failed nodes are kept")
     return options
 
 
 def play_all(args: argparse.Namespace, begin: Callable[[int, FailingDisk, ExitStack], Trial]) -> None:
-    """Plays the trials that `begin` makes of the seeds, and ends the script."""
+    """Runs the trial that `begin` creates for each seed, then exits."""
     end_on_sigterm()
     kinds: Counter[str] = Counter()
     with tempfile.TemporaryDirectory() as scratch:
@@ -48,22 +48,22 @@ def play_all(args: argparse.Namespace, begin: Callable[[int, FailingDisk, ExitSt
             with ExitStack() as running:
                 kinds[play(begin(seed, disk, running), seed, args.keep)] += 1
             disk.heal()
-            if number % TOLD_EVERY == 0 or number == args.trials:
+            if number % REPORT_EVERY == 0 or number == args.trials:
                 told = ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items()))
                 print(f"{time.strftime('%H:%M:%S')} {number} trials: {told}", flush=True)
     sys.exit("WRONG" in kinds)
 
 
 def play(trial: Trial, seed: int, keep: Path) -> str:
-    """Plays one, and keeps its files if something is wrong. Returns its kind, or "WRONG"."""
+    """Runs one trial, and saves its files if it fails. Returns its category, or "WRONG"."""
     try:
         return trial.run()
-    except (OSError, RuntimeError, Wrong) as error:
+    except (OSError, RuntimeError, CheckFailed) as error:
         kept = keep / f"{Path(sys.argv[0]).name}-{seed}"
         kept.mkdir(parents=True, exist_ok=True)
         (kept / "trial").write_text(f"{trial}\n")
         for node in trial.nodes:
             if node.folder.exists():
                 shutil.copytree(node.folder, kept / node.name, dirs_exist_ok=True)
-        print(f"WRONG (seed {seed}): {error}\n  what was done, and the files, are in {kept}", flush=True)
+        print(f"WRONG (seed {seed}): {error}\n  the trial's description and files are in {kept}", flush=True)
         return "WRONG"

@@ -1,4 +1,4 @@
-"""A file system of its own, in a file, whose power can be cut: what the kernel has not written to the file by then is lost."""
+"""A loop-mounted file system that simulates power cuts: data not yet written to the image file is lost."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from pathlib import Path
 
 from lib.cluster import wait_until
 
-BYTES = 320 << 20  # the least that mkfs.xfs takes; the file is sparse
-# Options of mount, by the kind. Unless it is told not to, ext4 syncs a file for whoever renames it without.
+BYTES = 320 << 20  # the minimum for mkfs.xfs; the file is sparse
+# Mount options by file system. noauto_da_alloc stops ext4 from flushing a file that is renamed without an fsync.
 KINDS = {"ext4": "loop,data=writeback,noauto_da_alloc", "xfs": "loop", "btrfs": "loop"}
 
 
 class Volume:
-    """Is mounted at `folder`, inside of `with`. A command line that begins with `prefix` runs there."""
+    """A context manager that mounts the volume at `folder`. Prepend `prefix` to a command line to run it there."""
 
     def __init__(self, kind: str) -> None:
         self.kind, self.scratch = kind, Path(tempfile.mkdtemp(prefix="coreslot-volume-"))
@@ -36,13 +36,14 @@ class Volume:
         shutil.rmtree(self.scratch)
 
     def commit_journal(self) -> None:
-        """Syncs another file, as a neighbour would: names may reach the disk with it, without the contents of their files."""
+        """Forces a journal commit by syncing an unrelated file. This can persist directory entries without their files'
+        data."""
         with (self.folder / "neighbour").open("ab", buffering=0) as file:
             file.write(b".")
             os.fsync(file.fileno())
 
     def cut_power(self) -> None:
-        """Mounts what the disk has now. No file of it may be open."""
+        """Remounts the volume from the image's current contents. No file on it may be open."""
         found = self.scratch / "found"
         subprocess.run(["cp", "--sparse=always", self.image, found], check=True)
         self._unmount()
@@ -53,6 +54,6 @@ class Volume:
         subprocess.run(["mount", "-t", self.kind, "-o", KINDS[self.kind], self.image, self.folder], check=True)
 
     def _unmount(self) -> None:
-        # The ring of a node that has ended lets go of its files a moment later.
+        # io_uring releases a node's files shortly after the process exits.
         command = ["umount", str(self.folder)]
         wait_until("the volume is unmounted", lambda: not subprocess.run(command, capture_output=True, check=False).returncode)

@@ -1,4 +1,4 @@
-"""Clients at work while things happen to their nodes. Each knows what it may be told, and tells what can't be."""
+"""The clients that run during a soak round. Each validates its replies and reports violations."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Any
 
 from lib.mix import Mix
 from lib.node import Node
-from lib.soaks.client import LEAVING, Client, Command, ReplyError, Silence, Wrong
+from lib.soaks.client import LEAVING, CheckFailed, Client, Command, ReplyError, ReplyTimeout
 from lib.soaks.scene import Scene
 
 CONSTANTS = 2000
 PAIRS = 12
 USER, PASSWORD = "pairs", "secret"
-# Some milliseconds of work, of a length that the caller names.
+# A Lua busy loop whose iteration count is the script's last argument.
 SLOW = "for i = 1, tonumber(ARGV[#ARGV]) do end "
 LOOPS_PER_MS = 100_000
 TWO_KEYS = f"redis.call('incr', KEYS[1]) {SLOW} return redis.call('incr', KEYS[2])"
 UNDECLARED = f"redis.call('incr', ARGV[1]) {SLOW} return redis.call('incr', ARGV[2])"
 WITH_FLAGS = "#!lua\nreturn redis.call('incr', KEYS[1])"
-# What shows how much there is, in each of the ways that one may ask. The last script works meanwhile.
+# The ways to read the key count: directly, in a transaction and in a script.
 COUNTS: tuple[Command, ...] = (
     ["INFO", "keyspace", "persistence"],
     ["DBSIZE"],
@@ -35,7 +35,7 @@ COUNTS: tuple[Command, ...] = (
 
 
 class Worker(threading.Thread):
-    """A client that does `work` until the round is over. What it finds wrong ends it."""
+    """A client thread that repeats `work` until the round ends or a check fails."""
 
     def __init__(self, scene: Scene, node: Node, number: int = 0) -> None:
         super().__init__(daemon=True)
@@ -44,15 +44,15 @@ class Worker(threading.Thread):
         self.random = Random(f"{scene.seed} {scene.round} {type(self).__name__} {number}")
 
     def run(self) -> None:
-        """Works, and comes back when the connection has ended."""
+        """Runs the workload, reconnecting after each disconnect."""
         try:
             while not self.scene.stopping:
                 self._unless_cut_off()
             self.check_in_step()
-        except Silence as error:
+        except ReplyTimeout as error:
             self.scene.found(f"{type(self).__name__}: {error}; threads of the node: {self.node.describe_threads()}")
-        except Exception as error:  # whatever it is: a thread that ended in silence would seem to be content
-            self.scene.found(f"{type(self).__name__}: {error if isinstance(error, Wrong) else repr(error)}")
+        except Exception as error:  # report every exception, or a dead thread would look like a pass
+            self.scene.found(f"{type(self).__name__}: {error if isinstance(error, CheckFailed) else repr(error)}")
         self.client.close()
 
     def _unless_cut_off(self) -> None:
@@ -63,32 +63,32 @@ class Worker(threading.Thread):
             time.sleep(0.005)  # killed by an event, or the node is down
 
     def work(self) -> None:
-        """A piece of work."""
+        """Performs one unit of work."""
         raise NotImplementedError
 
     def check_in_step(self) -> None:
-        """Looks whether the connection is still in step."""
+        """Checks that the connection's replies still line up with its requests."""
         try:
             if self.client.pipeline([["DISCARD"], ["UNWATCH"], ["ECHO", "end"]])[-1] != b"end":
-                raise Wrong("a connection gives a wrong reply at the end of a round")
+                raise CheckFailed("a connection gives a wrong reply at the end of a round")
         except OSError:
             pass
 
-    def judge(self) -> None:
-        """What is wrong, now that all is quiet."""
+    def verify(self) -> None:
+        """Runs the final checks, after all clients have stopped."""
 
 
 class Mixer(Worker):
-    """Sends pipelines of everything, and leaves now and then without reading."""
+    """Sends random pipelines, and sometimes disconnects without reading the replies."""
 
     def __init__(self, scene: Scene, node: Node, number: int) -> None:
         super().__init__(scene, node, number)
         self.mix = Mix(self.random, scene.databases, tags=scene.tags, flushes=scene.flushes, for_redis=scene.options.redis)
 
     def work(self) -> None:
-        """One pipeline."""
+        """Sends one pipeline."""
         commands = self.mix.pipeline()
-        if self.node is not self.scene.primary:  # what it counts it keeps in the value, of which others don't hear
+        if self.node is not self.scene.primary:  # PFCOUNT caches its result in the value, so a replica would diverge
             commands = [command for command in commands if command[0] != "PFCOUNT"]
         if self.random.random() < 0.03:
             self.client.leave(commands, self.random.choice(LEAVING), self.random.uniform(0, 0.01))
@@ -100,11 +100,11 @@ class Mixer(Worker):
         for command, reply in zip(commands, replies, strict=True):
             kind = good.get(command[0])
             if kind and not isinstance(reply, (kind, ReplyError)) and reply != b"QUEUED":
-                raise Wrong(f"{command[0]} is answered by {reply!r:.100}")
+                raise CheckFailed(f"{command[0]} is answered by {reply!r:.100}")
 
 
 class Ledger(Worker):
-    """Counts up keys of its own, and knows what was done and what may have been."""
+    """Increments its own keys, and tracks which increments were acknowledged and which have an unknown outcome."""
 
     def __init__(self, scene: Scene, node: Node, number: int) -> None:
         super().__init__(scene, node, number)
@@ -113,7 +113,7 @@ class Ledger(Worker):
         self.unsure: Counter[str] = Counter()
 
     def work(self) -> None:
-        """Counts ten keys up."""
+        """Increments ten keys."""
         self.turn += 1
         keys = [f"ledger:{self.number}:{(self.turn * 7 + n) % 50}" for n in range(10)]
         try:
@@ -126,32 +126,32 @@ class Ledger(Worker):
                 self._acknowledge(key, reply)
 
     def _acknowledge(self, key: str, value: int) -> None:
-        """Nobody else counts: each value is one more than the last, but for those of which no reply came."""
+        """Checks that the value grew by one, plus at most the number of unanswered INCRs. No other client writes the key."""
         last = self.acknowledged.get(key)
         if last is not None and not last < value <= last + 1 + self.unsure[key]:
-            raise Wrong(f"{key} is {value} after {last}, and {self.unsure[key]} more may have been counted")
+            raise CheckFailed(f"{key} is {value} after {last}, with {self.unsure[key]} unanswered INCRs")
         self.acknowledged[key], self.unsure[key] = value, 0
 
-    def judge(self) -> None:
+    def verify(self) -> None:
         """Looks for INCRs that were lost, or done twice."""
         keys = list(self.acknowledged)
         values = self.scene.ask_all(self.node, [["SELECT", self.scene.kept], *(["GET", key] for key in keys)])[1:]
         for key, value in zip(keys, values, strict=True):
             least, most = self.acknowledged[key], self.acknowledged[key] + self.unsure[key]
             if not (value is None or isinstance(value, bytes)) or not least <= int(value or 0) <= most:
-                self.scene.found(f"{key} is {value}, and {least} was acknowledged, {most} may be")
+                self.scene.found(f"{key} is {value}, expected {least} to {most}")
 
 
 def pair(scene: Scene, number: int) -> tuple[str, str]:
-    """Two keys that are always changed together: of one slot, or of any two where there is no cluster."""
+    """Returns two keys that are always updated together. Outside cluster mode, they may be in different slots."""
     return (f"a{{{number}}}", f"b{{{number}}}") if scene.cluster or number % 3 == 0 else (f"a:{number}", f"b:{number}")
 
 
 class Pairs(Worker):
-    """Counts up both keys of a pair in transactions and scripts, often slow ones, and leaves in the middle of them."""
+    """Increments both keys of a pair in transactions and scripts, often slow ones, and may disconnect while they run."""
 
     def work(self) -> None:
-        """Some transactions and scripts in one pipeline."""
+        """Sends a pipeline of transactions and scripts."""
         commands: list[Command] = [["SELECT", self.scene.kept]]
         if self.random.random() < 0.3:
             commands.append(["AUTH", USER, PASSWORD])
@@ -188,22 +188,22 @@ class Pairs(Worker):
 
 
 class Auditor(Worker):
-    """Looks at both keys of each pair at once: on the primary and on replicas, all the time."""
+    """Repeatedly reads each pair atomically, on a primary or replica, and checks that its keys are equal."""
 
     def work(self) -> None:
-        """Looks once."""
+        """Checks every pair once."""
         time.sleep(0.02)
         pairs = [pair(self.scene, number) for number in range(PAIRS)]
         begin: list[Command] = [["READONLY"] if self.scene.cluster else ["SELECT", self.scene.kept]]
         for keys, values in zip(pairs, self.client.pipeline(begin + [["MGET", *keys] for keys in pairs])[1:], strict=True):
             if isinstance(values, list) and values[0] != values[1]:
-                raise Wrong(
-                    f"on the {self.node.name}, {keys[0]} is {values[0]} and {keys[1]} is {values[1]}: they change together"
+                raise CheckFailed(
+                    f"on the {self.node.name}, {keys[0]} is {values[0]} and {keys[1]} is {values[1]}: they must be equal"
                 )
 
 
 class Producer(Worker):
-    """Stores a job, then tells its name in a queue, both in one pipeline. One with a deadline could be evicted."""
+    """Stores a job and enqueues its name in one pipeline. Jobs have no TTL, so that they cannot be evicted."""
 
     def __init__(self, scene: Scene, node: Node, number: int) -> None:
         super().__init__(scene, node, number)
@@ -211,7 +211,7 @@ class Producer(Worker):
         self.turn = 0
 
     def work(self) -> None:
-        """One job."""
+        """Produces one job."""
         self.turn += 1
         name = f"job:{self.scene.round}:{self.turn}"
         replies = self.client.pipeline(
@@ -222,7 +222,7 @@ class Producer(Worker):
 
 
 class Consumer(Worker):
-    """Waits for the name of a job, and fetches the job: it has to be there."""
+    """Pops a job name and fetches the job, which must exist."""
 
     def __init__(self, scene: Scene, producer: Producer, number: int) -> None:
         super().__init__(scene, producer.node, number)
@@ -230,32 +230,32 @@ class Consumer(Worker):
         self.missing: list[bytes] = []
 
     def work(self) -> None:
-        """One job."""
+        """Consumes one job."""
         told = self.client.pipeline([["SELECT", self.scene.kept], ["BLPOP", f"queue:{self.number}", 0.2]])[1]
         if isinstance(told, list) and self.client.ask("GETDEL", told[1]) is None:
             self.missing.append(told[1])
 
-    def judge(self) -> None:
-        """Looks whether jobs that were missing had been stored."""
+    def verify(self) -> None:
+        """Reports jobs that were missing although their SET was acknowledged."""
         if lost := [name for name in self.missing if name in self.producer.stored]:
-            self.scene.found(f"{len(lost)} jobs were not there when their names were: {lost[:3]}")
+            self.scene.found(f"{len(lost)} jobs were missing when their names were dequeued: {lost[:3]}")
 
 
 class Census(Worker):
-    """Counts keys that nobody touches, in all the ways that there are, while others are at work."""
+    """Checks that every way of counting keys is exact for an unmodified database, while the node is under load."""
 
     @property
     def database(self) -> int:
-        """Where they are."""
+        """The database that holds the unmodified keys."""
         return self.scene.kept + 1
 
     def prepare(self) -> None:
-        """Makes them."""
+        """Creates the keys."""
         words = [word for number in range(CONSTANTS) for word in (f"constant:{number}", number)]
         self.scene.ask_all(self.node, [["SELECT", self.database], ["MSET", *words]])
 
     def work(self) -> None:
-        """Counts once."""
+        """Checks each counting method once."""
         time.sleep(0.02)
         replies = self.client.pipeline([["SELECT", self.database], *COUNTS])[1:]
         inner = replies[5] if isinstance(replies[5], list) else []
@@ -265,10 +265,10 @@ class Census(Worker):
             strict=False,
         ):
             if (count := self._counted(reply)) not in (None, CONSTANTS):
-                raise Wrong(f"{how} says that {CONSTANTS} keys, which nobody touches, are {count}")
+                raise CheckFailed(f"{how} reports {count} keys instead of {CONSTANTS}")
 
     def _counted(self, reply: Any) -> int | None:
-        """How many keys the reply tells; None: it is an error, or the node is loading (DEBUG LOADAOF)."""
+        """Returns the key count in a reply, or None for an error or while the node is loading (DEBUG LOADAOF)."""
         if not isinstance(reply, bytes):
             return reply if isinstance(reply, int) else None
         if b"loading:1" in reply:
@@ -281,7 +281,7 @@ NAMES = tuple(kind.__name__.lower() for kind in (Mixer, Ledger, Pairs, Auditor, 
 
 
 def staff(scene: Scene) -> list[Worker]:
-    """Those who work in a round: with what may be flushed, nobody counts what is there."""
+    """Creates a round's workers. Those that rely on persistent keys are omitted if FLUSHALL is allowed."""
     primary, replica, _ = scene.nodes
     workers: list[Worker] = [Mixer(scene, primary, number) for number in range(4)]
     workers += [Mixer(scene, replica, 4), Mixer(scene, replica, 5), Pairs(scene, primary, 0), Pairs(scene, primary, 1)]

@@ -1,4 +1,4 @@
-"""Situations that have a right outcome: each sets up a node or two of its own."""
+"""Situations: fixed scenarios with a known correct outcome. Each starts one or two nodes of its own."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from lib.soaks.situations.clusters import Clusters
 from lib.soaks.situations.files import Files
 from lib.soaks.situations.replicas import Replicas
 
-NOT_FOR_REDIS = ("snapshot_unreadable", "tls_only")  # it empties itself first; it has no core ports
+NOT_FOR_REDIS = ("snapshot_unreadable", "tls_only")  # Redis flushes before loading a snapshot, and has no core ports
 
 
 class Situations(Files, Clients, Replicas, Clusters):
-    """All groups. A situation raises `Wrong`."""
+    """All scenario groups combined. A failing scenario raises `CheckFailed`."""
 
     def all(self) -> dict[str, Callable[[], None]]:
-        """Those that are wanted."""
+        """Returns the enabled scenarios, by name."""
         impossible = NOT_FOR_REDIS if self.scene.options.redis else ()
         return {name: getattr(self, name) for name in NAMES if name not in impossible and self.scene.runs(name)}
 

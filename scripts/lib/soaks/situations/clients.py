@@ -1,4 +1,4 @@
-"""Situations of clients: their transactions, scripts and rights."""
+"""Scenarios for clients: transactions, scripts and ACL permissions."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from tempfile import TemporaryDirectory
 
 from lib.cluster import fields
 from lib.node import free_port, make_certificate
-from lib.soaks.client import Client, Wrong
+from lib.soaks.client import CheckFailed, Client
 from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
 
 SLOW_SCRIPT = "for i = 1, 1e7 do end return 1"
 
 
 class Clients(Stage):
-    """Each public method is one."""
+    """Each public method is one scenario."""
 
     def clock_in_transaction(self) -> None:
         """A key does not expire in the middle of EXEC."""
@@ -26,7 +26,7 @@ class Clients(Stage):
             self._is("GET in a transaction that has set the key", replies[-1][-1], b"v")
 
     def stream_expires(self) -> None:
-        """Who waits in XREADGROUP is told when the stream expires."""
+        """A client blocked in XREADGROUP is unblocked when the stream expires."""
         with self._node() as node, self._client(node) as client:
             key = self.random.choice(KEYS)
             wait = ["XREADGROUP", "GROUP", "g", "x", "BLOCK", 0, "STREAMS", key, ">"]
@@ -44,14 +44,14 @@ class Clients(Stage):
                 self._is("keys that are gone in the middle of a script", replies[1], 0)
 
     def wrong_password(self) -> None:
-        """Each command of a pipeline without the password is answered."""
+        """Every command in an unauthenticated pipeline gets a reply."""
         with self._node() as node, self._client(node) as client:
             client.ask("CONFIG", "SET", "requirepass", "secret")
             with self._client(node) as stranger:
                 self._is("answers without the password", len(stranger.pipeline([["GET", "x"]] * 100)), 100)
 
     def right_taken(self) -> None:
-        """Once ACL SETUSER has said OK, no command begins by the right that it took: nor one that has waited for stores."""
+        """Once ACL SETUSER is acknowledged, no command starts with a revoked permission, even after waiting for shard locks."""
         script = ["EVAL", "local now = redis.call('time') for i = 1, 3e6 do end return now", len(KEYS), *KEYS]
         with self._node() as node, self._client(node) as admin, ExitStack() as connected:
             users = [connected.enter_context(self._client(node)) for _ in range(6)]
@@ -65,10 +65,10 @@ class Clients(Stage):
                 admin.ask("ACL", "SETUSER", "user", "-eval")
                 told, replies = time.time(), [user.receive() for user in users]
                 began = [int(reply[0]) + int(reply[1]) / 1e6 for reply in replies if isinstance(reply, list)]
-                self._is("scripts that began after their right was taken", sum(each > told for each in began), 0)
+                self._is("scripts that began after permission was revoked", sum(each > told for each in began), 0)
 
     def right_taken_in_transaction(self) -> None:
-        """A transaction that has begun ends, though its user loses a right, or is deleted."""
+        """A running transaction completes even if its user loses a permission or is deleted."""
         change = self.random.choice((("SETUSER", "user", "-set"), ("DELUSER", "user")))
         with self._node() as node, self._client(node) as user:
             user.pipeline([["ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all"], ["AUTH", "user", ""]])
@@ -76,10 +76,10 @@ class Clients(Stage):
             time.sleep(0.01)
             node.call("ACL", *change)
             first, last = node.call("MGET", "a0", "c1")
-            self._is(f"the last key of a transaction beside ACL {change[0]}", last, first)
+            self._is(f"the last key of a transaction during ACL {change[0]}", last, first)
 
     def tls_only(self) -> None:
-        """With `port 0`, no port takes plain text."""
+        """With `port 0`, no port accepts plaintext connections."""
         with TemporaryDirectory() as scratch, self._node() as node:
             cert, key = make_certificate(scratch)
             tls = free_port(following=max(self.scene.options.cores))
@@ -87,10 +87,10 @@ class Clients(Stage):
             node.command += ["--tls-port", str(tls), "--core-port-base", str(tls + 1), "--tls-auth-clients", "no"]
             node.command += ["--tls-cert-file", cert, "--tls-key-file", key]
             node.start()
-            self._is("a core port answers beside the port", self._answers(tls + 1), True)
+            self._is("a core port responds while the main port is enabled", self._answers(tls + 1), True)
             with self._client(node) as client:
                 self._is("CONFIG SET port 0", client.ask("CONFIG", "SET", "port", 0), b"OK")
-            self._is("a core port takes plain text with port 0", self._answers(tls + 1), False)
+            self._is("a core port accepts plaintext with port 0", self._answers(tls + 1), False)
 
     def _answers(self, port: int) -> bool:
         with suppress(OSError), Client(port, FEW_SECONDS) as client:
@@ -98,7 +98,7 @@ class Clients(Stage):
         return False
 
     def monitor_is_idle(self) -> None:
-        """`timeout` does not end who only listens."""
+        """The idle `timeout` does not disconnect a MONITOR client."""
         with self._node(timeout="1") as node, self._client(node) as client:
             client.ask("MONITOR")
             time.sleep(2.5)
@@ -106,4 +106,4 @@ class Clients(Stage):
             try:
                 client.receive()
             except OSError as error:
-                raise Wrong("MONITOR was ended by `timeout`") from error
+                raise CheckFailed("MONITOR was disconnected by `timeout`") from error

@@ -1,4 +1,4 @@
-"""Situations of cluster nodes."""
+"""Scenarios for cluster nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ REFUSE_REPLICAS = ("ACL", "SETUSER", "default", "-psync", "-sync")
 
 
 class Clusters(Stage):
-    """Each public method is one."""
+    """Each public method is one scenario."""
 
     @contextmanager
     def _pair(self, primaries: int) -> Iterator[tuple[Node, Node]]:
@@ -29,35 +29,35 @@ class Clusters(Stage):
 
     @contextmanager
     def _running_script(self, node: Node) -> Iterator[None]:
-        """The moment between a script's two writes to an empty node. Both must be done, or none."""
+        """Runs the block between a script's two writes to an empty node. Checks that both writes or neither took effect."""
         with self._client(node) as client:
             client.send([["EVAL", TWO_WRITES, 2, "{k}1", "{k}2"]])
             time.sleep(0.02)
             yield
-            reply = client.receive()  # a refusal, if it came too late to begin
-            self._is(f"keys of a script that was told {reply}", node.call("DBSIZE"), 2 if reply == b"OK" else 0)
+            reply = client.receive()  # an error if the block ran before the script started
+            self._is(f"keys of a script that returned {reply}", node.call("DBSIZE"), 2 if reply == b"OK" else 0)
 
     def slot_lost_in_script(self) -> None:
-        """A script that has begun ends, though its slot goes, or another one and with it the cluster."""
+        """A running script completes even if its slot is unassigned, or the cluster goes down because another slot is."""
         with self._node(cluster_enabled="yes") as node:
             node.serve_all_slots()
             with self._running_script(node):
                 node.call("CLUSTER", "DELSLOTS", self.random.choice((0, SLOT)))
 
     def slot_moved_in_script(self) -> None:
-        """A script that has begun makes its new keys, though its slot begins to move."""
+        """A running script can create keys even if its slot starts migrating."""
         with self._pair(primaries=2) as (source, target), self._running_script(source):
             source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
 
     def role_lost_in_script(self) -> None:
-        """A script that has begun ends, though its node becomes a replica."""
+        """A running script completes even if its node becomes a replica."""
         with self._pair(primaries=1) as (primary, replica):
-            replica.call(*REFUSE_REPLICAS)  # or its data would replace what the script has left
+            replica.call(*REFUSE_REPLICAS)  # otherwise a full sync would overwrite the script's writes
             with self._running_script(primary):
                 replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
 
     def wait_across_failover(self) -> None:
-        """WAIT does not confirm a write that a failover has lost, when its node is the primary again."""
+        """WAIT does not confirm a write lost in a failover, even after its node becomes the primary again."""
         with self._pair(primaries=1) as (one, other), self._client(one) as client:
             client.pipeline([REFUSE_REPLICAS, ["CLIENT", "KILL", "TYPE", "replica"]])
             self._is("a write on a primary whose replica is cut off", client.ask("SET", "lost", 1), b"OK")
@@ -74,7 +74,7 @@ class Clusters(Stage):
         wait_until("the former primary follows", lambda: self._is_up(primary), 2 * FEW_SECONDS)
 
     def keys_of_moved_slot(self) -> None:
-        """Old keys of a slot that has moved away are not kept unseen after a start: they would come back with the slot."""
+        """After a restart, stale keys of a migrated slot must not stay hidden: they would reappear if the slot moved back."""
         with self._pair(primaries=2) as (source, target), self._client(source) as client:
             self._is("a key is saved", client.pipeline([["SET", "k", "old"], ["SAVE"], ["DEL", "k"]]), [b"OK", b"OK", 1])
             for node in (target, source):
@@ -82,10 +82,10 @@ class Clusters(Stage):
             source.call("CLUSTER", "SAVECONFIG")
             self._restart(source)
             is_open = f"[{SLOT}-<-" in source.call("CLUSTER", "NODES")  # which redis-cli --cluster check reports
-            self._is("a slot of another node is open for the keys kept of it", is_open, source.call("DBSIZE") > 0)
+            self._is("another node's slot is marked as importing if its keys remain", is_open, source.call("DBSIZE") > 0)
 
     def slots_of_keys(self) -> None:
-        """A cluster node that has keys and no slots takes those of its keys."""
+        """A cluster node that starts with keys but no slots claims the slots of those keys."""
         with self._node(cluster_enabled="yes", appendonly="yes") as node:
             node.serve_all_slots()
             node.call("SET", "a0", 1)

@@ -1,4 +1,4 @@
-"""Situations of snapshots and logs."""
+"""Scenarios for snapshots and the AOF."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from tempfile import TemporaryDirectory
 
 from lib.cluster import wait_until
 from lib.node import Node
-from lib.soaks.failing_disk import FailingDisk, Trouble
+from lib.soaks.failing_disk import DiskFault, FailingDisk
 from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
 
 SLOW_DISK = "300000"  # microseconds
 
 
 class Files(Stage):
-    """Each public method is one."""
+    """Each public method is one scenario."""
 
     def snapshot_moment(self) -> None:
-        """A snapshot has what was there when BGSAVE was answered."""
+        """A snapshot contains the data as of the reply to BGSAVE."""
         with self._node() as node, self._client(node) as client:
             client.pipeline([["SET", "a0", "old"], ["SET", "c1", "old"], ["BGSAVE"], ["SET", "a0", "new"], ["DEL", "c1"]])
             self._saved(node)
             self._restart(node)
-            self._is("a snapshot has what came after BGSAVE", node.call("MGET", "a0", "c1"), ["old", "old"])
+            self._is("values in a snapshot that were modified after BGSAVE", node.call("MGET", "a0", "c1"), ["old", "old"])
 
     def save_beside_flushes(self) -> None:
-        """Empty databases are flushed and swapped, and the snapshot is made all the same."""
+        """A snapshot completes even if empty databases are flushed or swapped while it runs."""
         with self._node(rdb_key_save_delay="1000") as node, self._client(node) as client:
             client.pipeline([["SET", f"key{n}", n] for n in range(1000)])
             client.ask("BGSAVE")
             time.sleep(0.1)
             client.pipeline([["SELECT", 9], ["FLUSHDB"], ["SWAPDB", 10, 11]])
             self._saved(node)
-            self._is("BGSAVE beside FLUSHDB of an empty database made a file", (node.folder / "dump.rdb").exists(), True)
+            self._is("BGSAVE during FLUSHDB of an empty database made a file", (node.folder / "dump.rdb").exists(), True)
 
     def flush_then_kill(self) -> None:
-        """FLUSHALL in a transaction or script is on the disk when it is answered, as one by itself is."""
+        """Like a plain FLUSHALL, one in a transaction or script is durable once acknowledged."""
         flush = self.random.choice(([["MULTI"], ["FLUSHALL"], ["EXEC"]], [["EVAL", "return redis.call('FLUSHALL')", 0]]))
         with self._node() as node, self._client(node) as client:
             client.pipeline([["SET", "a0", 1], ["SAVE"], *flush])
@@ -47,7 +47,7 @@ class Files(Stage):
             self._is(f"keys after {flush[0][0]} with FLUSHALL, kill -9 and a start", node.call("KEYS", "*"), [])
 
     def folder_moved(self) -> None:
-        """Another `dir` for the append-only file, as for a new disk."""
+        """Data survives moving the AOF to another `dir`, as when replacing a disk."""
         with self._node(appendonly="yes", enable_protected_configs="yes") as node:
             old = node.command
             (node.folder / "new").mkdir()
@@ -68,10 +68,10 @@ class Files(Stage):
             )
 
     def folder_without_sync(self) -> None:
-        """A file system that has no sync for folders keeps snapshots, the log and nodes.conf all the same."""
+        """Snapshots, the AOF and nodes.conf work on a file system that cannot fsync directories."""
         with TemporaryDirectory() as scratch:
             disk = FailingDisk(Path(scratch))
-            disk.expect(Trouble.SYNCS_NO_FOLDER, 0, counts_appends=False)
+            disk.expect(DiskFault.SYNCS_NO_FOLDER, 0, counts_appends=False)
             with self._node(disk.prefix, cluster_enabled="yes", appendonly="yes", appendfsync="always") as node:
                 node.serve_all_slots()
                 with self._client(node) as client:
@@ -81,7 +81,7 @@ class Files(Stage):
                 self._is("keys after kill -9 and a start where folders can't be synced", node.call("KEYS", "*"), ["a0"])
 
     def log_switched_in_rewrite(self) -> None:
-        """The append-only file has no hole, also where it is switched off and on while a rewrite is put in its place."""
+        """The AOF has no gap if it is disabled and enabled again while a rewrite is being installed."""
         with (
             self._node(appendonly="yes", appendfsync="always", rdb_key_save_delay="5000") as node,
             self._client(node) as client,
@@ -90,11 +90,11 @@ class Files(Stage):
             client.pipeline([["DEBUG", "POPULATE", 20], *(["RPUSH", "list", n] for n in range(100))])
             client.pipeline([["DEBUG", "AOF-FLUSH-SLEEP", SLOW_DISK], ["BGREWRITEAOF"]])
             self._wait_for_incr_file(node, 2)
-            other.send([["SET", "a0", 1]])  # keeps the log's writer busy while the base is written
+            other.send([["SET", "a0", 1]])  # keeps the AOF writer busy while the base file is written
             with suppress(RuntimeError):
-                wait_until("the rewrite is made", lambda: "rewrite terminated with success" in node.log_tail(), FEW_SECONDS)
+                wait_until("the rewrite finishes", lambda: "rewrite terminated with success" in node.log_tail(), FEW_SECONDS)
             client.pipeline([["CONFIG", "SET", "appendonly", "no"], *(["RPUSH", "list", n] for n in range(100, 200))])
-            client.ask("CONFIG", "SET", "rdb-key-save-delay", 200_000)  # the next base is not whole before the end
+            client.ask("CONFIG", "SET", "rdb-key-save-delay", 200_000)  # keeps the next rewrite running until the kill
             client.ask("CONFIG", "SET", "appendonly", "yes")
             self._wait_for_incr_file(node, 3)
             client.ask("DEBUG", "AOF-FLUSH-SLEEP", 0)
@@ -105,22 +105,22 @@ class Files(Stage):
             self._is("elements before a hole after appendonly no and yes in a rewrite, kill -9 and a start", holes, [])
 
     def _wait_for_incr_file(self, node: Node, number: int) -> None:
-        wait_until("the log has a new file", lambda: node.log_tail(100).count("Creating AOF incr file") >= number, FEW_SECONDS)
+        wait_until("the AOF has a new file", lambda: node.log_tail(100).count("Creating AOF incr file") >= number, FEW_SECONDS)
 
     def told_before_saved(self) -> None:
-        """What a subscriber has heard of a transaction is on the disk, with appendfsync always."""
+        """With appendfsync always, a transaction is durable before subscribers receive its messages."""
         with (
             self._node(appendonly="yes", appendfsync="always") as node,
             self._client(node) as client,
-            self._client(node) as hearer,
+            self._client(node) as subscriber,
         ):
-            hearer.ask("SUBSCRIBE", "news")
+            subscriber.ask("SUBSCRIBE", "news")
             client.ask("DEBUG", "AOF-FLUSH-SLEEP", SLOW_DISK)
             client.send([["MULTI"], *(["SET", key, 1] for key in KEYS), ["PUBLISH", "news", "x"], ["EXEC"]])
-            hearer.receive()
+            subscriber.receive()
             self._restart(node)
             self._is(
-                "keys that a subscriber was told of, after kill -9 and a start", sorted(node.call("KEYS", "*")), list(KEYS)
+                "keys announced to a subscriber, after kill -9 and a restart", sorted(node.call("KEYS", "*")), list(KEYS)
             )
 
     def backup(self) -> None:

@@ -1,4 +1,4 @@
-"""Situations of a primary and its replica."""
+"""Scenarios for a primary and its replica."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from lib.soaks.scene import resident
 from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
 from lib.soaks.starts import EagerReplica
 
-MOST_BYTES = 150 << 20  # of memory, for almost nothing
+MAX_RSS_BYTES = 150 << 20  # the RSS limit for a nearly empty node
 
 
 class Replicas(Stage):
-    """Each public method is one."""
+    """Each public method is one scenario."""
 
     def replica_at_start(self) -> None:
-        """A primary that was restarted with its snapshot gives all data to a replica that asks in the first moment."""
+        """A primary restarted from its snapshot handles an immediate full sync request without runaway memory use."""
         with self._node() as primary, self._node(replicaof=f"127.0.0.1 {primary.port}") as replica:
             wait_until("the replica's link is up", lambda: self._is_up(replica), FEW_SECONDS)
             with self._client(primary) as client:
@@ -38,29 +38,29 @@ class Replicas(Stage):
         primary.start()
         end = time.monotonic() + 0.4
         with self._client(primary) as client:
-            while time.monotonic() < end and resident(primary) < MOST_BYTES:
+            while time.monotonic() < end and resident(primary) < MAX_RSS_BYTES:
                 client.ask("INCR", "c1")
-        self._is("150 MB are enough for two keys", resident(primary) < MOST_BYTES, True)
+        self._is("150 MB are enough for two keys", resident(primary) < MAX_RSS_BYTES, True)
         early.join()
 
     def end_in_full_sync(self) -> None:
-        """A primary ends when it is told to, also while a replica takes its data."""
+        """A primary shuts down on request, even during a full sync."""
         with self._node(rdb_key_save_delay="1000") as primary, self._client(primary) as client:
             client.pipeline([["SET", f"key{n}", n] for n in range(300)])
             with self._node(replicaof=f"127.0.0.1 {primary.port}"):
                 wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), FEW_SECONDS)
                 wrong = disks.end(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
-            self._is("the end of a primary whose replica takes its data", wrong, [])
+            self._is("problems in a shutdown during a full sync", wrong, [])
 
     def replica_snapshot(self) -> None:
-        """What a replica has taken in a full synchronisation is on its disk, also if it loads more slowly than it saves."""
+        """A replica persists the data of a full sync, even if it loads the snapshot more slowly than it saves it."""
         with self._node() as primary, self._node(key_load_delay="2000") as replica:
             primary.call("DEBUG", "POPULATE", 100)
             replica.call("REPLICAOF", "127.0.0.1", primary.port)
             self._compare_after_crash(primary, replica, "a full synchronisation")
 
     def replica_log(self) -> None:
-        """A replica's append-only file has the commands that name no key, too."""
+        """A replica's AOF includes keyless commands."""
         library = LIBRARY.format(name="library", step=1)
         changes: list[Command] = [["FLUSHALL"], ["FLUSHDB"], ["SWAPDB", 0, 1], ["FUNCTION", "LOAD", library]]
         change = self.random.choice(changes)
@@ -75,12 +75,12 @@ class Replicas(Stage):
 
     def _compare_after_crash(self, primary: Node, replica: Node, after: str) -> None:
         self._wait_until_same(primary, replica)
-        self._restart(replica)  # alone: its command line names no primary
+        self._restart(replica)  # restarts standalone, because its command line has no replicaof
         differing = differences(contents(primary.port, 2), contents(replica.port, 2))
         self._is(f"what differs on a replica after {after}, kill -9 and a start", differing, [])
 
     def snapshot_unreadable(self) -> None:
-        """A replica keeps its data when its primary is of a version that it can't read."""
+        """A replica keeps its data if the primary sends an unsupported RDB version."""
         snapshot = b"REDIS0099 and what is not known yet"
         greeting = (b"+PONG", b"+OK", b"+OK", b"+FULLRESYNC %s 0" % (b"0" * 40), b"$%d" % len(snapshot), snapshot)
         with self._node() as replica, socket.create_server(("127.0.0.1", 0)) as primary:
@@ -93,7 +93,7 @@ class Replicas(Stage):
             self._is("keys of a replica that has refused a snapshot", replica.call("KEYS", "*"), ["a0"])
 
     def replica_reads(self) -> None:
-        """A replica that takes over its primary's data never lacks what both have."""
+        """During a full sync, reads on the replica never miss a key that is in both the old and the new dataset."""
         with self._node() as primary, self._node() as replica:
             for node in (primary, replica):
                 with self._client(node) as client:
@@ -115,12 +115,12 @@ class Replicas(Stage):
 
     def _read(self, reader: Connection) -> None:
         try:
-            self._is("MGET on a replica that takes over its primary's data", reader.call("MGET", *KEYS), ["1"] * len(KEYS))
+            self._is("MGET on a replica during a full sync", reader.call("MGET", *KEYS), ["1"] * len(KEYS))
         except RuntimeError:
             pass  # LOADING
 
     def roles_switched(self) -> None:
-        """Two nodes change their roles by hand while scripts run: no write stays on one of them only."""
+        """Two nodes do not diverge when their roles are swapped manually while scripts run."""
         with self._node() as one, self._node() as other:
             primary, replica = one, other
             replica.call("REPLICAOF", "127.0.0.1", primary.port)
@@ -133,11 +133,11 @@ class Replicas(Stage):
     def _wait_until_same(self, primary: Node, replica: Node) -> None:
         wait_until("the replica's link is up", lambda: self._is_up(replica), 2 * FEW_SECONDS)
         nodes = (primary, replica)
-        wait_until("both have the same", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, FEW_SECONDS)
+        wait_until("the digests match", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, FEW_SECONDS)
 
     def _switch(self, primary: Node, replica: Node) -> None:
         script = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[2])"
-        # If one ends between the two changes, a full synchronisation hides what the next leaves behind.
+        # Prefer long scripts. One that finishes between the two role changes forces a full sync, which would hide a divergence.
         count = self.random.choice((20, 2, 2))
         scripts = [["EVAL", script, 2, "a0", "c1", 20_000_000 // count]] * count
         with self._client(primary) as client, self._client(primary) as another:

@@ -1,4 +1,4 @@
-"""What all situations need: nodes of their own, with cores drawn from the seed, and ways to look at them."""
+"""Helpers for the fixed scenarios: starting nodes with a seeded core count, and checking their state."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 
 from lib.cluster import fields, wait_until
 from lib.node import Node, binary, free_port
-from lib.soaks.client import Client, Wrong
+from lib.soaks.client import CheckFailed, Client
 from lib.soaks.scene import Scene
 from lib.soaks.setups import Setup
 
-FEW_SECONDS = 10.0  # for what takes some milliseconds
-KEYS = ("a0", "b0", "c1")  # of three cores, where there are three
+FEW_SECONDS = 10.0  # the timeout for operations that normally take milliseconds
+KEYS = ("a0", "b0", "c1")  # owned by different cores on a three-core node
 
 
 class Stage:
@@ -25,7 +25,7 @@ class Stage:
 
     @contextmanager
     def _node(self, prefix: Sequence[str] = (), /, **settings: str) -> Iterator[Node]:
-        """A node with these settings beside the defaults, and `prefix` before its command line."""
+        """Starts a node with these extra settings, and with `prefix` prepended to its command line."""
         ours = not self.scene.options.redis
         cores = {"data-cores": str(self.random.choice(self.scene.options.cores)), "pin-cores": "no"} if ours else {}
         every = {**cores, "enable-debug-command": "yes", "repl-diskless-sync-delay": "0"}
@@ -38,19 +38,19 @@ class Stage:
                 if node.alive() or node.process.returncode == -signal.SIGKILL:
                     raise
                 log = [line for line in node.log_tail(200).splitlines() if "panicked" in line or " # " in line]
-                raise Wrong(f"the node has ended with {node.process.returncode}: {log[-3:]}") from error
+                raise CheckFailed(f"the node exited with status {node.process.returncode}: {log[-3:]}") from error
 
     def _client(self, node: Node) -> Client:
         return Client(node.port, FEW_SECONDS)
 
     def _restart(self, node: Node) -> None:
-        """After kill -9."""
+        """Kills the node with SIGKILL and restarts it."""
         node.kill()
         node.start()
 
     def _is(self, what: str, found: Any, right: Any) -> None:
         if found != right:
-            raise Wrong(f"{what}: {found!r:.200}, and not {right!r:.200}")
+            raise CheckFailed(f"{what}: {found!r:.200}, expected {right!r:.200}")
 
     def _persistence(self, node: Node) -> dict[str, str]:
         return fields(node.call("INFO", "persistence"))
