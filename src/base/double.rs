@@ -5,13 +5,13 @@ use std::io::Write;
 /// Significant digits that Redis prints, enough for every double to round-trip.
 const DIGITS: i32 = 17;
 /// The longest text: `-1.2345678901234567e-308`.
-const LONGEST: usize = 24;
+const MAX_LEN: usize = 24;
 /// Below this value, `%.17g` prints an integer without an exponent.
 const LARGEST_INTEGER: f64 = 1e17;
 
 /// A buffer for formatting a number without allocating.
 #[derive(Default)]
-pub struct Buffer([u8; LONGEST]);
+pub struct Buffer([u8; MAX_LEN]);
 
 impl Buffer {
     /// Creates an empty buffer.
@@ -44,11 +44,11 @@ impl Buffer {
     /// Formats a fractional or very large number.
     fn format_general(&mut self, value: f64) -> &[u8] {
         // `d.dddddddddddddddde-xxx`: the digits and the exponent, correctly rounded.
-        let mut text = [0; LONGEST + 8];
+        let mut text = [0; MAX_LEN + 8];
         let mut rest = &mut text[..];
-        write!(rest, "{:.*e}", DIGITS as usize - 1, value.abs()).expect("there is room for 17 digits");
-        let length = LONGEST + 8 - rest.len();
-        let marker = memchr::memchr(b'e', &text[..length]).expect("it was written with an exponent");
+        write!(rest, "{:.*e}", DIGITS as usize - 1, value.abs()).expect("the buffer fits 17 digits");
+        let length = MAX_LEN + 8 - rest.len();
+        let marker = memchr::memchr(b'e', &text[..length]).expect("scientific notation has an exponent");
         let exponent: i32 = std::str::from_utf8(&text[marker + 1..length])
             .ok()
             .and_then(|text| text.parse().ok())
@@ -68,7 +68,7 @@ impl Buffer {
 }
 
 struct Writer<'b> {
-    bytes: &'b mut [u8; LONGEST],
+    bytes: &'b mut [u8; MAX_LEN],
     length: usize,
 }
 
@@ -171,17 +171,17 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, bool)> {
     };
     let mantissa = &text[..marker.unwrap_or(text.len())];
     // Keep the leading 60 or more bits and fold the rest into a sticky bit, which is enough for rounding.
-    let (mut bits, mut exponent, mut digits, mut behind_point) = (0u64, power, 0, false);
+    let (mut bits, mut exponent, mut digits, mut after_point) = (0u64, power, 0, false);
     for byte in mantissa {
         let digit = match byte {
-            b'.' if !behind_point => {
-                behind_point = true;
+            b'.' if !after_point => {
+                after_point = true;
                 continue;
             }
             _ => u64::from((*byte as char).to_digit(16)?),
         };
         digits += 1;
-        exponent -= if behind_point { 4 } else { 0 };
+        exponent -= if after_point { 4 } else { 0 };
         if bits >> 60 == 0 {
             bits = bits << 4 | digit;
         } else {

@@ -49,9 +49,9 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             _ => {}
         }
         match retry {
-            Some((behind, [_, shorter @ ..])) => {
-                retry = Some((behind, shorter));
-                (pattern, text) = (behind, shorter);
+            Some((after_star, [_, shorter @ ..])) => {
+                retry = Some((after_star, shorter));
+                (pattern, text) = (after_star, shorter);
             }
             _ => return false,
         }

@@ -7,13 +7,13 @@ pub use long_double::LongDouble;
 /// Parses an integer in Redis's canonical form: no `+`, leading zeros, `-0` or whitespace. Formatting the result reproduces
 /// `text`.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
-    const LONGEST: usize = 19; // digits of i64::MAX; any 19 digits fit in a u64
+    const MAX_DIGITS: usize = 19; // digits of i64::MAX; any 19 digits fit in a u64
     let (negative, digits) = match text {
         b"0" => return Some(0),
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    if !matches!(digits.first(), Some(b'1'..=b'9')) || digits.len() > LONGEST {
+    if !matches!(digits.first(), Some(b'1'..=b'9')) || digits.len() > MAX_DIGITS {
         return None;
     }
     let mut value = 0u64;

@@ -62,7 +62,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Adds or replaces an entry.
     pub fn insert(&mut self, key: K, value: V) {
         match self.search(&key) {
-            Ok(index) => *self.0.get_mut(index).expect("it was just found") = (key, value),
+            Ok(index) => *self.0.get_mut(index).expect("search returned a valid index") = (key, value),
             Err(index) => self.0.insert(index, (key, value)),
         }
     }
@@ -77,7 +77,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 
     /// Iterates over the values in key order.
     pub fn values(&self) -> impl ExactSizeIterator<Item = &V> {
-        (0..self.len()).map(|index| &self.0.get(index).expect("it is in bounds").1)
+        (0..self.len()).map(|index| &self.0.get(index).expect("the index is in bounds").1)
     }
 
     /// Iterates over the entries in a range of keys.

@@ -106,24 +106,24 @@ thresholds! {
     RoutedByCores: ROUTED_BY_CORES >= 1,
     SharedFrom: SHARED_FROM >= 1,
     InlineCommit: INLINE_COMMIT >= 1,
-    /// It bounds throughput.
+    /// A lower value would limit throughput too much.
     StreamRead: STREAM_READ >= 512,
     /// Also the backlog size if `repl-backlog-size` is at its minimum.
     BacklogBlock: BACKLOG_BLOCK >= 64,
-    /// It bounds throughput.
+    /// A lower value would limit throughput too much.
     MigratePiece: MIGRATE_PIECE >= 16,
     /// The lag at which writes are paused scales with it.
     ExportWindow: EXPORT_WINDOW >= 1024,
-    /// It must exceed the time between two clock reads.
+    /// Must exceed the time between two clock reads.
     HaltWorkNs: HALT_WORK_NS >= 1000,
     ExpirePerTurn: EXPIRE_PER_TURN >= 1,
     EvictPerCommand: EVICT_PER_COMMAND >= 1,
     AofReadBatch: AOF_READ_BATCH >= 1,
-    /// It bounds throughput.
+    /// A lower value would limit throughput too much.
     LoadPiece: LOAD_PIECE >= 16,
     /// The loader wakes the bus core after each half.
     LoadQueue: LOAD_QUEUE >= 2,
-    /// It bounds throughput.
+    /// A lower value would limit throughput too much.
     DirectBlock: DIRECT_BLOCK >= 512,
 }
 

@@ -148,7 +148,8 @@ struct Utilization {
 pub(super) unsafe fn is_in_sparse_slab(mut pointer: *const u8) -> bool {
     static QUERY: LazyLock<[usize; 3]> = LazyLock::new(|| {
         let mut mib = [0; 3];
-        raw::name_to_mib(b"experimental.utilization.query\0", &mut mib).expect("the bundled jemalloc has it");
+        raw::name_to_mib(b"experimental.utilization.query\0", &mut mib)
+            .expect("the bundled jemalloc supports this query");
         mib
     });
     let (mut slab, mut size) = (Utilization::default(), size_of::<Utilization>());

@@ -79,7 +79,9 @@ impl Relocator {
     pub fn arc_slice<'a, T: Default>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
         // SAFETY: a slice with a size follows the two counters of a heap allocation.
         if unsafe { self.should_move(Arc::get_mut(arc)?.as_ptr(), size_of_val::<[T]>(arc)) } {
-            without_cache(|| *arc = Arc::get_mut(arc).expect("it is unique").iter_mut().map(std::mem::take).collect());
+            without_cache(|| {
+                *arc = Arc::get_mut(arc).expect("the Arc is not shared").iter_mut().map(std::mem::take).collect()
+            });
         }
         Arc::get_mut(arc)
     }

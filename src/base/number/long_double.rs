@@ -13,7 +13,7 @@ const LOWEST: i64 = -16445;
 /// The highest exponent of a full mantissa.
 const HIGHEST: i64 = 16384 - PRECISION as i64;
 /// Redis rejects a float of this many bytes or more. Source: `MAX_LONG_DOUBLE_CHARS`.
-const LONGEST: usize = 5 * 1024;
+const MAX_LEN: usize = 5 * 1024;
 /// Maximum number of decimal places that Redis prints.
 const DECIMALS: u32 = 17;
 
@@ -49,7 +49,7 @@ impl LongDouble {
 
     /// Parses `strtold` syntax. Like Redis, rejects leading whitespace, trailing bytes, NaN and out-of-range values.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
-        if text.len() >= LONGEST {
+        if text.len() >= MAX_LEN {
             return None;
         }
         let (negative, text) = match text {
@@ -221,10 +221,10 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
 
 /// Fast path for `digits * 10^ten_power`. Returns `None` if the number needs big integers.
 fn round_short_decimal(negative: bool, digits: &[u8], ten_power: i64) -> Option<LongDouble> {
-    const MOST_DIGITS: usize = 19; // fit in 64 bits
-    const FURTHEST: u32 = 18; // 10^18 is below 2^60, so a quotient has 4 bits more than are kept
-    let power = u32::try_from(ten_power.unsigned_abs()).ok().filter(|&power| power <= FURTHEST)?;
-    if digits.len() > MOST_DIGITS {
+    const MAX_DIGITS: usize = 19; // fit in 64 bits
+    const MAX_POWER: u32 = 18; // 10^18 is below 2^60, so a quotient has 4 bits more than are kept
+    let power = u32::try_from(ten_power.unsigned_abs()).ok().filter(|&power| power <= MAX_POWER)?;
+    if digits.len() > MAX_DIGITS {
         return None;
     }
     let number = digits.iter().fold(0u128, |value, digit| value * 10 + u128::from(digit - b'0'));
@@ -333,8 +333,8 @@ mod tests {
     #[test]
     fn a_text_of_5_kib_is_too_long() {
         let text = |length: usize| format!("{}1", "0".repeat(length - 1));
-        assert!(LongDouble::parse(text(LONGEST - 1).as_bytes()).is_some());
-        assert!(LongDouble::parse(text(LONGEST).as_bytes()).is_none());
+        assert!(LongDouble::parse(text(MAX_LEN - 1).as_bytes()).is_some());
+        assert!(LongDouble::parse(text(MAX_LEN).as_bytes()).is_none());
     }
 
     proptest! {
