@@ -2,9 +2,9 @@
 
 /// Flag bits in a snapshot's number, which select what the data cores write.
 pub mod snapshot_kind {
-    /// It has no keys.
+    /// The snapshot omits keys.
     pub const NO_DATA: u64 = 1 << 62;
-    /// It has no function libraries.
+    /// The snapshot omits function libraries.
     pub const NO_FUNCTIONS: u64 = 1 << 61;
     /// It uses Valkey's RDB format, the only one from which Valkey loads field TTLs.
     pub const FOR_VALKEY: u64 = 1 << 60;

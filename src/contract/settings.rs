@@ -307,7 +307,7 @@ pub struct DefragSettings {
     pub ignore_bytes: u64,
     /// The fragmentation percentages for the lowest and the highest effort.
     pub thresholds: [u64; 2],
-    /// Those efforts, as CPU percentages.
+    /// The minimum and maximum effort, as CPU percentages.
     pub efforts: [u64; 2],
     /// The longest step.
     pub step_us: u64,

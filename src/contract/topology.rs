@@ -19,9 +19,9 @@ pub const NO_NODE: u16 = u16::MAX;
 /// The direction of a slot migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
-    /// Away from this node.
+    /// The slot is moving away from this node.
     Migrating,
-    /// To this node.
+    /// The slot is moving to this node.
     Importing,
 }
 
@@ -133,7 +133,7 @@ pub struct Transport {
 /// One node of the cluster, as far as routing is concerned.
 #[derive(Clone, Debug)]
 pub struct NodeView {
-    /// Its name.
+    /// The node ID.
     pub id: NodeId,
     /// Its address; empty when not known.
     pub ip: Box<str>,
