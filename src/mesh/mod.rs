@@ -64,7 +64,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use sync::{Arc, AtomicU64, Mutex, Ordering, Padded};
 
 /// The stamp of an absent or unpublished message.
-const NOTHING: u64 = u64::MAX;
+const NO_STAMP: u64 = u64::MAX;
 
 /// A consistent cut: the stamp up to which each node had published. It is causally closed, so it contains every cause of each
 /// message in it.
@@ -104,7 +104,7 @@ pub struct Mesh {
 /// The stamp of a queued message.
 enum Stamp {
     Known(u64),
-    /// Shared by the messages of an ordered flush, and [`NOTHING`] until that is published.
+    /// Shared by the messages of an ordered flush, and [`NO_STAMP`] until that is published.
     Ordered(Arc<AtomicU64>),
 }
 
@@ -297,7 +297,7 @@ impl<T: Send> Endpoint<T> {
     /// Makes the next flush an ordered one. Nothing may be staged yet.
     pub fn order_next_flush(&mut self) {
         debug_assert!(self.stamp.is_none() && self.ordered_stamp.is_none());
-        self.ordered_stamp = Some(Arc::new(AtomicU64::new(NOTHING)));
+        self.ordered_stamp = Some(Arc::new(AtomicU64::new(NO_STAMP)));
     }
 
     /// Sets whether the next flushes are *passive*, which [`Cut::is_ahead_of`] ignores.
@@ -359,7 +359,7 @@ impl<T: Send> Endpoint<T> {
             self.published[self.me].0.active.store(stamp, Ordering::Relaxed);
         }
 
-        // Release: pairs with the load in `see`, which then finds the messages in all queues.
+        // Release: pairs with the load in `refresh`, which then finds the messages in all queues.
         self.published[self.me].0.any.store(stamp, Ordering::Release);
         stamp
     }
@@ -379,30 +379,30 @@ impl<T: Send> Endpoint<T> {
             return;
         }
         for peer in 0..self.nodes() {
-            self.see(peer);
-            if self.seen[peer] > self.horizon && self.head(peer) != NOTHING {
+            self.refresh(peer);
+            if self.seen[peer] > self.horizon && self.head(peer) != NO_STAMP {
                 self.horizon = self.seen[peer];
             }
         }
-        self.see_causes();
+        self.refresh_dependencies();
     }
 
     /// Returns a cut of all published messages, for any recipient. This node has processed its part of the cut once
     /// [`take`](Endpoint::take) returns `None`.
     pub fn cut(&mut self) -> Cut {
-        (0..self.nodes()).for_each(|peer| _ = self.see(peer));
+        (0..self.nodes()).for_each(|peer| _ = self.refresh(peer));
         self.horizon = self.seen.iter().copied().max().unwrap_or(0);
-        self.see_causes();
+        self.refresh_dependencies();
         self.latest = self.latest.max(self.horizon);
         let nodes = self.seen.iter().map(|seen| self.horizon.min(*seen)).zip(&self.published);
-        // Relaxed: it is stored before the stamp that `see` has acquired.
+        // Relaxed: it is stored before the stamp that `refresh` has acquired.
         Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
     /// Rereads the stamps of peers that are behind the horizon until none changes. They may since have published a cause of a
     /// message that was found after their stamp was read.
-    fn see_causes(&mut self) {
-        while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.see(*peer)).count() > 0 {}
+    fn refresh_dependencies(&mut self) {
+        while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.refresh(*peer)).count() > 0 {}
         self.heads.clear();
         (0..self.nodes()).for_each(|peer| self.push_head(peer));
     }
@@ -416,17 +416,17 @@ impl<T: Send> Endpoint<T> {
     }
 
     /// Reads a peer's published stamp. Returns whether it has changed.
-    fn see(&mut self, peer: usize) -> bool {
+    fn refresh(&mut self, peer: usize) -> bool {
         // Acquire: pairs with the store in `publish`.
         let stamp = self.published[peer].0.any.load(Ordering::Acquire);
         std::mem::replace(&mut self.seen[peer], stamp) != stamp
     }
 
-    /// Returns the stamp of a peer's oldest message, or `NOTHING` if none is known to be published.
+    /// Returns the stamp of a peer's oldest message, or `NO_STAMP` if none is known to be published.
     #[inline(always)]
     fn head(&mut self, peer: usize) -> u64 {
         let seen = self.seen[peer];
-        self.receivers[peer].peek().map(|(stamp, _)| stamp.get()).filter(|stamp| *stamp <= seen).unwrap_or(NOTHING)
+        self.receivers[peer].peek().map(|(stamp, _)| stamp.get()).filter(|stamp| *stamp <= seen).unwrap_or(NO_STAMP)
     }
 
     /// Returns the next message in stamp order, with its sender.

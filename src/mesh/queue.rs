@@ -71,7 +71,7 @@ impl<T> Drop for Ring<T> {
 /// The sending end. Belongs to one thread.
 pub struct Sender<T> {
     ring: Arc<Ring<T>>,
-    /// Messages pushed.
+    /// The number of messages pushed.
     next: usize,
     /// A local copy of `ring.tail`.
     published: usize,

@@ -82,10 +82,10 @@ impl<const N: usize> SharedStats<N> {
     }
 
     /// Publishes a row's values.
-    pub fn show(&self, row: usize, figures: [u64; N]) {
-        for (place, figure) in self.0[row].0.iter().zip(figures) {
+    pub fn show(&self, row: usize, values: [u64; N]) {
+        for (place, value) in self.0[row].0.iter().zip(values) {
             // Relaxed: the values are independent and approximate.
-            place.store(figure, Ordering::Relaxed);
+            place.store(value, Ordering::Relaxed);
         }
     }
 
@@ -112,7 +112,7 @@ impl Quota {
     pub fn replace(&self, old: usize, new: usize) {
         if old != new {
             let total = self.0.fetch_add((new as u64).wrapping_sub(old as u64), Ordering::Relaxed);
-            debug_assert!(total >= old as u64, "a part was never added to the count");
+            debug_assert!(total >= old as u64, "the old value exceeds the total");
         }
     }
 }
@@ -138,9 +138,9 @@ mod tests {
     #[test]
     fn published_row_is_readable() {
         model(|| {
-            let board: SharedStats<2> = SharedStats::new(2);
-            board.show(1, [3, 4]);
-            assert_eq!((board.see(0), board.see(1)), ([0, 0], [3, 4]));
+            let stats: SharedStats<2> = SharedStats::new(2);
+            stats.show(1, [3, 4]);
+            assert_eq!((stats.see(0), stats.see(1)), ([0, 0], [3, 4]));
         });
     }
 }

@@ -60,7 +60,7 @@ fn every_node_reaches_every_node() {
             for to in 0..3 {
                 assert_eq!(port.push(to, 10 * from + to), Ok(()));
             }
-            port.flush(|_| panic!("nobody sleeps"));
+            port.flush(|_| panic!("woke a peer that is not parked"));
         }
         for (to, port) in ports.iter_mut().enumerate() {
             port.look();
@@ -92,10 +92,10 @@ fn pending_messages_prevent_parking() {
     model(|| {
         let (mut one, mut two) = pair();
         one.push(1, 7).unwrap();
-        one.flush(|_| panic!("nobody sleeps"));
+        one.flush(|_| panic!("woke a peer that is not parked"));
         assert!(!two.prepare_park());
         one.push(1, 8).unwrap();
-        one.flush(|_| panic!("it got up again"));
+        one.flush(|_| panic!("woke a peer that is no longer parked"));
         two.look();
         assert_eq!([two.take(), two.take()], [Some((0, 7)), Some((0, 8))]);
         assert!(two.prepare_park());
@@ -180,8 +180,8 @@ fn a_cause_is_taken_before_its_effect() {
             }
         });
         let mut taken = Vec::new();
-        for looks_at_all in [false, true] {
-            if looks_at_all {
+        for polls_all in [false, true] {
+            if polls_all {
                 third.cut();
             } else {
                 third.look();
