@@ -271,7 +271,7 @@ impl Options {
 fn context(options: &Options, pair: &Pair) -> Result<SslContextBuilder, String> {
     let mut context = SslContextBuilder::new(SslMethod::tls()).map_err(|error| words(&error))?;
     context.set_options(
-        versions_refused(options.protocols.as_deref())?
+        disabled_versions(options.protocols.as_deref())?
             | SslOptions::NO_SSLV2
             | SslOptions::NO_SSLV3
             | SslOptions::NO_COMPRESSION
@@ -333,7 +333,7 @@ fn load_dh_params(context: &mut SslContextBuilder, file: &str) -> Result<(), Str
 }
 
 /// Returns the options that disable all versions not in `names`. By default, those before TLS 1.2 are disabled.
-fn versions_refused(names: Option<&str>) -> Result<SslOptions, String> {
+fn disabled_versions(names: Option<&str>) -> Result<SslOptions, String> {
     const VERSIONS: [(&str, SslOptions); 4] = [
         ("TLSv1", SslOptions::NO_TLSV1),
         ("TLSv1.1", SslOptions::NO_TLSV1_1),

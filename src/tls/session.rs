@@ -37,7 +37,7 @@ impl Session {
         let stream = SslStream::new(ssl, Wire::default())?;
         let mut session = Session { stream, handshaking: true, closed: false, waiting: Vec::new() };
         // On the client side, this produces the ClientHello.
-        session.shake_hands()?;
+        session.advance_handshake()?;
         Ok(session)
     }
 
@@ -52,7 +52,7 @@ impl Session {
         }
         self.stream.get_mut().received.extend_from_slice(wire);
         if self.handshaking {
-            self.shake_hands()?;
+            self.advance_handshake()?;
         }
         if self.handshaking { Ok(()) } else { self.read(plain) }
     }
@@ -67,7 +67,7 @@ impl Session {
             return Ok(());
         }
         if !plain.is_empty() {
-            self.stream.get_mut().sent.reserve(sealed_size(plain.len()));
+            self.stream.get_mut().sent.reserve(encrypted_size(plain.len()));
         }
         while !plain.is_empty() {
             let taken = self.stream.ssl_write(plain)?;
@@ -126,7 +126,7 @@ impl Session {
         trusted.map(|certificate| field.read(&certificate)).unwrap_or_default()
     }
 
-    fn shake_hands(&mut self) -> Result<(), Error> {
+    fn advance_handshake(&mut self) -> Result<(), Error> {
         match self.stream.do_handshake() {
             Ok(()) => {
                 self.handshaking = false;
@@ -165,7 +165,7 @@ impl Session {
 }
 
 /// Returns an approximate upper bound on the encrypted size of `plain` bytes.
-fn sealed_size(plain: usize) -> usize {
+fn encrypted_size(plain: usize) -> usize {
     plain + plain / 64 + 64
 }
 
@@ -238,8 +238,8 @@ pub(super) fn words(error: &ErrorStack) -> String {
     let Some(first) = error.errors().first() else { return "unknown reason".into() };
     // For system errors, OpenSSL provides only the errno and no reason string.
     let number = (first.code() & 0x7fff_ffff) as i32;
-    let of_system = (first.code() & 0x8000_0000 != 0).then(|| io::Error::from_raw_os_error(number).to_string());
+    let os_error = (first.code() & 0x8000_0000 != 0).then(|| io::Error::from_raw_os_error(number).to_string());
     let (library, reason) = (first.library().unwrap_or_default(), first.reason().unwrap_or_default());
-    let reason = of_system.as_deref().unwrap_or(reason);
+    let reason = os_error.as_deref().unwrap_or(reason);
     format!("error:{:08X}:{library}::{reason}", first.code())
 }

@@ -23,18 +23,18 @@ pub struct Certificates(TempDir);
 impl Certificates {
     /// Generates the certificates and keys.
     pub fn make() -> Certificates {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+        let folder = tempfile::tempdir().expect("failed to create a directory");
         let write =
-            |name: &str, bytes: Vec<u8>| fs::write(folder.path().join(name), bytes).expect("a file can be written");
+            |name: &str, bytes: Vec<u8>| fs::write(folder.path().join(name), bytes).expect("failed to write a file");
         let authority = sign("authority", None);
-        write("ca.crt", authority.0.to_pem().expect("PEM can be written"));
+        write("ca.crt", authority.0.to_pem().expect("failed to encode PEM"));
         for (name, issuer) in [("node", Some(&authority)), ("client", Some(&authority)), ("stranger", None)] {
             let (certificate, key) = sign(name, issuer);
-            write(&format!("{name}.crt"), certificate.to_pem().expect("PEM can be written"));
-            write(&format!("{name}.key"), key.private_key_to_pem_pkcs8().expect("PEM can be written"));
+            write(&format!("{name}.crt"), certificate.to_pem().expect("failed to encode PEM"));
+            write(&format!("{name}.key"), key.private_key_to_pem_pkcs8().expect("failed to encode PEM"));
             if name == "node" {
                 let locked = key.private_key_to_pem_pkcs8_passphrase(Cipher::aes_256_cbc(), PASSWORD.as_bytes());
-                write("locked.key", locked.expect("PEM can be written"));
+                write("locked.key", locked.expect("failed to encode PEM"));
             }
         }
         Certificates(folder)
@@ -42,7 +42,7 @@ impl Certificates {
 
     /// The path of one of the files.
     pub fn path(&self, name: &str) -> String {
-        self.0.path().join(name).to_str().expect("a plain path").to_owned()
+        self.0.path().join(name).to_str().expect("the path is valid UTF-8").to_owned()
     }
 }
 
@@ -70,5 +70,5 @@ fn sign(name: &str, issuer: Option<&(X509, PKey<Private>)>) -> (X509, PKey<Priva
         certificate.sign(issuer.map_or(&key, |(_, key)| key), MessageDigest::sha256())?;
         Ok::<_, openssl::error::ErrorStack>((certificate.build(), key))
     };
-    make().expect("OpenSSL makes certificates")
+    make().expect("failed to create a certificate")
 }

@@ -32,7 +32,7 @@ fn carry(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, E
 }
 
 /// Performs a handshake. Returns the client and server sessions.
-fn meet(client: &Identity, server: &Identity) -> Result<(Session, Session), Error> {
+fn handshake(client: &Identity, server: &Identity) -> Result<(Session, Session), Error> {
     let (mut client, mut server) = (client.connect()?, server.accept()?);
     for _ in 0..3 {
         carry(&mut client, &mut server, usize::MAX)?;
@@ -48,17 +48,17 @@ fn send_is_buffered_during_handshake() {
     let identity = identity(&options(files));
     let (mut client, mut server) = (identity.connect().unwrap(), identity.accept().unwrap());
     client.send(b"PING").unwrap();
-    let mut heard = carry(&mut client, &mut server, 7).unwrap();
+    let mut received = carry(&mut client, &mut server, 7).unwrap();
     carry(&mut server, &mut client, 1).unwrap();
-    heard.extend(carry(&mut client, &mut server, 3).unwrap());
-    assert_eq!(heard, b"PING");
+    received.extend(carry(&mut client, &mut server, 3).unwrap());
+    assert_eq!(received, b"PING");
 }
 
 #[test]
 fn close_notify_closes_one_direction() {
     let files = &Certificates::make();
     let identity = identity(&options(files));
-    let (mut client, mut server) = meet(&identity, &identity).unwrap();
+    let (mut client, mut server) = handshake(&identity, &identity).unwrap();
     client.send(b"QUIT").unwrap();
     client.close();
     assert_eq!(carry(&mut client, &mut server, 100).unwrap(), b"QUIT");
@@ -78,8 +78,8 @@ fn plaintext_is_rejected() {
 #[test]
 fn rejected_client_receives_alert() {
     let files = &Certificates::make();
-    let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
-    let (mut client, mut server) = (stranger.connect().unwrap(), identity(&options(files)).accept().unwrap());
+    let untrusted = identity(&Options { own: pair(files, "stranger"), ..options(files) });
+    let (mut client, mut server) = (untrusted.connect().unwrap(), identity(&options(files)).accept().unwrap());
     carry(&mut client, &mut server, 100).unwrap();
     carry(&mut server, &mut client, 100).unwrap();
     carry(&mut client, &mut server, 100).unwrap_err();
@@ -91,19 +91,19 @@ fn rejected_client_receives_alert() {
 fn client_certificate_is_verified_only_if_requested() {
     let files = &Certificates::make();
     let with = |client_auth| identity(&Options { client_auth, ..options(files) });
-    let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
-    let friend = identity(&options(files));
-    assert!(meet(&friend, &with(ClientAuth::Yes)).is_ok());
-    assert!(meet(&stranger, &with(ClientAuth::Yes)).is_err());
-    assert!(meet(&stranger, &with(ClientAuth::Optional)).is_err());
-    assert!(meet(&stranger, &with(ClientAuth::No)).is_ok());
+    let untrusted = identity(&Options { own: pair(files, "stranger"), ..options(files) });
+    let trusted = identity(&options(files));
+    assert!(handshake(&trusted, &with(ClientAuth::Yes)).is_ok());
+    assert!(handshake(&untrusted, &with(ClientAuth::Yes)).is_err());
+    assert!(handshake(&untrusted, &with(ClientAuth::Optional)).is_err());
+    assert!(handshake(&untrusted, &with(ClientAuth::No)).is_ok());
 }
 
 #[test]
 fn untrusted_server_is_rejected() {
     let files = &Certificates::make();
-    let stranger = identity(&Options { own: pair(files, "stranger"), ..options(files) });
-    let error = meet(&identity(&options(files)), &stranger).unwrap_err();
+    let untrusted = identity(&Options { own: pair(files, "stranger"), ..options(files) });
+    let error = handshake(&identity(&options(files)), &untrusted).unwrap_err();
     assert!(error.to_string().contains("certificate verify failed"), "{error}");
 }
 
@@ -112,12 +112,12 @@ fn configured_versions_and_ciphers_are_enforced() {
     let files = &Certificates::make();
     let old = identity(&Options { protocols: Some("TLSv1.2".into()), ..options(files) });
     let new = identity(&Options { protocols: Some("tlsv1.3".into()), ..options(files) });
-    assert!(meet(&old, &old).is_ok() && meet(&new, &new).is_ok() && meet(&old, &new).is_err());
+    assert!(handshake(&old, &old).is_ok() && handshake(&new, &new).is_ok() && handshake(&old, &new).is_err());
     let cipher = |ciphers: &str| {
         identity(&Options { protocols: Some("TLSv1.2".into()), ciphers: Some(ciphers.into()), ..options(files) })
     };
     let (aes, chacha) = (cipher("ECDHE-ECDSA-AES128-GCM-SHA256"), cipher("ECDHE-ECDSA-CHACHA20-POLY1305"));
-    assert!(meet(&aes, &aes).is_ok() && meet(&aes, &chacha).is_err());
+    assert!(handshake(&aes, &aes).is_ok() && handshake(&aes, &chacha).is_err());
 }
 
 #[test]
@@ -133,9 +133,9 @@ fn reload_is_atomic_and_shared_by_clones() {
         .is_err()
     );
     let client = identity(&options(files));
-    assert!(meet(&client, &other_core).is_ok());
+    assert!(handshake(&client, &other_core).is_ok());
     node.load(&Options { own: pair(files, "stranger"), ..options(files) }).unwrap();
-    assert!(meet(&client, &other_core).is_err());
+    assert!(handshake(&client, &other_core).is_err());
 }
 
 #[test]
@@ -173,21 +173,21 @@ proptest! {
 
     #[test]
     fn fragmentation_preserves_plaintext(
-        said in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40_000), 1..5),
+        messages in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40_000), 1..5),
         sizes in prop::collection::vec(1_usize..20_000, 1..8),
     ) {
         let files = &Certificates::make();
         let identity = identity(&options(files));
-        let (mut client, mut server) = meet(&identity, &identity).unwrap();
-        said.iter().for_each(|bytes| client.send(bytes).unwrap());
-        let (mut wire, mut heard) = (Vec::new(), Vec::new());
+        let (mut client, mut server) = handshake(&identity, &identity).unwrap();
+        messages.iter().for_each(|bytes| client.send(bytes).unwrap());
+        let (mut wire, mut received) = (Vec::new(), Vec::new());
         client.take_output(&mut wire);
         let (mut rest, mut sizes) = (&wire[..], sizes.iter().cycle());
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(rest.len().min(*sizes.next().unwrap()));
-            server.receive(piece, &mut heard).unwrap();
+            server.receive(piece, &mut received).unwrap();
             rest = after;
         }
-        prop_assert!(heard == said.concat());
+        prop_assert!(received == messages.concat());
     }
 }
