@@ -126,12 +126,15 @@ mod tests {
 
     #[test]
     fn unknown_command_error_truncates_arguments() {
-        let told = |name: &[u8], args: &[&[u8]]| Error::unknown_command(name, args).to_string();
-        assert_eq!(told(b"nope", &[b"a", b"b"]), "ERR unknown command 'nope', with args beginning with: 'a' 'b' ");
-        assert_eq!(told(b"nope", &[]), "ERR unknown command 'nope', with args beginning with: ");
+        let error_text = |name: &[u8], args: &[&[u8]]| Error::unknown_command(name, args).to_string();
+        assert_eq!(
+            error_text(b"nope", &[b"a", b"b"]),
+            "ERR unknown command 'nope', with args beginning with: 'a' 'b' "
+        );
+        assert_eq!(error_text(b"nope", &[]), "ERR unknown command 'nope', with args beginning with: ");
         let (long, rest) = ([b'x'; 200], [b'y'; 100]);
         assert_eq!(
-            told(&long, &[&rest, &rest, b"z"]),
+            error_text(&long, &[&rest, &rest, b"z"]),
             format!(
                 "ERR unknown command '{}', with args beginning with: '{}' '{}' ",
                 "x".repeat(128),

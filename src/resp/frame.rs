@@ -82,9 +82,9 @@ fn split_line(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 
 #[inline]
 fn count(digits: &[u8]) -> Result<usize, NoReply> {
-    const LONGEST: usize = 12;
+    const MAX_DIGITS: usize = 12;
     let add = |sum: usize, digit: &u8| digit.is_ascii_digit().then(|| 10 * sum + usize::from(digit - b'0'));
-    (1..=LONGEST).contains(&digits.len()).then(|| digits.iter().try_fold(0, add)).flatten().ok_or(NoReply)
+    (1..=MAX_DIGITS).contains(&digits.len()).then(|| digits.iter().try_fold(0, add)).flatten().ok_or(NoReply)
 }
 
 #[cfg(test)]

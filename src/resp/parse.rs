@@ -29,7 +29,7 @@ const ANNOUNCED_ARGS: i64 = i32::MAX as i64;
 const READ_AHEAD: usize = 16 * 1024;
 
 /// The buffer may grow to this multiple of the bytes received, so a 1 MB value is not moved while it arrives.
-const TRUST: usize = 128;
+const MAX_GROWTH: usize = 128;
 
 /// The location of an argument in the `input` passed to [`parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,7 +217,7 @@ impl From<Stop> for Parsed {
 #[inline(always)]
 pub fn parse(input: &[u8], state: &mut ParseState, limits: &Limits, out: &mut Args) -> Parsed {
     if let Some(partial) = &mut state.partial {
-        let parsed = go_on(input, partial, &mut state.searched, limits, out);
+        let parsed = resume(input, partial, &mut state.searched, limits, out);
         if !matches!(parsed, Parsed::Incomplete { .. }) {
             state.partial = None;
         }
@@ -276,7 +276,7 @@ fn interrupted(stop: Stop, cursor: Cursor, state: &mut ParseState, start: usize,
 
 /// Resumes parsing an incomplete multibulk command.
 #[cold]
-fn go_on(input: &[u8], partial: &mut Partial, searched: &mut usize, limits: &Limits, out: &mut Args) -> Parsed {
+fn resume(input: &[u8], partial: &mut Partial, searched: &mut usize, limits: &Limits, out: &mut Args) -> Parsed {
     match arguments(input, &mut partial.cursor, searched, limits, &mut partial.spans) {
         Ok(()) => {
             out.append(&mut partial.spans);
@@ -441,7 +441,7 @@ fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
 
 /// Returns the buffer size to reserve when `len` of `end` bytes have arrived. A declared length alone cannot make it large.
 pub fn worth_reserving(end: usize, len: usize) -> usize {
-    end.min((TRUST * len).max(len + READ_AHEAD))
+    end.min((MAX_GROWTH * len).max(len + READ_AHEAD))
 }
 
 /// Parses an integer like Redis's `string2ll`: no plus sign, leading zeros or whitespace.

@@ -25,7 +25,7 @@ fn feed<'p>(pieces: impl IntoIterator<Item = &'p [u8]>, limits: &Limits) -> Comm
                 }
                 Parsed::Empty { consumed } => consumed,
                 Parsed::Incomplete { need } => {
-                    assert!(need > buffer.len() && need <= (TRUST * buffer.len()).max(buffer.len() + READ_AHEAD));
+                    assert!(need > buffer.len() && need <= (MAX_GROWTH * buffer.len()).max(buffer.len() + READ_AHEAD));
                     assert!(out.is_empty());
                     break;
                 }
