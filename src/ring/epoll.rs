@@ -308,7 +308,7 @@ impl Epoll {
         for _ in 0..READS_PER_TURN {
             let Some(&buffer) = self.free_buffers.last().filter(|_| connection.is_readable) else { break };
             let result = if receive == Receive::Landing {
-                let header = self.landings.header(socket.slot).expect("`receive_into` has registered it");
+                let header = self.landings.header(socket.slot).expect("`receive_into` registered the buffer");
                 // SAFETY: the header and the memory that it describes stay valid until `Landings::end`.
                 result_of(unsafe { libc::recvmsg(connection.fd.as_raw_fd(), header, libc::MSG_DONTWAIT) })
             } else {

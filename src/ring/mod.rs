@@ -91,7 +91,7 @@ pub enum Backend {
         /// Whether to use multishot receives: see [`has_reliable_multishot`].
         multishot: bool,
     },
-    /// Works everywhere.
+    /// The fallback for systems without a usable io_uring.
     Epoll,
 }
 

@@ -20,7 +20,7 @@ pub struct SendBuffer {
 pub struct PlannedSend {
     /// The destination.
     pub socket: Socket,
-    /// First byte.
+    /// The offset of the first byte.
     pub start: usize,
     /// One past the last byte.
     pub end: usize,

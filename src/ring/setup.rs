@@ -83,7 +83,7 @@ pub enum Unavailable {
 }
 
 /// A low locked-memory limit never shrinks the submission queue below this size.
-const FEWEST_ENTRIES: u32 = 128;
+const MIN_ENTRIES: u32 = 128;
 
 /// Completion queue entries per submission queue entry.
 const COMPLETIONS: u32 = 4;
@@ -96,20 +96,20 @@ fn locked_bytes(entries: u32) -> usize {
 
 /// Returns the KiB of locked memory that a node with `rings` data cores needs, including the bus core's rings.
 pub fn locked_kib(rings: usize) -> usize {
-    let needed = BUS_CORE_BYTES + rings * locked_bytes(FEWEST_ENTRIES);
-    if needed < LEAST_LIMIT { LEAST_LIMIT / 1024 } else { needed.div_ceil(1024) }
+    let needed = BUS_CORE_BYTES + rings * locked_bytes(MIN_ENTRIES);
+    if needed < MIN_MEMLOCK { MIN_MEMLOCK / 1024 } else { needed.div_ceil(1024) }
 }
 
 /// The locked memory of the bus core's three rings, including their registered buffers.
 const BUS_CORE_BYTES: usize = 280 * 1024;
 
 /// The bus core does not start below this limit. Source: glommio 0.9, `Reactor::new`.
-const LEAST_LIMIT: usize = 512 * 1024;
+const MIN_MEMLOCK: usize = 512 * 1024;
 
 /// Returns the queue size, up to `most`, at which `rings` rings fit in half of `limit` bytes, or else the minimum size.
 fn entries_within(limit: usize, rings: usize, most: u32) -> u32 {
     let mut entries = most;
-    while entries > FEWEST_ENTRIES && rings * locked_bytes(entries) > limit / 2 {
+    while entries > MIN_ENTRIES && rings * locked_bytes(entries) > limit / 2 {
         entries /= 2;
     }
     entries
@@ -141,7 +141,7 @@ fn allocate(options: &RingOptions) -> io::Result<IoUring> {
             .build(entries);
         match made {
             // Other nodes of the same user may have used up the limit.
-            Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > FEWEST_ENTRIES => entries /= 2,
+            Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > MIN_ENTRIES => entries /= 2,
             made => return made,
         }
     }
@@ -177,7 +177,7 @@ mod tests {
         const LIMIT: usize = 8 << 20;
         for rings in [1, 8, 29, 31, 63, 128] {
             let entries = entries_within(LIMIT, rings, 1024);
-            assert!(entries == FEWEST_ENTRIES || rings * locked_bytes(entries) <= LIMIT / 2);
+            assert!(entries == MIN_ENTRIES || rings * locked_bytes(entries) <= LIMIT / 2);
             assert!(entries == 1024 || rings * locked_bytes(2 * entries) > LIMIT / 2);
         }
         assert_eq!(entries_within(usize::MAX, 128, 1024), 1024);

@@ -151,16 +151,16 @@ fn direct_receive_continues_after_single_shot(backend: Backend) {
 
 fn direct_receive_returns_buffer_on_cancel_or_eof(backend: Backend) {
     let (mut ring, socket, peer) = pair(backend);
-    let is_back = |completions: &[Completion], is_end: bool| {
+    let returns_buffer = |completions: &[Completion], is_end: bool| {
         matches!(completions, [Completion::Landed(_, landing), Completion::ReceiveEnded(_, result)]
             if landing.bytes == b"ab" && landing.tail().is_empty() && result.is_ok() == is_end)
     };
     ring.receive_into(socket, b"ab".to_vec(), 4);
     ring.stop_receiving(socket);
-    assert!(is_back(&turn(&mut ring, &SendBuffer::default()), false));
+    assert!(returns_buffer(&turn(&mut ring, &SendBuffer::default()), false));
     ring.receive_into(socket, b"ab".to_vec(), 4);
     drop(peer);
-    assert!(is_back(&turn(&mut ring, &SendBuffer::default()), true));
+    assert!(returns_buffer(&turn(&mut ring, &SendBuffer::default()), true));
 }
 
 fn cancelled_receive_can_be_rearmed(backend: Backend) {
@@ -188,7 +188,7 @@ fn blocked_send_can_be_cancelled(backend: Backend) {
     assert!(matches!(&completions[..], [Completion::Sent(to, _, Err(_))] if *to == socket), "{completions:?}");
 }
 
-fn running_out_of_buffers_ends_the_receive_and_loses_nothing(backend: Backend) {
+fn buffer_exhaustion_loses_no_data(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     ring.receive(socket);
     peer.write_all(&vec![5; 9 * 1024]).unwrap();
@@ -249,7 +249,7 @@ fn short_sends_are_reported_despite_queue_overflow(backend: Backend) {
     assert!(turn(&mut ring, &SendBuffer::default()).is_empty());
 }
 
-fn an_end_of_file_directly_after_data_is_reported(backend: Backend) {
+fn eof_after_data_is_reported(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     peer.write_all(b"last").unwrap();
     drop(peer);
@@ -283,8 +283,8 @@ on_both_backends!(
     direct_receive_returns_buffer_on_cancel_or_eof,
     cancelled_receive_can_be_rearmed,
     blocked_send_can_be_cancelled,
-    running_out_of_buffers_ends_the_receive_and_loses_nothing,
+    buffer_exhaustion_loses_no_data,
     one_ring_wakes_another,
     short_sends_are_reported_despite_queue_overflow,
-    an_end_of_file_directly_after_data_is_reported,
+    eof_after_data_is_reported,
 );

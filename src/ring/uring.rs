@@ -152,8 +152,8 @@ impl Uring {
 
     /// Cancels instead of calling shutdown, which a kernel worker would run later, possibly on the slot's next socket.
     pub fn stop_sending(&mut self, socket: Socket) {
-        let is_its = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
-        if let Some(index) = self.owned.iter().position(is_its) {
+        let is_for_socket = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
+        if let Some(index) = self.owned.iter().position(is_for_socket) {
             self.cancel(user_data(Op::OwnedSend, socket.generation, index as u32));
         }
     }
