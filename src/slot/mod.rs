@@ -94,7 +94,7 @@ mod tests {
             for at in 0..length {
                 let mut key = plain.clone();
                 key[at] = b'{';
-                assert_eq!(hash_tag(&key), key, "no end: {at} of {length}");
+                assert_eq!(hash_tag(&key), key, "unclosed brace at {at} of {length}");
                 key.extend_from_slice(b"y}z");
                 assert_eq!(hash_tag(&key), &key[at + 1..key.len() - 2]);
             }

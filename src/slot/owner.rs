@@ -54,7 +54,7 @@ pub struct OwnerMap {
 impl OwnerMap {
     /// Creates the map for `cores` data cores. `core_ports` is whether each core has its own port.
     pub fn new(cores: usize, core_ports: bool) -> OwnerMap {
-        let mut map = OwnerMap::dealt(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE });
+        let mut map = OwnerMap::striped(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE });
         // With a multiple of four cores, the owner depends directly on two bits of the CRC that are correlated for numbered
         // hash tags: some cores would get 45% more than their share. With per-core ports the map cannot be shuffled, because
         // other nodes compute it too.
@@ -70,10 +70,10 @@ impl OwnerMap {
 
     /// Creates a map with one contiguous range per core, all of nearly equal size.
     pub fn even(cores: usize) -> OwnerMap {
-        OwnerMap::dealt(cores, SLOTS.div_ceil(cores))
+        OwnerMap::striped(cores, SLOTS.div_ceil(cores))
     }
 
-    fn dealt(cores: usize, stripe: usize) -> OwnerMap {
+    fn striped(cores: usize, stripe: usize) -> OwnerMap {
         assert!((1..=MAX_CORES).contains(&cores));
         OwnerMap { owners: Arc::new(std::array::from_fn(|slot| (slot / stripe % cores) as u8)), cores, active: cores }
     }
@@ -165,7 +165,7 @@ mod tests {
         let clusters = [(1, STRIPE), (3, STRIPE), (3, STRIPE_WITH_PORTS), (100, STRIPE)];
         for (nodes, stripe) in clusters {
             for cores in 1..=8 {
-                let map = OwnerMap::dealt(cores, stripe);
+                let map = OwnerMap::striped(cores, stripe);
                 for node in 0..nodes {
                     let shares = shares(&map, SLOTS * node / nodes..SLOTS * (node + 1) / nodes);
                     let (least, most) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());

@@ -32,9 +32,9 @@ impl SlotSet {
 
     /// Removes a slot. Returns whether it was present.
     pub fn remove(&mut self, slot: Slot) -> bool {
-        let was_there = self.has(slot);
+        let was_present = self.has(slot);
         self.bits[slot.index() / 64] &= !(1 << (slot.index() % 64));
-        was_there
+        was_present
     }
 
     /// Returns the number of slots in the set.
