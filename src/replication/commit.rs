@@ -44,7 +44,7 @@ pub type SharedLog = Arc<Mutex<CommitLog>>;
 /// How much of a sink's I/O the calling thread may do itself. The sink's own thread does the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effort {
-    /// None.
+    /// Leave all I/O to the sink's own thread.
     Delegate,
     /// One send that cannot block.
     Send,
@@ -142,7 +142,7 @@ impl CommitLog {
         self.received[core] = batch.mark.number;
         debug_assert!(
             batch.after.iter().all(|mark| self.received.get(mark.core.index()) >= Some(&mark.number)),
-            "a batch follows its causes"
+            "a batch follows its dependencies"
         );
         if self.jobs.is_empty() && self.filter.is_none() && self.sequencer.bypass(&batch) {
             batch.for_each_piece(|piece| self.place(piece));

@@ -8,7 +8,7 @@ use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use bytes::Bytes;
 
 /// The most memory that the input buffer keeps after a frame, in bytes.
-const KEPT: usize = 64 * 1024;
+const MAX_RETAINED: usize = 64 * 1024;
 
 /// A part of the stream.
 #[derive(Debug, Default)]
@@ -129,7 +129,7 @@ impl Framer {
 
     /// Removes and returns the first `count` bytes. A small prefix is copied; a large one takes over the buffer.
     fn take_front(&mut self, count: usize) -> Vec<u8> {
-        if count <= KEPT / 2 && self.bytes.capacity() <= KEPT {
+        if count <= MAX_RETAINED / 2 && self.bytes.capacity() <= MAX_RETAINED {
             return self.bytes.drain(..count).collect();
         }
         let rest = self.bytes.split_off(count);

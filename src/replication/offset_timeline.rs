@@ -72,7 +72,7 @@ mod tests {
         moments.record(30 * MS, 200);
         moments.record(20 * MS, 300);
         assert_eq!(moments.offset_at(15 * MS), 100);
-        assert_eq!(moments.offset_at(20 * MS), 300, "what is in front of it has to be there too");
+        assert_eq!(moments.offset_at(20 * MS), 300, "the offset includes all preceding batches");
     }
 
     #[test]

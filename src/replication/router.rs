@@ -196,8 +196,8 @@ fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -
     let (commands, spans) = (share(last.commands - first.0), share(last.spans - first.1));
     let mut parts: Vec<Option<Part>> = (0..cores).map(|_| None).collect();
     for unit in units {
-        let concerned = if let Target::Core(core) = unit.target { core.index()..core.index() + 1 } else { 0..cores };
-        for part in &mut parts[concerned] {
+        let affected = if let Target::Core(core) = unit.target { core.index()..core.index() + 1 } else { 0..cores };
+        for part in &mut parts[affected] {
             let new = || Part { spans: Vec::with_capacity(spans), commands: Vec::with_capacity(commands) };
             let part = part.get_or_insert_with(new);
             // Element by element: most units are too short for a call to memcpy.

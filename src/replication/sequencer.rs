@@ -79,7 +79,7 @@ struct Held {
     content: Arc<Content>,
     /// The number of its unreleased runs.
     waiting: usize,
-    came_at: u64,
+    since: u64,
 }
 
 type Runs = Vec<(Arc<Content>, Run)>;
@@ -163,7 +163,7 @@ impl Sequencer {
             }
         }
         self.bytes += content.bytes.len();
-        self.batches.push_back(Held { content, waiting, came_at: self.now });
+        self.batches.push_back(Held { content, waiting, since: self.now });
         if self.bytes > limits::SEQUENCER_BYTES { self.give_up() } else { self.release() }
     }
 
@@ -177,9 +177,8 @@ impl Sequencer {
         // If the process was suspended, the data cores did not run either, so restart the timeouts.
         let stopped = now.saturating_sub(std::mem::replace(&mut self.now, now)) > limits::STOP_NS / 1_000_000;
         if stopped {
-            self.batches.iter_mut().for_each(|held| held.came_at = now);
-        } else if self.batches.front().is_some_and(|held| now.saturating_sub(held.came_at) > limits::SEQUENCER_WAIT_MS)
-        {
+            self.batches.iter_mut().for_each(|held| held.since = now);
+        } else if self.batches.front().is_some_and(|held| now.saturating_sub(held.since) > limits::SEQUENCER_WAIT_MS) {
             log::warn!(
                 "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
                  commands of that pipeline first.",

@@ -257,9 +257,9 @@ impl World {
                 self.nodes[node].closed(link, "drained");
             }
             Action::Close(link) => {
-                if let Some(Some((other, there))) = self.links.remove(&(node, link)) {
-                    self.links.remove(&(other, there));
-                    self.nodes[other].closed(there, "the other side closed it");
+                if let Some(Some((other, remote_link))) = self.links.remove(&(node, link)) {
+                    self.links.remove(&(other, remote_link));
+                    self.nodes[other].closed(remote_link, "the other side closed it");
                 }
             }
             Action::Cut(number) => {
@@ -282,9 +282,9 @@ impl World {
     /// Delivers bytes to the peer, or to the simulated handshake before PSYNC.
     fn deliver(&mut self, node: usize, link: LinkId, bytes: &[u8]) {
         match self.links.get(&(node, link)) {
-            Some(Some((other, there))) => match self.framers.get_mut(&(*other, *there)) {
-                Some(framer) => frame(&mut self.nodes[*other], *there, framer, bytes),
-                None => self.nodes[*other].received(*there, bytes.to_vec()),
+            Some(Some((other, remote_link))) => match self.framers.get_mut(&(*other, *remote_link)) {
+                Some(framer) => frame(&mut self.nodes[*other], *remote_link, framer, bytes),
+                None => self.nodes[*other].received(*remote_link, bytes.to_vec()),
             },
             Some(None) => self.reply_to_handshake(node, link, bytes),
             None => {}
@@ -306,9 +306,9 @@ impl World {
                 if self.nodes[other].refusal().is_some() {
                     return self.nodes[node].received(link, "-NOMASTERLINK\r\n");
                 }
-                let there = self.nodes[other].new_link();
-                self.links.insert((node, link), Some((other, there)));
-                self.links.insert((other, there), Some((node, link)));
+                let remote_link = self.nodes[other].new_link();
+                self.links.insert((node, link), Some((other, remote_link)));
+                self.links.insert((other, remote_link), Some((node, link)));
                 let info = ReplicaInfo {
                     ip: "host".into(),
                     port: node as u16,
@@ -316,7 +316,7 @@ impl World {
                     psync2: true,
                     ..ReplicaInfo::default()
                 };
-                self.nodes[other].synchronise(there, info, Some((id.as_bytes(), next.parse().unwrap())), &[]);
+                self.nodes[other].synchronise(remote_link, info, Some((id.as_bytes(), next.parse().unwrap())), &[]);
             }
             _ => self.nodes[node].received(link, "+OK\r\n"),
         }
@@ -495,12 +495,12 @@ fn promotion_waits_for_received_commands() {
         }
         let mut done = 0;
         while let Some(window) = in_flight.pop() {
-            assert!(replica.is_leaving(), "not before all windows are applied");
+            assert!(replica.is_leaving(), "the role change waits until all windows are applied");
             replica.applied(window);
             in_flight.extend(windows(&mut replica));
             done += 1;
             if !breaks && in_flight.is_empty() {
-                assert!(replica.is_leaving(), "not before the link is drained");
+                assert!(replica.is_leaving(), "the role change waits until the link is drained");
                 replica.closed(link, "drained");
             }
         }

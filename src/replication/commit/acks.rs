@@ -33,7 +33,7 @@ pub(super) struct AckRequests {
     sequenced: Vec<(ConfirmRequest, u64)>,
     is_due: bool,
     /// The offsets of the last GETACK in the stream.
-    asked: Range<u64>,
+    last_getack: Range<u64>,
 }
 
 impl AckRequests {
@@ -46,12 +46,13 @@ impl AckRequests {
     pub fn advance(&mut self, position: u64, end: u64, is_asked: bool) -> bool {
         let mut is_urgent = false;
         while let Some((_, request)) = self.unsequenced.pop_front_if(|(covered, _)| *covered <= position) {
-            let (policy, ends_with_getack) = (request.policy, !self.asked.is_empty() && self.asked.end == end);
-            let asks = is_asked && policy.needs_replicas() && !ends_with_getack;
-            self.is_due |= asks;
-            is_urgent |= !asks || policy.disk || policy.replica_disks > 0;
+            let (policy, ends_with_getack) =
+                (request.policy, !self.last_getack.is_empty() && self.last_getack.end == end);
+            let sends_getack = is_asked && policy.needs_replicas() && !ends_with_getack;
+            self.is_due |= sends_getack;
+            is_urgent |= !sends_getack || policy.disk || policy.replica_disks > 0;
             // Redis acknowledges the offset before the GETACK.
-            self.sequenced.push((request, if ends_with_getack { self.asked.start } else { end }));
+            self.sequenced.push((request, if ends_with_getack { self.last_getack.start } else { end }));
         }
         is_urgent
     }
@@ -68,11 +69,11 @@ impl AckRequests {
     pub fn ask(&mut self, stream: &mut Stream) {
         let start = stream.end();
         stream.append(GETACK);
-        (self.asked, self.is_due) = (start..stream.end(), false);
+        (self.last_getack, self.is_due) = (start..stream.end(), false);
     }
 
     /// Clears the GETACK state when the replication history changes.
     pub fn reset(&mut self) {
-        (self.asked, self.is_due) = (0..0, false);
+        (self.last_getack, self.is_due) = (0..0, false);
     }
 }

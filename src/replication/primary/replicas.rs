@@ -14,7 +14,7 @@ use bytes::Bytes;
 /// This node's replicas. Methods that find connections to close return them to the caller.
 #[derive(Default)]
 pub(in crate::replication) struct Replicas {
-    /// In order of connection.
+    /// The replicas, in the order they connected.
     list: Vec<Replica>,
     snapshot: Option<Snapshot>,
     snapshots_started: u64,

@@ -70,9 +70,9 @@ impl Snapshot {
 
     /// Returns whether it has been cut, and no replica needs it any longer.
     pub fn is_unused(&self, replicas: &[Replica]) -> bool {
-        let needs_it =
+        let is_recipient =
             |replica: &Replica| matches!(replica.state(), State::Receiving | State::Spooling | State::Sending(_));
-        self.is_cut && !replicas.iter().any(needs_it)
+        self.is_cut && !replicas.iter().any(is_recipient)
     }
 
     /// Records the cut and the header, which is also spooled if `spools` is set.

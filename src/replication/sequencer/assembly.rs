@@ -70,8 +70,8 @@ impl Assembly {
         out.end_transaction();
         out.close();
         out.detach_small_pieces(largest_buffer);
-        let of_primary = self.completed.iter().filter(|content| !content.of_replica);
-        out.pieces.extend(of_primary.map(|content| Piece::BatchEnd(content.made_ns)));
+        let primary_batches = self.completed.iter().filter(|content| !content.of_replica);
+        out.pieces.extend(primary_batches.map(|content| Piece::BatchEnd(content.made_ns)));
         out.pieces
     }
 }
@@ -104,7 +104,7 @@ impl Output<'_> {
                 self.close();
                 self.pieces.push_back(Piece::Cut(number));
             }
-            LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => unreachable!("they are not in a run"),
+            LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => unreachable!("a run contains no ordering markers"),
         }
     }
 

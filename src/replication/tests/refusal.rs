@@ -8,10 +8,10 @@ fn load_failures_back_off() {
     world.loads = Err("RDB format version 99".into());
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.pass(120_000);
-    let asked = world.syncs(0)[0];
-    assert!((5..=10).contains(&asked), "{asked}");
+    let sync_count = world.syncs(0)[0];
+    assert!((5..=10).contains(&sync_count), "{sync_count}");
     world.loads = Ok(Db(0));
     world.pass(65_000);
     assert!(world.nodes[1].upstream().unwrap().is_up());
-    assert_eq!(world.syncs(0)[0], asked + 1);
+    assert_eq!(world.syncs(0)[0], sync_count + 1);
 }

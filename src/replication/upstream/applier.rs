@@ -184,7 +184,7 @@ impl Applier {
         assert!(windows.iter().is_sorted_by(|one, next| one.number < next.number));
         assert!(
             windows.len() == 1 || windows.iter().all(|window| !window.spans_cores),
-            "a multi-core window is not alone"
+            "a multi-core window overlaps another window"
         );
         assert!(windows.front().is_none_or(|window| !window.applied), "an executed window is missing from the offset");
     }
