@@ -16,11 +16,11 @@ use std::ptr;
 
 /// The reason that a script has yielded.
 pub enum Suspend {
-    /// It calls the command in the bridge's [`Arguments`].
+    /// The script calls the command in the bridge's [`Arguments`].
     Call,
-    /// It requests an ACL check of that command.
+    /// The script requests an ACL check of that command.
     Check,
-    /// Its time slice has expired.
+    /// The script's time slice has expired.
     Slice,
     /// The debugger has stopped it, to send the bridge's `lines` to the client and await a command.
     Stop,
@@ -261,7 +261,7 @@ mod tests {
             })
         });
         assert!(matches!(coroutine.resume(Resume::GoOn), CoroutineResult::Yield(Suspend::Call)));
-        assert!(!bridge.is_inside(), "it stands still");
+        assert!(!bridge.is_inside(), "the script is suspended");
         assert!(bridge.suspend(Suspend::Slice).is_none());
         assert!(matches!(coroutine.resume(Resume::Reply(vec![1; 7])), CoroutineResult::Return(7)));
         assert!(!bridge.is_inside());
@@ -269,31 +269,31 @@ mod tests {
 
     /// Borrows a reply without releasing it, as happens when a Lua error skips the frame.
     #[inline(never)]
-    fn carry_until_an_error(bridge: &Bridge, length: usize) -> u8 {
+    fn leak_reply(bridge: &Bridge, length: usize) -> u8 {
         bridge.lend(vec![7; length]).bytes[length - 1]
     }
 
     #[inline(never)]
-    fn carry_deeper(bridge: &Bridge, length: usize) -> u8 {
+    fn leak_reply_in_deeper_frame(bridge: &Bridge, length: usize) -> u8 {
         let room = std::hint::black_box([0_u8; 256]);
-        carry_until_an_error(bridge, length) + room[0]
+        leak_reply(bridge, length) + room[0]
     }
 
     #[test]
     fn lend_frees_only_abandoned_replies() {
         let bridge = Bridge::new(|| 0);
         let outer = bridge.lend(b"outer".to_vec());
-        assert_eq!(carry_deeper(&bridge, 1000), 7);
+        assert_eq!(leak_reply_in_deeper_frame(&bridge, 1000), 7);
         assert_eq!(bridge.lent.borrow().len(), 2);
         for _ in 0..10 {
-            assert_eq!(carry_deeper(&bridge, 1000), 7);
+            assert_eq!(leak_reply_in_deeper_frame(&bridge, 1000), 7);
         }
-        assert_eq!(bridge.lent.borrow().len(), 2, "those that errors left are gone, the one that waits is not");
+        assert_eq!(bridge.lent.borrow().len(), 2, "only abandoned replies are freed");
         assert_eq!(outer.bytes, b"outer");
         bridge.give_back(outer);
         assert!(bridge.lent.borrow().is_empty());
-        assert_eq!(bridge.buffer().capacity(), 5, "its memory is used again");
-        carry_until_an_error(&bridge, 10);
+        assert_eq!(bridge.buffer().capacity(), 5, "the buffer is reused");
+        leak_reply(&bridge, 10);
         bridge.finish();
         assert!(bridge.lent.borrow().is_empty());
     }

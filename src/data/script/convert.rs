@@ -8,7 +8,7 @@ use crate::resp::{Error, Proto, Reply};
 use std::ffi::c_int;
 
 /// The maximum nesting depth of a script's result. Redis allows a few thousand levels, limited by Lua's stack.
-const DEEPEST: usize = 200;
+const MAX_DEPTH: usize = 200;
 
 /// Pushes a reply as a Lua value. The reply comes from a local command, so it is well-formed; an unknown type becomes nil.
 pub fn push(stack: &Stack, reply: &[u8]) {
@@ -129,7 +129,7 @@ fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) 
             stack.push(b"the reply of the script is too long");
             stack.raise();
         }
-        _ if depth > DEEPEST => reply.error(&Error::new("ERR reached lua stack limit")),
+        _ if depth > MAX_DEPTH => reply.error(&Error::new("ERR reached lua stack limit")),
         Kind::Text => reply.bulk(stack.bytes(-1)),
         Kind::Boolean(true) if !resp3 => reply.int(1),
         Kind::Boolean(false) if !resp3 => reply.null(),
@@ -208,11 +208,11 @@ fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, 
     }
 }
 
-/// Calls `see` for each entry of the table at `place`, with the key and value on top of the stack.
-fn each(stack: &Stack, place: c_int, mut see: impl FnMut(&Stack)) {
+/// Calls `visit` for each entry of the table at `place`, with the key and value on top of the stack.
+fn each(stack: &Stack, place: c_int, mut visit: impl FnMut(&Stack)) {
     stack.push_nil();
     while stack.next(place) {
-        see(stack);
+        visit(stack);
         stack.keep(place + 1);
     }
 }
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
     use mlua::{Lua, Value};
 
-    fn there_and_back(reply: &[u8], resp3: bool, proto: Proto) -> Vec<u8> {
+    fn round_trip(reply: &[u8], resp3: bool, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
         let ended = Stack::protected::<()>(&Lua::new(), (), |stack| {
             push(stack, reply);
@@ -266,7 +266,7 @@ mod tests {
             b"-ERR no\r\n",
             b"*3\r\n:1\r\n*0\r\n$0\r\n\r\n",
         ] {
-            assert_eq!(there_and_back(reply, false, Proto::Resp2), reply, "{}", reply.escape_ascii());
+            assert_eq!(round_trip(reply, false, Proto::Resp2), reply, "{}", reply.escape_ascii());
         }
         for reply in [
             &b"%1\r\n$1\r\na\r\n:1\r\n"[..],
@@ -277,7 +277,7 @@ mod tests {
             b"=5\r\ntxt:a\r\n",
             b"_\r\n",
         ] {
-            assert_eq!(there_and_back(reply, true, Proto::Resp3), reply, "{}", reply.escape_ascii());
+            assert_eq!(round_trip(reply, true, Proto::Resp3), reply, "{}", reply.escape_ascii());
         }
     }
 
@@ -287,16 +287,16 @@ mod tests {
         let answer = |code: &str| {
             let value: Value = lua.load(code).eval().unwrap();
             let mut out = Vec::new();
-            let write_it = |stack: &Stack| {
+            let write_result = |stack: &Stack| {
                 write(stack, false, &mut Reply::new(&mut out, Proto::Resp2));
                 stack.keep(0);
             };
-            Stack::protected::<()>(&lua, value, write_it).unwrap();
+            Stack::protected::<()>(&lua, value, write_result).unwrap();
             out
         };
         assert_eq!(answer("{1, 2.9, nil, 4}"), b"*2\r\n:1\r\n:2\r\n");
         assert_eq!(answer("{err = 'My\\r\\nErr\\n'}"), b"-My  Err\r\n");
-        let circle = answer("(function() local t = {} t[1] = t return t end)()");
-        assert!(circle.ends_with(b"-ERR reached lua stack limit\r\n"));
+        let cyclic = answer("(function() local t = {} t[1] = t return t end)()");
+        assert!(cyclic.ends_with(b"-ERR reached lua stack limit\r\n"));
     }
 }

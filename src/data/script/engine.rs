@@ -34,9 +34,9 @@ type Running = Coroutine<Resume, Suspend, Outcome, DefaultStack>;
 /// How a script ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It returned this reply.
+    /// The script returned this reply.
     Reply(Vec<u8>),
-    /// It failed.
+    /// The script failed.
     Error {
         /// The message, including its error code.
         text: Vec<u8>,
@@ -382,13 +382,13 @@ impl Runner {
         let mut returns_error = false;
         let mut work = |stack: &Stack| {
             let inputs = if is_function {
-                push_words(stack, keys);
-                push_words(stack, args);
+                push_arguments(stack, keys);
+                push_arguments(stack, args);
                 2
             } else {
                 for (name, words) in [("KEYS", keys), ("ARGV", args)] {
                     stack.push(name.as_bytes());
-                    push_words(stack, words);
+                    push_arguments(stack, words);
                     stack.set(GLOBALS);
                 }
                 0
@@ -417,7 +417,7 @@ impl Runner {
 }
 
 /// Pushes the arguments as a Lua array.
-fn push_words(stack: &Stack, words: &Arguments) {
+fn push_arguments(stack: &Stack, words: &Arguments) {
     let words = words.iter();
     stack.push_table(words.len(), 0);
     for (index, word) in words.enumerate() {

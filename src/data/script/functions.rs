@@ -25,7 +25,7 @@ pub struct Library {
 /// All libraries of a core.
 #[derive(Clone, Default)]
 pub struct Libraries {
-    /// By name.
+    /// The libraries, by name.
     pub libraries: BTreeMap<Vec<u8>, Library>,
     /// By lowercase name, because function names are case-insensitive.
     functions: HashMap<Vec<u8>, Rc<Defined>>,

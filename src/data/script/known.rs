@@ -232,7 +232,7 @@ impl Known {
             if self.weight <= MAX_WEIGHT / 8 * 7 {
                 break;
             }
-            let compiled = self.compiled.remove(&sha).expect("it was just listed");
+            let compiled = self.compiled.remove(&sha).expect("the SHA came from this map");
             self.weight -= compiled.weight();
         }
         self.names.retain(|_, sha| self.compiled.contains_key(sha));

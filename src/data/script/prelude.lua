@@ -7,7 +7,7 @@ local native = ...
 
 local G = {}             -- the real globals of scripts
 local globals            -- their proxy, which scripts see
-local libraries_see      -- the proxy for function libraries, which see restricted globals while loading
+local library_env        -- the proxy for function libraries, which see restricted globals while loading
 local proxies = {}       -- proxy -> the table behind it
 local setmetatable, getmetatable, rawset, rawget, next, type = setmetatable, getmetatable, rawset, rawget, next, type
 local pcall, xpcall, error, setfenv, loadstring, tostring = pcall, xpcall, error, setfenv, loadstring, tostring
@@ -29,20 +29,20 @@ end
 -- ----------------------------------------------------------------------------------------------- wrapped built-ins
 
 -- Converts a caught native error to a Redis-style error table.
-local function problem_of(problem)
+local function to_error(problem)
     if type(problem) == "userdata" then return native.problem(problem) end
     return problem
 end
 
 -- Rethrows if the script was killed, so that it cannot catch the error and continue.
-local function survive(ok, ...)
+local function rethrow_if_killed(ok, ...)
     if ok then return true, ... end
     if native.killed() then error((...), 0) end
-    return false, problem_of((...))
+    return false, to_error((...))
 end
 
 -- pcall returns an error's message instead of its table, as before Redis 7.
-local function text_of(ok, ...)
+local function unwrap_error(ok, ...)
     if ok then return true, ... end
     local problem = ...
     if type(problem) == "table" and type(rawget(problem, "err")) == "string" then return false, problem.err end
@@ -54,12 +54,12 @@ local function writable(t)
     return t
 end
 
-function G.pcall(...) return text_of(survive(pcall(...))) end
+function G.pcall(...) return unwrap_error(rethrow_if_killed(pcall(...))) end
 function G.xpcall(f, handler)
-    return survive(xpcall(f, function(problem)
+    return rethrow_if_killed(xpcall(f, function(problem)
         -- The kill is raised inside the hook, where a handler could not be interrupted.
         if native.killed() then return problem end
-        return handler(problem_of(problem))
+        return handler(to_error(problem))
     end))
 end
 function G.setmetatable(t, meta) return setmetatable(writable(t), meta) end
@@ -67,8 +67,8 @@ function G.rawset(t, k, v) return rawset(writable(t), k, v) end
 function G.rawget(t, k) return rawget(proxies[t] or t, k) end
 function G.next(t, k) return next(proxies[t] or t, k) end
 function G.pairs(t)
-    local behind = proxies[t]
-    if behind then return function(_, k) return next(behind, k) end, t, nil end
+    local backing = proxies[t]
+    if backing then return function(_, k) return next(backing, k) end, t, nil end
     if type(t) ~= "table" then error("bad argument #1 to 'pairs' (table expected, got " .. type(t) .. ")", 2) end
     return next, t, nil
 end
@@ -101,7 +101,7 @@ local function compile(text, name)
     local zero = find(name, "\0", 1, true)
     if zero then name = sub(name, 1, zero - 1) end
     local f, problem = loadstring(text, name)
-    if f then setfenv(f, name == "@user_function" and libraries_see or globals) end
+    if f then setfenv(f, name == "@user_function" and library_env or globals) end
     return f, problem
 end
 function G.loadstring(text, name)
@@ -135,7 +135,7 @@ end
 local libraries = { coroutine = copy(coroutine), table = copy(table), string = copy(string), math = copy(math) }
 local resume, insert, remove, sort = coroutine.resume, table.insert, table.remove, table.sort
 local match, gmatch = string.match, string.gmatch
-function libraries.coroutine.resume(...) return survive(resume(...)) end
+function libraries.coroutine.resume(...) return rethrow_if_killed(resume(...)) end
 function libraries.table.insert(t, ...) return insert(writable(t), ...) end
 function libraries.table.remove(t, ...) return remove(writable(t), ...) end
 function libraries.table.sort(t, ...) return sort(writable(t), ...) end
@@ -184,9 +184,9 @@ for _, name in next, {
 end
 -- getfenv and setfenv must not expose the prelude's environment, which can load bytecode.
 if native.deprecated then
-    local ours = getfenv(1)
+    local prelude_env = getfenv(1)
     -- Normalizes the first argument: a function, or a stack level relative to the caller.
-    local function which(f)
+    local function normalize_target(f)
         if type(f) == "function" then return f end
         return tonumber(f == nil and 1 or f) or error("bad argument #1 (number expected)", 3)
     end
@@ -194,17 +194,17 @@ if native.deprecated then
         local found, environment = pcall(getfenv, type(f) == "number" and f > 0 and f + 3 or f)
         if found then return environment end
         -- `return getfenv()` is a tail call, which has discarded the caller's frame.
-        if f == 1 then return ours end
+        if f == 1 then return prelude_env end
         error(environment, 0)
     end
     G.newproxy = newproxy
     function G.getfenv(f)
-        local environment = environment_of(which(f))
-        return environment == ours and globals or environment
+        local environment = environment_of(normalize_target(f))
+        return environment == prelude_env and globals or environment
     end
     function G.setfenv(f, environment)
-        f = which(f)
-        if environment_of(f) == ours then error("'setfenv' cannot change environment of given object", 2) end
+        f = normalize_target(f)
+        if environment_of(f) == prelude_env then error("'setfenv' cannot change environment of given object", 2) end
         local changed = setfenv(type(f) == "number" and f + 1 or f, environment)
         return changed
     end
@@ -245,15 +245,15 @@ for name, value in next, native.values.redis do registrar[name] = value end
 registrar = protect(registrar)
 local loading = setmetatable({ redis = registrar, server = registrar }, strict)
 local locked = setmetatable({}, { __newindex = refuse_write, __metatable = false })
-local seen = { __index = G, __newindex = refuse_write, __metatable = locked }
-libraries_see = setmetatable({}, seen)
-proxies[libraries_see], proxies[locked] = G, {}
+local library_meta = { __index = G, __newindex = refuse_write, __metatable = locked }
+library_env = setmetatable({}, library_meta)
+proxies[library_env], proxies[locked] = G, {}
 
 -- ------------------------------------------------------------------------------------------------------------ running
 
 -- The error handler: adds the source and line of the innermost script function.
 local function located(problem)
-    problem = problem_of(problem)
+    problem = to_error(problem)
     if type(problem) ~= "table" then problem = { err = "ERR " .. tostring(problem) } end
     local source, line = native.position()
     if source then problem.source, problem.line = source, line end
@@ -261,14 +261,14 @@ local function located(problem)
 end
 
 local function load_library(f)
-    seen.__index = loading
+    library_meta.__index = loading
     local ok, problem = xpcall(f, located)
-    seen.__index = G
+    library_meta.__index = G
     return ok, problem
 end
 
 -- The sandbox internals that the debugger needs.
-local tools = { libraries.redis, G, proxies, compile, problem_of }
+local tools = { libraries.redis, G, proxies, compile, to_error }
 
 return {
     globals = G, located = located, load_library = load_library, compile = compile, tools = tools,

@@ -152,8 +152,10 @@ fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
                 }
             }
             [b"in", source @ ..] => {
-                let of_keys = matches!(source, [b"ipairs" | b"pairs", b"(", b"KEYS", b")", b"do", ..]);
-                (0..).zip(targets(&tokens[..at]).0).for_each(|(position, name)| assign(name, of_keys && position == 1));
+                let iterates_keys = matches!(source, [b"ipairs" | b"pairs", b"(", b"KEYS", b")", b"do", ..]);
+                (0..)
+                    .zip(targets(&tokens[..at]).0)
+                    .for_each(|(position, name)| assign(name, iterates_keys && position == 1));
             }
             [b"function", head @ ..] => {
                 head.iter().take_while(|token| **token != b")").for_each(|name| assign(name, false));

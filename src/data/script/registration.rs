@@ -13,15 +13,15 @@ pub type Kept = Rc<RegistryKey>;
 pub struct Flags(pub u8);
 
 impl Flags {
-    /// It writes nothing.
+    /// The script does not write.
     pub const NO_WRITES: Flags = Flags(1);
-    /// It may run above `maxmemory`.
+    /// The script may run above `maxmemory`.
     pub const ALLOW_OOM: Flags = Flags(2);
-    /// It may run on a replica that has lost its primary.
+    /// The script may run on a replica that has lost its primary.
     pub const ALLOW_STALE: Flags = Flags(4);
-    /// It can't run in a cluster.
+    /// The script cannot run in cluster mode.
     pub const NO_CLUSTER: Flags = Flags(8);
-    /// It may use keys of several slots.
+    /// The script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT: Flags = Flags(16);
     /// A script without a shebang line, whose commands are checked individually.
     pub const COMPATIBLE: Flags = Flags(32);

@@ -116,9 +116,11 @@ impl Stack {
 
     /// Pushes an empty table, with capacity hints for its array and hash parts.
     pub fn push_table(&self, elements: usize, fields: usize) {
-        const MOST: usize = 1 << 16;
+        const MAX_SIZE_HINT: usize = 1 << 16;
         // SAFETY: the state is valid, and both sizes fit in an int.
-        unsafe { ffi::lua_createtable(self.0, elements.min(MOST) as c_int, fields.min(MOST) as c_int) }
+        unsafe {
+            ffi::lua_createtable(self.0, elements.min(MAX_SIZE_HINT) as c_int, fields.min(MAX_SIZE_HINT) as c_int)
+        }
     }
 
     /// Pops a value, and stores it as element `index` of the table below it.

@@ -141,7 +141,8 @@ impl Texts {
         if by_use.len() < 2 {
             return false;
         }
-        let (script, _) = by_use.pop_first().and_then(|(_, sha)| scripts.remove(&sha)).expect("both maps have it");
+        let (script, _) =
+            by_use.pop_first().and_then(|(_, sha)| scripts.remove(&sha)).expect("the script is in both maps");
         self.record_change(-script.bytes());
         true
     }

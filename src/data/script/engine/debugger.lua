@@ -4,7 +4,7 @@
 -- `native.stop(lines)` sends lines to the client and returns the arguments of its next command, or nil if it has
 -- disconnected. The hook runs within the script, so it sees the script's variables.
 local native, debug, tools = ...
-local redis, globals, proxies, compile, problem_of = unpack(tools)
+local redis, globals, proxies, compile, to_error = unpack(tools)
 
 local getinfo, getlocal, sethook = debug.getinfo, debug.getlocal, debug.sethook
 local format, gsub, sub, byte, find = string.format, string.gsub, string.sub, string.byte, string.find
@@ -17,24 +17,24 @@ local out                     -- pending output for the client
 local step, called            -- stop at the next line: requested by the client; by redis.breakpoint()
 local current, since          -- the current line; the time of the last resume
 local breakpoints, count
-local longest, hinted
+local max_len, hinted
 local events                  -- line and count hook events in this session
-local gone                    -- whether the client has disconnected
+local disconnected            -- whether the client has disconnected
 
-local function say(text) out[#out + 1] = text end
+local function emit(text) out[#out + 1] = text end
 
-local function say_some(text)
-    if longest == 0 or #text <= longest then return say(text) end
-    say(sub(text, 1, longest) .. " ...")
+local function emit_truncated(text)
+    if max_len == 0 or #text <= max_len then return emit(text) end
+    emit(sub(text, 1, max_len) .. " ...")
     if not hinted then
         hinted = true
-        say("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.")
+        emit("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.")
     end
 end
 
 local function show_line(number)
     local mark = (number == current and "->" or "  ") .. (breakpoints[number] and "#" or " ")
-    say(format("%s%-3d %s", mark, number, source[number] or "<out of range source code line>"))
+    emit(format("%s%-3d %s", mark, number, source[number] or "<out of range source code line>"))
 end
 
 -- ----------------------------------------------------------------------------------------------------------- values
@@ -108,15 +108,15 @@ local function print_variable(name)
         if is_script(getinfo(level, "S")) then
             local index, found, value = 1, getlocal(level, 1)
             while found do
-                if found == name then return say_some("<value> " .. show(value, 0)) end
+                if found == name then return emit_truncated("<value> " .. show(value, 0)) end
                 index = index + 1
                 found, value = getlocal(level, index)
             end
         end
         level = level + 1
     end
-    if name == "ARGV" or name == "KEYS" then return say_some("<value> " .. show(globals[name], 0)) end
-    say("No such variable.")
+    if name == "ARGV" or name == "KEYS" then return emit_truncated("<value> " .. show(globals[name], 0)) end
+    emit("No such variable.")
 end
 
 local function print_all()
@@ -126,13 +126,13 @@ local function print_all()
     if getinfo(level, "S") then name, value = getlocal(level, 1) end
     while name do
         if not find(name, "(*temporary)", 1, true) then
-            say_some("<value> " .. name .. " = " .. show(value, 0))
+            emit_truncated("<value> " .. name .. " = " .. show(value, 0))
             shown = true
         end
         index = index + 1
         name, value = getlocal(level, index)
     end
-    if not shown then say("No local variables in the current context.") end
+    if not shown then emit("No local variables in the current context.") end
 end
 
 local function trace()
@@ -140,7 +140,7 @@ local function trace()
     local info = getinfo(level, "Snl")
     while info do
         if is_script(info) then
-            say((first and "In " or "From ") .. (info.name or "top level") .. ":")
+            emit((first and "In " or "From ") .. (info.name or "top level") .. ":")
             show_line(info.currentline)
             first = false
         end
@@ -149,20 +149,20 @@ local function trace()
     end
 end
 
-local function set_breakpoint(word)
-    local number = tonumber(word)
-    if not number or number % 1 ~= 0 then return say("Invalid argument:'" .. word .. "'") end
+local function set_breakpoint(argument)
+    local number = tonumber(argument)
+    if not number or number % 1 ~= 0 then return emit("Invalid argument:'" .. argument .. "'") end
     if number == 0 then
         breakpoints, count = {}, 0
-        say("All breakpoints removed.")
+        emit("All breakpoints removed.")
     elseif number < 0 then
-        if not breakpoints[-number] then return say("No breakpoint in the specified line.") end
+        if not breakpoints[-number] then return emit("No breakpoint in the specified line.") end
         breakpoints[-number], count = nil, count - 1
-        say("Breakpoint removed.")
+        emit("Breakpoint removed.")
     elseif count == BREAKPOINTS then
-        say("Too many breakpoints set.")
+        emit("Too many breakpoints set.")
     elseif number > lines then
-        say("Wrong line number.")
+        emit("Wrong line number.")
     else
         if not breakpoints[number] then breakpoints[number], count = true, count + 1 end
         list(number, 1)
@@ -170,15 +170,15 @@ local function set_breakpoint(word)
 end
 
 local function show_breakpoints()
-    if count == 0 then return say("No breakpoints set. Use 'b <line>' to add one.") end
-    say(count .. " breakpoints set:")
+    if count == 0 then return emit("No breakpoints set. Use 'b <line>' to add one.") end
+    emit(count .. " breakpoints set:")
     for number = 1, lines do
         if breakpoints[number] then show_line(number) end
     end
 end
 
-local function text_of(problem)
-    problem = problem_of(problem)
+local function error_message(problem)
+    problem = to_error(problem)
     return tostring(type(problem) == "table" and problem.err or problem)
 end
 
@@ -192,43 +192,43 @@ end
 local function evaluate(code)
     local f, problem = compile("return " .. code, "@ldb_eval")
     if not f then f, problem = compile(code, "@ldb_eval") end
-    if not f then return say("<error> " .. tostring(problem)) end
+    if not f then return emit("<error> " .. tostring(problem)) end
     local ok, value = run(f)
-    if ok then say_some("<retval> " .. show(value, 0)) else say("<error> " .. text_of(value)) end
+    if ok then emit_truncated("<retval> " .. show(value, 0)) else emit("<error> " .. error_message(value)) end
 end
 
-local function set_longest(word)
-    if word then
+local function set_max_len(argument)
+    if argument then
         hinted = true
-        longest = tonumber(word) or 0
-        if longest ~= 0 and longest <= 60 then longest = 60 end
+        max_len = tonumber(argument) or 0
+        if max_len ~= 0 and max_len <= 60 then max_len = 60 end
     end
-    if longest == 0 then return say("<value> replies are unlimited.") end
-    say(format("<value> replies are truncated at %d bytes.", longest))
+    if max_len == 0 then return emit("<value> replies are unlimited.") end
+    emit(format("<value> replies are truncated at %d bytes.", max_len))
 end
 
 -- The text contains "]]", so it needs level 1 brackets.
 local HELP = [=[
-Each command may be said by its first letter.
-help                   this text
-step, next             run this line, stop at the next one
-continue               run to the next breakpoint, or to the end
-abort                  end the script here; what it has written stays
-list [LINE [AROUND]]   the script around LINE (0: where it is), with AROUND lines on either side
-whole                  all of the script
-print [NAME]           the local variables, or one of them; KEYS and ARGV, too
-break                  which breakpoints there are
-break LINE ...         stop at LINE; -LINE: no more; 0: nowhere
-trace                  which function was called from where
-eval CODE              run some Lua; it does not see the script's local variables
-redis COMMAND          run a command as redis.call does
-maxlen [BYTES]         cut what is shown after so many bytes; 0: never
-In a script, redis.debug(value, ...) shows values, and redis.breakpoint() stops at the next line.
+Each command can be abbreviated to its first letter.
+help                   Show this help.
+step, next             Run the current line and stop at the next one.
+continue               Run until the next breakpoint or the end of the script.
+abort                  Stop the script. Its writes are not rolled back.
+list [LINE [CONTEXT]]  List CONTEXT lines before and after LINE (0: the current line).
+whole                  List the whole script.
+print [NAME]           Show all local variables, or only NAME, which can also be KEYS or ARGV.
+break                  List the breakpoints.
+break LINE ...         Add a breakpoint at LINE. -LINE removes it, and 0 removes all.
+trace                  Show a backtrace.
+eval CODE              Run Lua code, without access to the script's local variables.
+redis COMMAND          Run a command, like redis.call.
+maxlen [BYTES]         Truncate displayed values to BYTES (0: unlimited).
+In a script, redis.debug(value, ...) logs values, and redis.breakpoint() stops at the next line.
 ]=]
 
 -- Executes a debugger command. Returns true if the script should resume.
-local function obey(words)
-    local name = string.lower(words[1])
+local function execute(args)
+    local name = string.lower(args[1])
     local function is(long) return name == long or name == sub(long, 1, 1) end
     if is("step") or is("next") then
         step = true
@@ -238,41 +238,41 @@ local function obey(words)
     elseif is("abort") then
         error({ err = "ERR script aborted for user request" }, 0)
     elseif is("help") then
-        for line in string.gmatch(HELP, "(.-)\n") do say(line) end
+        for line in string.gmatch(HELP, "(.-)\n") do emit(line) end
     elseif is("trace") then
         trace()
     elseif is("maxlen") then
-        set_longest(words[2])
+        set_max_len(args[2])
     elseif is("break") then
-        if not words[2] then show_breakpoints() end
-        for index = 2, #words do set_breakpoint(words[index]) end
+        if not args[2] then show_breakpoints() end
+        for index = 2, #args do set_breakpoint(args[index]) end
     elseif is("eval") then
-        evaluate(concat(words, " ", 2))
-    elseif (is("redis") or is("valkey") or name == "server") and words[2] then
+        evaluate(concat(args, " ", 2))
+    elseif (is("redis") or is("valkey") or name == "server") and args[2] then
         step = true
-        run(redis.call, unpack(words, 2))
+        run(redis.call, unpack(args, 2))
         step = false
     elseif is("print") then
-        if words[3] == nil and words[2] then print_variable(words[2]) else print_all() end
+        if args[3] == nil and args[2] then print_variable(args[2]) else print_all() end
     elseif is("list") then
-        local around = tonumber(words[2]) or 0
-        list(around > 0 and around or current, tonumber(words[3]) or 5)
+        local around = tonumber(args[2]) or 0
+        list(around > 0 and around or current, tonumber(args[3]) or 5)
     elseif is("whole") then
         list(1, 1000000)
     else
-        say("<error> Unknown Redis Lua debugger command or wrong number of arguments.")
+        emit("<error> Unknown Redis Lua debugger command or wrong number of arguments.")
     end
 end
 
 -- Executes commands until the client resumes the script (true) or disconnects (false).
-local function converse()
-    while not gone do
-        local told = out
+local function command_loop()
+    while not disconnected do
+        local pending = out
         out = {}
-        local words = native.stop(told)
-        if not words then
-            gone, step, breakpoints, count = true, false, {}, 0
-        elseif obey(words) then
+        local args = native.stop(pending)
+        if not args then
+            disconnected, step, breakpoints, count = true, false, {}, 0
+        elseif execute(args) then
             return true
         end
     end
@@ -288,13 +288,13 @@ local function hook(event)
     if not info or not is_script(info) then return end
     current = info.currentline
     local reason = called and "redis.breakpoint() called" or breakpoints[current] and "break point" or step and "step over"
-    local late = not reason and due and native.now() - since >= limit
-    if late then reason = "timeout reached, infinite loop?" end
+    local timed_out = not reason and due and native.now() - since >= limit
+    if timed_out then reason = "timeout reached, infinite loop?" end
     if not reason then return end
     step, called = false, false
-    say(format("* Stopped at %d, stop reason = %s", current, reason))
+    emit(format("* Stopped at %d, stop reason = %s", current, reason))
     show_line(current)
-    if not converse() and late then
+    if not command_loop() and timed_out then
         error({ err = "ERR timeout during Lua debugging with client closing connection" }, 0)
     end
     since = native.now()
@@ -304,23 +304,23 @@ end
 
 -- Wraps `call` to show each command and its reply while stepping.
 local function shown(call)
-    local function answered(ok, ...)
+    local function log_result(ok, ...)
         local problem = ... -- The reply, if `ok`.
         if ok then
-            say_some("<reply> " .. show_reply(problem))
-            if type(problem) == "table" and problem.err then say("<error> -" .. tostring(problem.err)) end
+            emit_truncated("<reply> " .. show_reply(problem))
+            if type(problem) == "table" and problem.err then emit("<error> -" .. tostring(problem.err)) end
             return ...
         end
-        say_some("<error> " .. text_of(problem))
+        emit_truncated("<error> " .. error_message(problem))
         error(problem, 0)
     end
     return function(...)
         if not step then return call(...) end
-        local words = {}
-        for index = 1, math.min(select("#", ...), ARGUMENTS) do words[index] = tostring((select(index, ...))) end
+        local args = {}
+        for index = 1, math.min(select("#", ...), ARGUMENTS) do args[index] = tostring((select(index, ...))) end
         local more = select("#", ...) - ARGUMENTS
-        say("<redis> " .. concat(words, " ") .. (more > 0 and format(" ... (%d more)", more) or ""))
-        return answered(pcall(call, ...))
+        emit("<redis> " .. concat(args, " ") .. (more > 0 and format(" ... (%d more)", more) or ""))
+        return log_result(pcall(call, ...))
     end
 end
 
@@ -335,7 +335,7 @@ end
 function debugged.debug(...)
     local values = {}
     for index = 1, select("#", ...) do values[index] = show((select(index, ...)), 0) end
-    say(format("<debug> line %d: %s", current, concat(values, ", ")))
+    emit(format("<debug> line %d: %s", current, concat(values, ", ")))
 end
 
 local function begin(text, milliseconds)
@@ -345,7 +345,7 @@ local function begin(text, milliseconds)
         source[lines] = line
     end
     limit, out, step, called, current, events, since = milliseconds, {}, true, false, 0, 0, native.now()
-    breakpoints, count, longest, hinted, gone = {}, 0, 256, false, false
+    breakpoints, count, max_len, hinted, disconnected = {}, 0, 256, false, false
     for name, f in next, debugged do redis[name] = f end
     sethook(hook, "l", INSTRUCTIONS)
 end
@@ -354,7 +354,7 @@ end
 local function finish()
     sethook()
     for name, f in next, plain do redis[name] = f end
-    say("<endsession>")
+    emit("<endsession>")
     local left = out
     source, out, breakpoints = nil, nil, nil
     return left

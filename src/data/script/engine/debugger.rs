@@ -84,7 +84,7 @@ impl Engine {
     pub fn end_debugging(&mut self) -> Lines {
         let lines = self.debugger.as_ref().and_then(|debugger| debugger.finish.call::<Table>(()).ok());
         if let Err(error) = self.watch() {
-            log::error!("Scripts run unwatched: {error}");
+            log::error!("Cannot restore the Lua hook, so scripts cannot be interrupted: {error}");
         }
         lines.and_then(|lines| lines_of(&lines).ok()).unwrap_or_else(|| vec![b"<endsession>".to_vec()])
     }
@@ -115,59 +115,59 @@ mod tests {
         let mut engine = Engine::new(|| 0, false).unwrap();
         engine.begin_debugging(script.as_bytes(), 5000).unwrap();
         let mut step = engine::evaluate(&mut engine, script, &[b"k"], &[b"a", b"b"]);
-        let mut told = Vec::new();
+        let mut output = Vec::new();
         for command in commands {
             while let Step::Call = step {
                 step = engine.reply(b"+OK\r\n".to_vec());
             }
             assert!(matches!(step, Step::Stop), "before {command}");
-            told.push(text(engine.lines()));
+            output.push(text(engine.lines()));
             let words = command.split(' ').map(|word| word.as_bytes().to_vec()).collect();
             step = engine.obey(Some(words), u64::MAX);
         }
-        told.push(text(if let Step::Stop = step { engine.lines() } else { engine.end_debugging() }));
-        (told, step)
+        output.push(text(if let Step::Stop = step { engine.lines() } else { engine.end_debugging() }));
+        (output, step)
     }
 
     #[test]
     fn a_session_steps_prints_and_ends_with_the_reply() {
         let script = "local x = {1, 'a'}\nlocal y = x[1] + 1\nreturn y\n";
-        let (told, step) = session(script, &["s", "print x", "p", "print KEYS", "print nothing", "continue"]);
-        assert_eq!(told[0], "* Stopped at 1, stop reason = step over\n-> 1   local x = {1, 'a'}");
-        assert_eq!(told[1], "* Stopped at 2, stop reason = step over\n-> 2   local y = x[1] + 1");
+        let (output, step) = session(script, &["s", "print x", "p", "print KEYS", "print nothing", "continue"]);
+        assert_eq!(output[0], "* Stopped at 1, stop reason = step over\n-> 1   local x = {1, 'a'}");
+        assert_eq!(output[1], "* Stopped at 2, stop reason = step over\n-> 2   local y = x[1] + 1");
         assert_eq!(
-            told[2..6],
+            output[2..6],
             ["<value> {1; \"a\"}", "<value> x = {1; \"a\"}", "<value> {\"k\"}", "No such variable."]
         );
-        assert_eq!(told[6], "<endsession>");
+        assert_eq!(output[6], "<endsession>");
         assert!(matches!(step, Step::Done(Outcome::Reply(reply)) if reply == b":2\r\n"));
     }
 
     #[test]
     fn breakpoints_stop_and_commands_are_shown_while_stepping() {
         let script = "local x = 1\nredis.call('set', 'k', 1)\nredis.breakpoint()\nx = 2\nredis.debug(x, 'y')\nreturn x";
-        let (told, _) = session(script, &["break 2 9", "b", "c", "s", "c", "c"]);
+        let (output, _) = session(script, &["break 2 9", "b", "c", "s", "c", "c"]);
         assert_eq!(
-            told[1],
+            output[1],
             "-> 1   local x = 1\n  #2   redis.call('set', 'k', 1)\n   3   redis.breakpoint()\nWrong line number."
         );
-        assert_eq!(told[2], "1 breakpoints set:\n  #2   redis.call('set', 'k', 1)");
-        assert_eq!(told[3], "* Stopped at 2, stop reason = break point\n->#2   redis.call('set', 'k', 1)");
+        assert_eq!(output[2], "1 breakpoints set:\n  #2   redis.call('set', 'k', 1)");
+        assert_eq!(output[3], "* Stopped at 2, stop reason = break point\n->#2   redis.call('set', 'k', 1)");
         let shown =
             "<redis> set k 1\n<reply> \"+OK\"\n* Stopped at 3, stop reason = step over\n-> 3   redis.breakpoint()";
-        assert_eq!(told[4], shown);
-        assert_eq!(told[5], "* Stopped at 4, stop reason = redis.breakpoint() called\n-> 4   x = 2");
-        assert_eq!(told[6], "<debug> line 5: 2, \"y\"\n<endsession>");
+        assert_eq!(output[4], shown);
+        assert_eq!(output[5], "* Stopped at 4, stop reason = redis.breakpoint() called\n-> 4   x = 2");
+        assert_eq!(output[6], "<debug> line 5: 2, \"y\"\n<endsession>");
     }
 
     #[test]
     fn code_is_evaluated_and_a_script_is_aborted() {
-        let (told, step) = session("return 1", &["eval 1 + ARGV[1]", "e {", "trace", "x", "maxlen 0", "abort"]);
-        assert!(told[1].starts_with("<error> ") && told[1].contains("arithmetic"), "{}", told[1]);
-        assert!(told[2].starts_with("<error> "), "{}", told[2]);
-        assert_eq!(told[3], "In top level:\n-> 1   return 1");
-        assert!(told[4].starts_with("<error> Unknown Redis Lua debugger command"));
-        assert_eq!(told[5], "<value> replies are unlimited.");
+        let (output, step) = session("return 1", &["eval 1 + ARGV[1]", "e {", "trace", "x", "maxlen 0", "abort"]);
+        assert!(output[1].starts_with("<error> ") && output[1].contains("arithmetic"), "{}", output[1]);
+        assert!(output[2].starts_with("<error> "), "{}", output[2]);
+        assert_eq!(output[3], "In top level:\n-> 1   return 1");
+        assert!(output[4].starts_with("<error> Unknown Redis Lua debugger command"));
+        assert_eq!(output[5], "<value> replies are unlimited.");
         assert!(
             matches!(step, Step::Done(Outcome::Error { text, .. }) if text == b"ERR script aborted for user request")
         );
@@ -182,7 +182,7 @@ mod tests {
         assert!(text(engine.lines()).starts_with("* Stopped at 1, stop reason = timeout reached, infinite loop?\n"));
         // The client disconnects.
         let step = engine.go_on(u64::MAX);
-        let Step::Done(Outcome::Error { text, .. }) = step else { panic!("it goes on") };
+        let Step::Done(Outcome::Error { text, .. }) = step else { panic!("expected the script to fail") };
         assert_eq!(text, b"ERR timeout during Lua debugging with client closing connection");
     }
 

@@ -37,7 +37,7 @@ fn call_yields_and_resumes_with_reply() {
     let step = evaluate(&mut engine, "local r = redis.call('incrby', KEYS[1], 5) return r + 1", &[b"k"], &[]);
     assert!(matches!(step, Step::Call));
     assert_eq!(engine.arguments().iter().collect::<Vec<_>>(), [&b"incrby"[..], b"k", b"5"]);
-    let Step::Done(outcome) = engine.reply(b":7\r\n".to_vec()) else { panic!("it has all it wants") };
+    let Step::Done(outcome) = engine.reply(b":7\r\n".to_vec()) else { panic!("expected the script to finish") };
     assert_eq!(outcome, Outcome::Reply(b":8\r\n".to_vec()));
     assert!(!engine.is_running());
 }
@@ -99,7 +99,7 @@ fn long_script_yields_and_can_be_killed() {
     engine.kill();
     // Enough calls for the instruction hook to fire in one of them.
     (0..limits::SCRIPT_INSTRUCTIONS).for_each(|_| _ = engine.compile(b"return 1", "other").unwrap());
-    let Step::Done(Outcome::Error { text, .. }) = engine.go_on(0) else { panic!("it was killed") };
+    let Step::Done(Outcome::Error { text, .. }) = engine.go_on(0) else { panic!("expected the killed script to fail") };
     assert!(text.starts_with(b"ERR Script killed by user"), "{}", text.escape_ascii());
 }
 

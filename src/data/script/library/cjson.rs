@@ -137,7 +137,7 @@ fn setting(
 }
 
 /// The maximum number of holes in an encoded array, regardless of `encode_sparse_array`.
-const MOST_GAPS: f64 = 1e6;
+const MAX_HOLES: f64 = 1e6;
 
 struct Encoder<'o> {
     out: &'o mut Vec<u8>,
@@ -225,7 +225,7 @@ impl Encoder<'_> {
             }
         }
         let (convert, ratio, safe) = self.options.sparse;
-        if ratio > 0.0 && longest > count * ratio && longest > safe || longest - count > MOST_GAPS {
+        if ratio > 0.0 && longest > count * ratio && longest > safe || longest - count > MAX_HOLES {
             if !convert {
                 return native::failure("Cannot serialise table: excessively sparse array");
             }
@@ -437,21 +437,23 @@ impl Decoder<'_> {
             .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))
             .count();
         let text = std::str::from_utf8(&self.text[start..start + length]).unwrap_or_default();
-        let starts_well = text.starts_with(|first: char| first.is_ascii_digit() || "-nNiI".contains(first));
+        let has_valid_start = text.starts_with(|first: char| first.is_ascii_digit() || "-nNiI".contains(first));
         let number = match text.trim_start_matches('-').strip_prefix("0x") {
             Some(digits) => u64::from_str_radix(digits, 16)
                 .ok()
                 .map(|number| number as f64 * if text.starts_with('-') { -1.0 } else { 1.0 }),
             None => text.parse::<f64>().ok(),
         };
-        match number.filter(|_| starts_well) {
+        match number.filter(|_| has_valid_start) {
             Some(number) => {
                 self.at += length;
                 Ok(Value::Number(number))
             }
-            None => {
-                self.failure(start, "value", if starts_well && length > 1 { "invalid number" } else { "invalid token" })
-            }
+            None => self.failure(
+                start,
+                "value",
+                if has_valid_start && length > 1 { "invalid number" } else { "invalid token" },
+            ),
         }
     }
 

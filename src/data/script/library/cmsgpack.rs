@@ -4,7 +4,7 @@ use crate::data::script::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 /// The maximum nesting depth. Deeper tables are packed as nil.
-const DEEPEST: usize = 16;
+const MAX_DEPTH: usize = 16;
 
 /// Creates the table of `cmsgpack` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
@@ -58,7 +58,7 @@ fn pack(value: &Value, out: &mut Vec<u8>, depth: usize) -> Result<()> {
         Value::Boolean(value) => out.push(if *value { 0xc3 } else { 0xc2 }),
         Value::Integer(number) => pack_number(*number as f64, out),
         Value::Number(number) => pack_number(*number, out),
-        Value::Table(_) if depth == DEEPEST => out.push(0xc0),
+        Value::Table(_) if depth == MAX_DEPTH => out.push(0xc0),
         Value::Table(table) => pack_table(table, out, depth + 1)?,
         _ => out.push(0xc0),
     }
@@ -167,9 +167,9 @@ fn array_length(table: &Table) -> Result<Option<usize>> {
     Ok((longest as usize == count).then_some(count))
 }
 
-/// Unpacks the values in the first argument. `window` is the maximum count and the start offset. With `tells`, the first result
-/// is the next offset, or -1 at the end of the input.
-fn unpack(lua: &Lua, args: &MultiValue, window: Option<(f64, f64)>, tells: bool) -> Result<MultiValue> {
+/// Unpacks the values in the first argument. `window` is the maximum count and the start offset. With `with_offset`, the first
+/// result is the next offset, or -1 at the end of the input.
+fn unpack(lua: &Lua, args: &MultiValue, window: Option<(f64, f64)>, with_offset: bool) -> Result<MultiValue> {
     let text = match args.front().map(|value| lua.coerce_string(value.clone())) {
         Some(Ok(Some(text))) => text.as_bytes().to_vec(),
         _ => return native::failure("bad argument #1 to 'unpack' (string expected)"),
@@ -190,7 +190,7 @@ fn unpack(lua: &Lua, args: &MultiValue, window: Option<(f64, f64)>, tells: bool)
     while reader.at < text.len() && values.len() < limit {
         values.push(reader.value(0)?);
     }
-    if tells {
+    if with_offset {
         let next = if reader.at >= text.len() { -1.0 } else { reader.at as f64 };
         values.insert(0, Value::Number(next));
     }

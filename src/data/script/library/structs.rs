@@ -7,7 +7,7 @@ use crate::data::script::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 /// The maximum integer size and alignment, in bytes.
-const LARGEST: usize = 32;
+const MAX_INT_SIZE: usize = 32;
 
 /// Creates the table of `struct` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
@@ -28,7 +28,7 @@ enum Item {
     },
     Float,
     Double,
-    /// Zero-terminated.
+    /// A NUL-terminated string.
     Text,
     /// This many bytes. 0 packs the whole string, and unpacks as many bytes as the previous value specifies.
     Bytes(usize),
@@ -74,8 +74,8 @@ impl<'f> Format<'f> {
 
     fn integer(&mut self, default: usize, signed: bool) -> Result<Option<Item>> {
         let size = self.number()?.unwrap_or(default);
-        if size > LARGEST {
-            return native::failure(format!("integral size {size} is larger than limit of {LARGEST}"));
+        if size > MAX_INT_SIZE {
+            return native::failure(format!("integral size {size} is larger than limit of {MAX_INT_SIZE}"));
         }
         Ok(Some(Item::Integer { size, signed }))
     }
@@ -103,7 +103,7 @@ impl<'f> Format<'f> {
                     if align == 0 || !align.is_power_of_two() {
                         return native::failure("alignment is not a power of 2");
                     }
-                    self.align = align.min(LARGEST);
+                    self.align = align.min(MAX_INT_SIZE);
                     continue;
                 }
                 b'x' => Ok(Some(Item::Pad)),
