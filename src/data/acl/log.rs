@@ -10,12 +10,12 @@ use std::collections::VecDeque;
 const GROUPING_MS: u64 = 60_000;
 
 /// The number of recent entries searched for a similar denial. Source: Redis 7.0 `addACLLogEntry`.
-const LOOKED_AT: usize = 10;
+const GROUPING_ENTRIES: usize = 10;
 
 /// The length at which an object, user name or client description is truncated.
 const MAX_OBJECT: usize = 4096;
 
-/// What was denied.
+/// The kind of denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// A command.
@@ -52,7 +52,7 @@ pub struct Entry {
     pub created: u64,
     /// The number of denials.
     pub count: u64,
-    /// What was denied.
+    /// The kind of denial.
     pub reason: Reason,
     /// The context of the command.
     pub context: Context,
@@ -67,7 +67,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn is_like(&self, other: &Entry) -> bool {
+    fn is_similar(&self, other: &Entry) -> bool {
         let about = |entry: &Entry| (entry.reason, entry.context);
         about(self) == about(other)
             && self.at.abs_diff(other.at) <= GROUPING_MS
@@ -93,8 +93,8 @@ impl DenialLog {
         entry.object.shrink_to_fit();
         entry.user = entry.user[..entry.user.len().min(MAX_OBJECT)].into();
         entry.client = entry.client[..entry.client.floor_char_boundary(MAX_OBJECT)].into();
-        let alike = self.newest_first.iter().take(LOOKED_AT).position(|known| known.is_like(&entry));
-        if let Some(known) = alike.and_then(|place| self.newest_first.remove(place)) {
+        let similar = self.newest_first.iter().take(GROUPING_ENTRIES).position(|known| known.is_similar(&entry));
+        if let Some(known) = similar.and_then(|place| self.newest_first.remove(place)) {
             entry.count += known.count;
             (entry.id, entry.created) = (entry.id, entry.created).min((known.id, known.created));
         } else {

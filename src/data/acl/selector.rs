@@ -248,8 +248,8 @@ impl Selector {
     fn patterns_for(&self, access: u16) -> impl Iterator<Item = &[u8]> {
         let reads = access & access::ACCESS != 0;
         let writes = access & (access::INSERT | access::DELETE | access::UPDATE) != 0;
-        let fitting = self.keys.iter().filter(move |(_, key)| (key.read || !reads) && (key.write || !writes));
-        fitting.map(|(pattern, _)| &**pattern)
+        let matching = self.keys.iter().filter(move |(_, key)| (key.read || !reads) && (key.write || !writes));
+        matching.map(|(pattern, _)| &**pattern)
     }
 
     /// Returns whether a channel is allowed. A subscription pattern must match a rule literally.

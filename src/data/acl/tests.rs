@@ -9,19 +9,19 @@ fn user(rules: &str) -> User {
     let mut users = Users::new(b"");
     let words: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
     users.set(b"u", &words, false).unwrap_or_else(|error| panic!("{error}"));
-    User::clone(users.get(b"u").expect("it was set"))
+    User::clone(users.get(b"u").expect("the user was just created"))
 }
 
 fn refusal(rules: &str) -> String {
     let words: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
     let mut users = Users::new(b"");
     let refused = users.set(b"u", &words, false).expect_err(rules);
-    assert!(users.get(b"u").is_none(), "a refused change changes nothing");
+    assert!(users.get(b"u").is_none(), "a rejected change has no effect");
     refused
 }
 
 fn line(user: &User) -> String {
-    String::from_utf8(user.line()).expect("rules of these tests are text")
+    String::from_utf8(user.line()).expect("test rules are valid UTF-8")
 }
 
 fn check(user: &User, command: &str) -> Result<(), Denied> {
@@ -106,16 +106,16 @@ fn one_selector_must_allow_whole_command() {
     assert_eq!(check(&user, "GET a1"), Ok(()));
     assert_eq!(check(&user, "GET b1"), Err(Denied::Key(1)));
     assert_eq!(check(&user, "SET b1 x"), Ok(()));
-    assert_eq!(check(&user, "SET b1 x GET"), Err(Denied::Key(1)), "it reads, too");
+    assert_eq!(check(&user, "SET b1 x GET"), Err(Denied::Key(1)), "SET with GET also needs read permission");
     assert_eq!(check(&user, "SET a1 x"), Err(Denied::Key(1)));
     assert_eq!(check(&user, "DEL a1"), Err(Denied::Command));
     assert_eq!(check(&user, "SUBSCRIBE news1 news2"), Ok(()));
     assert_eq!(check(&user, "SUBSCRIBE news1 other"), Err(Denied::Channel(2)));
-    assert_eq!(check(&user, "PSUBSCRIBE news*"), Ok(()), "a pattern must be the very one of a rule");
+    assert_eq!(check(&user, "PSUBSCRIBE news*"), Ok(()), "a pattern must equal an allowed pattern");
     assert_eq!(check(&user, "PSUBSCRIBE news1"), Err(Denied::Channel(1)));
     assert_eq!(check(&user, "UNSUBSCRIBE other"), Ok(()));
     assert_eq!(check(&user, "SPUBLISH other x"), Err(Denied::Channel(1)));
-    assert_eq!(check(&user, "AUTH x"), Ok(()), "whoever may not even say who it is could never do anything");
+    assert_eq!(check(&user, "AUTH x"), Ok(()), "AUTH is always allowed");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn sort_needs_all_keys_for_patterns() {
     assert_eq!(refused("+sort ~l %W~*", "SORT l BY w*"), denied("BY"));
     assert_eq!(refused("+sort ~l", "SORT l STORE by GET x"), denied("GET"));
     for wrong in ["SORT l nonsense BY w*", "SORT l LIMIT 0 x GET #", "SORT_RO l STORE x GET #", "SORT l BY"] {
-        assert_eq!(refused("+sort +sort_ro ~l", wrong), None, "{wrong}: a wrong option comes first");
+        assert_eq!(refused("+sort +sort_ro ~l", wrong), None, "{wrong}: an invalid option takes precedence");
     }
     assert_eq!(refused("+get", "GET get"), None);
 }
@@ -179,10 +179,10 @@ fn recreated_user_has_new_identity() {
     users.set(b"u", &[], false).unwrap();
     assert!(users.successor(&first).is_none());
     let loaded = users.read("f", b"user u on", false).unwrap();
-    assert!(loaded.successor(users.get(b"u").unwrap()).is_some(), "it has lost no credential");
+    assert!(loaded.successor(users.get(b"u").unwrap()).is_some(), "no credential was revoked");
     let disabled = users.read("f", b"user u off", false).unwrap();
     assert!(disabled.successor(users.get(b"u").unwrap()).is_none());
-    assert!(loaded.successor(users.default_user()).is_some(), "the default user always stays");
+    assert!(loaded.successor(users.default_user()).is_some(), "the default user always exists");
 }
 
 #[test]
@@ -202,13 +202,13 @@ fn similar_denials_are_grouped() {
     for (object, at) in [("a", 1), ("b", 2), ("a", 3), ("a", 100_000), ("c", 100_001)] {
         log.record(entry(object, at), 3, &Default::default());
     }
-    let told = |log: &DenialLog| {
+    let render = |log: &DenialLog| {
         let entries = log.entries();
         entries.iter().map(|entry| (entry.object.clone(), entry.count, entry.at)).collect::<Vec<_>>()
     };
-    assert_eq!(told(&log), [(b"c".to_vec(), 1, 100_001), (b"a".to_vec(), 1, 100_000), (b"a".to_vec(), 2, 3)]);
+    assert_eq!(render(&log), [(b"c".to_vec(), 1, 100_001), (b"a".to_vec(), 1, 100_000), (b"a".to_vec(), 2, 3)]);
     let merged = DenialLog::merge([log.entries(), vec![entry("c", 100_050)]], 2);
-    assert_eq!(told(&merged), [(b"c".to_vec(), 2, 100_050), (b"a".to_vec(), 1, 100_000)]);
+    assert_eq!(render(&merged), [(b"c".to_vec(), 2, 100_050), (b"a".to_vec(), 1, 100_000)]);
 }
 
 /// Generates valid and malformed rules.

@@ -200,7 +200,7 @@ impl User {
             (self.sanitize == Some(true), "sanitize-payload"),
         ];
         let policy = self.ack_policy.map(|policy| format!("{ACK_POLICY}{policy}").replace(' ', ":"));
-        flags.into_iter().filter(|(said, _)| *said).map(|(_, flag)| flag.to_owned()).chain(policy)
+        flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()).chain(policy)
     }
 
     /// Its line in ACL LIST. Files need quoting: see [`User::config_line`].

@@ -10,7 +10,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Users {
     by_name: SharedMap<Box<[u8]>, Arc<User>>,
-    next_birth: u64,
+    next_generation: u64,
 }
 
 impl Users {
@@ -19,7 +19,7 @@ impl Users {
         let default = Arc::new(User::default_user(password));
         let mut by_name = SharedMap::default();
         by_name.insert(default.name.clone(), default);
-        Users { by_name, next_birth: 1 }
+        Users { by_name, next_generation: 1 }
     }
 
     /// Looks up a user by name.
@@ -29,7 +29,7 @@ impl Users {
 
     /// Returns the default user.
     pub fn default_user(&self) -> &Arc<User> {
-        self.get(DEFAULT).expect("no change takes the default user away")
+        self.get(DEFAULT).expect("the default user always exists")
     }
 
     /// Returns all users, ordered by name.
@@ -50,7 +50,7 @@ impl Users {
         })?;
         let mut user = match self.get(name) {
             Some(user) => User::clone(user),
-            None => User::new(name, self.next_birth, all_channels),
+            None => User::new(name, self.next_generation, all_channels),
         };
         for rule in &rules {
             user.apply(rule, all_channels).map_err(|error| {
@@ -76,32 +76,32 @@ impl Users {
 
     fn put(&mut self, mut user: User) {
         user.finish();
-        self.next_birth = self.next_birth.max(user.born + 1);
+        self.next_generation = self.next_generation.max(user.born + 1);
         self.by_name.insert(user.name.clone(), Arc::new(user));
     }
 
     /// Adds the users of redis.conf. Each line is a name and its rules, with selectors already merged.
     pub fn define(&mut self, lines: &[(Vec<u8>, Vec<Vec<u8>>)], all_channels: bool) -> Result<(), String> {
         for (name, rules) in lines {
-            let told = String::from_utf8_lossy(name);
+            let display_name = String::from_utf8_lossy(name);
             if has_blanks(name) {
                 return Err("Spaces not allowed in ACL usernames".to_owned());
             }
             // Only the default user can already exist.
             let mut user = match self.get(name) {
                 Some(user) => user.reset(all_channels),
-                None => User::new(name, self.next_birth, all_channels),
+                None => User::new(name, self.next_generation, all_channels),
             };
             for rule in rules {
                 user.apply(rule, all_channels).map_err(|error| {
                     let rule = String::from_utf8_lossy(rule);
-                    format!("Error loading ACL rule '{rule}' for the user named '{told}': {error}")
+                    format!("Error loading ACL rule '{rule}' for the user named '{display_name}': {error}")
                 })?;
             }
             if !user.is_enabled() {
-                let told = user_data::show(&told);
+                let display_name = user_data::show(&display_name);
                 log::info!(
-                    "The user '{told}' is disabled (there is no 'on' modifier in the user description). Make sure this \
+                    "The user '{display_name}' is disabled (there is no 'on' modifier in the user description). Make sure this \
                      is not a configuration error."
                 );
             }
@@ -113,7 +113,7 @@ impl Users {
     /// Parses the ACL file named `file`, and returns the table that replaces this one, or all errors. A user keeps its identity,
     /// and so its connections, unless it loses a credential.
     pub fn read(&self, file: &str, text: &[u8], all_channels: bool) -> Result<Users, String> {
-        let mut users = Users { by_name: SharedMap::default(), next_birth: self.next_birth };
+        let mut users = Users { by_name: SharedMap::default(), next_generation: self.next_generation };
         let mut errors = String::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
@@ -155,22 +155,22 @@ impl Users {
             errors.push_str(&format!("{place} should start with user keyword followed by the username. "));
             return;
         };
-        let told = String::from_utf8_lossy(name);
+        let display_name = String::from_utf8_lossy(name);
         if has_blanks(name) {
-            errors.push_str(&format!("'{place}: username '{told}' contains invalid characters. "));
+            errors.push_str(&format!("'{place}: username '{display_name}' contains invalid characters. "));
             return;
         }
         if self.get(name).is_some() {
-            errors.push_str(&format!("WARNING: Duplicate user '{told}' found on line {number}. "));
+            errors.push_str(&format!("WARNING: Duplicate user '{display_name}' found on line {number}. "));
             return;
         }
-        let born = if *name == DEFAULT { 0 } else { self.next_birth };
+        let born = if *name == DEFAULT { 0 } else { self.next_generation };
         let mut user = User::new(name, born, all_channels);
         let Ok(rules) = merge_selectors(rules) else {
             errors.push_str(&format!("{place}: Unmatched parenthesis in selector definition."));
             return;
         };
-        let mut told_of_syntax = false;
+        let mut syntax_reported = false;
         for rule in &rules {
             let rule = rule.trim_ascii();
             match user.apply(rule, all_channels) {
@@ -180,9 +180,9 @@ impl Users {
                     let rule = String::from_utf8_lossy(rule);
                     errors.push_str(&format!("{place}: Error in applying operation '{rule}': {error}. "));
                 }
-                Err(error) if !told_of_syntax => {
+                Err(error) if !syntax_reported => {
                     errors.push_str(&format!("{place}: {error}. "));
-                    told_of_syntax = true;
+                    syntax_reported = true;
                 }
                 Err(_) => {}
             }
