@@ -24,10 +24,10 @@ use std::sync::Arc;
 /// Marks a slot that this node does not serve unconditionally.
 const ELSEWHERE: u8 = u8::MAX;
 
-/// What to do with a command.
+/// The routing decision for a command.
 #[derive(Debug)]
 pub enum Route {
-    /// Execute it.
+    /// Execute the command on this core.
     Local(SlotService),
     /// Send it to this core.
     Hop(CoreId),
@@ -40,7 +40,7 @@ pub enum Route {
 /// How this node serves a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SlotService {
-    /// Unconditionally.
+    /// The slot is served unconditionally.
     #[default]
     Full,
     /// Only if all keys exist here, because missing keys may already have migrated.
@@ -61,9 +61,9 @@ pub struct SlotAccess {
     pub readonly: bool,
     /// The command follows ASKING, or implies it.
     pub asking: bool,
-    /// Its keys are shard channels.
+    /// Whether the command's keys are shard channels.
     pub channels: bool,
-    /// It moves keys between nodes.
+    /// Whether the command moves keys between nodes.
     pub migrates: bool,
     /// Selects the address in a redirect.
     pub transport: Transport,
@@ -249,17 +249,18 @@ impl Routes {
             self.service_when_down(slot_access)?;
         }
         let mine = topology.is_mine(slot);
-        let reads_primarys = !slot_access.write && topology.is_my_primarys(slot);
-        let reads_copy = reads_primarys && slot_access.readonly && topology.unsynced.binary_search(&slot).is_err();
-        let leaving = (mine || reads_copy) && topology.migrating_to(slot).is_some() && !slot_access.channels;
-        let coming = !mine && topology.importing_from(slot).is_some();
-        if slot_access.migrates && (leaving || coming) {
+        let reads_primary_slot = !slot_access.write && topology.is_my_primarys(slot);
+        let is_replica_read =
+            reads_primary_slot && slot_access.readonly && topology.unsynced.binary_search(&slot).is_err();
+        let is_migrating = (mine || is_replica_read) && topology.migrating_to(slot).is_some() && !slot_access.channels;
+        let is_importing = !mine && topology.importing_from(slot).is_some();
+        if slot_access.migrates && (is_migrating || is_importing) {
             return Ok(SlotService::Full);
         }
-        if leaving {
+        if is_migrating {
             return Ok(SlotService::Migrating { transport: slot_access.transport });
         }
-        if coming && slot_access.asking {
+        if is_importing && slot_access.asking {
             return Ok(if slot_access.channels { SlotService::Full } else { SlotService::Importing });
         }
         if mine && slot_access.write && topology.is_held(slot) {
@@ -268,7 +269,7 @@ impl Routes {
                 "CLUSTERDOWN Hash slot {number} is changing hands, and its new owner does not answer"
             )));
         }
-        if mine || reads_copy || reads_primarys && slot_access.channels {
+        if mine || is_replica_read || reads_primary_slot && slot_access.channels {
             return Ok(SlotService::Full);
         }
         if owner.port == 0 && owner.flags.any(NodeFlags::NO_ADDRESS) {

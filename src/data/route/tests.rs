@@ -101,7 +101,7 @@ fn an_open_slot_depends_on_the_keys() {
     assert_eq!(of(10, SlotAccess { asking: true, ..WRITE }), Err("MOVED 10 h:2".into()));
     assert_eq!(of(1, SlotAccess { migrates: true, ..WRITE }), Ok(SlotService::Full));
     assert_eq!(of(11, SlotAccess { migrates: true, ..WRITE }), Ok(SlotService::Full));
-    assert_eq!(of(1, CHANNELS), Ok(SlotService::Full), "channels stay until the slot has gone");
+    assert_eq!(of(1, CHANNELS), Ok(SlotService::Full), "channels are served until the slot has migrated");
     assert_eq!(Routes::new(&settings(), &topology, OwnerMap::even(1)).core(slot(1)), None);
 }
 
