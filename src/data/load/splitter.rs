@@ -39,7 +39,7 @@ pub struct Splitter {
     position: u64,
     covered: u64,
     records: u64,
-    /// What belongs to no core.
+    /// The loaded data that is not specific to a core.
     loaded: Loaded,
 }
 
@@ -168,7 +168,7 @@ impl Splitter {
             Item::Skipped(db, key, what) => {
                 self.loaded.skipped += 1;
                 if self.loaded.skipped <= KEYS_LOGGED {
-                    log::warn!("Left out key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
+                    log::warn!("Skipped key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
                 }
             }
             Item::Record(_) | Item::End => {}
