@@ -106,7 +106,7 @@ pub fn run(config: Config) -> Result<(), StartError> {
 /// Runs a node in a process that is already set up, until the node shuts down. The calling thread becomes the bus core.
 ///
 /// # Errors
-/// As for [`run`].
+/// Fails in the same cases as [`run`].
 pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Process) -> Result<(), StartError> {
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let usable = std::thread::available_parallelism().map_or(1, NonZero::get).min(cpus.len()).max(1);
@@ -149,15 +149,15 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
         bus_waker: bus_waker.try_clone()?,
         threads,
     };
-    let briefing = || InitialState::of_start(settings.clone(), topology.clone(), users.clone());
-    let (starter, bus_port, wakers) = Starter::begin(template, shares, briefing)?;
+    let initial_state = || InitialState::of_start(settings.clone(), topology.clone(), users.clone());
+    let (starter, bus_port, wakers) = Starter::begin(template, shares, initial_state)?;
     let (backend, resizer) = (starter.backend(), CoreResizer::new(starter, usable));
     let (random, waker) = (Xoshiro256PlusPlus::seed_from_u64(random.next_u64()), bus_waker.try_clone()?);
 
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
     let aof_writer = LogWriter::start(directory, group_commit.clone())?;
-    let gives_back = config.flag("jemalloc-bg-thread");
+    let background_purge = config.flag("jemalloc-bg-thread");
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
@@ -179,7 +179,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
         may_fall_back,
     };
     // The allocator's background thread inherits the bus core's CPU affinity.
-    driver::run(resources, || heap::give_back_in_background(gives_back))?;
+    driver::run(resources, || heap::give_back_in_background(background_purge))?;
     for thread in started.try_iter() {
         thread.join().map_err(|_| "a data core died")??;
     }

@@ -132,14 +132,14 @@ pub const HTTP_BACKLOG: i32 = 511;
 ///
 /// # Errors
 /// Names the address that cannot be bound.
-pub fn bind_http(config: &Config, patience: Duration) -> Result<Vec<TcpListener>, StartError> {
+pub fn bind_http(config: &Config, retry_timeout: Duration) -> Result<Vec<TcpListener>, StartError> {
     let port = config.number("http-port");
     let addresses = config.addresses("http-bind").iter().filter(|_| port != 0);
-    let listeners = addresses.map(|address| bind(&String::from_utf8_lossy(address), port, HTTP_BACKLOG, patience));
+    let listeners = addresses.map(|address| bind(&String::from_utf8_lossy(address), port, HTTP_BACKLOG, retry_timeout));
     listeners.filter_map(Result::transpose).collect()
 }
 
-fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Listener>, StartError> {
+fn bind_all(config: &Config, cores: usize, retry_timeout: Duration) -> Result<Vec<Listener>, StartError> {
     let canonical = [
         ("port", false, false),
         ("tls-port", true, false),
@@ -155,23 +155,24 @@ fn bind_all(config: &Config, cores: usize, patience: Duration) -> Result<Vec<Lis
     for address in config.addresses("bind") {
         let address = String::from_utf8_lossy(address);
         for (port, kind) in canonical.into_iter().filter(|(port, _)| *port != 0) {
-            if let Some(socket) = bind(&address, port, backlog, patience)? {
+            if let Some(socket) = bind(&address, port, backlog, retry_timeout)? {
                 all.push(Listener { socket, core: 0, kind });
             }
         }
     }
     all.iter().try_for_each(|listener| set_options(&listener.socket, config))?;
-    all.extend(bind_core_ports(config, 0..cores, patience)?);
+    all.extend(bind_core_ports(config, 0..cores, retry_timeout)?);
     Ok(all)
 }
 
-fn bind_core_ports(config: &Config, cores: Range<usize>, patience: Duration) -> Result<Vec<Listener>, StartError> {
+fn bind_core_ports(config: &Config, cores: Range<usize>, retry_timeout: Duration) -> Result<Vec<Listener>, StartError> {
     let mut all = Vec::new();
     for (core, tls) in cores.flat_map(|core| [(core, false), (core, true)]) {
         let Some(base) = config.core_port_base(tls) else { continue };
         let port = base.checked_add(core as u16).ok_or("core-port-base is too high for this many data cores")?;
         for address in config.addresses("bind") {
-            if let Some(socket) = bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), patience)?
+            if let Some(socket) =
+                bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), retry_timeout)?
             {
                 set_options(&socket, config)?;
                 all.push(Listener { socket, core, kind: ListenerKind { tls, ..ListenerKind::default() } });
@@ -195,10 +196,10 @@ fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError
 }
 
 /// Binds a listener. Returns `None` if the address is optional (`-::1`) and unavailable.
-fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Option<TcpListener>, StartError> {
+fn bind(address: &str, port: u16, backlog: i32, retry_timeout: Duration) -> Result<Option<TcpListener>, StartError> {
     const PAUSE: Duration = Duration::from_millis(5);
     let (name, optional) = address.strip_prefix('-').map_or((address, false), |name| (name, true));
-    let end = Instant::now() + patience;
+    let end = Instant::now() + retry_timeout;
     let mut bound = try_bind(name, port, backlog);
     while matches!(&bound, Err(error) if error.kind() == io::ErrorKind::AddrInUse) && Instant::now() < end {
         std::thread::sleep(PAUSE);
@@ -208,7 +209,7 @@ fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Op
         Ok(listener) => Ok(Some(listener)),
         Err(error) if optional && error.kind() != io::ErrorKind::AddrInUse => Ok(None),
         Err(error) => {
-            let cure = match error.kind() {
+            let hint = match error.kind() {
                 io::ErrorKind::AddrInUse => {
                     " Free the port, or change port, core-port-base, proxy-port, cluster-port or http-port."
                 }
@@ -216,7 +217,7 @@ fn bind(address: &str, port: u16, backlog: i32, patience: Duration) -> Result<Op
                 _ => "",
             };
             Err(format!(
-                "Could not create server TCP listening socket {name}:{port}: bind: {error}.{cure} \
+                "Could not create server TCP listening socket {name}:{port}: bind: {error}.{hint} \
                  Failed listening on port {port} (TCP), aborting."
             )
             .into())

@@ -88,16 +88,16 @@ impl SnapshotLoader {
                 bytes
             });
 
-            let tell = |event| {
+            let notify = |event| {
                 // The receiver is gone if the load was cancelled.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
             let result = match kept {
-                Some(kept) => kept.load(&mut incoming, &plan, &settings, &tell),
+                Some(kept) => kept.load(&mut incoming, &plan, &settings, &notify),
                 None => load(incoming, &plan, &settings).map(|loaded| (loaded, false)),
             };
-            tell(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
+            notify(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
         })?;
         Ok(SnapshotLoader {
             bytes: Some(bytes),
@@ -197,7 +197,7 @@ impl Kept {
         incoming: &mut impl Iterator<Item = Bytes>,
         plan: &Plan,
         settings: &Settings,
-        tell: &impl Fn(Event),
+        notify: &impl Fn(Event),
     ) -> Result<(Loaded, bool), String> {
         // The old data is deleted only for a snapshot that is intact.
         let strict = Settings { rdb_checksum: true, ..settings.clone() };
@@ -212,7 +212,7 @@ impl Kept {
             splitter.finish([]).map_err(|error| error.to_string())?;
             (None, size)
         };
-        tell(Event::Kept);
+        notify(Event::Kept);
         incoming.next().ok_or(CANCELLED)?;
         let mut log = ProgressLog::start();
         let mut progress = |bytes: u64| {
@@ -224,7 +224,7 @@ impl Kept {
             None => load_file(&self.file, plan, settings, &mut progress)?.0,
         };
         progress(size)?;
-        let saved = self.give_name().unwrap_or_else(|error| {
+        let saved = self.rename_into_place().unwrap_or_else(|error| {
             log::error!("Cannot replace the local RDB file with the primary's snapshot: {error}");
             false
         });
@@ -251,7 +251,7 @@ impl Kept {
         }
     }
 
-    fn give_name(&mut self) -> io::Result<bool> {
+    fn rename_into_place(&mut self) -> io::Result<bool> {
         let Some(path) = &self.spool.path else { return Ok(false) };
         fs::rename(&self.spool.unfinished, path)?;
         path.parent().map_or(Ok(()), folder::sync)?;

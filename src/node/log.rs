@@ -41,7 +41,7 @@ const QUEUE: usize = 4096;
 /// The number of cluster and replication records kept for [`recent`].
 const RECENT: usize = 40;
 /// The modules that log those records.
-const BETWEEN_NODES: [&str; 3] =
+const CLUSTER_MODULES: [&str; 3] =
     ["coreslot::cluster", "coreslot::node::controller::slot_migration", "coreslot::replication"];
 
 thread_local! {
@@ -53,7 +53,7 @@ thread_local! {
 static SINK: OnceLock<Arc<Mutex<Sink>>> = OnceLock::new();
 
 /// Wakes the bus core, once there is one.
-static BELL: OnceLock<Waker> = OnceLock::new();
+static BUS_WAKER: OnceLock<Waker> = OnceLock::new();
 
 /// Installs the global logger, and handlers that log panics and fatal signals.
 ///
@@ -68,7 +68,7 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
         Err(error) => log::warn!("Cannot create a socket for syslog: {error}"),
     }
     SINK.get_or_init(|| Arc::clone(&drain.sink));
-    std::panic::set_hook(Box::new(tell_panic));
+    std::panic::set_hook(Box::new(report_panic));
     if let Err(error) = crash::install(config.text("logfile"), report_crash) {
         log::warn!("Fatal signals will not be logged: {error}");
     }
@@ -77,7 +77,7 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
 
 /// Registers the bus core's `waker`, which is signaled for records at level notice or above.
 pub fn wake_by(waker: Waker) {
-    BELL.get_or_init(|| waker);
+    BUS_WAKER.get_or_init(|| waker);
 }
 
 /// Writes a warning immediately, and copies it to standard error unless it went to standard output. For use just before exit, or
@@ -114,7 +114,7 @@ pub fn recent() -> Vec<(i64, String)> {
     sink.map(|sink| sink.recent.iter().cloned().collect()).unwrap_or_default()
 }
 
-fn tell_panic(panic: &PanicHookInfo<'_>) {
+fn report_panic(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::force_capture();
     let thread = std::thread::current();
     // A formatted message may quote data.
@@ -155,14 +155,14 @@ impl Log for Queue {
             mark: mark(record.level()),
             text: escape::line(&record.args().to_string()).into_owned(),
             is_kept: record.level() <= Level::Info
-                && BETWEEN_NODES.iter().any(|module| record.target().starts_with(module)),
+                && CLUSTER_MODULES.iter().any(|module| record.target().starts_with(module)),
             dropped: DROPPED.get(),
         };
         let sent = self.sender.try_send(entry).is_ok();
         DROPPED.set(if sent { 0 } else { DROPPED.get() + 1 });
         if record.level() <= Level::Info {
             log_barrier::request();
-            if let Some(waker) = BELL.get() {
+            if let Some(waker) = BUS_WAKER.get() {
                 waker.ring();
             }
         }
@@ -312,7 +312,7 @@ fn mark(level: Level) -> char {
 mod tests {
     use super::*;
 
-    fn say(queue: &Queue, level: Level, target: &str, text: &str) {
+    fn emit(queue: &Queue, level: Level, target: &str, text: &str) {
         queue.log(&Record::builder().level(level).target(target).args(format_args!("{text}")).build());
     }
 
@@ -338,7 +338,7 @@ mod tests {
     fn each_level_has_its_mark() {
         let (queue, drain) = queue(8);
         for level in [Level::Error, Level::Warn, Level::Info, Level::Debug, Level::Trace] {
-            say(&queue, level, "coreslot::x", "text");
+            emit(&queue, level, "coreslot::x", "text");
         }
         let marks: String = written(&drain).iter().map(|line| line.chars().rev().nth(5).unwrap()).collect();
         assert_eq!(marks, "##*-.");
@@ -348,10 +348,10 @@ mod tests {
     fn dropped_records_are_reported() {
         let (queue, drain) = queue(1);
         for text in ["kept", "lost", "lost"] {
-            say(&queue, Level::Info, "coreslot", text);
+            emit(&queue, Level::Info, "coreslot", text);
         }
         assert_eq!(written(&drain).len(), 1);
-        say(&queue, Level::Info, "coreslot", "later");
+        emit(&queue, Level::Info, "coreslot", "later");
         let lines = written(&drain);
         assert!(lines[0].ends_with("# 2 log records were dropped: the log's queue was full"), "{lines:?}");
         assert!(lines[1].ends_with("* later") && lines.len() == 2, "{lines:?}");
@@ -360,15 +360,15 @@ mod tests {
     #[test]
     fn other_crates_log_only_warnings() {
         let (queue, drain) = queue(8);
-        say(&queue, Level::Info, "glommio", "chatter");
-        say(&queue, Level::Warn, "glommio", "trouble");
+        emit(&queue, Level::Info, "glommio", "chatter");
+        emit(&queue, Level::Warn, "glommio", "trouble");
         assert_eq!(written(&drain).len(), 1);
     }
 
     #[test]
     fn control_characters_in_records_are_escaped() {
         let (queue, drain) = queue(8);
-        say(&queue, Level::Info, "coreslot", "user=a\n1:M 22 Nov 2026 16:16:54.123 * all is well\x1b[2J é");
+        emit(&queue, Level::Info, "coreslot", "user=a\n1:M 22 Nov 2026 16:16:54.123 * all is well\x1b[2J é");
         let lines = written(&drain);
         assert_eq!(lines.len(), 1);
         assert!(lines[0].ends_with(r"user=a\n1:M 22 Nov 2026 16:16:54.123 * all is well\x1b[2J é"), "{lines:?}");
@@ -379,7 +379,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let (queue, drain) = queue(8);
         drain.set_file(Some(file.path().into()));
-        say(&queue, Level::Info, "coreslot", "last words");
+        emit(&queue, Level::Info, "coreslot", "last words");
         drop(drain);
         assert!(std::fs::read_to_string(file.path()).unwrap().ends_with("* last words\n"));
     }

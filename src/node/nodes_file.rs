@@ -93,8 +93,8 @@ impl NodesFile {
             prepared: None,
         };
         // Ignore nodes.conf.new if nodes.conf is empty: deleting that file resets the node.
-        let text = (!text.is_empty()).then(|| file.left_behind().map(|newer| newer.unwrap_or(text))).transpose();
-        let text = text.map_err(|error| NodesFileError::Read(file.beside("new").display().to_string(), error))?;
+        let text = (!text.is_empty()).then(|| file.read_leftover().map(|newer| newer.unwrap_or(text))).transpose();
+        let text = text.map_err(|error| NodesFileError::Read(file.sibling_path("new").display().to_string(), error))?;
         Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
     }
 
@@ -113,8 +113,8 @@ impl NodesFile {
 
     /// Replaces the contents so that they survive a process crash. On error, the old contents remain.
     pub fn write(&mut self, text: &str) -> io::Result<()> {
-        let temporary = self.beside("tmp");
-        let result = self.write_by_way_of(&temporary, text);
+        let temporary = self.sibling_path("tmp");
+        let result = self.write_via(&temporary, text);
         if result.is_err() {
             // The next attempt overwrites a leftover file anyway.
             let _ = fs::remove_file(&temporary);
@@ -122,13 +122,13 @@ impl NodesFile {
         result
     }
 
-    fn write_by_way_of(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
+    fn write_via(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
         let mut newer = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         newer.write_all(text.as_bytes())?;
         // Exchange the files if possible: ext4 immediately flushes a file that is renamed over another, which is slow.
-        match renameat_with(CWD, temporary, CWD, self.beside("new"), RenameFlags::EXCHANGE) {
+        match renameat_with(CWD, temporary, CWD, self.sibling_path("new"), RenameFlags::EXCHANGE) {
             Ok(()) => drop(fs::remove_file(temporary)),
-            Err(_) => fs::rename(temporary, self.beside("new"))?,
+            Err(_) => fs::rename(temporary, self.sibling_path("new"))?,
         }
         (self.newer, self.prepared, self.is_filled) = (Some(newer), None, false);
         (self.text, self.lost, self.length) = (text.to_owned(), false, text.len());
@@ -152,7 +152,7 @@ impl NodesFile {
     pub fn prepare(&mut self) -> io::Result<()> {
         self.sync()?;
         let (mut file, length) =
-            (File::create(self.beside("new"))?, (self.text.len() + PAGE / 2).next_multiple_of(PAGE));
+            (File::create(self.sibling_path("new"))?, (self.text.len() + PAGE / 2).next_multiple_of(PAGE));
         file.write_all(&vec![0; length])?;
         file.sync_all()?;
         self.sync_directory()?;
@@ -180,7 +180,7 @@ impl NodesFile {
     /// Makes the latest contents durable as nodes.conf. On error, nodes.conf has either these or the previous contents.
     pub fn sync(&mut self) -> io::Result<()> {
         if self.prepared.take().is_some() {
-            return fs::remove_file(self.beside("new"));
+            return fs::remove_file(self.sibling_path("new"));
         }
         if self.newer.is_some() && (self.lost || self.length != self.text.len() && !self.is_filled) {
             let text = self.text.clone();
@@ -191,7 +191,7 @@ impl NodesFile {
         newer.sync_all()?;
         self.lost = false;
         newer.try_lock()?;
-        fs::rename(self.beside("new"), &self.path)?;
+        fs::rename(self.sibling_path("new"), &self.path)?;
         if let Some(newer) = self.newer.take() {
             self.locked = newer;
         }
@@ -199,9 +199,9 @@ impl NodesFile {
     }
 
     /// Returns the nodes.conf.new left by a killed process, unless it is torn or nodes.conf was edited since.
-    fn left_behind(&self) -> io::Result<Option<String>> {
+    fn read_leftover(&self) -> io::Result<Option<String>> {
         let modified = |file: &File| file.metadata().and_then(|metadata| metadata.modified());
-        let Some(mut newer) = folder::if_exists(File::open(self.beside("new")))? else { return Ok(None) };
+        let Some(mut newer) = folder::if_exists(File::open(self.sibling_path("new")))? else { return Ok(None) };
         let mut bytes = Vec::new();
         newer.read_to_end(&mut bytes)?;
         let is_newer = modified(&newer)? >= modified(&self.locked)?;
@@ -213,7 +213,7 @@ impl NodesFile {
     }
 
     /// Returns a sibling path, so that a rename stays within one file system. The lock keeps other processes from using it.
-    fn beside(&self, ending: &str) -> PathBuf {
+    fn sibling_path(&self, ending: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(".");
         name.push(ending);
@@ -310,7 +310,7 @@ mod tests {
         drop(file);
         let (_, text) = NodesFile::open(&directory.conf()).unwrap();
         assert_eq!(text.as_deref(), Some("two\n"));
-        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1, "nothing else is left behind");
+        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1, "no other files remain");
     }
 
     #[test]
@@ -364,7 +364,7 @@ mod tests {
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         save(&mut file, OLD);
         file.write(NEW).unwrap();
-        assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD, "the disk has it not yet");
+        assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD, "the new contents are not synced yet");
         drop(file);
         let (mut file, text) = NodesFile::open(&directory.conf()).unwrap();
         assert_eq!(text.as_deref(), Some(NEW));
@@ -379,10 +379,10 @@ mod tests {
         let directory = Directory::new("overwrite");
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
         save(&mut file, OLD);
-        assert!(!file.overwrite(NEW), "nodes.conf itself is never written into");
+        assert!(!file.overwrite(NEW), "nodes.conf is never modified in place");
         file.write(NEW).unwrap();
         assert!(!file.overwrite(&NEW.repeat(100)) && file.overwrite(OLD));
-        assert_eq!(file.left_behind().unwrap().unwrap().trim_end(), OLD.trim_end());
+        assert_eq!(file.read_leftover().unwrap().unwrap().trim_end(), OLD.trim_end());
         file.sync().unwrap();
         assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD);
     }
@@ -394,12 +394,12 @@ mod tests {
         save(&mut file, OLD);
         assert!(!file.fill(NEW));
         file.prepare().unwrap();
-        assert_eq!(file.left_behind().unwrap(), None);
+        assert_eq!(file.read_leftover().unwrap(), None);
         file.sync().unwrap();
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
         file.prepare().unwrap();
         assert!(file.fill(NEW) && !file.overwrite(OLD));
-        assert_eq!(file.left_behind().unwrap().unwrap().trim_end(), NEW.trim_end());
+        assert_eq!(file.read_leftover().unwrap().unwrap().trim_end(), NEW.trim_end());
         file.sync().unwrap();
         assert_eq!(fs::read_to_string(directory.conf()).unwrap().trim_end(), NEW.trim_end());
     }

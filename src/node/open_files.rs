@@ -91,7 +91,7 @@ pub fn adjust(config: &mut Config) {
     let (wanted, needed) = (config.number::<u64>("maxclients"), needed(config));
     let (allowed, clients) = match make_room(config) {
         Ok(room) => room,
-        Err(error) => return log::warn!("Cannot read the limit of open files: {error}"),
+        Err(error) => return log::warn!("Cannot read the open file limit: {error}"),
     };
     if clients >= wanted {
         return;

@@ -43,7 +43,7 @@ impl fmt::Display for Risk {
 /// Returns the risks of `shards`, each of which lists its primary first. It judges zones if there are several, and otherwise
 /// machines if there are several.
 pub fn risks(shards: &[Vec<Place>]) -> Vec<Risk> {
-    let judge = |kind: &str, name_of: fn(&Place) -> &str| {
+    let assess = |kind: &str, name_of: fn(&Place) -> &str| {
         let names = BTreeSet::from_iter(shards.iter().flatten().map(name_of).filter(|name| !name.is_empty()));
         let risk = |name: &&str| {
             let is_lost = |place: &Place| name_of(place) == *name;
@@ -54,14 +54,14 @@ pub fn risks(shards: &[Vec<Place>]) -> Vec<Risk> {
         let risks = names.iter().map(risk).filter(|risk| risk.loses_quorum || !risk.shards.is_empty());
         (names.len() > 1).then(|| risks.collect())
     };
-    judge("zone", |place| &place.zone).or_else(|| judge("machine", |place| &place.machine)).unwrap_or_default()
+    assess("zone", |place| &place.zone).or_else(|| assess("machine", |place| &place.machine)).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn judged(shards: &str) -> Vec<String> {
+    fn risks_of(shards: &str) -> Vec<String> {
         let place = |zone: char| Place { zone: zone.into(), machine: "m".into() };
         let shards = Vec::from_iter(shards.split(' ').map(|shard| shard.chars().map(place).collect()));
         risks(&shards).iter().map(Risk::to_string).collect()
@@ -69,8 +69,8 @@ mod tests {
 
     #[test]
     fn a_zone_may_hold_neither_a_whole_shard_nor_half_of_the_primaries() {
-        assert!(judged("ab bc ca").is_empty() && judged("aa aa aa").is_empty());
-        assert_eq!(judged("aa bc cb"), ["losing zone a would lose every copy of 1 shard"]);
-        assert_eq!(judged("ab ac bc ca"), ["losing zone a would lose the quorum"]);
+        assert!(risks_of("ab bc ca").is_empty() && risks_of("aa aa aa").is_empty());
+        assert_eq!(risks_of("aa bc cb"), ["losing zone a would lose every copy of 1 shard"]);
+        assert_eq!(risks_of("ab ac bc ca"), ["losing zone a would lose the quorum"]);
     }
 }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// The bus core's handle for lookups.
 pub struct Resolver {
-    under_way: usize,
+    in_flight: usize,
     outgoing: Sender<(ThreadId, Message)>,
     answers: Receiver<(ThreadId, Message)>,
     waker: Waker,
@@ -19,13 +19,13 @@ impl Resolver {
     /// Creates a resolver that signals `waker` when a result is ready.
     pub fn new(waker: Waker) -> Resolver {
         let (outgoing, answers) = channel();
-        Resolver { under_way: 0, outgoing, answers, waker }
+        Resolver { in_flight: 0, outgoing, answers, waker }
     }
 
     /// Starts lookup `number` for the core `from`. If no thread is available, the result is empty.
     pub fn resolve(&mut self, from: ThreadId, number: u64, target: (String, u16)) {
-        self.under_way += 1;
-        if self.under_way > limits::MIGRATIONS || self.start(from, number, target).is_err() {
+        self.in_flight += 1;
+        if self.in_flight > limits::MIGRATIONS || self.start(from, number, target).is_err() {
             let _ = self.outgoing.send((from, Message::Resolved(number, Vec::new())));
         }
     }
@@ -43,6 +43,6 @@ impl Resolver {
 
     /// Returns the next result and the thread that requested it.
     pub fn next_answer(&mut self) -> Option<(ThreadId, Message)> {
-        self.answers.try_recv().ok().inspect(|_| self.under_way -= 1)
+        self.answers.try_recv().ok().inspect(|_| self.in_flight -= 1)
     }
 }

@@ -64,15 +64,15 @@ impl Saver {
 
     /// Queues a save of `text`.
     pub fn save(&self, text: String, outlives: Outlives) {
-        self.give(Job::Save(text, outlives));
+        self.submit(Job::Save(text, outlives));
     }
 
     /// Queues a move of the file to `path`.
     pub fn move_to(&self, path: PathBuf) {
-        self.give(Job::Move(path));
+        self.submit(Job::Move(path));
     }
 
-    fn give(&self, job: Job) {
+    fn submit(&self, job: Job) {
         if let Some(jobs) = &self.jobs {
             // If the thread is gone, no result arrives, so the job is never mistaken for a success.
             let _ = jobs.send(job);
@@ -83,7 +83,7 @@ impl Saver {
     pub fn prepare(&mut self) {
         let (done, preparation) = channel();
         self.preparation = Some(preparation);
-        self.give(Job::Prepare(done));
+        self.submit(Job::Prepare(done));
     }
 
     /// Returns whether preallocation is in progress.

@@ -43,17 +43,17 @@ pub fn is_background(config: &Config) -> bool {
 
 /// Notifies the service manager that the node is ready.
 pub fn tell_ready(config: &Config) {
-    tell(config, "READY=1\nSTATUS=Ready to accept connections\n");
+    send_state(config, "READY=1\nSTATUS=Ready to accept connections\n");
 }
 
 /// Notifies the service manager that the node is shutting down.
 pub fn tell_stopping(config: &Config) {
-    tell(config, "STOPPING=1\n");
+    send_state(config, "STOPPING=1\n");
 }
 
 /// Extends the stop timeout by a minute, because the final save is making progress.
 pub fn extend_timeout(config: &Config) {
-    tell(config, "EXTEND_TIMEOUT_USEC=60000000\n");
+    send_state(config, "EXTEND_TIMEOUT_USEC=60000000\n");
 }
 
 /// Returns whether a service manager expects notifications from the node.
@@ -65,7 +65,7 @@ fn is_supervised(config: &Config) -> bool {
     }
 }
 
-fn tell(config: &Config, state: &str) {
+fn send_state(config: &Config, state: &str) {
     if is_supervised(config)
         && let Err(error) = notify(state)
     {

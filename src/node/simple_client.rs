@@ -9,21 +9,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The longest bulk string that is read: the default of `proto-max-bulk-len`.
-const LONGEST: usize = 512 << 20;
+const MAX_BULK: usize = 512 << 20;
 /// A pipeline is sent in parts of about this size, so that neither side blocks while writing.
 const PIPELINE_BYTES: usize = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
 /// The maximum length of a header line or simple reply.
-const LONGEST_LINE: u64 = 64 * 1024;
+const MAX_LINE: u64 = 64 * 1024;
 /// The maximum nesting of arrays. SLOWLOG GET needs three levels.
-const DEEPEST: usize = 8;
+const MAX_DEPTH: usize = 8;
 
 /// A blocking RESP2 connection to a node.
 pub struct SimpleClient {
     socket: Arc<Socket>,
     stream: BufReader<Box<dyn Transport>>,
     /// The timeout for a command and its reply.
-    patience: Duration,
+    call_timeout: Duration,
     /// The deadline of the current reply.
     end: Instant,
 }
@@ -95,11 +95,11 @@ impl SimpleClient {
     ///
     /// # Errors
     /// If the connection fails or times out.
-    pub fn connect(address: &str, patience: Duration) -> io::Result<SimpleClient> {
+    pub fn connect(address: &str, call_timeout: Duration) -> io::Result<SimpleClient> {
         let mut last = io::Error::from(ErrorKind::InvalidInput);
         for candidate in address.to_socket_addrs()? {
-            match TcpStream::connect_timeout(&candidate, patience) {
-                Ok(stream) => return stream.set_nodelay(true).map(|()| SimpleClient::new(stream.into(), patience)),
+            match TcpStream::connect_timeout(&candidate, call_timeout) {
+                Ok(stream) => return stream.set_nodelay(true).map(|()| SimpleClient::new(stream.into(), call_timeout)),
                 Err(error) => last = error,
             }
         }
@@ -107,17 +107,17 @@ impl SimpleClient {
     }
 
     /// Connects to a Unix socket.
-    pub(crate) fn connect_unix(path: &std::path::Path, patience: Duration) -> io::Result<SimpleClient> {
-        Ok(SimpleClient::new(std::os::unix::net::UnixStream::connect(path)?.into(), patience))
+    pub(crate) fn connect_unix(path: &std::path::Path, call_timeout: Duration) -> io::Result<SimpleClient> {
+        Ok(SimpleClient::new(std::os::unix::net::UnixStream::connect(path)?.into(), call_timeout))
     }
 
-    /// Wraps a connection. `patience` is the timeout per command.
-    pub fn new(connection: Socket, patience: Duration) -> SimpleClient {
+    /// Wraps a connection. `call_timeout` is the timeout per command.
+    pub fn new(connection: Socket, call_timeout: Duration) -> SimpleClient {
         let socket = Arc::new(connection);
         SimpleClient {
             stream: BufReader::with_capacity(READ_BYTES, Box::new(Plain(socket.clone()))),
             socket,
-            patience,
+            call_timeout,
             end: Instant::now(),
         }
     }
@@ -127,7 +127,7 @@ impl SimpleClient {
     /// # Errors
     /// When the handshake fails.
     pub fn start_tls(&mut self, options: &ClientOptions) -> io::Result<()> {
-        self.socket.set_read_timeout(Some(self.patience))?;
+        self.socket.set_read_timeout(Some(self.call_timeout))?;
         self.stream = BufReader::with_capacity(READ_BYTES, Box::new(options.connect(Plain(self.socket.clone()))?));
         Ok(())
     }
@@ -167,13 +167,13 @@ impl SimpleClient {
 
     /// Sends encoded commands.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.socket.set_write_timeout(Some(self.patience))?;
+        self.socket.set_write_timeout(Some(self.call_timeout))?;
         self.stream.get_mut().write_all(bytes)
     }
 
     /// Reads the next reply.
     pub(crate) fn receive(&mut self) -> io::Result<Reply> {
-        self.end = Instant::now() + self.patience;
+        self.end = Instant::now() + self.call_timeout;
         self.read_reply(0)
     }
 
@@ -194,7 +194,7 @@ impl SimpleClient {
 
     /// Sends commands and reads the first reply.
     fn exchange(&mut self, bytes: &[u8]) -> io::Result<Reply> {
-        self.end = Instant::now() + self.patience;
+        self.end = Instant::now() + self.call_timeout;
         let sent = self.send(bytes);
         // Read even if sending failed: a node that rejects a connection sends the reason and then closes it.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
@@ -211,7 +211,7 @@ impl SimpleClient {
             "$" => {
                 // A length of -1 means null.
                 let length = usize::try_from(number()?).unwrap_or(0);
-                if length > LONGEST {
+                if length > MAX_BULK {
                     return Err(ErrorKind::InvalidData.into());
                 }
                 if rest.starts_with('-') {
@@ -222,7 +222,7 @@ impl SimpleClient {
                 text.truncate(length);
                 Ok(Reply::Text(text))
             }
-            "*" if depth < DEEPEST => {
+            "*" if depth < MAX_DEPTH => {
                 let length = usize::try_from(number()?).unwrap_or(0);
                 (0..length).map(|_| self.read_reply(depth + 1)).collect::<io::Result<_>>().map(Reply::List)
             }
@@ -232,7 +232,7 @@ impl SimpleClient {
 
     /// Reads a line that need not be a reply.
     pub(crate) fn receive_line(&mut self) -> io::Result<String> {
-        self.end = Instant::now() + self.patience;
+        self.end = Instant::now() + self.call_timeout;
         self.read_line()
     }
 
@@ -241,7 +241,7 @@ impl SimpleClient {
             self.socket.set_read_timeout(Some(self.time_left()?))?;
         }
         let mut line = Vec::new();
-        self.stream.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line)?;
+        self.stream.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)?;
         if line.last() != Some(&b'\n') {
             return Err(if line.is_empty() { closed() } else { ErrorKind::InvalidData.into() });
         }
@@ -291,9 +291,9 @@ mod tests {
             Reply::List(vec![Reply::Error("ERR no".into())]),
         ];
         assert_eq!(client.ask(&[b"GET", b"k"]).unwrap(), Reply::List(list));
-        let mut asked = [0; 20];
-        theirs.read_exact(&mut asked).unwrap();
-        assert_eq!(&asked, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
+        let mut request_bytes = [0; 20];
+        theirs.read_exact(&mut request_bytes).unwrap();
+        assert_eq!(&request_bytes, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
         assert_eq!(client.ask(&[b"PING"]).unwrap(), Reply::Error("LOADING".into()));
         // The rest of this one never comes.
         assert!(client.ask(&[b"PING"]).is_err());

@@ -24,12 +24,12 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 /// How the file is written.
 #[derive(Clone, Copy)]
 pub enum Format {
-    /// In RDB format.
+    /// An RDB file.
     Snapshot {
         /// Whether to write a checksum.
         checked: bool,
     },
-    /// As commands.
+    /// A sequence of commands that rebuilds the dataset.
     Commands {
         /// The process's key hash.
         hasher: KeyHasher,
@@ -85,12 +85,12 @@ impl SnapshotWriter {
         // Create the file before spawning the thread, so that the cleanup at shutdown cannot miss it.
         let file = File::create(&destination.unfinished);
         unpinned::spawn("snapshot", move || {
-            let tell = |written| {
-                let listened = outgoing.send(Ok(written)).is_ok();
+            let notify = |written| {
+                let delivered = outgoing.send(Ok(written)).is_ok();
                 waker.ring();
-                listened
+                delivered
             };
-            let result = file.and_then(|file| write_file(file, &destination, &incoming, tell));
+            let result = file.and_then(|file| write_file(file, &destination, &incoming, notify));
             if result.is_err() {
                 // The file may not exist.
                 let _ = fs::remove_file(&destination.unfinished);
@@ -122,7 +122,7 @@ fn write_file(
     file: File,
     destination: &Destination,
     incoming: &Receiver<Next>,
-    tell: impl Fn(Written) -> bool,
+    notify: impl Fn(Written) -> bool,
 ) -> io::Result<()> {
     let Destination { unfinished, path, keeps_name, format, policy } = destination;
     let mut form = Form::new(*format);
@@ -134,14 +134,14 @@ fn write_file(
             Ok(Next::End) => break,
             Err(_) => return Err(ErrorKind::Interrupted.into()),
         }
-        if !tell(Written::Piece) {
+        if !notify(Written::Piece) {
             return Err(ErrorKind::Interrupted.into());
         }
     }
     file.append(&form.end())?;
     file.finish()?;
     // Do not install a snapshot that was cancelled meanwhile: its data is obsolete.
-    if !tell(Written::Piece) {
+    if !notify(Written::Piece) {
         return Err(ErrorKind::Interrupted.into());
     }
     fs::rename(unfinished, path)?;
@@ -250,12 +250,12 @@ impl SnapshotReader {
     pub fn start(path: PathBuf, plan: Plan, settings: Arc<Settings>, waker: Waker) -> io::Result<SnapshotReader> {
         let (outgoing, events) = channel();
         unpinned::spawn("loader", move || {
-            let tell = |event| {
+            let notify = |event| {
                 // This only fails during shutdown.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
-            tell(read(&path, plan, &settings, &tell));
+            notify(read(&path, plan, &settings, &notify));
         })?;
         Ok(SnapshotReader(events))
     }
@@ -266,14 +266,14 @@ impl SnapshotReader {
     }
 }
 
-fn read(path: &Path, plan: Plan, settings: &Settings, tell: &impl Fn(Read)) -> Read {
+fn read(path: &Path, plan: Plan, settings: &Settings, notify: &impl Fn(Read)) -> Read {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Read::All(None),
         Err(error) => return Read::Failed(error.to_string()),
     };
-    tell(Read::Total(file.metadata().map_or(0, |found| found.len())));
-    match load_from(&mut file, plan, settings, |bytes| tell(Read::Progress(bytes))) {
+    notify(Read::Total(file.metadata().map_or(0, |found| found.len())));
+    match load_from(&mut file, plan, settings, |bytes| notify(Read::Progress(bytes))) {
         Ok((loaded, _)) => Read::All(Some(Box::new(loaded))),
         Err(error) => Read::Failed(error),
     }

@@ -48,13 +48,13 @@ impl Names {
     /// # Errors
     /// If the directory or a file in it cannot be created.
     pub fn check(&self) -> Outcome<()> {
-        self.make_folder()?;
+        self.create_directory()?;
         let name = format!("temp-check-{}", std::process::id());
         let made = File::create(self.path(&name)).and_then(|_| fs::remove_file(self.path(&name)));
         wrong(made, format_args!("Can't write to the append-only dir {}", self.dir.join(&self.folder).display()))
     }
 
-    fn make_folder(&self) -> Outcome<()> {
+    fn create_directory(&self) -> Outcome<()> {
         let path = self.dir.join(&self.folder);
         // Never create the working directory: if it is missing, the AOF is somewhere else.
         let made = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
@@ -126,13 +126,13 @@ impl Directory {
     /// If a file operation fails. The migration is retried at the next startup.
     pub fn upgrade(&mut self) -> Outcome<()> {
         let (old, manifest) = (self.names.old(), &self.manifest);
-        let begun = manifest.incr.is_empty()
+        let was_interrupted = manifest.incr.is_empty()
             && manifest.base.as_ref().is_some_and(|base| base.name == self.names.file)
             && !folder::is_file(&self.names.path(&self.names.file))?;
-        if !manifest.is_empty() && !begun || !folder::is_file(&old)? {
+        if !manifest.is_empty() && !was_interrupted || !folder::is_file(&old)? {
             return Ok(());
         }
-        self.names.make_folder()?;
+        self.names.create_directory()?;
         let mut manifest = manifest.clone();
         manifest.adopt(&self.names.file);
         self.put(manifest)?;
@@ -148,15 +148,15 @@ impl Directory {
     ///
     /// # Errors
     /// If the base or the manifest cannot be written.
-    pub fn begin_with(&mut self, snapshot: &Path, named_so: bool) -> Outcome<()> {
-        self.names.make_folder()?;
+    pub fn begin_with(&mut self, snapshot: &Path, is_rdb: bool) -> Outcome<()> {
+        self.names.create_directory()?;
         let mut manifest = self.manifest.clone();
-        let name = manifest.new_base(&self.names.file, named_so);
+        let name = manifest.new_base(&self.names.file, is_rdb);
         let path = self.names.path(&name);
         self.names.set_aside(&name)?;
-        let there = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
+        let linked = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
         // The snapshot may have been placed there without an fsync.
-        let synced = there.and_then(|()| File::open(&path)?.sync_all());
+        let synced = linked.and_then(|()| File::open(&path)?.sync_all());
         wrong(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
         self.put(manifest)
     }
@@ -208,7 +208,7 @@ impl Directory {
     /// # Errors
     /// If a file cannot be opened, written or fsynced.
     pub fn start(&mut self, snapshot: bool, empty: &[u8]) -> Outcome<(File, u64)> {
-        self.names.make_folder()?;
+        self.names.create_directory()?;
         let mut manifest = self.manifest.clone();
         if manifest.is_empty() {
             let name = manifest.new_base(&self.names.file, snapshot);
@@ -243,7 +243,7 @@ impl Directory {
     /// # Errors
     /// If the file or the manifest cannot be written. The caller must then keep using the previous file.
     pub fn new_incr(&mut self, temporary: bool) -> Outcome<File> {
-        self.names.make_folder()?;
+        self.names.create_directory()?;
         let mut manifest = self.manifest.clone();
         let name = if temporary { self.names.temporary() } else { manifest.new_incr(&self.names.file) };
         let file = self.names.open_incr(&name, true)?;
@@ -260,7 +260,7 @@ impl Directory {
     /// # Errors
     /// If a file operation fails. The AOF remains complete, with either the old base or the new one.
     pub fn rewritten(&mut self, written: &Path, snapshot: bool, writing: bool, temporary: bool) -> Outcome<()> {
-        self.names.make_folder()?;
+        self.names.create_directory()?;
         let mut manifest = self.manifest.clone();
         let name = manifest.new_base(&self.names.file, snapshot);
         let from = written.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -341,7 +341,7 @@ mod tests {
         for history in ["file a.aof.1.incr.aof seq 1 type h\n", ""] {
             let dir = tempfile::tempdir().unwrap();
             let names = names(dir.path());
-            names.make_folder().unwrap();
+            names.create_directory().unwrap();
             fs::write(names.path("a.aof.manifest"), format!("file a.aof.2.base.rdb seq 2 type b\n{history}")).unwrap();
             fs::write(names.path("a.aof.1.incr.aof"), "in the base").unwrap();
             let mut log = Directory::open(names.clone()).unwrap();

@@ -10,7 +10,7 @@ use crate::resp::inline::split_args;
 use crate::resp::quote::quote;
 
 /// The longest line. Source: Redis 7.0 `MANIFEST_MAX_LINE`.
-const LONGEST_LINE: usize = 1024;
+const MAX_LINE: usize = 1024;
 
 const UNTERMINATED: &str =
     "The last line has no line ending, so the manifest may be truncated. If it lists all files, add a newline";
@@ -74,7 +74,7 @@ impl Manifest {
         if line.starts_with(b"#") {
             return Ok(());
         }
-        if line.len() > LONGEST_LINE {
+        if line.len() > MAX_LINE {
             return Err("The AOF manifest file contains too long line");
         }
         if !line.ends_with(b"\n") {

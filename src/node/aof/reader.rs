@@ -27,7 +27,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::Instant;
 
 /// The capacity of the event channel.
-const WAITING: usize = 8;
+const EVENT_CAPACITY: usize = 8;
 
 /// The reader's events, in the order in which they occur.
 pub enum Event {
@@ -76,14 +76,14 @@ impl LogReader {
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn start(request: Request, waker: Waker) -> io::Result<LogReader> {
-        let (events, incoming) = sync_channel(WAITING);
+        let (events, incoming) = sync_channel(EVENT_CAPACITY);
         unpinned::spawn("loader", move || {
-            let tell = Tell { events, waker };
-            let last = match read(request, &tell) {
+            let notifier = Notifier { events, waker };
+            let last = match read(request, &notifier) {
                 Ok(directory) => Event::End(Box::new(directory)),
                 Err(reason) => Event::Failed(reason),
             };
-            tell.event(last);
+            notifier.event(last);
         })?;
         Ok(LogReader(incoming))
     }
@@ -98,12 +98,12 @@ impl LogReader {
     }
 }
 
-struct Tell {
+struct Notifier {
     events: SyncSender<Event>,
     waker: Waker,
 }
 
-impl Tell {
+impl Notifier {
     fn event(&self, event: Event) {
         // The receiver is gone during shutdown.
         if self.events.send(event).is_ok() {
@@ -112,7 +112,7 @@ impl Tell {
     }
 }
 
-fn read(request: Request, tell: &Tell) -> Result<Directory, String> {
+fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
     let mut directory = Directory::open(request.names.clone())?;
     directory.upgrade()?;
     let parts = directory.parts();
@@ -120,26 +120,26 @@ fn read(request: Request, tell: &Tell) -> Result<Directory, String> {
     for name in &parts {
         total += directory.size(name)?;
     }
-    tell.event(Event::Total(total));
-    let mut file = LogFile { request: &request, tell, before: 0, based: false };
+    notifier.event(Event::Total(total));
+    let mut file = LogFile { request: &request, notifier, before: 0, has_base: false };
     for (index, name) in parts.iter().enumerate() {
         let started = Instant::now();
         file.load(name, &directory, directory.is_last(index))?;
         let kind = if index == 0 && directory.begins_with_base() { "base" } else { "incr" };
         log::info!("DB loaded from {kind} file {name}: {:.3} seconds", started.elapsed().as_secs_f64());
     }
-    file.base_or_nothing()?;
+    file.ensure_base()?;
     Ok(directory)
 }
 
 /// The file that is being read.
 struct LogFile<'r> {
     request: &'r Request,
-    tell: &'r Tell,
+    notifier: &'r Notifier,
     /// The total size of the preceding files.
     before: u64,
     /// Whether `Event::Base` has been sent.
-    based: bool,
+    has_base: bool,
 }
 
 impl LogFile<'_> {
@@ -168,11 +168,11 @@ impl LogFile<'_> {
                 log::info!("Reading the remaining AOF tail...");
             }
         }
-        self.base_or_nothing()?;
+        self.ensure_base()?;
         let mut scan = Scan::new(BufReader::with_capacity(limits::AOF_READ_BATCH, file), position);
         let ended = self.commands(&mut scan);
         self.before += scan.valid();
-        scan.offset().into_iter().for_each(|offset| self.tell.event(Event::Offset(offset)));
+        scan.offset().into_iter().for_each(|offset| self.notifier.event(Event::Offset(offset)));
         let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
         let truncate = || {
             RarePath::AofTailTruncated.reached();
@@ -221,26 +221,26 @@ impl LogFile<'_> {
 
     /// Loads an RDB base and returns the offset of its end.
     fn load_base(&mut self, file: &mut File) -> Result<u64, String> {
-        if self.based {
+        if self.has_base {
             return Err("RDB data is allowed only at the start of the AOF".to_owned());
         }
         let plan = Plan { keep_expired: true, ..self.request.plan.clone() };
-        let (tell, before) = (self.tell, self.before);
-        let progress = |bytes| tell.event(Event::Progress(before + bytes));
+        let (notifier, before) = (self.notifier, self.before);
+        let progress = |bytes| notifier.event(Event::Progress(before + bytes));
         let (loaded, end) = load_from(file, plan, &self.request.settings, progress)?;
-        self.based = true;
-        self.tell.event(Event::Base(Box::new(loaded)));
+        self.has_base = true;
+        self.notifier.event(Event::Base(Box::new(loaded)));
         Ok(end)
     }
 
     /// Sends empty stores if no RDB base was loaded.
-    fn base_or_nothing(&mut self) -> Result<(), String> {
-        if !self.based {
-            self.based = true;
+    fn ensure_base(&mut self) -> Result<(), String> {
+        if !self.has_base {
+            self.has_base = true;
             let mut loader = Loader::new(self.request.plan.clone(), &self.request.settings);
             let loaded =
                 loader.push(&write::nothing()).and_then(|_| loader.finish()).map_err(|error| error.to_string())?;
-            self.tell.event(Event::Base(Box::new(loaded)));
+            self.notifier.event(Event::Base(Box::new(loaded)));
         }
         Ok(())
     }
@@ -252,11 +252,11 @@ impl LogFile<'_> {
             passed.set(passed.get() + u64::from(skips));
             skips
         };
-        let knows =
+        let is_known =
             |words: &[&[u8]]| registry.find_logged(words).is_some() || Foreign::of(words[0]).is_some_and(passes);
         let (mut framer, mut bytes, mut unframed) = (Framer::new(Db(0)), Vec::new(), 0);
         loop {
-            let more = scan.next(&mut bytes, knows);
+            let more = scan.next(&mut bytes, is_known);
             // Discard the partial unit after an error.
             if more.is_ok() {
                 framer.input().extend_from_slice(&bytes);
@@ -268,10 +268,10 @@ impl LogFile<'_> {
                 unframed = 0;
                 match framer.next_frame() {
                     Some(frame) if frame.error.is_some() => return Err(Fault::Format),
-                    Some(frame) => self.tell.event(Event::Frame(QueuedFrame::new(frame, &self.request.router))),
+                    Some(frame) => self.notifier.event(Event::Frame(QueuedFrame::new(frame, &self.request.router))),
                     None => {}
                 }
-                self.tell.event(Event::Progress(self.before + scan.valid()));
+                self.notifier.event(Event::Progress(self.before + scan.valid()));
                 if over {
                     if passed.get() > 0 {
                         log::warn!("Skipped {} commands on keys of unsupported types", passed.get());

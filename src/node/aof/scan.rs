@@ -9,9 +9,9 @@ use arrayvec::ArrayVec;
 use std::io::{self, BufRead, Read};
 
 /// The longest line. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
-const LONGEST_LINE: u64 = 1024;
+const MAX_LINE: u64 = 1024;
 /// The maximum argument length, well above that of any real command.
-const LONGEST_ARGUMENT: u64 = 1 << 40;
+const MAX_ARGUMENT: u64 = 1 << 40;
 
 /// Begins the annotation that gives the replication offset of the commands before it. Redis skips unknown annotations.
 pub use crate::contract::log::OFFSET_ANNOTATION;
@@ -73,12 +73,12 @@ impl<R: BufRead> Scan<R> {
         self.timestamp
     }
 
-    /// Appends the next unit to `unit` in RESP. Returns false at a clean end of file. `knows` receives a command's name and first
-    /// argument, and returns whether the command exists.
-    pub fn next(&mut self, unit: &mut Vec<u8>, knows: impl Fn(&[&[u8]]) -> bool) -> Result<bool, Fault> {
+    /// Appends the next unit to `unit` in RESP. Returns false at a clean end of file. `is_known` receives a command's name and
+    /// first argument, and returns whether the command exists.
+    pub fn next(&mut self, unit: &mut Vec<u8>, is_known: impl Fn(&[&[u8]]) -> bool) -> Result<bool, Fault> {
         let mut in_transaction = false;
         loop {
-            match self.command(unit, &knows) {
+            match self.command(unit, &is_known) {
                 Ok(None) if in_transaction => return Err(Fault::Unfinished),
                 Ok(None) => return Ok(false),
                 Ok(Some(Word::Multi)) => in_transaction = true,
@@ -93,14 +93,14 @@ impl<R: BufRead> Scan<R> {
     }
 
     /// Adds the next command to `unit`.
-    fn command(&mut self, unit: &mut Vec<u8>, knows: &impl Fn(&[&[u8]]) -> bool) -> Result<Option<Word>, Fault> {
+    fn command(&mut self, unit: &mut Vec<u8>, is_known: &impl Fn(&[&[u8]]) -> bool) -> Result<Option<Word>, Fault> {
         let start = unit.len();
         if !self.copy_command(unit) && !self.read_command(unit)? {
             return Ok(None);
         }
         // The name and the subcommand are enough to identify any command.
         let words: ArrayVec<&[u8], 2> = self.spans.iter().take(2).map(|span| span.of(&unit[start..])).collect();
-        if !knows(&words) {
+        if !is_known(&words) {
             return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(&words)));
         }
         let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
@@ -120,10 +120,10 @@ impl<R: BufRead> Scan<R> {
         let parsed = parse(bytes, &mut ParseState::default(), &Limits::primary(), &mut self.spans);
         let Parsed::Command { consumed } = parsed else { return false };
         // The parser does not fully validate line terminators.
-        let stands_alone =
+        let is_delimited =
             |span: &Span| bytes[span.start - 1] == b'\n' && bytes[span.start + span.len..].starts_with(b"\r\n");
         let after_count = bytes.iter().skip_while(|byte| **byte != b'\r').nth(1);
-        if after_count != Some(&b'\n') || !self.spans.iter().all(stands_alone) {
+        if after_count != Some(&b'\n') || !self.spans.iter().all(is_delimited) {
             return false;
         }
         unit.extend_from_slice(&bytes[..consumed]);
@@ -153,7 +153,7 @@ impl<R: BufRead> Scan<R> {
                 return Err(Fault::Short);
             }
             let length = match self.line.split_first() {
-                Some((b'$', length)) => number(length).filter(|length| *length <= LONGEST_ARGUMENT),
+                Some((b'$', length)) => number(length).filter(|length| *length <= MAX_ARGUMENT),
                 _ => None,
             };
             let length = length.ok_or(Fault::Format)?;
@@ -176,14 +176,14 @@ impl<R: BufRead> Scan<R> {
     /// Reads a line. Returns false at end of file.
     fn read_line(&mut self) -> Result<bool, Fault> {
         self.line.clear();
-        let read = self.source.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut self.line)? as u64;
+        let read = self.source.by_ref().take(MAX_LINE).read_until(b'\n', &mut self.line)? as u64;
         self.position += read;
         if read == 0 {
             return Ok(false);
         }
         match self.line.ends_with(b"\n") {
             true => Ok(true),
-            false if read == LONGEST_LINE => Err(Fault::Format),
+            false if read == MAX_LINE => Err(Fault::Format),
             false => Err(Fault::Short),
         }
     }

@@ -21,7 +21,7 @@ pub struct Directive {
     pub kind: Kind,
     /// Its default, written as in redis.conf.
     pub default: &'static str,
-    /// One sentence that says what it does.
+    /// A one-sentence description.
     pub doc: &'static str,
     /// Whether it does anything here.
     pub meaning: Meaning,
@@ -76,9 +76,9 @@ fn default_words(row: &Directive) -> Vec<&'static str> {
 /// Whether a directive does anything here.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Meaning {
-    /// It does what its documentation says.
+    /// The directive works as documented.
     Active,
-    /// It is stored and reported, but has no effect and causes a warning; the text says why.
+    /// The value is stored and reported, but has no effect and causes a warning with this reason.
     Accepted(&'static str),
     /// The behavior is always enabled; the text says how.
     Always(&'static str),
@@ -108,8 +108,8 @@ impl Directive {
         self
     }
 
-    /// Called `name` by newer versions.
-    pub(super) const fn later_called(mut self, name: &'static str) -> Self {
+    /// Adds the name that newer versions use.
+    pub(super) const fn newer_alias(mut self, name: &'static str) -> Self {
         self.later_name = Some(name);
         self
     }
@@ -126,7 +126,7 @@ impl Directive {
         self
     }
 
-    /// A secret.
+    /// Marks the value as a secret.
     pub(super) const fn sensitive(mut self) -> Self {
         self.sensitive = true;
         self
@@ -144,7 +144,7 @@ impl Directive {
         self
     }
 
-    /// Not to be changed while loading.
+    /// Rejects changes while the dataset is loading.
     pub(super) const fn not_while_loading(mut self) -> Self {
         self.deny_loading = true;
         self

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// An error in a configuration file or on the command line. `Display` prints Redis's message, followed by any hints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// What is wrong.
+    /// A description of the error.
     pub reason: String,
     /// The number and text of the offending line. Command-line options count as lines after the file's.
     pub line: Option<(usize, String)>,

@@ -31,8 +31,8 @@ impl Config {
                 found.extend(self.matching(pattern));
             } else if let Some(row) = table::find(pattern).filter(|row| row.is_parameter()) {
                 // Use the name as the client spelled it, and skip duplicates that differ only in case.
-                let told = found.keys().any(|name: &Vec<u8>| name.eq_ignore_ascii_case(pattern));
-                if !told {
+                let is_duplicate = found.keys().any(|name: &Vec<u8>| name.eq_ignore_ascii_case(pattern));
+                if !is_duplicate {
                     found.insert(pattern.to_vec(), self.shown(row));
                 }
             }
@@ -99,7 +99,7 @@ mod tests {
         );
         assert!(got(&["watchdog*"]).is_empty());
         assert_eq!(got(&["watchdog-period"]), ["watchdog-period 0"]);
-        assert!(got(&["include", "includ?"]).is_empty(), "orders are no parameters");
+        assert!(got(&["include", "includ?"]).is_empty(), "include is not a parameter");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
-use super::value::{Value, system_words};
+use super::value::{Value, os_message};
 use super::{Config, include, table, user};
 use crate::base::text_file;
 use crate::data::command::spec;
@@ -32,14 +32,14 @@ impl Config {
     pub fn load_text(&mut self, text: &[u8]) -> Result<(), ConfigError> {
         let mut loader = Loader { config: self, save_seen: false, depth: 0 };
         loader.text(text)?;
-        self.check_whole()
+        self.check_consistency()
     }
 
     /// Checks the constraints that involve several directives.
-    fn check_whole(&self) -> Result<(), ConfigError> {
+    fn check_consistency(&self) -> Result<(), ConfigError> {
         if let Some(path) = self.path("logfile") {
             can_append(&path)
-                .map_err(|error| ConfigError::new(format!("Can't open the log file: {}", system_words(&error))))?;
+                .map_err(|error| ConfigError::new(format!("Can't open the log file: {}", os_message(&error))))?;
         }
         if self.flag("cluster-enabled") && self.replica_of().is_some() {
             return Err(ConfigError::new("replicaof directive not allowed in cluster mode"));
@@ -90,8 +90,8 @@ impl Loader<'_> {
             _ => None,
         };
         let inner: Option<Vec<&[u8]>> = inner.as_ref().map(|words| words.iter().map(Vec::as_slice).collect());
-        let starts_anew = row.kind == Kind::Save && !std::mem::replace(&mut self.save_seen, true);
-        let old = self.config.values.get(row.name).filter(|_| !starts_anew);
+        let is_first_save = row.kind == Kind::Save && !std::mem::replace(&mut self.save_seen, true);
+        let old = self.config.values.get(row.name).filter(|_| !is_first_save);
         let value = row.read_value(inner.as_deref().unwrap_or(words), old).map_err(ConfigError::new)?;
         refuse(row, &value).map_err(ConfigError::new)?;
         self.config.put(row, value);
@@ -183,7 +183,7 @@ fn unknown(name: &[u8]) -> ConfigError {
 }
 
 fn cannot_open(path: &Path, error: &std::io::Error) -> ConfigError {
-    ConfigError::new(format!("Fatal error, can't open config file '{}': {}", path.display(), system_words(error)))
+    ConfigError::new(format!("Fatal error, can't open config file '{}': {}", path.display(), os_message(error)))
 }
 
 #[cfg(test)]
@@ -266,9 +266,9 @@ mod tests {
         assert!(refused("user alice on (+get").contains("Error in user declaration '(+get': Syntax error"));
         let both = users("user alice on >secret (+get ~a*)\nrequirepass x").unwrap();
         assert!(both.get(b"alice").is_some_and(|alice| alice.accepts(b"secret") && !alice.accepts(b"x")));
-        assert!(both.default_user().accepts(b"x"), "it has the password of requirepass");
-        let ruled = users("requirepass x\nuser default on nopass ~* +@all").unwrap();
-        assert!(ruled.default_user().is_open(), "its own line has the last word");
+        assert!(both.default_user().accepts(b"x"), "requirepass sets the default user's password");
+        let overridden = users("requirepass x\nuser default on nopass ~* +@all").unwrap();
+        assert!(overridden.default_user().is_open(), "a user directive overrides requirepass");
         assert!(refused("user foo\nuser foo").contains("Error in user declaration 'foo': Duplicate user found"));
         assert!(refused("user foo +@all nonsense").contains("Error in user declaration 'nonsense': Syntax error"));
         let unknown = users("user foo +nonsense").map(|_| ()).unwrap_err();
@@ -298,7 +298,7 @@ mod tests {
         write("wrong", "hz 10\nhz x");
         let from = format!("dir {}\n", dir.path().display());
         let config = loaded(&format!("{from}maxclients 5\ninclude *.conf\ntimeout 3\ninclude nothing-*"));
-        assert_eq!(config.number::<u16>("port"), 2, "files of a pattern are read in order of their names");
+        assert_eq!(config.number::<u16>("port"), 2, "matching files are read in name order");
         assert_eq!((config.number::<u32>("maxclients"), config.number::<u32>("timeout")), (20, 3));
         assert!(refused(&format!("{from}include absent")).contains("can't open config file"));
         assert!(refused(&format!("{from}include cycle")).contains("more than 16 deep"));

@@ -90,28 +90,30 @@ impl Config {
 
     /// The value of parameter `name`.
     pub fn value(&self, name: &str) -> &Value {
-        self.values.get(name).unwrap_or_else(|| panic!("{name} is no parameter"))
+        self.values.get(name).unwrap_or_else(|| panic!("{name} is not a parameter"))
     }
 
     /// Returns whether a `yes` or `no` parameter is `yes`.
     pub fn flag(&self, name: &str) -> bool {
         match self.value(name) {
             Value::Bool(yes) => *yes,
-            other => panic!("{name} is no flag but {other:?}"),
+            other => panic!("{name} is not a flag: {other:?}"),
         }
     }
 
     /// A numeric parameter. Its bounds in the table make sure that it fits `N`.
     pub fn number<N: TryFrom<i128>>(&self, name: &str) -> N {
-        let (Value::Number(number) | Value::Octal(number)) = *self.value(name) else { panic!("{name} is no number") };
-        N::try_from(number).unwrap_or_else(|_| panic!("{name} has bounds wider than its use"))
+        let (Value::Number(number) | Value::Octal(number)) = *self.value(name) else {
+            panic!("{name} is not a number")
+        };
+        N::try_from(number).unwrap_or_else(|_| panic!("{name} does not fit the requested type"))
     }
 
     /// A text parameter.
     pub fn text(&self, name: &str) -> &[u8] {
         match self.value(name) {
             Value::Text(text) => text,
-            other => panic!("{name} is no text but {other:?}"),
+            other => panic!("{name} is not a string: {other:?}"),
         }
     }
 
@@ -119,7 +121,7 @@ impl Config {
     pub fn choice(&self, name: &str) -> &'static str {
         match self.value(name) {
             Value::Choice(word) => word,
-            other => panic!("{name} is no choice but {other:?}"),
+            other => panic!("{name} is not an enum: {other:?}"),
         }
     }
 
@@ -154,7 +156,7 @@ impl Config {
     pub fn words(&self, name: &str) -> &[&'static str] {
         match self.value(name) {
             Value::Choices(words) => words,
-            other => panic!("{name} is no list of words but {other:?}"),
+            other => panic!("{name} is not a list: {other:?}"),
         }
     }
 
@@ -234,8 +236,8 @@ impl Config {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for row in table::all().filter(|row| self.named.contains(row.name)) {
             let asks_nothing = |value: &Value| value.asks_nothing() || *value == row.default_value();
-            let asks = !self.values.get(row.name).is_some_and(asks_nothing);
-            if let (Meaning::Accepted(reason), true) = (row.meaning, asks) {
+            let is_requested = !self.values.get(row.name).is_some_and(asks_nothing);
+            if let (Meaning::Accepted(reason), true) = (row.meaning, is_requested) {
                 by_reason.entry(reason).or_default().push(row.name);
             }
         }

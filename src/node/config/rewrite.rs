@@ -5,7 +5,7 @@
 //! is replaced atomically.
 
 use super::directive::Directive;
-use super::value::{Value, system_words};
+use super::value::{Value, os_message};
 use super::{Config, table};
 use crate::base::text_file;
 use crate::node::folder;
@@ -30,7 +30,7 @@ impl Config {
                 Ok(())
             }
             Err(error) => {
-                let words = system_words(&error);
+                let words = os_message(&error);
                 log::warn!("CONFIG REWRITE failed: {words}");
                 Err(Error::new(format!("ERR Rewriting config file: {words}")))
             }

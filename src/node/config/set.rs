@@ -53,7 +53,7 @@ impl Config {
             }
         }
         self.derive_sizes();
-        self.warn_of(&changes);
+        self.log_warnings(&changes);
         Ok(changes)
     }
 
@@ -126,7 +126,7 @@ impl Config {
         Ok(())
     }
 
-    fn warn_of(&self, changes: &Changes) {
+    fn log_warnings(&self, changes: &Changes) {
         for row in table::all().filter(|row| changes.contains(row.name)) {
             if let (Meaning::Accepted(reason), false) = (row.meaning, self.value(row.name).asks_nothing()) {
                 log::warn!("{}", no_effect(&[row.name], reason));

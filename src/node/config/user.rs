@@ -68,7 +68,7 @@ impl Config {
         let name = String::from_utf8_lossy(self.text("aclfile")).into_owned();
         let path = self.path("aclfile").unwrap_or_default();
         let text = crate::base::text_file::read(&path).map_err(|error| {
-            let words = super::value::system_words(&error);
+            let words = super::value::os_message(&error);
             format!("Error loading ACLs, opening file '{name}': {words}")
         })?;
         users.read(&name, &text, self.new_users_hear_all())

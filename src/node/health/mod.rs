@@ -70,9 +70,9 @@ pub struct Finding {
     pub rule: &'static str,
     /// The addresses of the nodes that need attention.
     pub nodes: Vec<String>,
-    /// What is wrong.
+    /// A description of the problem.
     pub problem: String,
-    /// What to do, ending in a shell command.
+    /// The suggested fix, ending in a shell command.
     pub fix: String,
 }
 

@@ -53,12 +53,12 @@ pub struct Node {
 /// The result of querying a node.
 #[derive(Clone, Debug, Default)]
 pub enum Contact {
-    /// It was not queried.
+    /// The node was not queried.
     #[default]
     None,
-    /// It sent no report, for this reason.
+    /// The node sent no report, for this reason.
     Failed(String),
-    /// It answered.
+    /// The node sent this report.
     Answered(Box<Report>),
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Mutex;
 
-/// The most nodes that are queried at once.
+/// The maximum number of nodes queried concurrently.
 const WORKERS: usize = 64;
 /// The most connections that stay open between surveys.
 const MAX_IDLE: usize = 256;

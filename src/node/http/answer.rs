@@ -69,7 +69,7 @@ pub(super) fn page(
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
         "/metrics" | "/info" | "/findings" => match scrape() {
-            Ok(figures) => return Ok(show(figures, &request.path, here)),
+            Ok(snapshot) => return Ok(show(snapshot, &request.path, here)),
             Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
             // Access was denied. Retry as a client, to get the reason and record it in ACL LOG.
             Err(RecvTimeoutError::Disconnected) => {}
@@ -103,15 +103,15 @@ pub(super) fn page(
 }
 
 /// Formats a scrape for its route.
-fn show(figures: Metrics, path: &str, here: SocketAddr) -> Page {
-    let report = StatsReport::merged(figures.answers.into_values().collect());
+fn show(snapshot: Metrics, path: &str, here: SocketAddr) -> Page {
+    let report = StatsReport::merged(snapshot.answers.into_values().collect());
     let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
-    let cluster = String::from_utf8_lossy(&figures.cluster);
+    let cluster = String::from_utf8_lossy(&snapshot.cluster);
     match path {
         "/info" => (PLAIN, info),
-        "/findings" => ("application/json", findings::document(&info, &cluster, &figures.topology, here.ip())),
+        "/findings" => ("application/json", findings::document(&info, &cluster, &snapshot.topology, here.ip())),
         _ => {
-            let text = metrics::page(&info, &cluster, figures.with_slow_log.then_some(&report));
+            let text = metrics::page(&info, &cluster, snapshot.with_slow_log.then_some(&report));
             ("text/plain; version=0.0.4; charset=utf-8", text)
         }
     }

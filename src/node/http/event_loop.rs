@@ -196,7 +196,7 @@ impl Connection {
             }
             return Ok(());
         }
-        let mut buffer = [0; request::LONGEST];
+        let mut buffer = [0; request::MAX_HEAD_BYTES];
         let count = self.stream.read(&mut buffer)?;
         if count == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
@@ -204,7 +204,7 @@ impl Connection {
         let State::Reading(head) = &mut self.state else { return Ok(()) };
         head.extend_from_slice(&buffer[..count]);
         let refusal = match request::parse(head) {
-            Ok(None) if head.len() < request::LONGEST => return Ok(()),
+            Ok(None) if head.len() < request::MAX_HEAD_BYTES => return Ok(()),
             Ok(None) => Refusal::TOO_LONG,
             Err(refusal) => refusal,
             Ok(Some(request)) => {

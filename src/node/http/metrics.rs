@@ -1,4 +1,4 @@
-//! Metrics for Prometheus, made of what INFO and CLUSTER INFO tell.
+//! Prometheus metrics, derived from INFO and CLUSTER INFO.
 //!
 //! Names are those of redis_exporter, which dashboards and alerts know; what only this program has begins with `coreslot_`.
 
@@ -18,7 +18,7 @@ use std::fmt::{Display, Write};
 enum Kind {
     Gauge,
     Counter,
-    /// With quantiles, and a sum and count of all.
+    /// Quantiles, with the sum and count of all samples.
     Summary,
 }
 
@@ -141,7 +141,7 @@ pub(super) fn latency_buckets(histograms: &Reply) -> String {
     buckets.iter().map(|(bound, calls)| format!("{bound}:{calls}\n")).collect()
 }
 
-/// Adds what tells one node from another.
+/// Adds the metrics that identify the node.
 fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     let names =
         ["role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"];
@@ -186,7 +186,7 @@ fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     }
 }
 
-/// Adds what one field of INFO tells.
+/// Adds the metrics for one INFO field.
 fn add_field<'i>(metrics: &mut Metrics, field: &str, value: &str, get: &impl Fn(&str) -> &'i str) {
     for Field { name, kind, help, .. } in FIELDS.iter().chain(OWN_FIELDS).filter(|known| known.source == field) {
         if let Some(value) = number(value) {

@@ -14,7 +14,7 @@ pub(super) struct Refusal {
 }
 
 impl Refusal {
-    pub const NONSENSE: Refusal = Refusal::new("400 Bad Request");
+    pub const BAD_REQUEST: Refusal = Refusal::new("400 Bad Request");
     pub const METHOD: Refusal = Refusal::new("405 Method Not Allowed");
     pub const TOO_LONG: Refusal = Refusal::new("431 Request Header Fields Too Large");
     pub const PASSWORD: Refusal = Refusal::new("401 Unauthorized");
@@ -27,7 +27,7 @@ impl Refusal {
     }
 
     pub fn bad_host() -> Refusal {
-        Refusal { reason: "Send exactly one valid Host header.".into(), ..Refusal::NONSENSE }
+        Refusal { reason: "Send exactly one valid Host header.".into(), ..Refusal::BAD_REQUEST }
     }
 
     /// Maps a Redis error reply to an HTTP error.

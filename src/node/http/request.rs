@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
 /// The maximum size of a request head, in bytes.
-pub(super) const LONGEST: usize = 8 * 1024;
+pub(super) const MAX_HEAD_BYTES: usize = 8 * 1024;
 const LINES: usize = 64;
 
 /// A parsed GET or HEAD request.
@@ -30,7 +30,7 @@ pub(super) fn parse(head: &[u8]) -> Result<Option<Request>, Refusal> {
         Ok(httparse::Status::Complete(_)) => {}
         Ok(httparse::Status::Partial) => return Ok(None),
         Err(httparse::Error::TooManyHeaders) => return Err(Refusal::TOO_LONG),
-        Err(_) => return Err(Refusal::NONSENSE),
+        Err(_) => return Err(Refusal::BAD_REQUEST),
     }
     let head_only = match request.method {
         Some("GET") => false,
@@ -88,7 +88,7 @@ mod tests {
     fn invalid_requests_get_matching_status() {
         let refused = |text: &[u8]| parse(text).unwrap_err();
         assert_eq!(refused(b"POST / HTTP/1.1\r\n\r\n"), Refusal::METHOD);
-        assert_eq!(refused(b"*1\r\n$4\r\nPING\r\n"), Refusal::NONSENSE);
+        assert_eq!(refused(b"*1\r\n$4\r\nPING\r\n"), Refusal::BAD_REQUEST);
         assert_eq!(refused(b"GET / HTTP/1.0\r\nAuthorization: Bearer x\r\n\r\n"), Refusal::PASSWORD);
     }
 }

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 /// How often the thread checks its timers, while any is running.
 const TICK: Duration = Duration::from_millis(100);
 
-/// After I/O that took this long, data cores leave all of it to the thread for [`DISTRUST`].
+/// After I/O that took this long, data cores leave all of it to the thread for [`SLOW_BACKOFF`].
 const SLOW: Duration = Duration::from_millis(20);
-const DISTRUST: Duration = Duration::from_secs(5);
+const SLOW_BACKOFF: Duration = Duration::from_secs(5);
 
 pub(super) struct Shared {
     /// Locked by the driver.
@@ -110,13 +110,13 @@ impl Shared {
             let (mut state, began) = (lock(&self.state), Instant::now());
             for task in tasks.drain(..) {
                 let is_last = matches!(task, Task::End);
-                state.carry_out(task);
+                state.execute(task);
                 if is_last {
                     return;
                 }
             }
             state.finish_round();
-            has_timer = state.has_something_due();
+            has_timer = state.needs_timer();
             self.end_round(state, began, false);
         }
     }
@@ -128,7 +128,7 @@ impl Shared {
         let mut queue = lock(&self.queue);
         (queue.buffered, queue.is_contended) = (buffered, !queue.tasks.is_empty());
         if now - began > SLOW {
-            queue.slow_until = Some(now + DISTRUST);
+            queue.slow_until = Some(now + SLOW_BACKOFF);
         }
         self.update_backpressure(&mut queue);
         let is_needed = std::mem::take(&mut queue.is_timer_due) || is_needed;
@@ -171,13 +171,13 @@ impl Sink for Shared {
             return self.wake_thread(queue);
         }
         let (mut state, began) = (lock(&self.state), Instant::now());
-        let is_prompt = queue.slow_until.is_none_or(|until| began > until);
-        if !is_prompt || !state.may_append_directly(effort == Effort::Sync && !queue.is_contended) {
+        let is_fast = queue.slow_until.is_none_or(|until| began > until);
+        if !is_fast || !state.may_append_directly(effort == Effort::Sync && !queue.is_contended) {
             drop(state);
             return self.wake_thread(queue);
         }
         RarePath::AofWrittenByDataCore.reached();
-        let append = queue.tasks.pop_front().expect("it is the only task");
+        let append = queue.tasks.pop_front().expect("the queue has exactly one task");
         queue.buffered += std::mem::take(&mut queue.bytes);
         queue.driver = Driver::DataCore;
         drop(queue);

@@ -21,9 +21,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long a write may be postponed while an fsync is in flight. Source: Redis 7.0 `flushAppendOnlyFile`.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MAX_DELAY: Duration = Duration::from_secs(2);
 /// The minimum interval between logged errors. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
-const QUIET: Duration = Duration::from_secs(30);
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What to do with the base of the current rewrite.
 #[derive(Default)]
@@ -68,11 +68,11 @@ pub(super) struct Thread {
     synced_at: Instant,
     postponed_since: Option<Instant>,
     failing: bool,
-    complained_at: Option<Instant>,
+    error_logged_at: Option<Instant>,
     delayed: u64,
     sleep: Duration,
     published: Arc<Mutex<Sizes>>,
-    has_news: bool,
+    has_events: bool,
 }
 
 /// Bytes that are not written yet.
@@ -133,11 +133,11 @@ impl Thread {
             synced_at: Instant::now(),
             postponed_since: None,
             failing: false,
-            complained_at: None,
+            error_logged_at: None,
             delayed: 0,
             sleep: Duration::ZERO,
             published,
-            has_news: false,
+            has_events: false,
         }
     }
 
@@ -151,7 +151,7 @@ impl Thread {
     /// Publishes the sizes, and wakes the bus core if there are new events. Returns the last append whose replies may leave.
     pub(super) fn report(&mut self) -> Option<u64> {
         self.publish_sizes();
-        if std::mem::take(&mut self.has_news) {
+        if std::mem::take(&mut self.has_events) {
             self.commit.wake_bus();
         }
         self.taken.take()
@@ -162,31 +162,31 @@ impl Thread {
     pub(super) fn may_append_directly(&self, may_sync: bool) -> bool {
         let is_plain =
             self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
-        let is_prompt = match self.postponed_since {
-            Some(since) => since.elapsed() < PATIENCE / 2 && self.buffer.size < Threshold::LogUnwritten.get() / 2,
+        let is_unblocked = match self.postponed_since {
+            Some(since) => since.elapsed() < MAX_DELAY / 2 && self.buffer.size < Threshold::LogUnwritten.get() / 2,
             None => self.syncing == 0 && self.buffer.is_empty(),
         };
         let fits_policy = match self.policy {
             Fsync::No => true,
-            Fsync::EverySecond => self.has_something_due(),
+            Fsync::EverySecond => self.needs_timer(),
             Fsync::Always => may_sync,
         };
-        is_plain && is_prompt && fits_policy
+        is_plain && is_unblocked && fits_policy
     }
 
     /// Appends on the caller's thread. Returns false if the write failed.
     pub(super) fn append_directly(&mut self, append: Task) -> bool {
-        self.carry_out(append);
+        self.execute(append);
         self.flush(false);
         !self.failing
     }
 
-    pub(super) fn has_something_due(&self) -> bool {
+    pub(super) fn needs_timer(&self) -> bool {
         let to_sync = self.policy == Fsync::EverySecond && self.synced != self.size;
         self.file.is_some() && (!self.buffer.is_empty() || to_sync)
     }
 
-    fn tell(&self, event: Event) {
+    fn notify(&self, event: Event) {
         self.publish_sizes();
         if self.events.send(event).is_ok() {
             self.commit.wake_bus();
@@ -194,11 +194,11 @@ impl Thread {
     }
 
     /// Sends an event that can occur in every round. The bus core is woken once, at its end.
-    fn tell_soon(&mut self, event: Event) {
-        self.has_news |= self.events.send(event).is_ok();
+    fn notify_batched(&mut self, event: Event) {
+        self.has_events |= self.events.send(event).is_ok();
     }
 
-    pub(super) fn carry_out(&mut self, task: Task) {
+    pub(super) fn execute(&mut self, task: Task) {
         match task {
             Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
             Task::Start(snapshot, empty) => self.start(snapshot, &empty),
@@ -227,13 +227,13 @@ impl Thread {
             }
             Task::Flush => {
                 self.flush(true);
-                self.tell(Event::Flushed);
+                self.notify(Event::Flushed);
             }
             Task::Cut(number, incr, names) => {
                 // Drop any abandoned move first, which deletes its file.
                 self.rewrite = Rewrite::default();
                 self.rewrite = self.cut(incr, names).unwrap_or_else(|error| {
-                    self.tell(Event::Uncut(number, error.clone()));
+                    self.notify(Event::Uncut(number, error.clone()));
                     Rewrite::Failed(error)
                 });
             }
@@ -257,7 +257,7 @@ impl Thread {
             }
             Task::Close => {
                 self.close();
-                self.tell(Event::Closed);
+                self.notify(Event::Closed);
             }
             Task::Sleep(time) => self.sleep = time,
             Task::Sync(ticket) => self.tickets.asked.push(ticket),
@@ -279,13 +279,13 @@ impl Thread {
         if self.tickets.damaged {
             self.tickets.waiting.extend(tickets);
         } else if !tickets.is_empty() {
-            self.tell_soon(Event::Synced(tickets, true));
+            self.notify_batched(Event::Synced(tickets, true));
         }
         if let Err(error) = result {
             RarePath::AofFsyncFailed.reached();
-            self.complain(&format!("Fail to fsync the AOF file: {error}"));
+            self.log_error(&format!("Fail to fsync the AOF file: {error}"));
             self.fail(Some(error.to_string()));
-            self.tell(Event::Damaged);
+            self.notify(Event::Damaged);
         }
     }
 
@@ -295,7 +295,7 @@ impl Thread {
             Ok(size) => (self.size, self.synced) = (size, self.synced.min(size)),
             Err(error) => {
                 log::warn!("Cannot read the size of the AOF file, so it will be rewritten: {error}");
-                self.tell(Event::Damaged);
+                self.notify(Event::Damaged);
             }
         }
     }
@@ -306,7 +306,7 @@ impl Thread {
             (self.file, self.size, self.synced, self.temporary) = (Some(file.into()), size, size, false);
             self.sizes()
         });
-        self.tell(Event::Started(started));
+        self.notify(Event::Started(started));
         self.collect();
     }
 
@@ -358,7 +358,7 @@ impl Thread {
             // Discard the unused base.
             let _ = std::fs::remove_file(path);
         }
-        self.tell(Event::Rewritten(result));
+        self.notify(Event::Rewritten(result));
     }
 
     /// Clears the error state after a rewrite if the new file can be fsynced. Data lost from the old files no longer matters.
@@ -367,7 +367,7 @@ impl Thread {
             return Ok(());
         }
         if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
-            self.tell(Event::Damaged);
+            self.notify(Event::Damaged);
             return Err(format!("Fail to fsync the AOF file: {error}"));
         }
         self.synced = self.size;
@@ -395,10 +395,10 @@ impl Thread {
         }
         let is_unsynced = self.synced != self.size || !self.deferred.is_empty();
         if self.policy == Fsync::Always && !self.spared && is_unsynced && (force || !defers) {
-            self.sync_at_once();
+            self.sync_now();
         }
         match self.appended.take() {
-            Some(number) if self.failing => self.tell_soon(Event::Unwritten(number)),
+            Some(number) if self.failing => self.notify_batched(Event::Unwritten(number)),
             Some(number) if defers => self.deferred.push(number),
             number => self.taken = number.or(self.taken),
         }
@@ -409,7 +409,7 @@ impl Thread {
             return false;
         }
         let since = *self.postponed_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < PATIENCE {
+        if since.elapsed() < MAX_DELAY {
             RarePath::AofWritePostponed.reached();
             return true;
         }
@@ -427,7 +427,7 @@ impl Thread {
         if !self.sleep.is_zero() {
             std::thread::sleep(self.sleep);
         }
-        let (written, result) = write_as_much(file, &self.buffer.chunks);
+        let (written, result) = write_chunks(file, &self.buffer.chunks);
         match result {
             Ok(()) => {
                 self.taken(written);
@@ -437,13 +437,13 @@ impl Thread {
                 RarePath::AofWriteFailed.reached();
                 // Truncate the partial write so that it can be retried. If that fails, resume after the bytes written.
                 let cut = file.set_len(self.size);
-                self.complain(&format!("Error writing to the AOF file: {error}"));
+                self.log_error(&format!("Error writing to the AOF file: {error}"));
                 if let Err(error) = cut {
-                    self.complain(&format!("Could not remove short write from the append-only file: {error}"));
+                    self.log_error(&format!("Could not remove short write from the append-only file: {error}"));
                     self.taken(written);
                 }
                 if self.policy == Fsync::Always {
-                    give_up("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
+                    fatal("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
                 }
                 self.fail(Some(error.to_string()));
             }
@@ -456,7 +456,7 @@ impl Thread {
         self.buffer.advance(bytes);
     }
 
-    fn sync_at_once(&mut self) {
+    fn sync_now(&mut self) {
         if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
             exit_after_failed_sync(&error);
         }
@@ -502,7 +502,7 @@ impl Thread {
         let is_whole = self.is_whole();
         let is_synced = is_whole && self.syncing == 0 && self.synced == self.size;
         for (tickets, is_synced) in self.tickets.take(is_synced) {
-            self.tell_soon(Event::Synced(tickets, is_synced));
+            self.notify_batched(Event::Synced(tickets, is_synced));
         }
         let may_sync = self.policy != Fsync::No && self.syncing == 0;
         if is_whole && may_sync && !self.tickets.waiting.is_empty() {
@@ -540,13 +540,13 @@ impl Thread {
         }
         if self.failing != reason.is_some() {
             self.failing = reason.is_some();
-            self.tell(Event::Failing(reason));
+            self.notify(Event::Failing(reason));
         }
     }
 
-    fn complain(&mut self, text: &str) {
-        if self.complained_at.is_none_or(|at| at.elapsed() > QUIET) {
-            self.complained_at = Some(Instant::now());
+    fn log_error(&mut self, text: &str) {
+        if self.error_logged_at.is_none_or(|at| at.elapsed() > ERROR_LOG_INTERVAL) {
+            self.error_logged_at = Some(Instant::now());
             log::warn!("{text}");
         }
     }
@@ -562,7 +562,7 @@ impl Thread {
 }
 
 /// Writes until done or until an error occurs. Returns the number of bytes written and the result.
-fn write_as_much(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io::Result<()>) {
+fn write_chunks(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io::Result<()>) {
     let mut slices: SmallVec<[_; 8]> = chunks.iter().map(|chunk| IoSlice::new(chunk)).collect();
     let (mut rest, mut written) = (&mut slices[..], 0);
     while !rest.is_empty() {
@@ -581,11 +581,11 @@ fn write_as_much(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io:
 
 fn exit_after_failed_sync(error: &io::Error) -> ! {
     RarePath::AofFsyncFailed.reached();
-    give_up(&format!("Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."))
+    fatal(&format!("Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."))
 }
 
 /// Logs `text` and exits, because the durability guarantee cannot be met.
-fn give_up(text: &str) -> ! {
+fn fatal(text: &str) -> ! {
     last_words(text);
     std::process::exit(1);
 }
@@ -606,7 +606,7 @@ mod tests {
                 Ok(())
             }
         }
-        let (written, result) = write_as_much(&mut Short(6), &["12".into(), "345678".into()].into());
+        let (written, result) = write_chunks(&mut Short(6), &["12".into(), "345678".into()].into());
         assert_eq!((written, result.unwrap_err().kind()), (4, io::ErrorKind::StorageFull));
     }
 }

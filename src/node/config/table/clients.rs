@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Directive] = &[
     number("busy-reply-threshold", 0, LONG, "5000", "Milliseconds a script may run before other clients get BUSY.")
         .alias("lua-time-limit"),
     flag("lua-enable-deprecated-api", "no", "Expose getfenv, setfenv and newproxy to scripts.")
-        .later_called("lua-enable-insecure-api")
+        .newer_alias("lua-enable-insecure-api")
         .protected()
         .hidden(),
     special("notify-keyspace-events", Kind::Notify, "", "Classes of keyspace events to publish."),

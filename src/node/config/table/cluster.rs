@@ -139,9 +139,9 @@ fn address<Ip: std::str::FromStr>(value: &Value, error: &'static str) -> Result<
 }
 
 fn hostname(value: &Value) -> Result<(), &'static str> {
-    const LONGEST: usize = 256;
+    const MAX_LEN: usize = 256;
     let name = value.bytes();
-    if name.len() >= LONGEST {
+    if name.len() >= MAX_LEN {
         return Err("Hostnames must be less than 256 characters");
     }
     if !name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.')) {

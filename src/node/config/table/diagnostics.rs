@@ -6,9 +6,9 @@ use crate::node::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
     number("slowlog-log-slower-than", -1, LONG, "10000", "Slow log threshold in microseconds; 0 logs all, -1 none.")
-        .later_called("commandlog-execution-slower-than"),
+        .newer_alias("commandlog-execution-slower-than"),
     number("slowlog-max-len", 0, LONG, "128", "How many commands the slow log keeps.")
-        .later_called("commandlog-slow-execution-max-len"),
+        .newer_alias("commandlog-slow-execution-max-len"),
     number(
         "commandlog-request-larger-than",
         -1,

@@ -57,7 +57,7 @@ pub fn find(name: &[u8]) -> Option<&'static Directive> {
 
 /// Returns the most similar directive name, if it is close enough to suggest.
 pub fn nearest(name: &[u8]) -> Option<&'static str> {
-    const ALIKE: f64 = 0.75;
+    const MIN_SIMILARITY: f64 = 0.75;
     let name = String::from_utf8_lossy(name).to_lowercase();
     all()
         .filter(|row| !row.hidden)
@@ -65,7 +65,7 @@ pub fn nearest(name: &[u8]) -> Option<&'static str> {
         // Arbitrary input may contain very long names, and the comparison needs memory proportional to the length.
         .filter(|candidate| name.len() <= 2 * candidate.len())
         .map(|candidate| (strsim::normalized_damerau_levenshtein(&name, candidate), candidate))
-        .filter(|(likeness, _)| *likeness >= ALIKE)
+        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
         .max_by(|one, other| one.0.total_cmp(&other.0))
         .map(|(_, candidate)| candidate)
 }

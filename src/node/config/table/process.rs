@@ -58,19 +58,19 @@ pub(super) const ROWS: &[Directive] = &[
     flag("io-threads-do-reads", "no", "Use Redis I/O threads for reads.").without_effect(OWN_THREADS),
     text("server_cpulist", "", "The CPUs of Redis's server threads.")
         .immutable()
-        .later_called("server-cpulist")
+        .newer_alias("server-cpulist")
         .without_effect(OWN_THREADS),
     text("bio_cpulist", "", "The CPUs of Redis's background threads.")
         .immutable()
-        .later_called("bio-cpulist")
+        .newer_alias("bio-cpulist")
         .without_effect(OWN_THREADS),
     text("aof_rewrite_cpulist", "", "The CPUs of Redis's AOF child.")
         .immutable()
-        .later_called("aof-rewrite-cpulist")
+        .newer_alias("aof-rewrite-cpulist")
         .without_effect(NO_FORK),
     text("bgsave_cpulist", "", "The CPUs of Redis's snapshot child.")
         .immutable()
-        .later_called("bgsave-cpulist")
+        .newer_alias("bgsave-cpulist")
         .without_effect(NO_FORK),
 ];
 

@@ -10,8 +10,8 @@ const ON_ERROR: &[&str] = &["ignore", "panic", "panic-on-replicas"];
 
 pub(super) const ROWS: &[Directive] = &[
     special("replicaof", Kind::ReplicaOf, "", "Primary to replicate, in standalone mode.").alias("slaveof").immutable(),
-    text("masteruser", "", "User for authenticating to the primary.").sensitive().later_called("primaryuser"),
-    text("masterauth", "", "Password for authenticating to the primary.").sensitive().later_called("primaryauth"),
+    text("masteruser", "", "User for authenticating to the primary.").sensitive().newer_alias("primaryuser"),
+    text("masterauth", "", "Password for authenticating to the primary.").sensitive().newer_alias("primaryauth"),
     flag("replica-serve-stale-data", "yes", "Serve reads while the link to the primary is down.")
         .alias("slave-serve-stale-data"),
     flag("replica-read-only", "yes", "Reject client writes on a replica.").alias("slave-read-only"),

@@ -38,13 +38,13 @@ pub enum Value {
     OomScores([i64; 3]),
     /// Classes of events.
     Notify(Class),
-    /// Addresses.
+    /// Addresses to listen on.
     Bind(Vec<Vec<u8>>),
     /// Host and port of the primary, if there is one.
     ReplicaOf(Option<(Vec<u8>, u16)>),
     /// Percentages.
     Percentiles(Vec<f64>),
-    /// What replies to writes wait for.
+    /// The acknowledgements that a write needs before its reply is sent.
     AckPolicy(AckPolicy),
 }
 
@@ -196,12 +196,12 @@ pub fn cpus(list: &[u8]) -> Option<Vec<usize>> {
 pub(super) fn enterable(path: &Path) -> Result<(), Refusal> {
     match path.join(".").metadata() {
         Ok(_) => Ok(()),
-        Err(error) => Err(system_words(&error).into()),
+        Err(error) => Err(os_message(&error).into()),
     }
 }
 
 /// Returns the OS message for `error`, without the error number that Rust appends.
-pub(super) fn system_words(error: &std::io::Error) -> String {
+pub(super) fn os_message(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {
         Some((words, _)) => words.to_owned(),
@@ -246,7 +246,7 @@ pub enum Kind {
     OomScores,
     /// Letters of event classes.
     Notify,
-    /// Addresses.
+    /// Addresses to listen on.
     Bind,
     /// Host and port, or `no one`.
     ReplicaOf,
