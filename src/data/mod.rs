@@ -1,6 +1,7 @@
 //! The data plane: client handling, command execution and storage on a data core.
 
 pub mod acl;
+pub(crate) mod codec;
 pub mod command;
 pub mod exec;
 pub mod key;

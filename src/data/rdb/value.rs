@@ -4,7 +4,7 @@
 //! Packed encodings from before Redis 7 are converted to current ones. Everything is fully validated regardless of
 //! `sanitize-dump-payload`, because that adds little to the cost of reading.
 
-use super::input::{Fault, Input, listpack};
+use super::input::{Fault, Input};
 use super::template::Templates;
 use super::{Error, kind, module_name, stream, template, ziplist, zipmap};
 use crate::base::double;
@@ -196,16 +196,16 @@ impl Builder {
         let bytes = input.string()?;
         Ok(match self.kind {
             kind::HASH_LISTPACK_EXPIRING_EARLY | kind::HASH_LISTPACK_EXPIRING => {
-                hash_of_triples(&listpack(bytes.into_owned())?, encoding)
+                hash_of_triples(&Listpack::from_rdb(bytes.into_owned())?, encoding)
             }
             kind::HASH_ZIPMAP => hash_of_zipmap(&bytes, encoding),
             kind::LIST_ZIPLIST => list_of_ziplist(&bytes, encoding),
             kind::SET_INTSET => set_of_intset(bytes.into_owned(), encoding),
-            kind::SET_LISTPACK => set_of_listpack(&listpack(bytes.into_owned())?, encoding),
+            kind::SET_LISTPACK => set_of_listpack(&Listpack::from_rdb(bytes.into_owned())?, encoding),
             kind::ZSET_ZIPLIST => zset_of_ziplist(&bytes, encoding),
             kind::ZSET_LISTPACK => zset_of_listpack(bytes.into_owned(), encoding),
             kind::HASH_ZIPLIST => hash_of_ziplist(&bytes, encoding),
-            kind::HASH_LISTPACK => hash_of_listpack(listpack(bytes.into_owned())?, encoding),
+            kind::HASH_LISTPACK => hash_of_listpack(Listpack::from_rdb(bytes.into_owned())?, encoding),
             _ => Ok(Built::Value(Object::string(bytes.into_owned()))),
         }?)
     }
@@ -224,7 +224,7 @@ fn node(list: &mut List, kind: u8, input: &mut Input<'_>, encoding: EncodingConf
         _ if bytes.is_empty() => return Err(CORRUPT.into()),
         kind::PLAIN_NODE => list.push_plain(bytes.into_owned(), &limits(encoding)),
         kind::PACKED_NODE if kind == kind::QUICKLIST_2 => {
-            list.push_packed(listpack(bytes.into_owned())?, &limits(encoding));
+            list.push_packed(Listpack::from_rdb(bytes.into_owned())?, &limits(encoding));
         }
         kind::PACKED_NODE => push_ziplist(list, &bytes, encoding)?,
         _ => return Err(CORRUPT.into()),
@@ -326,7 +326,7 @@ fn hash_of_listpack(listpack: Listpack, encoding: EncodingConfig<'_>) -> Result<
 }
 
 fn zset_of_listpack(bytes: Vec<u8>, encoding: EncodingConfig<'_>) -> Result<Built, Error> {
-    let listpack = listpack(bytes)?;
+    let listpack = Listpack::from_rdb(bytes)?;
     if listpack.is_empty() {
         return EMPTY;
     }

@@ -5,7 +5,7 @@ use super::stream::{has_producers, put_stream, supplement};
 use super::version::Version;
 use super::{kind, opcode};
 use crate::base::ids::Db;
-use crate::contract::settings::Settings;
+pub use crate::data::codec::{Style, Usage};
 use crate::data::types::hash::{Form, Hash, expiring::Expiring};
 use crate::data::types::list::{List, NodeRef};
 use crate::data::types::set::Set;
@@ -14,37 +14,6 @@ use crate::data::types::zset::Zset;
 
 /// The approximate size in bytes of a list or stream node.
 const NODE: usize = 8 * 1024;
-
-/// Serialization options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Style {
-    /// Long strings are compressed (`rdbcompression`).
-    pub compressed: bool,
-    /// The eviction metadata to write.
-    pub usage: Usage,
-    /// Hashes with field TTLs and streams with idempotent IDs are written so that Valkey can read them.
-    pub for_valkey: bool,
-}
-
-impl Style {
-    /// Returns the options that `settings` select.
-    pub fn of(settings: &Settings) -> Style {
-        let for_valkey = Version(settings.rdb_version).is_valkey();
-        Style { compressed: settings.rdb_compression, usage: Usage::None, for_valkey }
-    }
-}
-
-/// The eviction metadata saved with each key. It depends on `maxmemory-policy`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Usage {
-    /// Nothing.
-    #[default]
-    None,
-    /// The LRU idle time.
-    Idle,
-    /// The LFU counter.
-    Frequency,
-}
 
 /// A key with its value and metadata.
 pub struct Record<'r> {

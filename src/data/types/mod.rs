@@ -16,6 +16,8 @@ mod segments;
 pub mod set;
 pub mod stream;
 pub mod value;
+pub(crate) mod ziplist;
+pub(crate) mod zipmap;
 pub mod zset;
 
 use crate::contract::settings::EncodingLimits;

@@ -3,6 +3,7 @@
 
 pub mod expiring;
 pub mod record;
+pub(crate) mod template;
 
 use super::EncodingConfig;
 use super::dict::{Bytes, Dict};

@@ -20,6 +20,7 @@ use super::block::Block;
 use crate::base::bytes::are_equal;
 use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
+use crate::data::codec;
 use encoding::{
     Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended, widen_back_lengths,
 };
@@ -121,6 +122,11 @@ impl std::fmt::Debug for Listpack {
 }
 
 impl Listpack {
+    /// Validates a listpack from an RDB file.
+    pub(crate) fn from_rdb(bytes: Vec<u8>) -> Result<Listpack, codec::Error> {
+        Listpack::from_bytes(bytes).ok_or(codec::Error::Corrupt("Listpack integrity check failed."))
+    }
+
     /// Creates an empty listpack.
     pub fn new() -> Listpack {
         Listpack::default()

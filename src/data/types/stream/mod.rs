@@ -9,6 +9,7 @@ mod groups;
 mod id;
 mod idempotency;
 mod node;
+pub(crate) mod rdb;
 mod references;
 
 #[cfg(test)]

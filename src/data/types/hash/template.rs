@@ -4,17 +4,17 @@
 //!
 //! ```text
 //! opcode 242  ID, count, names
-//! type 29     fields, listpack(unused ID, values)     fields: 0, listpack(names)
-//! type 30     listpack(ID, values)                         or 1, count, names
+//! type 29     fields, Listpack::from_rdb(unused ID, values)     fields: 0, Listpack::from_rdb(names)
+//! type 30     Listpack::from_rdb(ID, values)                         or 1, count, names
 //! type 31     fields, values
 //! type 32     ID, values
 //! ```
 
-use super::input::{Fault, Input, listpack};
-use super::{Error, kind};
+use crate::data::codec::input::{Fault, Input};
+use crate::data::codec::{Error, kind};
 use crate::data::types::EncodingConfig;
 use crate::data::types::hash::Hash;
-use crate::data::types::listpack::Entry;
+use crate::data::types::listpack::{Entry, Listpack};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ type Fields = Arc<[Vec<u8>]>;
 
 /// The templates that a file has defined so far.
 #[derive(Default)]
-pub(super) struct Templates(BTreeMap<u64, Fields>);
+pub struct Templates(BTreeMap<u64, Fields>);
 
 impl Templates {
     /// Reads a definition.
@@ -40,7 +40,7 @@ impl Templates {
 
 /// A partly read compact hash.
 #[derive(Default)]
-pub(super) struct Builder {
+pub struct Builder {
     fields: Option<Fields>,
     hash: Hash,
 }
@@ -66,7 +66,7 @@ impl Builder {
                 }
             }
             (_, fields) => {
-                let pack = listpack(input.string()?.into_owned())?;
+                let pack = Listpack::from_rdb(input.string()?.into_owned())?;
                 let mut entries = pack.iter();
                 let id = entries.next().and_then(Entry::as_int).and_then(|id| u64::try_from(id).ok());
                 let fields = fields.clone().map_or_else(|| templates.get(id), Ok)?;
@@ -89,7 +89,7 @@ fn insert(hash: &mut Hash, field: &[u8], value: &[u8], encoding: EncodingConfig<
 
 fn inline_fields(input: &mut Input<'_>) -> Result<Fields, Fault> {
     match input.length()? {
-        0 => non_empty(listpack(input.string()?.into_owned())?.iter().map(Entry::to_vec).collect()),
+        0 => non_empty(Listpack::from_rdb(input.string()?.into_owned())?.iter().map(Entry::to_vec).collect()),
         1 => counted_fields(input),
         _ => Err(Error::Corrupt("Unknown format of hash template fields").into()),
     }

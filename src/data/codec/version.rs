@@ -9,7 +9,7 @@ use super::Error;
 pub struct Version(pub u16);
 
 /// Bytes of a header.
-pub(super) const HEADER: usize = 9;
+pub(crate) const HEADER: usize = 9;
 /// Valkey's first own version.
 const VALKEY: u16 = 80;
 /// The newest versions that are known: those of Redis 8.10 and Valkey 9.1.
@@ -36,7 +36,7 @@ impl Version {
     }
 
     /// Returns whether a checksum follows the end.
-    pub(super) fn ends_with_checksum(self) -> bool {
+    pub(crate) fn ends_with_checksum(self) -> bool {
         self.0 >= 5
     }
 
@@ -44,7 +44,7 @@ impl Version {
     ///
     /// # Errors
     /// If the header is invalid, or if its version is unknown and `any` is false.
-    pub(super) fn of_header(header: &[u8], any: bool) -> Result<Version, Error> {
+    pub(crate) fn of_header(header: &[u8], any: bool) -> Result<Version, Error> {
         let (digits, valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => (digits, false),
             (_, Some(digits)) => (digits, true),

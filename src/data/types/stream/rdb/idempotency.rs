@@ -6,9 +6,9 @@
 
 use super::{id, put_id};
 use crate::contract::settings::IdempotencyLimits;
-use crate::data::rdb::Error;
-use crate::data::rdb::encode::{put_length, put_string};
-use crate::data::rdb::input::{Fault, Input};
+use crate::data::codec::Error;
+use crate::data::codec::encode::{put_length, put_string};
+use crate::data::codec::input::{Fault, Input};
 use crate::data::types::stream::Idempotency;
 
 /// Writes the part after the producer `last`, or the first part. Returns the next `last`, or `None` at the end.

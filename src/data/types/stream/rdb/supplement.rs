@@ -3,9 +3,9 @@
 //! In a file the field precedes its key; in a DUMP payload it follows the value. `docs/formats.md` has the layout.
 
 use super::{active_time, has_producers, idempotency, put_active_time};
-use crate::data::rdb::encode::put_string;
-use crate::data::rdb::input::{Fault, Input};
-use crate::data::rdb::{Error, opcode};
+use crate::data::codec::encode::put_string;
+use crate::data::codec::input::{Fault, Input};
+use crate::data::codec::{Error, opcode};
 use crate::data::types::stream::Stream;
 
 /// The name of the field.

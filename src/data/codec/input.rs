@@ -2,7 +2,6 @@
 
 use super::Error;
 use super::encode::{BITS_6, BITS_14, BITS_32, BITS_64, ENCODED, INT_8, INT_16, INT_32, LZF};
-use crate::data::types::listpack::Listpack;
 use std::borrow::Cow;
 
 /// A longer string is corrupt, because Redis could not have stored it. Source: the limit of `proto-max-bulk-len`, and the range
@@ -10,11 +9,6 @@ use std::borrow::Cow;
 const LONGEST: u64 = 1 << 32;
 /// The maximum expansion ratio of LZF: a 3-byte back reference yields up to 264 bytes.
 const MOST_EXPANDED: u64 = 88;
-
-/// Validates a listpack.
-pub(super) fn listpack(bytes: Vec<u8>) -> Result<Listpack, Error> {
-    Listpack::from_bytes(bytes).ok_or(Error::Corrupt("Listpack integrity check failed."))
-}
 
 /// The reason that a read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 mod idempotency;
 pub mod supplement;
 
-use super::encode::{put_length, put_string};
-use super::input::{Fault, Input};
-use super::{Error, kind};
 use crate::contract::settings::IdempotencyLimits;
+use crate::data::codec::encode::{put_length, put_string};
+use crate::data::codec::input::{Fault, Input};
+use crate::data::codec::{Error, kind};
 use crate::data::types::listpack::Listpack;
 use crate::data::types::stream::{Consumer, ConsumerNumber, Group, Id, Node, Pending, Stream};
 use std::collections::{BTreeMap, BTreeSet};
