@@ -5,6 +5,7 @@ pub mod certificate;
 pub mod checksum;
 pub mod chunks;
 pub(crate) mod daemon;
+pub mod digest;
 pub mod double;
 pub mod environment;
 pub mod escape;

@@ -64,7 +64,7 @@ impl<'b> Input<'b> {
     #[inline(always)]
     pub fn take(&mut self, length: usize) -> Result<&'b [u8], Fault> {
         let Some(end) = self.at.checked_add(length) else {
-            return Err(Error::Corrupt("a length beyond all bounds").into());
+            return Err(Error::Corrupt("a length is out of range").into());
         };
         let Some(taken) = self.bytes.get(self.at..end) else { return Err(Fault::Short(end)) };
         self.at = end;
@@ -90,7 +90,7 @@ impl<'b> Input<'b> {
     pub fn length(&mut self) -> Result<u64, Fault> {
         match self.length_or_form()? {
             Ok(length) => Ok(length),
-            Err(_) => Err(Error::Corrupt("a string's form where a length should be").into()),
+            Err(_) => Err(Error::Corrupt("expected a length, found a string encoding").into()),
         }
     }
 
@@ -181,14 +181,14 @@ impl<'b> Input<'b> {
             length => length,
         };
         let text = std::str::from_utf8(self.take(usize::from(length))?).ok();
-        text.and_then(|text| text.trim_start().parse().ok()).ok_or(Error::Corrupt("a score that is no number").into())
+        text.and_then(|text| text.trim_start().parse().ok()).ok_or(Error::Corrupt("a score is not a number").into())
     }
 }
 
 /// Validates a string length.
 #[inline(always)]
 fn checked(length: u64) -> Result<usize, Error> {
-    if length > LONGEST { Err(Error::Corrupt("a string longer than can be")) } else { Ok(length as usize) }
+    if length > LONGEST { Err(Error::Corrupt("a string exceeds the maximum length")) } else { Ok(length as usize) }
 }
 
 #[cfg(test)]

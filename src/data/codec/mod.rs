@@ -1,6 +1,7 @@
 //! The building blocks of the RDB format, which value types use to serialize themselves. Whole files are the subject of
 //! [`rdb`](crate::data::rdb).
 
+pub mod batch;
 pub mod encode;
 pub mod input;
 pub mod version;

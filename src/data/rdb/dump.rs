@@ -16,12 +16,13 @@ const FOOTER: usize = 10;
 
 /// Serializes a value as a DUMP payload.
 pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
-    let mut out = vec![write::kind_of(value, style)];
-    write::value(&mut out, value, style);
+    let (kind, version) = value.rdb_type(style);
+    let mut out = vec![kind];
+    value.put_rdb(&mut out, style);
     if let Value::Stream(stream) = value {
         supplement::put(&mut out, stream, style.for_valkey);
     }
-    out.extend(write::version_of(value, style).0.to_le_bytes());
+    out.extend(version.0.to_le_bytes());
     let sum = checksum(&out);
     out.extend(sum.to_le_bytes());
     out
@@ -31,7 +32,7 @@ pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
 pub(crate) fn dump_packed(kind: u8, bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 2 * FOOTER);
     out.push(kind);
-    write::value(&mut out, Value::Bytes(bytes), Style::default());
+    Value::Bytes(bytes).put_rdb(&mut out, Style::default());
     out.extend(VERSION.to_le_bytes());
     out.extend(checksum(&out).to_le_bytes());
     out
@@ -39,7 +40,7 @@ pub(crate) fn dump_packed(kind: u8, bytes: &[u8]) -> Vec<u8> {
 
 /// Returns whether Redis and Valkey read a value in different formats.
 pub fn depends_on_server(value: Value<'_>) -> bool {
-    write::version_of(value, Style::default()) != Version::REDIS_7_0
+    value.rdb_type(Style::default()).1 != Version::REDIS_7_0
 }
 
 /// Serializes function libraries for FUNCTION DUMP.

@@ -5,21 +5,15 @@
 //! it, which is at most a few hundred elements. Strings use an `Undo` instead. The value is traversed only once, and a step
 //! exceeds its budget by at most one piece.
 
-use super::commands::{Batch, StreamCursor, command};
 use super::encode::{put_length, put_string, work_of};
-use super::stream::StreamWriter;
 use super::undo::Undo;
-use super::write::{self, Style};
+use super::write::Style;
 use crate::base::limits;
 use crate::base::simulation::Threshold;
-use crate::data::types::dict::{Bytes, Dict};
-use crate::data::types::hash::{Form, expiring::Expiring};
-use crate::data::types::list::{End, List};
-use crate::data::types::set::Set;
-use crate::data::types::stream::Stream;
+use crate::data::codec::batch::{Batch, command};
 use crate::data::types::value::Value;
-use crate::data::types::zset::StoredElements;
-use std::ops::{ControlFlow, Range};
+use crate::data::types::value::definition::Pieces;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Returns the maximum number of string bytes per command.
@@ -37,49 +31,7 @@ pub struct Frozen {
 
 enum Content {
     String(Arc<Vec<u8>>, Undo),
-    List(List),
-    Set(Box<Dict<()>>),
-    Hash(Box<Dict<Bytes>>),
-    Expiring(Box<Expiring>),
-    /// Written to an RDB in descending order of element index.
-    Zset(StoredElements),
-    Stream(Box<Stream>, Box<(StreamWriter, StreamCursor)>),
-}
-
-fn dict_of(hash: &Expiring) -> Option<&Dict<Bytes>> {
-    if let Form::Dict(dict) = hash.plain().form() { Some(dict) } else { None }
-}
-
-impl Content {
-    /// Adds the elements of a collection's piece, if it exists.
-    fn push_piece(&self, number: usize, batch: &mut Batch<'_>) -> Option<()> {
-        match self {
-            Content::List(list) => {
-                let _ = list.node(number)?.each(End::Head, 0, &mut |element| {
-                    batch.push_element(element.text(&mut itoa::Buffer::new()));
-                    ControlFlow::Continue(())
-                });
-            }
-            Content::Set(dict) if number < dict.pieces() => {
-                dict.piece(number).for_each(|(member, ())| batch.push_member(member))
-            }
-            Content::Hash(dict) if number < dict.pieces() => {
-                dict.piece(number).for_each(|(field, value)| batch.push_field(field, value, None));
-            }
-            Content::Expiring(hash) => {
-                let dict = dict_of(hash).filter(|dict| number < dict.pieces())?;
-                dict.piece(number).for_each(|(field, value)| batch.push_field(field, value, Some(hash)));
-            }
-            Content::Zset(elements) if number < elements.len() => {
-                let element = elements.get(number as u32);
-                batch.push_scored(element.member(), element.score);
-            }
-            Content::Set(_) | Content::Hash(_) | Content::Zset(_) | Content::String(..) | Content::Stream(..) => {
-                return None;
-            }
-        }
-        Some(())
-    }
+    Pieces(Box<dyn Pieces>),
 }
 
 impl Frozen {
@@ -88,19 +40,7 @@ impl Frozen {
         if value.heap_bytes() <= Threshold::WrittenAtOnce.get() {
             return None;
         }
-        let content = match value {
-            Value::List(list) => Content::List(list.clone()),
-            Value::Set(Set::Dict(dict)) => Content::Set(dict.clone()),
-            Value::Hash(hash) => match hash.form() {
-                Form::Dict(dict) => Content::Hash(Box::new(dict.clone())),
-                Form::Expiring(hash) if dict_of(hash).is_some() => Content::Expiring(Box::new(hash.clone())),
-                Form::Expiring(_) | Form::Listpack(_) | Form::Record(_) => return None,
-            },
-            Value::Zset(zset) => Content::Zset(zset.elements()?.clone()),
-            Value::Stream(stream) => Content::Stream(Box::new(stream.clone()), Box::default()),
-            Value::Bytes(_) | Value::Set(Set::Intset(_)) => return None,
-        };
-        Some(Frozen { content, written: 0, begun: false })
+        Some(Frozen { content: Content::Pieces(value.freeze()?), written: 0, begun: false })
     }
 
     /// Freezes a long string by sharing it. Returns `None` if it is small enough to write in one step.
@@ -149,9 +89,7 @@ impl Frozen {
 
     /// Writes about `budget` more bytes of whole commands that recreate the value at `key`. Returns whether it is complete.
     pub fn write_commands(&mut self, out: &mut Vec<u8>, key: &[u8], budget: usize) -> bool {
-        let end = out.len().saturating_add(budget);
         match &mut self.content {
-            Content::Stream(stream, writer) => writer.1.write(out, key, stream, end).is_continue(),
             Content::String(bytes, undo) => {
                 // Backwards, so that the receiver allocates the string once.
                 let (end, mut chunk) = (undo.length() - self.written, Vec::new());
@@ -164,10 +102,10 @@ impl Frozen {
                 self.written += chunk.len();
                 start == 0
             }
-            content => {
-                let (mut batch, mut is_complete) = (Batch::new(out, key), false);
-                while !is_complete && batch.end() < end {
-                    is_complete = content.push_piece(self.written, &mut batch).is_none();
+            Content::Pieces(pieces) => {
+                let (mut batch, mut is_complete) = (Batch::new(out, key, budget), false);
+                while !is_complete && !batch.is_full() {
+                    is_complete = !pieces.put_piece_commands(self.written, &mut batch);
                     self.written += 1;
                 }
                 batch.flush();
@@ -181,12 +119,7 @@ impl Frozen {
         match &self.content {
             // Not compressed, because compression is not incremental.
             Content::String(_, undo) => put_length(out, undo.length() as u64),
-            Content::List(list) => put_length(out, list.node_count() as u64),
-            Content::Set(dict) => put_length(out, dict.len() as u64),
-            Content::Hash(dict) => put_length(out, dict.len() as u64),
-            Content::Expiring(hash) => write::put_fields_start(out, hash, style),
-            Content::Zset(elements) => put_length(out, elements.len() as u64),
-            Content::Stream(..) => {}
+            Content::Pieces(pieces) => pieces.put_head(out, style),
         }
     }
 
@@ -206,36 +139,7 @@ impl Frozen {
                 undo.restore(bytes, number..self.written, out);
                 self.written < undo.length()
             }
-            Content::List(list) => {
-                let node = list.node(number);
-                node.map(|node| write::put_node(out, node, &mut put)).is_some()
-            }
-            Content::Set(dict) if number < dict.pieces() => {
-                dict.piece(number).for_each(|(member, ())| put(out, member));
-                true
-            }
-            Content::Hash(dict) if number < dict.pieces() => {
-                dict.piece(number).for_each(|(field, value)| {
-                    put(out, field);
-                    put(out, value);
-                });
-                true
-            }
-            Content::Expiring(hash) => {
-                let dict = dict_of(hash).filter(|dict| number < dict.pieces());
-                dict.map(|dict| dict.piece(number).for_each(|pair| write::put_field(out, hash, pair, style, &mut put)))
-                    .is_some()
-            }
-            Content::Set(_) | Content::Hash(_) => false,
-            Content::Zset(elements) => {
-                let element = elements.len().checked_sub(self.written).map(|id| elements.get(id as u32));
-                element.inspect(|element| {
-                    put(out, element.member());
-                    out.extend(element.score.to_le_bytes());
-                });
-                element.is_some()
-            }
-            Content::Stream(stream, writer) => writer.0.piece(out, stream, style.for_valkey, &mut put),
+            Content::Pieces(pieces) => pieces.put_piece(number, out, style, &mut put),
         };
         (work, more)
     }
@@ -251,12 +155,7 @@ impl Frozen {
                 bytes.shrink_to(kept);
                 kept > 0
             }
-            Content::List(list) => list.release(budget),
-            Content::Set(dict) => dict.release(budget),
-            Content::Hash(dict) => dict.release(budget),
-            Content::Expiring(hash) => hash.release(budget),
-            Content::Zset(elements) => elements.release(budget),
-            Content::Stream(stream, _) => stream.release(budget),
+            Content::Pieces(pieces) => pieces.free_unshared(budget),
         }
     }
 }

@@ -7,9 +7,9 @@
 //! dump:    type | value | version (2 bytes) | checksum (8 bytes)           the payload of DUMP and RESTORE
 //! ```
 //!
-//! Reading order: `encode` and `input` (numbers and strings), [`write`](mod@write), [`frozen`] (large values, incrementally),
-//! [`value`] (decoding each type), [`shape`] (skipping values), [`read`] (streaming input), [`load`](crate::data::load) (building
-//! stores) and [`dump`]. This module does no I/O and starts no threads. Input is untrusted: invalid data causes an [`Error`],
+//! Reading order: `data/codec` (numbers and strings), `data/types/value` (each type's encodings), [`write`](mod@write),
+//! [`frozen`] (large values, incrementally), [`shape`] (skipping values), [`read`] (streaming input), [`load`](crate::data::load)
+//! and [`dump`]. This module does no I/O and starts no threads. Input is untrusted: invalid data causes an [`Error`],
 //! never a panic or an allocation out of proportion to its size.
 
 pub mod check;
@@ -37,7 +37,7 @@ use super::codec::{encode, kind, module_name, opcode};
 pub(crate) use super::codec::{input, shown};
 use super::types::hash::template;
 use super::types::stream::rdb as stream;
-use super::types::{ziplist, zipmap};
+
 pub use crate::base::checksum;
 
 /// The version of the format that is written.

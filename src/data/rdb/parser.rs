@@ -185,7 +185,7 @@ impl Parser {
                 self.pass_or(Error::Module(module), &[Part::Marked])?;
             }
             opcode::KEY_META if !self.version.is_valkey() => {
-                let error = Error::Corrupt("The RDB file contains what modules have attached to keys");
+                let error = Error::Corrupt("The RDB file contains key metadata of a module");
                 self.pass_or(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
             }
             opcode::SLOT_IMPORT if self.version.is_valkey() => return self.slot_import(input).map(Some),
@@ -201,7 +201,7 @@ impl Parser {
             opcode::SELECT_DB => {
                 self.db = u32::try_from(input.length()?)
                     .map(Db)
-                    .map_err(|_| Error::Corrupt("a database beyond all bounds"))?;
+                    .map_err(|_| Error::Corrupt("a database number is out of range"))?;
             }
             opcode::RESIZE_DB => _ = (input.length()?, input.length()?),
             opcode::END => {

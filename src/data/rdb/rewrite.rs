@@ -1,11 +1,12 @@
 //! Converts an RDB stream to commands: the base of an AOF without `aof-use-rdb-preamble`.
 
 use super::Error;
-use super::commands::{self, command};
+use super::commands;
 use super::read::{Item, Reader, Record};
 use super::value::Built;
 use crate::base::ids::Db;
 use crate::contract::settings::EncodingLimits;
+use crate::data::codec::batch::command;
 use crate::data::key::KeyHasher;
 
 /// An incremental converter from RDB to commands.

@@ -145,7 +145,7 @@ impl Passage {
             Element => match input.length()? {
                 0 | 3 => self.bytes = input.text_length()?,
                 1 | 2 => self.bytes = 8,
-                _ => return Err(Error::Corrupt("an element of an array with an unknown mark").into()),
+                _ => return Err(Error::Corrupt("an array element has an unknown tag").into()),
             },
             Marked => {
                 let parts: &[Part] = match input.length()? {
@@ -154,7 +154,7 @@ impl Passage {
                     3 => &[Bytes(4), Marked],
                     4 => &[Bytes(8), Marked],
                     5 => &[Text, Marked],
-                    _ => return Err(Error::Corrupt("a module's value with an unknown mark").into()),
+                    _ => return Err(Error::Corrupt("a module value has an unknown tag").into()),
                 };
                 // Replace the finished row, so that the stack does not grow with each tag.
                 self.rows.pop_if(|row| row.next == row.parts.len() && row.left == 1);

@@ -4,7 +4,6 @@
 //! pick a random key without visiting every table.
 
 use super::expiry_index::ExpiryIndex;
-use super::names::Names;
 use super::table::{FULL, PLACES, Place, SlotTable};
 use crate::base::chunks::Chunks;
 use crate::base::limits::SLOTS;
@@ -17,7 +16,7 @@ use crate::data::store::split_table::Parts;
 const GROUP: usize = 64;
 const GROUPS: usize = SLOTS / GROUP;
 
-/// The slot tables and expiry indexes of one logical database.
+/// The slot tables and expiry index of one logical database.
 #[derive(Default)]
 pub struct Database {
     /// One table per slot, or empty before the first write. A very large slot keeps its entries in `divided`.
@@ -27,10 +26,6 @@ pub struct Database {
     groups: Vec<u32>,
     /// Handles of the entries with a TTL. Each entry stores its position in this index.
     pub volatile: ExpiryIndex,
-    /// Hashes that may have field TTLs.
-    pub expiring: Option<Box<Names>>,
-    /// Streams with idempotent IDs.
-    pub idempotent: Option<Box<Names>>,
     len: usize,
     /// The average TTL in milliseconds, as estimated by active expiry.
     pub average_ttl: u64,
@@ -42,9 +37,9 @@ impl Database {
         self.len
     }
 
-    /// Returns the bytes of the expiry indexes. The table array is excluded: its size is fixed, and eviction cannot free it.
+    /// Returns the bytes of the expiry index. The table array is excluded: its size is fixed, and eviction cannot free it.
     pub fn bookkeeping(&self) -> usize {
-        self.volatile.bytes() + self.expiring.iter().chain(&self.idempotent).map(|names| names.bytes()).sum::<usize>()
+        self.volatile.bytes()
     }
 
     /// Returns the table for `hash` in `slot`, if there is one.

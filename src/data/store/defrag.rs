@@ -66,7 +66,7 @@ impl Store {
         })?;
         let moved = self.arena.relocate(cell);
         SlotTable::replace(self.arena.memory_mut(), place, moved);
-        self.after_relocate(cell, moved);
+        self.after_relocation(cell, moved);
         if self.header(self.handle(moved)).has(VOLATILE) {
             self.databases[db.index()].volatile.replace(entry::position(self.arena.memory(), moved), moved);
         }

@@ -15,13 +15,13 @@ use crate::data::store::cells::arena::{self, Class};
 use crate::data::types::value::{KIND, Kind};
 
 /// The entry has a TTL.
-pub const VOLATILE: u64 = 1 << 3;
+pub const VOLATILE: u64 = 1 << 4;
 /// The value is one of the store's objects.
-pub const OUTSIDE: u64 = 1 << 4;
+pub const OUTSIDE: u64 = 1 << 5;
 /// The key is one of the store's long keys.
-pub const LONG_KEY: u64 = 1 << 5;
+pub const LONG_KEY: u64 = 1 << 6;
 /// A string modified by APPEND or SETRANGE. Its encoding is "raw" regardless of its contents.
-pub const RAW: u64 = 1 << 6;
+pub const RAW: u64 = 1 << 7;
 
 const CLOCK_SHIFT: u32 = 8;
 const KEY_SHIFT: u32 = 32;

@@ -4,6 +4,7 @@
 
 use super::Store;
 use super::cells::arena::offset;
+use super::change::Removal;
 use super::table::PLACES;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
@@ -96,14 +97,13 @@ impl Store {
 
     /// Deletes the victim that was just chosen.
     pub fn evict(&mut self, Victim { db, handle, .. }: Victim) {
-        let is_volatile = needs_deadline(self.pool.policy);
+        let is_volatile = needs_ttl(self.pool.policy);
         let eligible =
             self.databases.iter().map(|database| if is_volatile { database.volatile.len() } else { database.len() });
         self.pool.turnover = self.pool.turnover.saturating_add(FULL_TURNOVER / eligible.sum::<usize>().max(16) as u64);
         self.pool.candidates.pop();
-        let was_deleted = self.remove_entry(db, handle, true);
+        let was_deleted = self.remove_entry(db, handle, Removal::Evicted);
         debug_assert!(was_deleted);
-        self.stats.evicted += 1;
     }
 
     /// Returns the rank of a typical victim. An empty pool ranks lowest, so that the store is asked and takes samples.
@@ -121,7 +121,7 @@ impl Store {
     /// Returns whether `policy` has a key to evict. May return a false positive.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
         !self.policy.forbid_eviction
-            && self.databases.iter().any(|database| match needs_deadline(policy) {
+            && self.databases.iter().any(|database| match needs_ttl(policy) {
                 true => !database.volatile.is_empty(),
                 false => policy != EvictionPolicy::NoEviction && database.len() > 0,
             })
@@ -171,8 +171,8 @@ impl Store {
 
     /// Returns up to `count` samples, and prefetches them. Neighbours in a table are much cheaper than independent keys.
     fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, RUN> {
-        let (is_volatile, mut handles) = (needs_deadline(self.pool.policy), ArrayVec::new());
-        if is_volatile || self.hidden.is_some() || self.pool.independent_draws > 0 {
+        let (is_volatile, mut handles) = (needs_ttl(self.pool.policy), ArrayVec::new());
+        if is_volatile || self.observers.hidden.is_some() || self.pool.independent_draws > 0 {
             handles.extend((0..count).map_while(|_| self.draw(db, is_volatile)));
         } else {
             self.databases[db.index()].random_run(self.arena.memory(), &mut self.random, count, |it| handles.push(it));
@@ -190,7 +190,7 @@ impl Store {
     fn warmth(&self, handle: u32, now: u64) -> Option<u64> {
         let handle = self.handle(handle);
         match self.pool.policy {
-            policy if needs_deadline(policy) && self.deadline(handle).is_none() => None,
+            policy if needs_ttl(policy) && self.deadline(handle).is_none() => None,
             EvictionPolicy::VolatileTtl => self.deadline(handle),
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => Some(self.frequency(handle, now).into()),
             _ => Some((now / 1000).saturating_sub(self.idle_seconds(handle, now)) * 1000),
@@ -206,7 +206,7 @@ impl Store {
         (0..PLACES).find_map(|_| {
             let list = &self.databases[db.index()].volatile;
             let handle = list.get(self.random.index(list.len()))?;
-            self.place_of(db, handle).filter(|(slot, ..)| !self.is_hidden(*slot)).map(|_| handle)
+            self.place_of(db, handle).filter(|(at, _)| !self.is_hidden(at.slot.index())).map(|_| handle)
         })
     }
 }
@@ -225,7 +225,7 @@ impl Pool {
 }
 
 /// Returns whether a policy evicts only keys with a TTL.
-fn needs_deadline(policy: EvictionPolicy) -> bool {
+fn needs_ttl(policy: EvictionPolicy) -> bool {
     use EvictionPolicy::*;
     matches!(policy, VolatileLru | VolatileLrm | VolatileLfu | VolatileRandom | VolatileTtl)
 }

@@ -1,5 +1,6 @@
 //! Active expiry: deletes expired keys that no command accesses. `expiry_index.rs` finds them.
 
+use super::change::{Location, Removal};
 use super::entry::{self};
 use super::lookup::key_at;
 use super::table::Place;
@@ -7,7 +8,6 @@ use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::offset;
-use crate::data::store::interest::tracking::Cause;
 use crate::slot::Slot;
 use std::ops::Range;
 
@@ -67,9 +67,7 @@ impl Store {
 
     /// Deletes the expired entry `handle`. Returns the result of [`remove_entry`](Store::remove_entry).
     pub(super) fn expire_entry(&mut self, db: Db, handle: u32) -> bool {
-        let deleted = self.remove_entry(db, handle, false);
-        self.stats.expired += u64::from(deleted);
-        deleted
+        self.remove_entry(db, handle, Removal::Expired)
     }
 
     /// Deletes a key that the caller has found to be expired.
@@ -79,28 +77,19 @@ impl Store {
     }
 
     /// Deletes the entry `handle` and records the reason. Returns false if it was already flushed and is waiting to be freed.
-    pub(super) fn remove_entry(&mut self, db: Db, handle: u32, evicted: bool) -> bool {
-        let Some((slot, hash, place)) = self.place_of(db, handle) else { return false };
-        if self.policy.record_removed {
-            let key = key_at(self.arena.memory(), &self.long_keys, handle).into();
-            self.record(db, key, evicted);
-        }
-        if self.tracking.is_active() {
-            let key = key_at(self.arena.memory(), &self.long_keys, handle);
-            self.tracking.changed(key, Cause::Gone);
-        }
-        self.unlink_at(db, slot, hash, place, handle);
-        true
+    pub(super) fn remove_entry(&mut self, db: Db, handle: u32, reason: Removal) -> bool {
+        self.place_of(db, handle).map(|(at, place)| self.delete(at, place, reason)).is_some()
     }
 
-    /// Returns the slot, hash and table position of the entry `handle`.
-    pub(super) fn place_of(&self, db: Db, handle: u32) -> Option<(usize, u64, Place)> {
+    /// Returns the address and table position of the entry `handle`.
+    pub(super) fn place_of(&self, db: Db, handle: u32) -> Option<(Location, Place)> {
         let memory = self.arena.memory();
         let key = key_at(memory, &self.long_keys, handle);
-        let (slot, hash) = (Slot::of_key(key).index(), self.hasher.hash(key));
-        let (place, _) =
-            self.databases[db.index()].table(slot, hash)?.find(memory, hash, |candidate| candidate == handle)?;
-        Some((slot, hash, place))
+        let (slot, hash) = (Slot::of_key(key), self.hasher.hash(key));
+        let (place, _) = self.databases[db.index()]
+            .table(slot.index(), hash)?
+            .find(memory, hash, |candidate| candidate == handle)?;
+        Some((Location { db, slot, hash, cell: handle }, place))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Active expiry of hash fields.
 //!
-//! A database keeps the names of the hashes with field TTLs, ordered by the time of their next check. Dropping a slot leaves its
-//! names there. A sweep drops such names, and continues while they are more than a tenth of what it sees.
+//! `part_expiry` schedules the hashes. Its sweep for flushed keys continues while they are more than a tenth of what it sees.
 
-use super::names::Names;
+use super::change::Location;
 use super::{Handle, Removed, Store};
 use crate::base::ids::Db;
 use crate::data::key::Key;
@@ -16,35 +15,17 @@ const STRETCH: usize = 64;
 const ACCEPTED: usize = 10;
 
 impl Store {
-    /// Records that a field of the hash `name` got a TTL. The next cycle looks up the expiry time.
-    pub fn note_expiring(&mut self, db: Db, name: &[u8]) {
-        self.schedule_fields(db, name, Some(0));
-    }
-
-    #[cold]
-    fn schedule_fields(&mut self, db: Db, name: &[u8], time: Option<u64>) {
-        Names::schedule(&mut self.databases[db.index()].expiring, name, time, self.hasher, &mut self.used.bookkeeping);
-    }
-
     /// Returns the number of hashes with field TTLs. Those in a flushed slot count until the sweep reaches them.
     pub fn expiring_len(&self, db: Db) -> usize {
-        self.databases[db.index()].expiring.as_ref().map_or(0, |names| names.count())
-    }
-
-    /// Records that the key `name` no longer has field TTLs.
-    #[cold]
-    pub fn forget_expiring(&mut self, db: Db, name: &[u8]) {
-        if self.databases[db.index()].expiring.is_some() {
-            self.schedule_fields(db, name, None);
-        }
+        self.observers.fields.count(db)
     }
 
     /// Deletes expired fields, checking about `budget` fields and keys. Returns whether there is more work.
     pub fn expire_fields(&mut self, now: u64, mut budget: usize) -> bool {
         let mut has_stale_names = false;
-        for db in Db::all(self.databases.len()) {
+        for db in self.observers.fields.databases() {
             while !self.policy.keep_expired
-                && let Some(name) = self.databases[db.index()].expiring.as_ref().and_then(|names| names.due(now))
+                && let Some(name) = self.observers.fields.due(db, now)
             {
                 if budget == 0 {
                     return true;
@@ -59,7 +40,7 @@ impl Store {
                 budget = budget.saturating_sub(work);
                 // An unfinished hash queues up after those that are overdue.
                 let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
-                self.schedule_fields(db, &name, next_check);
+                self.observers.fields.schedule(db, &name, next_check);
             }
             has_stale_names |= self.sweep_names(db);
         }
@@ -68,12 +49,10 @@ impl Store {
 
     /// Drops some names of deleted hashes. Returns whether there were many.
     fn sweep_names(&mut self, db: Db) -> bool {
-        let Some(mut names) = self.databases[db.index()].expiring.as_mut().map(|names| names.sweep()) else {
-            return false;
-        };
+        let mut names = self.observers.fields.sweep(db);
         let seen = names.len();
         names.retain(|name| self.earliest_field(db, &self.hasher.key(name)).is_none());
-        names.iter().for_each(|name| self.forget_expiring(db, name));
+        names.iter().for_each(|name| self.observers.fields.schedule(db, name, None));
         names.len() * ACCEPTED > seen
     }
 
@@ -105,15 +84,12 @@ impl Store {
         handle: Handle,
         delete: impl FnOnce(&mut Hash) -> (Vec<Box<[u8]>>, usize),
     ) -> usize {
-        let clock = self.header(handle).clock();
-        let edited = self.edit(db, key, 0, |hash: &mut Hash| {
+        let edited = self.edit_entry(Location::new(db, key, handle.0), |hash: &mut Hash| {
             let (fields, seen) = delete(hash);
             let is_changed = !fields.is_empty();
             ((fields, seen, hash.is_empty()), is_changed)
         });
-        let Ok(Some((fields, seen, emptied))) = edited else { return 1 };
-        // Expiry does not count as an access.
-        self.header(handle).with_clock(clock).write(self.arena.memory_mut(), handle.0);
+        let Ok(((fields, seen, emptied), _)) = edited else { return 1 };
         if emptied {
             self.remove(db, key, 0);
         }
@@ -164,6 +140,6 @@ mod tests {
         let handle = store.peek(Db(0), &hasher.key(b"some"), 50).unwrap();
         assert_eq!(store.collection::<Hash>(handle).unwrap().expiring().map(|_| ()), None);
         store.expire_fields(50, 1000);
-        assert!(store.databases[0].expiring.is_none() && store.used_bytes() < used);
+        assert!(store.observers.fields.bytes() == 0 && store.used_bytes() < used);
     }
 }

@@ -5,7 +5,10 @@
 //! consistent with the log.
 
 use super::Store;
+use super::change::Flush;
+use super::contents::Contents;
 use super::lookup::key_at;
+use super::observer::Observer;
 use crate::base::ids::Db;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
@@ -15,49 +18,58 @@ use std::sync::Arc;
 const TRIES: usize = 50;
 
 /// The slots whose keys are hidden.
-pub(super) struct Hidden {
+pub struct Hidden {
     slots: Arc<SlotSet>,
     /// Whether a database was flushed or swapped during the import, so that keys may be missing.
-    is_spoilt: bool,
+    has_lost_keys: bool,
+}
+
+impl Observer for Option<Box<Hidden>> {
+    fn after_flush(&mut self, flush: Flush) {
+        self.iter_mut().for_each(|hidden| hidden.has_lost_keys |= !matches!(flush, Flush::Slot(_)));
+    }
+
+    fn after_swap(&mut self, _: Contents<'_>, _: Db, _: Db, _: u64) {
+        self.iter_mut().for_each(|hidden| hidden.has_lost_keys = true);
+    }
+
+    fn after_load(&mut self, loaded: &mut Self) {
+        *self = loaded.take();
+    }
 }
 
 impl Store {
     /// Replaces the set of hidden slots. Returns whether keys may have been lost while they were hidden.
     pub fn hide(&mut self, slots: Option<Arc<SlotSet>>) -> bool {
-        let is_spoilt = self.hidden.as_ref().is_some_and(|hidden| hidden.is_spoilt);
-        self.hidden = slots.map(|slots| Box::new(Hidden { slots, is_spoilt }));
-        is_spoilt
+        let has_lost_keys = self.observers.hidden.as_ref().is_some_and(|hidden| hidden.has_lost_keys);
+        self.observers.hidden = slots.map(|slots| Box::new(Hidden { slots, has_lost_keys }));
+        has_lost_keys
     }
 
     /// Runs `read` with `slots`, if any, as the hidden slots.
     pub fn while_hiding<T>(&mut self, slots: Option<Arc<SlotSet>>, read: impl FnOnce(&mut Store) -> T) -> T {
         let Some(slots) = slots else { return read(self) };
-        let previous = self.hidden.replace(Box::new(Hidden { slots, is_spoilt: false }));
+        let previous = self.observers.hidden.replace(Box::new(Hidden { slots, has_lost_keys: false }));
         let result = read(self);
-        self.hidden = previous;
+        self.observers.hidden = previous;
         result
-    }
-
-    /// Records that a flush or swap has invalidated the import.
-    pub(super) fn spoil_hidden(&mut self) {
-        self.hidden.iter_mut().for_each(|hidden| hidden.is_spoilt = true);
     }
 
     /// Returns whether the keys of a slot are hidden.
     pub fn is_hidden(&self, slot: usize) -> bool {
         let slot = Slot::new(slot as u16);
-        self.hidden.as_ref().zip(slot).is_some_and(|(hidden, slot)| hidden.slots.has(slot))
+        self.observers.hidden.as_ref().zip(slot).is_some_and(|(hidden, slot)| hidden.slots.has(slot))
     }
 
     /// Returns whether an entry is in a hidden slot.
     pub(super) fn is_entry_hidden(&self, handle: u32) -> bool {
         let key = || key_at(self.arena.memory(), &self.long_keys, handle);
-        self.hidden.as_ref().is_some_and(|hidden| hidden.slots.has(Slot::of_key(key())))
+        self.observers.hidden.as_ref().is_some_and(|hidden| hidden.slots.has(Slot::of_key(key())))
     }
 
     /// Returns how many keys of a database are hidden.
     pub(super) fn hidden_len(&self, db: Db) -> usize {
-        let Some(hidden) = &self.hidden else { return 0 };
+        let Some(hidden) = &self.observers.hidden else { return 0 };
         hidden.slots.iter().map(|slot| self.databases[db.index()].slot_len(slot.index())).sum()
     }
 

@@ -1,10 +1,9 @@
 //! Active expiry of the idempotent IDs (IIDs) of streams.
 //!
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
-//! A sweep drops the names that overwritten streams and flushed slots leave in the index.
 
-use super::names::Names;
-use super::{Collection, Handle, Store};
+use super::change::Location;
+use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::data::types::stream::Stream;
 
@@ -12,35 +11,21 @@ use crate::data::types::stream::Stream;
 const BATCH: usize = 8;
 
 impl Store {
-    /// Ensures that the stream `name` is checked no later than `expiry`.
-    pub fn schedule_iids(&mut self, db: Db, name: &[u8], expiry: Option<u64>) {
-        let scheduled = || self.databases[db.index()].idempotent.as_ref()?.time_of(name);
-        if expiry.is_some_and(|expiry| scheduled().is_none_or(|time| expiry < time)) {
-            self.set_iid_check(db, name, expiry);
-        }
-    }
-
-    pub(super) fn set_iid_check(&mut self, db: Db, name: &[u8], time: Option<u64>) {
-        let index = &mut self.databases[db.index()].idempotent;
-        Names::schedule(index, name, time, self.hasher, &mut self.used.bookkeeping);
-    }
-
     /// Frees about `budget` expired IIDs. Returns whether there is more work.
     pub fn expire_iids(&mut self, now: u64, mut budget: usize) -> bool {
         let mut has_stale_names = false;
-        for db in Db::all(self.databases.len()) {
-            while let Some(name) = self.databases[db.index()].idempotent.as_ref().and_then(|names| names.due(now)) {
+        for db in self.observers.iids.databases() {
+            while let Some(name) = self.observers.iids.due(db, now) {
                 if budget == 0 {
                     return true;
                 }
                 budget = budget.saturating_sub(BATCH);
                 let next = self.free_iids(db, &name, now);
-                self.set_iid_check(db, &name, next);
+                self.observers.iids.schedule(db, &name, next);
             }
-            let Some(index) = &mut self.databases[db.index()].idempotent else { continue };
-            for name in index.sweep() {
+            for name in self.observers.iids.sweep(db) {
                 if self.find_stream(db, &name).is_none() {
-                    self.set_iid_check(db, &name, None);
+                    self.observers.iids.schedule(db, &name, None);
                     has_stale_names = true;
                 }
             }
@@ -55,13 +40,12 @@ impl Store {
 
     /// Frees a batch without counting as an access. Returns when the next IID expires.
     fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
-        self.before_edit(db, &self.hasher.key(name));
-        let at = self.outside(self.find_stream(db, name)?)?;
-        let stream = Stream::of_mut(&mut self.objects, at)?;
-        let before = stream.heap_bytes();
-        stream.idempotency.as_mut()?.expire(now, BATCH);
-        self.used.heap = self.used.heap - before + stream.heap_bytes();
-        stream.next_iid_expiry()
+        let at = Location::new(db, &self.hasher.key(name), self.find_stream(db, name)?.0);
+        let expire = |stream: &mut Stream| {
+            stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
+            (stream.next_iid_expiry(), false)
+        };
+        self.edit_entry(at, expire).ok()?.0
     }
 }
 
@@ -71,6 +55,7 @@ mod tests {
     use super::super::model_tests::store;
     use super::*;
     use crate::contract::settings::IdempotencyLimits;
+    use crate::data::store::Collection;
     use crate::data::types::stream::{Id, Idempotency};
 
     #[test]

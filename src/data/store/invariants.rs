@@ -4,7 +4,6 @@ use super::cells::free_log::Epoch;
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::{Handle, Store};
 use crate::base::ids::Db;
-use crate::data::types::value::Value;
 use crate::slot::Slot;
 
 /// Stores with more keys than this are not scanned.
@@ -26,8 +25,7 @@ impl Store {
     /// Panics if the store is inconsistent. Returns early if nothing has changed. Only small stores are scanned, and
     /// less often the more keys they have.
     pub fn check_invariants(&mut self) {
-        let is_observed = self.snapshot.is_some() || !self.watches.is_empty() || self.tracking.is_active();
-        assert!(self.observed || !is_observed, "writes bypass a snapshot, WATCH or tracking");
+        self.observers.check_interest();
         if self.checks.skips > 0 {
             self.checks.skips -= 1;
             return;
@@ -54,7 +52,7 @@ impl Store {
     pub(crate) fn check_all(&self) {
         self.check_bookkeeping();
         // Flushed entries are in no database, but count until they are freed.
-        let is_settled = self.snapshot.is_none() && !self.lazy_free.has_doomed();
+        let is_settled = self.observers.snapshot.is_none() && !self.lazy_free.has_flushed();
         let heap: usize = Db::all(self.databases()).map(|db| self.check_database(db, is_settled)).sum();
         let counted = self.used.heap;
         assert!(heap == counted || heap < counted && !is_settled, "{heap} bytes on the heap are counted as {counted}");
@@ -92,12 +90,9 @@ impl Store {
             assert_eq!(database.volatile.get(position), Some(handle.0), "{name} is not in the expiry index");
             assert!(time == u64::MAX || database.volatile.is_scheduled(position), "{name} would never expire");
         }
-        let index = match self.value(handle) {
-            Value::Hash(hash) if hash.expiring().is_some() => Some(&database.expiring),
-            Value::Stream(stream) if stream.next_iid_expiry().is_some() => Some(&database.idempotent),
-            _ => None,
-        };
-        let is_indexed = index.is_none_or(|index| index.as_ref().is_some_and(|names| names.time_of(key).is_some()));
+        let indexes = [&self.observers.fields, &self.observers.iids];
+        let is_indexed =
+            self.value(handle).next_expiry().is_none() || indexes.iter().any(|index| index.time_of(db, key).is_some());
         assert!(is_indexed, "the fields or idempotent IDs of {name} would never expire");
         let key_bytes = if header.has(LONG_KEY) { key.len() } else { 0 };
         key_bytes + self.outside(handle).map_or(0, |at| self.objects.heap_bytes(at))

@@ -1,10 +1,10 @@
-//! Operations on whole databases and slots (count, list, flush, swap), and WATCH.
+//! Operations on whole databases and slots (count, list, flush, swap).
 
+use super::change::Flush;
 use super::lookup::key_at;
 use super::{Handle, Store, Used};
 use crate::base::ids::Db;
-use crate::data::key::Key;
-use crate::data::store::values::lazy_free::Doomed;
+use crate::data::store::values::lazy_free::FlushedTables;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
@@ -103,14 +103,12 @@ impl Store {
 
     /// Flushes one database, or all, in O(1). [`reclaim`](Store::reclaim) frees the memory once no snapshot needs it.
     pub fn flush(&mut self, db: Option<Db>) {
-        self.spoil_hidden();
         match db {
             Some(db) if self.has_snapshot() || self.has_keys_beside(db) => self.flush_one(db),
             None if self.has_snapshot() => Db::all(self.databases.len()).for_each(|db| self.flush_one(db)),
             _ => self.flush_all(),
         }
-        self.waits.mark_where(|flushed| db.is_none_or(|db| db == flushed));
-        self.tracking.all_changed();
+        self.after_flush(db.map_or(Flush::All, Flush::Database));
     }
 
     fn has_keys_beside(&self, db: Db) -> bool {
@@ -118,24 +116,19 @@ impl Store {
     }
 
     fn flush_one(&mut self, db: Db) {
-        let mut old = std::mem::take(&mut self.databases[db.index()]);
+        let old = std::mem::take(&mut self.databases[db.index()]);
         self.used.bookkeeping -= old.bookkeeping();
-        self.lazy_free.free_names_later(old.expiring.take());
-        self.lazy_free.free_names_later(old.idempotent.take());
         // Entries of previously flushed slots must no longer refer to this database's expiry index.
         self.lazy_free.unlist(db);
-        self.snapshot_unlist(db);
         let (tables, volatile) = old.dissolve();
         self.lazy_free.free_list_later(volatile);
-        self.doom_database(db, Doomed::new(tables, None));
+        self.discard_tables(db, None, FlushedTables::new(tables, None));
     }
 
     fn flush_all(&mut self) {
         self.arena.clear();
-        self.lazy_free.forget_doomed();
+        self.lazy_free.forget_flushed();
         for database in &mut self.databases {
-            self.lazy_free.free_names_later(database.expiring.take());
-            self.lazy_free.free_names_later(database.idempotent.take());
             let (tables, volatile) = std::mem::take(database).dissolve();
             self.lazy_free.free_list_later(volatile);
             self.lazy_free.free_tables_later(tables);
@@ -147,15 +140,16 @@ impl Store {
     /// Flushes a slot in every database, in O(databases). [`reclaim`](Store::reclaim) frees the entries once no snapshot needs
     /// them.
     pub fn flush_slot(&mut self, slot: Slot) {
-        if Db::all(self.databases()).any(|db| self.slot_len(db, slot) > 0) {
-            self.tracking.all_changed();
+        if self.slot_size(slot) == 0 {
+            return;
         }
         for db in Db::all(self.databases.len()) {
             let tables = self.databases[db.index()].take_tables(slot.index());
             if !tables.is_empty() {
-                self.doom_slot(db, slot.index(), Doomed::new(tables, Some(db)));
+                self.discard_tables(db, Some(slot), FlushedTables::new(tables, Some(db)));
             }
         }
+        self.after_flush(Flush::Slot(slot));
     }
 
     /// Replaces this store's data with that of `new`, and aborts any snapshot. Watched keys count as modified, and blocked
@@ -165,15 +159,10 @@ impl Store {
         std::mem::swap(self, &mut old);
         // Free the old heap data incrementally on this core. Another thread would contend for this core's allocator locks.
         old.snapshot_end();
-        old.flush_all();
+        old.flush(None);
         self.lazy_free.inherit(&mut old.lazy_free);
-        std::mem::swap(&mut self.watches, &mut old.watches);
-        std::mem::swap(&mut self.waits, &mut old.waits);
-        std::mem::swap(&mut self.tracking, &mut old.tracking);
-        self.tracking.all_changed();
-        self.watches.all_written();
-        self.refresh_observed();
-        self.waits.mark_where(|_| true);
+        std::mem::swap(&mut self.observers, &mut old.observers);
+        self.after_load(&mut old.observers);
         self.stats = old.stats;
         self.clock = old.clock;
         self.removed = std::mem::take(&mut old.removed);
@@ -186,48 +175,9 @@ impl Store {
         if a == b {
             return;
         }
-        self.spoil_hidden();
-        let mut watches = std::mem::take(&mut self.watches);
-        watches.swapped(a, b, |db, hash, key| {
-            let found = self.locate_bytes(db, Slot::of_key(key).index(), hash, key);
-            found.is_some_and(|(_, handle)| self.is_live(handle, now))
-        });
-        self.watches = watches;
         self.databases.swap(a.index(), b.index());
-        self.waits.mark_where(|db| db == a || db == b);
-        self.tracking.all_changed();
         self.lazy_free.swap(a, b);
-        self.snapshot_swap(a, b);
-    }
-
-    /// Watches a key and returns its version. Each `watch` needs an [`unwatch`](Store::unwatch).
-    pub fn watch(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
-        let writes = self.watches.add(db, key);
-        self.refresh_observed();
-        self.version(db, key, writes, now)
-    }
-
-    /// Returns whether any key is watched.
-    #[cfg(any(test, fuzzing))]
-    pub fn is_watched(&self) -> bool {
-        !self.watches.is_empty()
-    }
-
-    /// Removes one watcher of a key.
-    pub fn unwatch(&mut self, db: Db, key: &Key<'_>) {
-        self.watches.remove(db, key);
-        self.refresh_observed();
-    }
-
-    /// Returns the version of a watched key, which changes if and only if the key does. Expiry counts as a change; deleting an
-    /// already expired key does not.
-    pub fn watch_version(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
-        let writes = self.watches.writes(db, key);
-        self.version(db, key, writes, now)
-    }
-
-    fn version(&mut self, db: Db, key: &Key<'_>, writes: u64, now: u64) -> u64 {
-        writes << 1 | u64::from(self.locate_live(db, key, now).is_some())
+        self.after_swap(a, b, if self.policy.ignore_expiry { 0 } else { now });
     }
 }
 

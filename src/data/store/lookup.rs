@@ -1,5 +1,6 @@
 //! Key lookup and its side effects: hit and miss counts, access clock updates and lazy expiry.
 
+use super::change::{Location, Removal};
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::table::Place;
 use super::{Handle, Removed, Store, Uses};
@@ -7,7 +8,6 @@ use crate::base::bytes::are_equal;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::cells::slab::Slab;
-use crate::data::store::interest::tracking::Cause;
 
 impl Store {
     /// Looks up a key for a command, counts a hit or miss, and updates its access clock. An expired key is treated as absent, and
@@ -90,23 +90,14 @@ impl Store {
     #[cold]
     fn expire(&mut self, db: Db, key: &Key<'_>, place: Place, handle: u32) {
         if !self.policy.keep_expired {
-            self.stats.expired += 1;
-            self.record(db, key.bytes.into(), false);
-            self.is_gone(key.bytes);
-            self.unlink(db, key, place, handle);
+            self.delete(Location::new(db, key, handle), place, Removal::Expired);
         }
     }
 
-    /// Invalidates an expired key for tracking clients.
-    pub(super) fn is_gone(&mut self, key: &[u8]) {
-        if self.tracking.is_active() {
-            self.tracking.changed(key, Cause::Gone);
-        }
-    }
-
-    /// Records an expiry or eviction if `record_removed` is set.
-    pub(super) fn record(&mut self, db: Db, key: Box<[u8]>, evicted: bool) {
+    /// Records the expiry or eviction of the entry in `cell`, if `record_removed` is set.
+    pub(super) fn record(&mut self, db: Db, cell: u32, evicted: bool) {
         if self.policy.record_removed {
+            let key = self.contents().key(cell).into();
             self.removed.push(Removed { db, key, evicted, fields: Vec::new(), emptied: false });
         }
     }

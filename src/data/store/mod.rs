@@ -16,6 +16,9 @@
 //! `volatile` index; an object belongs to one entry. Data that is slow to free goes to the lazy free list, which
 //! [`Store::reclaim`] drains in small steps.
 //!
+//! Every change passes through `seam`, which reports it to WATCH, tracking, blocked commands, the snapshot and the expiry indexes
+//! of hash fields and stream IDs.
+//!
 //! A replica applies the replication stream with `now` set to 0, so that no key appears expired.
 
 mod cells;
@@ -25,7 +28,9 @@ mod split_table;
 mod table;
 mod values;
 
+mod change;
 mod clock;
+mod contents;
 mod database;
 mod defrag;
 mod eviction;
@@ -40,7 +45,10 @@ mod keyspace;
 mod lookahead;
 mod lookup;
 mod names;
+mod observer;
+mod part_expiry;
 mod scan;
+mod seam;
 mod snapshot;
 mod stores;
 mod transfer;
@@ -48,6 +56,8 @@ mod write;
 
 #[cfg(test)]
 mod model_tests;
+#[cfg(test)]
+mod seam_tests;
 
 use crate::base::ids::Db;
 pub use crate::data::store::interest::tracking::{Cause, Change, Changes, Prefixes};
@@ -68,15 +78,12 @@ use crate::contract::settings::{EvictionPolicy, Settings};
 use crate::data::store::cells::arena::Arena;
 use crate::data::store::cells::free_log::Epoch;
 use crate::data::store::cells::slab::Slab;
-use crate::data::store::interest::tracking::Tracking;
-use crate::data::store::interest::waits::Waits;
-use crate::data::store::interest::watch::Watches;
 use crate::data::store::values::lazy_free::LazyFree;
 use crate::data::store::values::object_table::{At, ObjectTable};
 use database::Database;
 use entry::Header;
 use eviction::Pool;
-use snapshot::Snapshot;
+use seam::Observers;
 
 /// A reference to an entry. Valid until the entry is deleted or moved, which any write to it can do. Debug builds panic on a
 /// later use.
@@ -102,15 +109,6 @@ pub enum Deadline {
     Clear,
     /// Sets it to this Unix time in milliseconds.
     At(u64),
-}
-
-/// How much of a value is about to change.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Extent {
-    /// A part of it, in place.
-    Part,
-    /// It is replaced or deleted.
-    Whole,
 }
 
 /// Options for creating a store.
@@ -203,12 +201,7 @@ pub struct Store {
     used: Used,
     hasher: KeyHasher,
     random: Random,
-    watches: Watches,
-    tracking: Tracking,
-    snapshot: Option<Box<Snapshot>>,
-    /// Whether WATCH, client tracking or a snapshot must be notified of writes. Cached so that the write path tests one flag.
-    observed: bool,
-    waits: Waits,
+    observers: Observers,
     lazy_free: LazyFree,
     removed: Vec<Removed>,
     pool: Pool,
@@ -220,8 +213,6 @@ pub struct Store {
     pub clock: AccessClock,
     /// Behavior set by the node or by DEBUG.
     pub policy: StorePolicy,
-    /// The slots that are being imported atomically, if any.
-    hidden: Option<Box<hidden::Hidden>>,
     #[cfg(debug_assertions)]
     checks: invariants::Schedule,
 }
@@ -277,11 +268,7 @@ impl Store {
             used: Used::default(),
             hasher: options.hasher,
             random: Random::new(options.seed),
-            watches: Watches::default(),
-            tracking: Tracking::default(),
-            snapshot: None,
-            observed: false,
-            waits: Waits::default(),
+            observers: Observers::new(options.hasher),
             lazy_free: LazyFree::default(),
             removed: Vec::new(),
             pool: Pool::default(),
@@ -289,7 +276,6 @@ impl Store {
             stats: StoreStats::default(),
             clock: AccessClock::default(),
             policy: StorePolicy::default(),
-            hidden: None,
             #[cfg(debug_assertions)]
             checks: invariants::Schedule::default(),
         }
@@ -335,25 +321,20 @@ impl Store {
     #[inline]
     pub fn key_of(&self, handle: Handle) -> &[u8] {
         self.assert_live(handle);
-        lookup::key_at(self.arena.memory(), &self.long_keys, handle.0)
+        self.contents().key(handle.0)
     }
 
     /// An entry's value.
     #[inline]
     pub fn value(&self, handle: Handle) -> Value<'_> {
-        let (memory, header) = (self.arena.memory(), self.header(handle));
-        if !header.has(entry::OUTSIDE) {
-            return Value::Bytes(entry::value_part(memory, handle.0, header));
-        }
-        let number = entry::object_number(memory, handle.0, header);
-        self.objects.value(At { kind: header.kind(), number })
+        self.assert_live(handle);
+        self.contents().value(handle.0)
     }
 
     /// Returns where an entry's value is, if that is outside of its cell.
     fn outside(&self, handle: Handle) -> Option<At> {
-        let (memory, header) = (self.arena.memory(), self.header(handle));
-        let at = || At { kind: header.kind(), number: entry::object_number(memory, handle.0, header) };
-        header.has(entry::OUTSIDE).then(at)
+        self.assert_live(handle);
+        self.contents().outside(handle.0)
     }
 
     /// An entry's value if it is a string.
@@ -368,8 +349,8 @@ impl Store {
     /// Returns an entry's expiry time, in Unix milliseconds.
     #[inline]
     pub fn deadline(&self, handle: Handle) -> Option<u64> {
-        let memory = self.arena.memory();
-        self.header(handle).has(entry::VOLATILE).then(|| entry::deadline(memory, handle.0))
+        self.assert_live(handle);
+        self.contents().expiry(handle.0)
     }
 
     /// Seconds since an entry was last used.
@@ -396,18 +377,8 @@ impl Store {
 
     /// Returns the bytes that an entry uses, including its table overhead and heap allocations.
     pub fn memory_usage(&self, handle: Handle) -> usize {
-        let header = self.header(handle);
-        let mut bytes = cells::arena::cell_size(header.class()) + table::BYTES_AN_ENTRY;
-        if let Some(at) = self.outside(handle) {
-            bytes += ObjectTable::place_bytes(at.kind) + self.objects.heap_bytes(at);
-        }
-        if header.has(entry::LONG_KEY) {
-            bytes += size_of::<Box<[u8]>>() + self.key_of(handle).len();
-        }
-        if header.has(entry::VOLATILE) {
-            bytes += size_of::<u32>();
-        }
-        bytes
+        self.assert_live(handle);
+        self.contents().memory_usage(handle.0)
     }
 
     /// Returns the bytes that count toward `maxmemory`, in O(1). Entries of flushed slots and databases count until they are
@@ -419,7 +390,7 @@ impl Store {
             + slabs
             + self.used.heap
             + self.used.bookkeeping
-            + self.tracking.bytes()
+            + self.observers.bytes()
     }
 
     /// Returns whether only a reserve remains of the address space for keys and short values (32 GiB, or what the OS granted).

@@ -1,5 +1,6 @@
 //! Tests the store against a map as the reference model.
 
+use super::seam_tests::Shadow;
 use super::*;
 use crate::data::key::Key;
 use crate::slot::Slot;
@@ -197,10 +198,14 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 200 }, ..Default::default() })]
     #[test]
-    fn a_store_behaves_as_a_map(steps in steps()) {
+    fn a_store_behaves_as_a_map(steps in steps(), is_shadowed in prop::bool::weighted(0.2)) {
         let ((mut store, hasher), mut model, mut now) = (store(2), Model::default(), 1);
+        if is_shadowed {
+            Shadow::enable(&mut store);
+        }
         for (number, step) in steps.into_iter().enumerate() {
             model.run(&mut store, hasher, step, number, &mut now);
+            Shadow::check(&store);
             #[cfg(debug_assertions)]
             store.check_invariants();
         }
@@ -295,7 +300,7 @@ fn a_watched_key_changes_when_it_is_written_deleted_or_expires() {
         store.set_string(Db(0), key, b"v", Deadline::Clear, 1);
     };
     assert!(changed(Some(100), again, 1));
-    assert!(store.watches.is_empty());
+    assert!(store.observers.watches.is_empty());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! An index of the keys whose values have parts that expire.
+//! A set of key names that is ordered by time, and can also be scanned.
 
 use crate::base::heap::rounded;
 use crate::data::key::KeyHasher;
@@ -23,20 +23,8 @@ pub struct Names {
 }
 
 impl Names {
-    /// Sets or clears the time of a name, and updates `used`. An index exists only while it has names.
-    pub fn schedule(
-        index: &mut Option<Box<Names>>,
-        name: &[u8],
-        time: Option<u64>,
-        hasher: KeyHasher,
-        used: &mut usize,
-    ) {
-        let empty = || Box::new(Names { names: Dict::new(hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 });
-        let names = index.get_or_insert_with(empty);
-        let before = names.bytes();
-        names.set(name, time);
-        *used = *used + names.bytes() - before;
-        index.take_if(|names| names.names.is_empty());
+    pub fn new(hasher: KeyHasher) -> Names {
+        Names { names: Dict::new(hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 }
     }
 
     /// Returns the time of a name.
@@ -59,7 +47,8 @@ impl Names {
         self.names.release(budget) | (0..budget).all(|_| self.queue.pop_last().is_some())
     }
 
-    fn set(&mut self, name: &[u8], time: Option<u64>) {
+    /// Sets the time of a name, or removes the name.
+    pub fn set(&mut self, name: &[u8], time: Option<u64>) {
         let (old, bytes) = (self.names.get(name), QUEUE_ENTRY + rounded(name.len()));
         if old == time {
             return;

@@ -22,13 +22,14 @@ mod kept;
 mod notes;
 mod queue;
 
+use super::Store;
+use super::contents::Contents;
 use super::table::PLACES;
-use super::{Extent, Store};
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::base::simulation::Threshold;
 use crate::data::rdb::write::Style;
-use crate::data::store::values::lazy_free::Doomed;
+use crate::data::store::values::lazy_free::FlushedTables;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use kept::Emptied;
@@ -63,9 +64,11 @@ pub struct Snapshot {
     /// The databases and slots flushed since the start. The snapshot identifies databases by their original numbers.
     emptied: Emptied,
     /// Flushed tables that this step has finished writing, to be freed after it.
-    released: Vec<Doomed>,
+    released: Vec<FlushedTables>,
     /// The slots to include, or `None` for all.
     only: Option<Arc<SlotSet>>,
+    /// Whether the queue has released a string for the edit that is in progress.
+    is_patching: bool,
 }
 
 /// The result of a snapshot step.
@@ -102,7 +105,7 @@ impl Store {
         self.snapshot_end();
         let budget =
             Threshold::SnapshotBudget.scale(limits::SNAPSHOT_BUDGET.max(self.used_bytes() / limits::SNAPSHOT_SHARE));
-        self.snapshot = Some(Box::new(Snapshot {
+        self.observers.snapshot = Some(Box::new(Snapshot {
             number,
             budget,
             initial_bytes: self.used_bytes(),
@@ -117,116 +120,83 @@ impl Store {
             emptied: Emptied::new(self.databases.len()),
             released: Vec::new(),
             only: None,
+            is_patching: false,
         }));
-        self.refresh_observed();
+        self.observers.refresh();
     }
 
     /// Restricts a newly started snapshot to `slots`.
     pub fn snapshot_only(&mut self, slots: Arc<SlotSet>) {
-        if let Some(snapshot) = &mut self.snapshot {
+        if let Some(snapshot) = &mut self.observers.snapshot {
             snapshot.only = Some(slots);
         }
     }
 
     /// Makes a newly started snapshot emit commands instead of RDB records. Each step yields complete commands.
     pub fn snapshot_as_commands(&mut self) {
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.queue.use_commands());
+        self.observers.snapshot.iter_mut().for_each(|snapshot| snapshot.queue.use_commands());
     }
 
     /// Estimates the memory that only the snapshot needs.
     pub fn snapshot_bytes(&self) -> usize {
-        self.snapshot.as_ref().map_or(0, |it| it.queue.bytes() + it.notes.former_bytes() + it.notes.bitmap_bytes())
+        self.observers
+            .snapshot
+            .as_ref()
+            .map_or(0, |it| it.queue.bytes() + it.notes.former_bytes() + it.notes.bitmap_bytes())
     }
 
     /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of records selects its database.
     pub fn snapshot_step(&mut self, budget: usize, out: &mut Vec<u8>) -> Step {
-        let Some(mut snapshot) = self.snapshot.take() else { return Progress::Lost.into() };
+        let Some(mut snapshot) = self.observers.snapshot.take() else { return Progress::Lost.into() };
         let step = snapshot.step(self, budget.max(LEAST), out);
-        snapshot.released.drain(..).for_each(|doomed| self.lazy_free.doom(doomed));
+        snapshot.released.drain(..).for_each(|flushed| self.lazy_free.free_entries_later(flushed));
         if step.progress == Progress::More {
-            self.snapshot = Some(snapshot);
+            self.observers.snapshot = Some(snapshot);
         }
-        self.refresh_observed();
+        self.observers.refresh();
         step
     }
 
     /// Ends the snapshot, complete or not.
     pub fn snapshot_end(&mut self) {
-        if let Some(snapshot) = self.snapshot.take() {
+        if let Some(snapshot) = self.observers.snapshot.take() {
             self.lazy_free.free_frozen_later(snapshot.queue.into_frozen());
-            snapshot.emptied.kept.into_iter().for_each(|kept| self.lazy_free.doom(kept.release()));
+            snapshot.emptied.kept.into_iter().for_each(|kept| self.lazy_free.free_entries_later(kept.release()));
         }
-        self.refresh_observed();
+        self.observers.refresh();
     }
 
     /// Ends snapshot `number`, unless another one has begun since.
     pub fn snapshot_abandon(&mut self, number: u64) {
-        if self.snapshot.as_ref().is_some_and(|snapshot| snapshot.number == number) {
+        if self.observers.snapshot.as_ref().is_some_and(|snapshot| snapshot.number == number) {
             self.snapshot_end();
         }
     }
 
     /// Aborts the snapshot if it retains flushed data. Returns whether it did.
     pub fn snapshot_give_way(&mut self) -> bool {
-        let keeps = self.snapshot.as_ref().is_some_and(|snapshot| !snapshot.emptied.kept.is_empty());
+        let keeps = self.observers.snapshot.as_ref().is_some_and(|snapshot| !snapshot.emptied.kept.is_empty());
         if keeps {
             self.snapshot_end();
         }
         keeps
     }
 
-    /// Queues the tables of database `db` to be freed once the snapshot no longer needs them.
-    pub(super) fn doom_database(&mut self, db: Db, doomed: Doomed) {
-        let left = match &mut self.snapshot {
-            Some(snapshot) => snapshot.emptied_database(db, doomed),
-            None => Some(doomed),
-        };
-        left.into_iter().for_each(|doomed| self.lazy_free.doom(doomed));
-    }
-
-    /// Like `doom_database`, for the tables of one slot.
-    pub(super) fn doom_slot(&mut self, db: Db, slot: usize, doomed: Doomed) {
-        let left = match &mut self.snapshot {
-            Some(snapshot) => snapshot.emptied_slot(db, slot, doomed),
-            None => Some(doomed),
-        };
-        left.into_iter().for_each(|doomed| self.lazy_free.doom(doomed));
-    }
-
-    /// Records that two databases were swapped.
-    pub(super) fn snapshot_swap(&mut self, a: Db, b: Db) {
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.emptied.swap(a, b);
-        }
-    }
-
-    /// Records that the expiry index of `db` was dropped.
-    pub(super) fn snapshot_unlist(&mut self, db: Db) {
-        if let Some(snapshot) = &mut self.snapshot {
-            snapshot.emptied.unlist(db);
-        }
-    }
-
     /// Returns whether a snapshot is in progress.
     pub fn has_snapshot(&self) -> bool {
-        self.snapshot.is_some()
+        self.observers.snapshot.is_some()
     }
 
     /// Returns the bytes of old data that count toward the snapshot's budget. Memory that the store has freed since offsets them.
     pub fn snapshot_waiting(&self) -> usize {
-        let Some(snapshot) = &self.snapshot else { return 0 };
+        let Some(snapshot) = &self.observers.snapshot else { return 0 };
         let freed = snapshot.initial_bytes.saturating_sub(self.used_bytes());
         (snapshot.queue.charged_bytes() + snapshot.notes.former_bytes()).saturating_sub(freed)
     }
 
     /// Returns the bytes of old data that the snapshot may retain before writers have to wait.
     pub fn snapshot_budget(&self) -> usize {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.budget)
-    }
-
-    /// Recomputes whether a snapshot, WATCH or tracking must be notified of writes.
-    pub(super) fn refresh_observed(&mut self) {
-        self.observed = self.snapshot.is_some() || !self.watches.is_empty() || self.tracking.is_active();
+        self.observers.snapshot.as_ref().map_or(0, |snapshot| snapshot.budget)
     }
 }
 
@@ -267,24 +237,24 @@ impl Snapshot {
     }
 
     /// Retains the tables of the flushed database `db`, or returns them if the snapshot does not need them.
-    fn emptied_database(&mut self, db: Db, doomed: Doomed) -> Option<Doomed> {
+    fn emptied_database(&mut self, db: Db, flushed: FlushedTables) -> Option<FlushedTables> {
         let db = self.emptied.original(db);
         if db < self.db || self.emptied.is_younger_database(db) {
-            return Some(doomed);
+            return Some(flushed);
         }
         let first = if db == self.db { self.slot } else { 0 };
-        self.emptied.keep_database(db, first, doomed);
+        self.emptied.keep_database(db, first, flushed);
         None
     }
 
     /// Like `emptied_database`, for the tables of one slot.
-    fn emptied_slot(&mut self, db: Db, slot: usize, doomed: Doomed) -> Option<Doomed> {
+    fn emptied_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) -> Option<FlushedTables> {
         let db = self.emptied.original(db);
 
         if self.is_passed(db, slot) {
-            return Some(doomed);
+            return Some(flushed);
         }
-        self.emptied.keep_slot(db, slot, doomed);
+        self.emptied.keep_slot(db, slot, flushed);
         None
     }
 
@@ -300,7 +270,7 @@ impl Snapshot {
                 *spent += VISIT;
                 let slot = Slot::of_key(store.key_of(store.handle(handle))).index();
                 if kept.wants(slot) && !self.leaves_out(slot) && !self.notes.is_done(handle) {
-                    *spent += self.capture(store, kept.db, handle);
+                    *spent += self.capture(store.contents(), kept.db, handle);
                 }
             }
             self.released.push(kept.release());
@@ -360,7 +330,7 @@ impl Snapshot {
                     }
                     *spent += VISIT;
                     if !self.notes.is_done(handle) {
-                        *spent += self.capture(store, self.db, handle);
+                        *spent += self.capture(store.contents(), self.db, handle);
                         self.visited.push(handle);
                     }
                 }
@@ -370,8 +340,8 @@ impl Snapshot {
     }
 
     /// Adds an entry to the output. Returns the work, in bytes.
-    fn capture(&mut self, store: &Store, db: Db, cell: u32) -> usize {
-        self.queue.capture(store, db, cell, self.notes.take_former(cell))
+    fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32) -> usize {
+        self.queue.capture(contents, db, cell, self.notes.take_former(cell))
     }
 }
 

@@ -13,7 +13,7 @@ pub struct Stores {
     /// Indexed by the owning core.
     here: Vec<Option<Box<Store>>>,
     /// The number of stores held that belong to other cores.
-    lent: usize,
+    locked: usize,
     /// Whether this core's own store is in a [`Withdrawn`].
     is_home_withdrawn: bool,
 }
@@ -35,7 +35,7 @@ impl Stores {
     pub fn new(home: CoreId, owners: OwnerMap, cores: usize, store: Store) -> Stores {
         let mut here: Vec<_> = (0..cores).map(|_| None).collect();
         here[home.index()] = Some(Box::new(store));
-        Stores { home, owners, here, lent: 0, is_home_withdrawn: false }
+        Stores { home, owners, here, locked: 0, is_home_withdrawn: false }
     }
 
     /// Creates the set for a single-core process.
@@ -65,13 +65,13 @@ impl Stores {
     /// If this core does not hold it: the command was misrouted, or another core has locked the shard.
     #[inline(always)]
     pub fn of(&mut self, slot: Slot) -> &mut Store {
-        let core = if self.lent == 0 { self.home } else { self.owners.of(slot) };
+        let core = if self.locked == 0 { self.home } else { self.owners.of(slot) };
         self.at(core).expect(ELSEWHERE)
     }
 
     /// Like `of`, but returns a shared reference.
     pub fn see(&self, slot: Slot) -> &Store {
-        let core = if self.lent == 0 { self.home } else { self.owners.of(slot) };
+        let core = if self.locked == 0 { self.home } else { self.owners.of(slot) };
         self.here[core.index()].as_deref().expect(ELSEWHERE)
     }
 
@@ -82,7 +82,7 @@ impl Stores {
 
     /// Prefetches the entries of `keys`, whose stores this core must hold.
     pub fn prefetch(&self, db: Db, keys: &[Key<'_>]) {
-        if self.lent == 0 {
+        if self.locked == 0 {
             return self.home().prefetch(keys.iter().map(|key| (db, *key)));
         }
         self.prefetch_present(db, keys.iter().copied());
@@ -123,7 +123,7 @@ impl Stores {
     /// Removes a store, to grant a lock on this core's shard or to release another shard. Returns `None` if it is not held.
     pub fn take(&mut self, core: CoreId) -> Option<Box<Store>> {
         let store = self.here[core.index()].take()?;
-        self.lent -= usize::from(core != self.home);
+        self.locked -= usize::from(core != self.home);
         Some(store)
     }
 
@@ -131,7 +131,7 @@ impl Stores {
     pub fn put(&mut self, core: CoreId, store: Box<Store>) {
         let before = self.here[core.index()].replace(store);
         debug_assert!(before.is_none(), "each core has one store");
-        self.lent += usize::from(core != self.home);
+        self.locked += usize::from(core != self.home);
     }
 
     /// Moves the stores of `cores` that are here into `withdrawn`.
@@ -162,13 +162,13 @@ impl Stores {
     /// Returns whether stores of other cores are here.
     #[inline(always)]
     pub fn has_lent(&self) -> bool {
-        self.lent > 0
+        self.locked > 0
     }
 
     /// Returns whether any held store has pending expiries, evictions or tracking invalidations.
     #[inline(always)]
     pub fn has_news(&self) -> bool {
-        if self.lent == 0 {
+        if self.locked == 0 {
             return self.here[self.home.index()].as_ref().is_some_and(|store| store.has_news());
         }
         self.here.iter().flatten().any(|store| store.has_news())

@@ -9,7 +9,6 @@ use super::entry::{self, LONG_KEY, VOLATILE};
 use super::table::SlotTable;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
-use crate::data::types::value::Value;
 use crate::slot::Slot;
 
 /// The prefetch distance, in entries.
@@ -18,7 +17,7 @@ const AHEAD: usize = 8;
 impl Store {
     /// Returns whether slots can move into or out of this store now.
     pub fn can_transfer(&self) -> bool {
-        self.snapshot.is_none() && self.hidden.is_none() && !self.has_ready()
+        self.observers.snapshot.is_none() && self.observers.hidden.is_none() && !self.has_ready()
     }
 
     /// Returns how many keys a slot has in all databases.
@@ -45,34 +44,12 @@ impl Store {
                 SlotTable::replace(to.arena.memory_mut(), *place, moved);
             }
         }
-        self.tracking.give_slot(slot, &mut to.tracking);
-        self.refresh_observed();
-        to.refresh_observed();
-    }
-
-    /// Moves the versions of watched keys to the store that received their slots.
-    pub fn give_watches(&mut self, to: &mut Store, has_got: impl Fn(Slot) -> bool) {
-        self.watches.give(&mut to.watches, |key| has_got(Slot::of_key(key)));
-        self.refresh_observed();
-        to.refresh_observed();
+        self.after_slot_move(slot, to);
     }
 
     /// Moves an entry; returns its handle in the other store.
     fn give_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
         let header = self.header(self.handle(handle));
-        match self.value(self.handle(handle)) {
-            Value::Hash(hash) if hash.expiring().is_some() => {
-                let key = self.key_of(self.handle(handle)).to_vec();
-                to.note_expiring(db, &key);
-                self.forget_expiring(db, &key);
-            }
-            Value::Stream(stream) if self.databases[db.index()].idempotent.is_some() => {
-                let key = self.key_of(self.handle(handle)).to_vec();
-                to.schedule_iids(db, &key, stream.next_iid_expiry());
-                self.set_iid_check(db, &key, None);
-            }
-            _ => {}
-        }
         let moved = to.arena.allocate(header.class());
         let cell = &mut to.arena.memory_mut()[offset(moved)..][..header.size()];
         cell.copy_from_slice(&self.arena.memory()[offset(handle)..][..header.size()]);

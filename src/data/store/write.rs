@@ -1,13 +1,13 @@
 //! Whole-value writes: set, remove, move, and TTL changes.
 
+use super::change::{Extent, Location, Outcome, Removal};
 use super::entry::{self, HEADER, Header, LONG_KEY, LONGEST_KEY, NUMBER, OUTSIDE, RAW, VOLATILE, VOLATILE_PART};
 use super::lookup::key_at;
 use super::table::{Place, SlotTable};
-use super::{Deadline, Extent, Handle, Store};
+use super::{Deadline, Handle, Store};
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::cells::arena;
-use crate::data::store::interest::tracking::Cause;
 use crate::data::types::value::{Kind, Object};
 use std::sync::Arc;
 
@@ -45,10 +45,9 @@ impl Store {
     /// Sets `key` to the string `value`, replacing any existing value.
     #[inline]
     pub fn set_string(&mut self, db: Db, key: &Key<'_>, value: &[u8], deadline: Deadline, now: u64) -> Handle {
-        self.written(db, key);
         let found = self.locate(db, key);
         if let Some((_, handle)) = found
-            && self.overwrite(handle, value, deadline, now)
+            && self.overwrite(Location::new(db, key, handle), value, deadline, now)
         {
             return self.handle(handle);
         }
@@ -64,7 +63,7 @@ impl Store {
     #[inline]
     pub fn replace_string(&mut self, db: Db, key: &Key<'_>, entry: Handle, value: &[u8], now: u64) {
         self.assert_live(entry);
-        if self.observed || !self.overwrite(entry.0, value, Deadline::Keep, now) {
+        if !self.overwrite(Location::new(db, key, entry.0), value, Deadline::Keep, now) {
             self.set_string(db, key, value, Deadline::Keep, now);
         }
     }
@@ -79,7 +78,6 @@ impl Store {
 
     /// Sets `key` to `object`, replacing any existing value.
     pub fn set_object(&mut self, db: Db, key: &Key<'_>, object: Object, deadline: Deadline, now: u64) -> Handle {
-        self.written(db, key);
         let found = self.locate(db, key);
         self.store(db, key, found, Content::Object(object), 0, deadline, now)
     }
@@ -92,15 +90,13 @@ impl Store {
     /// Sets or clears the expiry time of `key`. Returns false if the key does not exist.
     pub fn set_deadline(&mut self, db: Db, key: &Key<'_>, deadline: Option<u64>, now: u64) -> bool {
         let Some((place, handle)) = self.locate_live(db, key, now) else { return false };
-        if self.observed {
-            self.told_of(db, key);
-            self.before_expiry_change(db, key.slot.index(), handle);
-        }
+        self.before_edit(Location::new(db, key, handle), Extent::Expiry);
         let old = Header::read(self.arena.memory(), handle);
         let handle = self.reshape(db, place, handle, old, old.with(VOLATILE, deadline.is_some()));
         if let Some(deadline) = deadline {
             self.write_expiry(db, handle, deadline);
         }
+        self.after_edit(Location::new(db, key, handle), true, false);
         true
     }
 
@@ -109,12 +105,8 @@ impl Store {
         let was_live = self.locate_live(db, key, now).is_some();
         // Also delete a retained expired key: on a replica, the deletion comes from the primary.
         if let Some((place, handle)) = self.locate(db, key) {
-            if was_live {
-                self.written(db, key);
-            } else {
-                self.is_gone(key.bytes);
-            }
-            self.unlink(db, key, place, handle);
+            let reason = if was_live { Removal::Deleted } else { Removal::DeletedAfterExpiry };
+            self.delete(Location::new(db, key, handle), place, reason);
         }
         was_live
     }
@@ -122,16 +114,12 @@ impl Store {
     /// Deletes `key` and returns its value.
     pub fn take(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<DetachedValue> {
         let (place, handle) = self.locate_live(db, key, now)?;
-        self.written(db, key);
-        let taken = if let Some(at) = self.outside(self.handle(handle)) {
-            // The empty value that is left behind is subtracted when the entry is unlinked.
-            let object = self.objects.take(at);
-            self.used.heap = self.used.heap + self.objects.heap_bytes(at) - object.heap_bytes();
-            self.taken(self.handle(handle), TakenContent::Object(object))
-        } else {
-            self.copy_of(self.handle(handle))
+        self.unlink(Location::new(db, key, handle), place, Removal::Deleted);
+        let taken = match self.take_object(handle) {
+            Some(object) => self.taken(self.handle(handle), TakenContent::Object(object)),
+            None => self.copy_of(self.handle(handle)),
         };
-        self.unlink(db, key, place, handle);
+        self.free_cell(Some(db), handle);
         Some(taken)
     }
 
@@ -153,7 +141,6 @@ impl Store {
 
     /// Sets `key` to a detached value, replacing any existing value.
     pub fn put(&mut self, db: Db, key: &Key<'_>, taken: DetachedValue, now: u64) -> Handle {
-        self.written(db, key);
         let found = self.locate(db, key);
         let deadline = taken.deadline.map_or(Deadline::Clear, Deadline::At);
         let short;
@@ -175,42 +162,26 @@ impl Store {
         handle
     }
 
-    /// Notifies WATCH, tracking and the snapshot of a write to `key`. Must precede the change.
+    /// Overwrites an entry's string in place, if possible. Returns whether it did.
     #[inline(always)]
-    pub(super) fn written(&mut self, db: Db, key: &Key<'_>) {
-        if self.observed {
-            self.told_of(db, key);
-            self.before_change(db, key, Extent::Whole);
-        }
-    }
-
-    /// Notifies the snapshot before an in-place edit, which may turn out to change nothing.
-    #[inline(always)]
-    pub(super) fn before_edit(&mut self, db: Db, key: &Key<'_>) {
-        if self.observed {
-            self.before_change(db, key, Extent::Part);
-        }
-    }
-
-    /// Notifies WATCH and tracking after an in-place edit has changed the value.
-    #[inline(always)]
-    pub(super) fn edited(&mut self, db: Db, key: &Key<'_>) {
-        if self.observed {
-            self.told_of(db, key);
+    fn overwrite(&mut self, at: Location, value: &[u8], deadline: Deadline, now: u64) -> bool {
+        if self.observes_edits() {
+            self.overwrite_observed(at, value, deadline, now)
+        } else {
+            self.overwrite_cell(at.cell, value, deadline, now)
         }
     }
 
     #[cold]
-    fn told_of(&mut self, db: Db, key: &Key<'_>) {
-        self.watches.written(db, key);
-        if self.tracking.is_active() {
-            self.tracking.changed(key.bytes, Cause::Written);
-        }
+    fn overwrite_observed(&mut self, at: Location, value: &[u8], deadline: Deadline, now: u64) -> bool {
+        self.before_edit(at, Extent::Part);
+        let is_changed = self.overwrite_cell(at.cell, value, deadline, now);
+        self.after_edit(at, is_changed, false);
+        is_changed
     }
 
-    /// Overwrites the string in the entry `handle` in place, if possible. Returns whether it did.
     #[inline(always)]
-    fn overwrite(&mut self, handle: u32, value: &[u8], deadline: Deadline, now: u64) -> bool {
+    fn overwrite_cell(&mut self, handle: u32, value: &[u8], deadline: Deadline, now: u64) -> bool {
         let old = Header::read(self.arena.memory(), handle);
         let same_cell = |new: Header| new.value_len() == old.value_len() || new.class() == old.class();
         if !old.is_inline_string() || value.len() > arena::LARGEST_ENTRY - HEADER - VOLATILE_PART - old.key_len() {
@@ -253,11 +224,10 @@ impl Store {
                 // The new value must not build on an expired one. A retained key still exists on replicas, so record its expiry
                 // for them. This happens when a command is in flight as a pause begins.
                 self.locate_live(db, key, now);
-                self.locate(db, key).inspect(|_| self.record(db, key.bytes.into(), false)).map(|found| (found, true))
+                self.locate(db, key).inspect(|(_, cell)| self.record(db, *cell, false)).map(|found| (found, true))
             }
             found => found.map(|found| (found, false)),
         };
-        self.mark_ready(db, key);
         let deadline = match (deadline, found) {
             (Deadline::At(at), _) => Some(at),
             (Deadline::Keep, Some(((_, old), false))) => self.deadline(self.handle(old)),
@@ -271,9 +241,7 @@ impl Store {
         let (handle, header) = match found {
             Some(((place, old_handle), _)) => {
                 let old = Header::read(self.arena.memory(), old_handle);
-                if old.kind() == Kind::Hash {
-                    self.forget_expiring(db, key.bytes);
-                }
+                self.before_replace(Location::new(db, key, old_handle));
                 self.discard_object(old_handle);
                 let clock = self.clock.used(old.clock(), now, &mut self.random);
                 let flags = flags | if old.has(LONG_KEY) { LONG_KEY } else { 0 };
@@ -289,21 +257,25 @@ impl Store {
             Content::Object(mut object) => {
                 if let Object::Hash(hash) = &mut object {
                     self.objects.schemas.share(hash, self.hasher);
-                    if hash.expiring().is_some() {
-                        self.note_expiring(db, key.bytes);
-                    }
-                } else if let Object::Stream(stream) = &object {
-                    self.schedule_iids(db, key.bytes, stream.next_iid_expiry());
                 }
-                self.used.heap += object.heap_bytes();
-                let number = self.objects.insert(object).to_le_bytes();
-                entry::value_part_mut(self.arena.memory_mut(), handle, header).copy_from_slice(&number);
+                self.attach_object(handle, header, object);
             }
         }
         if let Some(deadline) = deadline {
             self.write_expiry(db, handle, deadline);
         }
+        self.after_set(
+            Location::new(db, key, handle),
+            if found.is_some() { Outcome::Replaced } else { Outcome::Created },
+        );
         self.handle(handle)
+    }
+
+    /// Makes `object` the value of an entry that has room for its index.
+    pub(super) fn attach_object(&mut self, cell: u32, header: Header, object: Object) {
+        self.used.heap += object.heap_bytes();
+        let number = self.objects.insert(object).to_le_bytes();
+        entry::value_part_mut(self.arena.memory_mut(), cell, header).copy_from_slice(&number);
     }
 
     /// Creates the entry for a new key. The caller writes the value and the expiry time.
@@ -312,7 +284,6 @@ impl Store {
         let (flags, key_len) = if long { (flags | LONG_KEY, NUMBER) } else { (flags, key.bytes.len()) };
         let header = Header::new(kind, flags, self.clock.new_key(now), key_len, length);
         let handle = self.arena.allocate(header.class());
-        self.after_create(handle);
         let memory = self.arena.memory_mut();
         header.write(memory, handle);
         let start = arena::offset(handle) + header.key_start();
@@ -356,50 +327,47 @@ impl Store {
             (false, false) => {}
         }
         SlotTable::replace(self.arena.memory_mut(), place, moved);
-        self.after_relocate(handle, moved);
+        self.after_relocation(handle, moved);
         self.arena.free(handle, old.class());
         moved
     }
 
     /// Takes an entry out of its table and frees it.
-    #[inline]
-    pub(super) fn unlink(&mut self, db: Db, key: &Key<'_>, place: Place, handle: u32) {
-        self.unlink_at(db, key.slot.index(), key.hash, place, handle);
+    pub(super) fn delete(&mut self, at: Location, place: Place, reason: Removal) {
+        self.unlink(at, place, reason);
+        self.discard(Some(at.db), at.cell);
     }
 
-    pub(super) fn unlink_at(&mut self, db: Db, slot: usize, hash: u64, place: Place, handle: u32) {
-        if !self.waits.is_empty() && self.kind(self.handle(handle)) == Kind::Stream {
-            // Any deletion of a stream wakes the clients that are blocked on it.
-            let key: Box<[u8]> = key_at(self.arena.memory(), &self.long_keys, handle).into();
-            self.mark_ready(db, &self.hasher.key(&key));
+    /// Takes an entry out of its table. Every removal of a single key does this.
+    #[inline]
+    fn unlink(&mut self, at: Location, place: Place, reason: Removal) {
+        if let Removal::Expired | Removal::Evicted = reason {
+            let is_evicted = reason == Removal::Evicted;
+            *(if is_evicted { &mut self.stats.evicted } else { &mut self.stats.expired }) += 1;
+            self.record(at.db, at.cell, is_evicted);
         }
-        if self.databases[db.index()].expiring.is_some() && self.kind(self.handle(handle)) == Kind::Hash {
-            let key: Box<[u8]> = self.key_of(self.handle(handle)).into();
-            self.forget_expiring(db, &key);
-        }
-        if self.databases[db.index()].idempotent.is_some() && self.kind(self.handle(handle)) == Kind::Stream {
-            let key: Box<[u8]> = self.key_of(self.handle(handle)).into();
-            self.set_iid_check(db, &key, None);
-        }
-        if self.snapshot.is_some() {
-            self.before_unlink(db, slot, handle);
-        }
+        self.before_removal(at, reason);
         let (hasher, long_keys) = (self.hasher, &self.long_keys);
-        self.databases[db.index()].remove(&mut self.arena, slot, hash, place, |memory, handle| {
+        self.databases[at.db.index()].remove(&mut self.arena, at.slot.index(), at.hash, place, |memory, handle| {
             hasher.hash(key_at(memory, long_keys, handle))
         });
-        self.discard(Some(db), handle);
     }
 
     /// Frees an entry that is no longer in a table. `listed` is the database whose expiry index lists it, if it has a TTL.
     pub(super) fn discard(&mut self, listed: Option<Db>, handle: u32) {
+        self.discard_object(handle);
+        self.free_cell(listed, handle);
+    }
+
+    /// Like `discard`, for an entry whose object has been taken.
+    #[inline]
+    fn free_cell(&mut self, listed: Option<Db>, handle: u32) {
         let header = Header::read(self.arena.memory(), handle);
         if let Some(db) = listed
             && header.has(VOLATILE)
         {
             self.remove_volatile(db, handle);
         }
-        self.discard_object(handle);
         if header.has(LONG_KEY) {
             let key = self.long_keys.remove(entry::long_key_number(self.arena.memory(), handle, header));
             self.used.heap -= key.len();
@@ -409,11 +377,16 @@ impl Store {
 
     /// Frees the object of an entry, if it has one.
     fn discard_object(&mut self, handle: u32) {
-        if let Some(at) = self.outside(self.handle(handle)) {
-            let object = self.objects.remove(at);
-            self.used.heap -= object.heap_bytes();
+        if let Some(object) = self.take_object(handle) {
             self.lazy_free.free_later(object);
         }
+    }
+
+    #[inline]
+    fn take_object(&mut self, handle: u32) -> Option<Object> {
+        let object = self.objects.remove(self.contents().outside(handle)?);
+        self.used.heap -= object.heap_bytes();
+        Some(object)
     }
 
     pub(super) fn add_volatile(&mut self, db: Db, handle: u32) {

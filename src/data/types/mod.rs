@@ -1,9 +1,7 @@
 //! The data structures for lists, hashes, sets, sorted sets and streams. They do not depend on stores, commands or clocks.
 //!
-//! Each has a compact encoding for small sizes and a general one, selected by Redis's directives. Each provides:
-//! - `heap_bytes()`: returns the heap usage in O(1);
-//! - `release(budget)`: frees up to about `budget` elements and returns whether any remain, so that deleting a large
-//!   collection never stalls the event loop.
+//! Each has a compact encoding for small sizes and a general one, selected by Redis's directives. [`value`] lists the types, and
+//! connects each to the store and to the file formats.
 
 mod block;
 pub mod dict;
@@ -16,8 +14,8 @@ mod segments;
 pub mod set;
 pub mod stream;
 pub mod value;
-pub(crate) mod ziplist;
-pub(crate) mod zipmap;
+mod ziplist;
+mod zipmap;
 pub mod zset;
 
 use crate::contract::settings::EncodingLimits;

@@ -1,150 +1,177 @@
-//! Borrowed and owned forms of a key's value.
+//! The list of value types, and the borrowed and owned forms of a key's value.
+//!
+//! Each type implements `ValueType` in its own file of this module. The store, snapshots and RDB code use only that trait.
 
-use crate::base::heap::shared_bytes;
-use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
+pub(crate) mod decode;
+pub(crate) mod definition;
+mod hash;
+mod list;
+mod set;
+mod stream;
+mod string;
+mod zset;
+
+use crate::base::digest::{Digest, mix};
+use crate::data::codec::Style;
+use crate::data::codec::batch::Batch;
+use crate::data::codec::version::Version;
+use decode::Decoder;
+use definition::{CopyOnWrite, Pieces, ValueType};
 use std::sync::Arc;
 
-/// A read-only view of a key's value.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Value<'s> {
-    /// A string's bytes, short or long.
-    Bytes(&'s [u8]),
-    /// A list.
-    List(&'s List),
-    /// A set.
-    Set(&'s Set),
-    /// A sorted set.
-    Zset(&'s Zset),
-    /// A hash.
-    Hash(&'s Hash),
-    /// A stream.
-    Stream(&'s Stream),
-}
-
-/// An owned collection or long string, as passed into or out of a store.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Object {
-    /// A long string.
-    String(Arc<Vec<u8>>),
-    /// A list.
-    List(List),
-    /// A set.
-    Set(Set),
-    /// A sorted set.
-    Zset(Zset),
-    /// A hash.
-    Hash(Hash),
-    /// A stream.
-    Stream(Box<Stream>),
-}
-
-impl Value<'_> {
-    /// Returns the name that OBJECT ENCODING reports for a collection. Strings yield `raw`; their actual encoding needs more
-    /// context.
-    pub fn encoding(self) -> &'static str {
-        match self {
-            Value::Bytes(_) => "raw",
-            Value::List(list) => list.encoding(),
-            Value::Set(set) => set.encoding(),
-            Value::Zset(zset) => zset.encoding(),
-            Value::Hash(hash) => hash.encoding(),
-            Value::Stream(stream) => stream.encoding(),
+/// Passes the list of types to `$callback`. A row has the variant of [`Kind`] and [`Object`], the variant of [`Value`], the
+/// name of the store's slab, and the type.
+macro_rules! with_value_types {
+    ($callback:ident) => {
+        $callback! {
+            String, Bytes, strings, [u8];
+            List, List, lists, $crate::data::types::list::List;
+            Set, Set, sets, $crate::data::types::set::Set;
+            Zset, Zset, zsets, $crate::data::types::zset::Zset;
+            Hash, Hash, hashes, $crate::data::types::hash::Hash;
+            Stream, Stream, streams, $crate::data::types::stream::Stream;
         }
-    }
-
-    /// Returns a collection's heap usage in bytes, or 0 for a string. O(1).
-    pub fn heap_bytes(self) -> usize {
-        match self {
-            Value::Bytes(_) => 0,
-            Value::List(list) => list.heap_bytes(),
-            Value::Set(set) => set.heap_bytes(),
-            Value::Zset(zset) => zset.heap_bytes(),
-            Value::Hash(hash) => hash.heap_bytes(),
-            Value::Stream(stream) => size_of::<Stream>() + stream.heap_bytes(),
-        }
-    }
+    };
 }
+pub(crate) use with_value_types;
+
+/// The bits of an entry's header that hold its [`Kind`].
+pub(crate) const KIND: u64 = 0b1111;
+const _: () = assert!(Kind::ALL.len() as u64 <= KIND + 1, "an entry's header has room for 16 types");
+
+macro_rules! define_kind {
+    ($($kind:ident, $view:ident, $slab:ident, $type:ty;)*) => {
+        /// The type of a key's value.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Kind {
+            $(#[doc = concat!("The type ", stringify!($kind), ".")] $kind,)*
+        }
+
+        impl Kind {
+            /// All types.
+            pub const ALL: &[Kind] = &[$(Kind::$kind),*];
+
+            /// Returns the name that TYPE reports.
+            pub fn name(self) -> &'static str {
+                match self { $(Kind::$kind => <$type>::NAME,)* }
+            }
+
+            #[inline(always)]
+            pub(crate) fn from_bits(bits: u64) -> Kind {
+                match bits & KIND {
+                    $(number if number == Kind::$kind as u64 => Kind::$kind,)*
+                    _ => unreachable!("an entry has a known type"),
+                }
+            }
+
+            pub(crate) fn copy_on_write(self) -> CopyOnWrite {
+                match self { $(Kind::$kind => <$type>::COPY_ON_WRITE,)* }
+            }
+        }
+
+        /// Returns a decoder from the type that reads this RDB type byte.
+        pub(crate) fn decoder(rdb_type: u8) -> Option<Decoder> {
+            None$(.or_else(|| <$type>::decoder(rdb_type)))*
+        }
+    };
+}
+with_value_types!(define_kind);
+
+macro_rules! define_value {
+    ($($kind:ident, $view:ident, $slab:ident, $type:ty;)*) => {
+        /// A read-only view of a key's value.
+        #[derive(Clone, Copy, Debug, PartialEq)]
+        pub enum Value<'s> {
+            $(#[doc = concat!("A value of type ", stringify!($kind), ".")] $view(&'s $type),)*
+        }
+
+        impl Value<'_> {
+            /// Returns the name that OBJECT ENCODING reports. Strings yield `raw`: only the store knows their actual encoding.
+            pub fn encoding(self) -> &'static str {
+                match self { $(Value::$view(value) => ValueType::encoding(value),)* }
+            }
+
+            /// Returns a collection's heap usage in bytes, or 0 for a string. O(1).
+            pub fn heap_bytes(self) -> usize {
+                match self { $(Value::$view(value) => ValueType::size(value),)* }
+            }
+
+            #[inline]
+            pub(crate) fn next_expiry(self) -> Option<u64> {
+                match self { $(Value::$view(value) => value.next_expiry(),)* }
+            }
+
+            pub(crate) fn add_to_digest(self, digest: &mut Digest) {
+                match self {$(
+                    Value::$view(value) => {
+                        mix(digest, &<$type>::REDIS_TYPE.to_be_bytes());
+                        value.add_to_digest(digest);
+                    }
+                )*}
+            }
+
+            #[inline]
+            pub(crate) fn rdb_type(self, style: Style) -> (u8, Version) {
+                match self { $(Value::$view(value) => value.rdb_type(style),)* }
+            }
+
+            #[inline]
+            pub(crate) fn put_rdb(self, out: &mut Vec<u8>, style: Style) {
+                match self { $(Value::$view(value) => value.put_rdb(out, style),)* }
+            }
+
+            pub(crate) fn put_commands(self, batch: &mut Batch<'_>) {
+                match self { $(Value::$view(value) => value.put_commands(batch),)* }
+            }
+
+            pub(crate) fn freeze(self) -> Option<Box<dyn Pieces>> {
+                match self { $(Value::$view(value) => value.freeze(),)* }
+            }
+        }
+    };
+}
+with_value_types!(define_value);
+
+macro_rules! define_object {
+    ($($kind:ident, $view:ident, $slab:ident, $type:ty;)*) => {
+        /// An owned collection or long string, as passed into or out of a store.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Object {
+            $(#[doc = concat!("A value of type ", stringify!($kind), ".")] $kind(<$type as ValueType>::Owned),)*
+        }
+
+        impl Object {
+            /// Returns its type.
+            pub fn kind(&self) -> Kind {
+                match self { $(Object::$kind(_) => Kind::$kind,)* }
+            }
+
+            /// Returns a read-only view.
+            pub fn value(&self) -> Value<'_> {
+                match self { $(Object::$kind(owned) => Value::$view(owned),)* }
+            }
+
+            /// Returns the heap usage in bytes. O(1).
+            pub fn heap_bytes(&self) -> usize {
+                match self { $(Object::$kind(owned) => <$type>::owned_size(owned, owned),)* }
+            }
+
+            pub(crate) fn is_slow_to_free(&self) -> bool {
+                match self { $(Object::$kind(owned) => <$type>::is_slow_to_free(owned, self.heap_bytes()),)* }
+            }
+
+            pub(crate) fn free_some(&mut self, budget: usize) -> bool {
+                match self { $(Object::$kind(owned) => <$type>::free_some(owned, budget),)* }
+            }
+        }
+    };
+}
+with_value_types!(define_object);
 
 impl Object {
-    /// A long string.
+    /// Creates a long string.
     pub fn string(bytes: Vec<u8>) -> Object {
         Object::String(Arc::new(bytes))
     }
-
-    /// Returns what kind of value it is.
-    pub fn kind(&self) -> Kind {
-        match self {
-            Object::String(_) => Kind::String,
-            Object::List(_) => Kind::List,
-            Object::Set(_) => Kind::Set,
-            Object::Zset(_) => Kind::Zset,
-            Object::Hash(_) => Kind::Hash,
-            Object::Stream(_) => Kind::Stream,
-        }
-    }
-
-    /// Returns a read-only view.
-    pub fn value(&self) -> Value<'_> {
-        match self {
-            Object::String(bytes) => Value::Bytes(bytes),
-            Object::List(list) => Value::List(list),
-            Object::Set(set) => Value::Set(set),
-            Object::Zset(zset) => Value::Zset(zset),
-            Object::Hash(hash) => Value::Hash(hash),
-            Object::Stream(stream) => Value::Stream(stream),
-        }
-    }
-
-    /// Returns the heap usage in bytes. O(1).
-    pub fn heap_bytes(&self) -> usize {
-        match self {
-            Object::String(bytes) => shared_bytes(bytes),
-            collection => collection.value().heap_bytes(),
-        }
-    }
 }
-
-/// What kind of value a key holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Kind {
-    /// Bytes.
-    String = 0,
-    /// A list.
-    List = 1,
-    /// A set.
-    Set = 2,
-    /// A sorted set.
-    Zset = 3,
-    /// A hash.
-    Hash = 4,
-    /// A stream.
-    Stream = 5,
-}
-
-impl Kind {
-    /// Returns the name that TYPE reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::String => "string",
-            Kind::List => "list",
-            Kind::Set => "set",
-            Kind::Zset => "zset",
-            Kind::Hash => "hash",
-            Kind::Stream => "stream",
-        }
-    }
-
-    pub(crate) fn from_bits(bits: u64) -> Kind {
-        match bits & KIND {
-            0 => Kind::String,
-            1 => Kind::List,
-            2 => Kind::Set,
-            3 => Kind::Zset,
-            4 => Kind::Hash,
-            _ => Kind::Stream,
-        }
-    }
-}
-
-pub(crate) const KIND: u64 = 0b111;

@@ -222,9 +222,7 @@ fn set_deadlines(
 /// Emits events for and replicates an expiry change: the `set` fields got a TTL, and the `deleted` fields expired
 /// immediately. Deletes the key if the hash is now empty.
 pub fn tell(exec: &mut Exec<'_>, key: &Key<'_>, set: &[&[u8]], deadline: u64, deleted: &[&[u8]], is_empty: bool) {
-    let db = exec.db;
     if !set.is_empty() {
-        exec.store(key.slot).note_expiring(db, key.bytes);
         exec.notify_fields("hexpire", key, set);
         replicate(exec, &[b"HPEXPIREAT", key.bytes, deadline.to_string().as_bytes()], set);
     }

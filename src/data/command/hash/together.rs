@@ -193,8 +193,6 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         Change::Set(deadline) => {
             replicate_pairs(exec, &[b"HSETEX", key.bytes, b"PXAT", deadline.to_string().as_bytes()], pairs);
-            let db = exec.db;
-            exec.store(key.slot).note_expiring(db, key.bytes);
             exec.notify_fields("hexpire", &key, pairs.iter().step_by(2));
         }
         Change::Clear => {

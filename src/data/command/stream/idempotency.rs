@@ -62,14 +62,12 @@ pub(super) fn reply_if_duplicate(
 /// Records and replicates that `token` added the entry `id`.
 pub(super) fn record(exec: &mut Exec<'_>, key: &Key<'_>, token: &Token<'_>, id: Id) -> Done {
     let limits = exec.settings.encodings.stream_idempotency;
-    let recorded = edit(exec, key, |stream, _| {
+    let is_first = edit(exec, key, |stream, _| {
         let is_first = stream.idempotency.is_none();
         stream.idempotency.get_or_insert_with(|| Idempotency::new(limits)).record(token.producer, &token.iid, id);
-        ((is_first, stream.next_iid_expiry()), true)
+        (is_first, true)
     })?;
-    let (db, (is_first, expiry)) = (exec.db, recorded.unwrap_or_default());
-    exec.store(key.slot).schedule_iids(db, key.bytes, expiry);
-    if is_first {
+    if is_first == Some(true) {
         replicate_limits(exec, key, limits);
     }
     exec.replicate_as(&[b"XIDMPRECORD", key.bytes, token.producer, &token.iid, id.text().as_bytes()]);

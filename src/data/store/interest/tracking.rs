@@ -5,7 +5,11 @@
 //! prefixes, not their subscribers.
 
 use crate::base::heap::rounded;
+use crate::base::ids::Db;
 use crate::data::origin::Origin;
+use crate::data::store::change::{Flush, Outcome, Removal};
+use crate::data::store::contents::Contents;
+use crate::data::store::observer::{Interest, Observer, Target};
 use crate::slot::Slot;
 use indexmap::IndexMap;
 use std::sync::Arc;
@@ -80,7 +84,7 @@ pub enum Cause {
 
 impl Tracking {
     /// Returns whether any key or prefix is tracked.
-    pub fn is_active(&self) -> bool {
+    fn is_active(&self) -> bool {
         !self.readers.is_empty() || !self.prefixes.is_empty()
     }
 
@@ -91,7 +95,7 @@ impl Tracking {
     }
 
     /// Returns the number of keys and of (key, client) pairs.
-    pub fn counts(&self) -> (usize, usize) {
+    fn counts(&self) -> (usize, usize) {
         (self.keys, self.items)
     }
 
@@ -160,28 +164,17 @@ impl Tracking {
         (before - self.items) * 10 > seen
     }
 
-    /// Moves a slot's readers to `to`, which must have none for that slot.
-    pub fn give_slot(&mut self, slot: Slot, to: &mut Tracking) {
-        let Some(table) = self.readers.swap_remove(&slot) else { return };
-        let items: usize = table.values().map(Vec::len).sum();
-        (self.keys, self.items) = (self.keys - table.len(), self.items - items);
-        (to.keys, to.items) = (to.keys + table.len(), to.items + items);
-        let bytes: usize = table.iter().map(|(key, readers)| entry_bytes(key, readers)).sum();
-        (self.bytes, to.bytes) = (self.bytes - bytes, to.bytes + bytes);
-        to.readers.insert(slot, table);
-    }
-
     /// Queues an invalidation for `key` and stops tracking it.
-    pub fn changed(&mut self, key: &[u8], cause: Cause) {
-        let heard = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
+    fn changed(&mut self, key: &[u8], cause: Cause) {
+        let matches_prefix = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
         let readers = self.forget(key).unwrap_or_default();
-        if heard || !readers.is_empty() {
+        if matches_prefix || !readers.is_empty() {
             self.changes.keys.push(Change { key: key.into(), readers, cause });
         }
     }
 
     /// Invalidates all keys.
-    pub fn all_changed(&mut self) {
+    fn all_changed(&mut self) {
         (self.keys, self.items, self.bytes) = (0, 0, 0);
         self.changes.keys.clear();
         self.changes.all = true;
@@ -198,58 +191,95 @@ impl Tracking {
     }
 }
 
+impl Observer for Tracking {
+    fn interest(&self) -> Interest {
+        if self.is_active() { Interest::Writes } else { Interest::default() }
+    }
+
+    fn after_write(&mut self, target: &Target<'_>, outcome: Outcome) {
+        if outcome != Outcome::Unchanged && self.is_active() {
+            self.changed(target.key().bytes, Cause::Written);
+        }
+    }
+
+    fn before_removal(&mut self, target: &Target<'_>, reason: Removal) {
+        if self.is_active() {
+            self.changed(target.key().bytes, if reason == Removal::Deleted { Cause::Written } else { Cause::Gone });
+        }
+    }
+
+    fn after_flush(&mut self, _: Flush) {
+        self.all_changed();
+    }
+
+    fn after_swap(&mut self, _: Contents<'_>, _: Db, _: Db, _: u64) {
+        self.all_changed();
+    }
+
+    /// Moves a slot's readers to `to`, which must have none for that slot.
+    fn after_slot_move(&mut self, slot: Slot, _: Contents<'_>, to: &mut Tracking) {
+        let Some(table) = self.readers.swap_remove(&slot) else { return };
+        let items: usize = table.values().map(Vec::len).sum();
+        (self.keys, self.items) = (self.keys - table.len(), self.items - items);
+        (to.keys, to.items) = (to.keys + table.len(), to.items + items);
+        let bytes: usize = table.iter().map(|(key, readers)| entry_bytes(key, readers)).sum();
+        (self.bytes, to.bytes) = (self.bytes - bytes, to.bytes + bytes);
+        to.readers.insert(slot, table);
+    }
+}
+
 impl crate::data::store::Store {
     /// Records that a tracking client has read `key`.
     pub fn remember_reader(&mut self, key: &[u8], reader: Origin) {
-        self.tracking.remember(key, reader);
-        self.refresh_observed();
+        self.observers.tracking.remember(key, reader);
+        self.observers.refresh();
     }
 
     /// Sets the prefixes tracked in broadcast mode.
     pub fn set_heard_prefixes(&mut self, prefixes: &Prefixes) {
-        self.tracking.prefixes = prefixes.clone();
-        self.refresh_observed();
+        self.observers.tracking.prefixes = prefixes.clone();
+        self.observers.refresh();
     }
 
     /// Returns how many keys have readers, and how many readers they have.
     pub fn read_counts(&self) -> (usize, usize) {
-        self.tracking.counts()
+        self.observers.tracking.counts()
     }
 
     /// Returns the tracking table's part of [`used_bytes`](Self::used_bytes).
     pub fn tracking_bytes(&self) -> usize {
-        self.tracking.bytes
+        self.observers.tracking.bytes
     }
 
     /// Takes one step of removing disconnected readers. Returns whether another step is worthwhile.
     pub fn sweep_readers(&mut self, is_connected: impl Fn(&Origin) -> bool) -> bool {
-        let has_more = self.tracking.sweep(is_connected);
-        self.refresh_observed();
+        let has_more = self.observers.tracking.sweep(is_connected);
+        self.observers.refresh();
         has_more
     }
 
     /// Evicts up to `keys` random keys from the tracking table and invalidates them.
     pub fn forget_readers(&mut self, keys: usize) {
-        for _ in 0..keys.min(self.tracking.keys) {
-            let table = &self.tracking.readers[self.random.index(self.tracking.readers.len())];
+        for _ in 0..keys.min(self.observers.tracking.keys) {
+            let table = &self.observers.tracking.readers[self.random.index(self.observers.tracking.readers.len())];
             let Some((key, _)) = table.get_index(self.random.index(table.len())) else { break };
             let key: Arc<[u8]> = Arc::from(&**key);
-            let readers = self.tracking.forget(&key).unwrap_or_default();
-            self.tracking.changes.keys.push(Change { key, readers, cause: Cause::Forgotten });
+            let readers = self.observers.tracking.forget(&key).unwrap_or_default();
+            self.observers.tracking.changes.keys.push(Change { key, readers, cause: Cause::Forgotten });
         }
-        self.refresh_observed();
+        self.observers.refresh();
     }
 
     /// Returns whether tracking invalidations are pending.
     #[inline(always)]
     pub fn has_changes(&self) -> bool {
-        self.tracking.has_changes()
+        self.observers.tracking.has_changes()
     }
 
     /// Takes the pending invalidations.
     pub fn take_changes(&mut self) -> Changes {
-        let changes = std::mem::take(&mut self.tracking.changes);
-        self.refresh_observed();
+        let changes = std::mem::take(&mut self.observers.tracking.changes);
+        self.observers.refresh();
         changes
     }
 }
@@ -307,7 +337,7 @@ mod tests {
         let changes = store.take_changes();
         assert!(changes.all && changes.keys.is_empty());
         let mut steps = 0;
-        while store.tracking.free_some() {
+        while store.observers.tracking.free_some() {
             steps += 1;
         }
         assert_eq!(steps, 5);

@@ -11,6 +11,10 @@ use crate::base::heap;
 use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::Store;
+use crate::data::store::change::{Flush, Outcome, Removal};
+use crate::data::store::contents::Contents;
+use crate::data::store::observer::{Interest, Observer, Target};
+use crate::data::types::value::Kind;
 use crate::data::waiter::{Waiter, WaiterId};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -83,7 +87,7 @@ impl Waits {
     }
 
     /// Marks all awaited keys ready in the databases that match `changed`.
-    pub fn mark_where(&mut self, changed: impl Fn(Db) -> bool) {
+    fn mark_where(&mut self, changed: impl Fn(Db) -> bool) {
         let (keys, ready) = (&mut self.keys, &mut self.ready);
         for awaited in keys.iter_mut().filter(|awaited| changed(awaited.db)) {
             if awaited.becomes_ready() {
@@ -127,6 +131,37 @@ impl Waits {
     }
 }
 
+/// An edit in place wakes no one by itself: a command that adds elements calls [`Store::mark_ready`].
+impl Observer for Waits {
+    fn interest(&self) -> Interest {
+        if self.is_empty() { Interest::default() } else { Interest::Keys }
+    }
+
+    fn after_write(&mut self, target: &Target<'_>, outcome: Outcome) {
+        if matches!(outcome, Outcome::Created | Outcome::Replaced) && !self.is_empty() {
+            self.mark(target.at.db, &target.key());
+        }
+    }
+
+    /// Wakes the clients that are blocked on a deleted stream.
+    fn before_removal(&mut self, target: &Target<'_>, _: Removal) {
+        if target.contents.kind(target.at.cell) == Kind::Stream {
+            self.mark(target.at.db, &target.key());
+        }
+    }
+
+    fn after_flush(&mut self, flush: Flush) {
+        // The plane redirects the waiters of a slot that the node has lost.
+        if !matches!(flush, Flush::Slot(_)) {
+            self.mark_where(|db| flush.covers(db));
+        }
+    }
+
+    fn after_swap(&mut self, _: Contents<'_>, a: Db, b: Db, _: u64) {
+        self.mark_where(|db| db == a || db == b);
+    }
+}
+
 impl Awaited {
     fn new(db: Db, key: &Key<'_>) -> Awaited {
         let (hash, key) = (key.hash, key.bytes.into());
@@ -160,44 +195,47 @@ impl Awaited {
 impl Store {
     /// Counts the keys with blocked clients, and those among them whose deletion unblocks a client.
     pub fn awaited_keys(&self) -> (usize, usize) {
-        (self.waits.keys.len(), self.waits.woken_by_deletion)
+        (self.observers.waits.keys.len(), self.observers.waits.woken_by_deletion)
     }
 
     /// Marks `key` ready, so that its waiters are retried.
     #[inline]
     pub fn mark_ready(&mut self, db: Db, key: &Key<'_>) {
-        if !self.waits.is_empty() {
-            self.waits.mark(db, key);
+        if !self.observers.waits.is_empty() {
+            self.observers.waits.mark(db, key);
         }
     }
 
     /// Makes `key` ready at `time`, unless it has an earlier timer.
     pub fn set_timer(&mut self, db: Db, key: &Key<'_>, time: u64) {
-        let Some(awaited) = self.waits.find(db, key).filter(|awaited| awaited.timer.is_none_or(|old| time < old))
+        let Some(awaited) =
+            self.observers.waits.find(db, key).filter(|awaited| awaited.timer.is_none_or(|old| time < old))
         else {
             return;
         };
         if let Some(old) = awaited.timer.replace(time) {
-            self.waits.timers.remove(&(old, db, key.bytes.into()));
+            self.observers.waits.timers.remove(&(old, db, key.bytes.into()));
         }
-        self.waits.timers.insert((time, db, key.bytes.into()));
+        self.observers.waits.timers.insert((time, db, key.bytes.into()));
     }
 
     /// Makes `key` ready if it has a timer, which a write may have outdated.
     pub fn mark_ready_if_timed(&mut self, db: Db, key: &Key<'_>) {
-        if !self.waits.timers.is_empty() && self.waits.find(db, key).is_some_and(|awaited| awaited.timer.is_some()) {
-            self.waits.mark(db, key);
+        if !self.observers.waits.timers.is_empty()
+            && self.observers.waits.find(db, key).is_some_and(|awaited| awaited.timer.is_some())
+        {
+            self.observers.waits.mark(db, key);
         }
     }
 
     /// Makes up to `budget` keys ready whose timers have expired. Returns whether there were any.
     pub fn fire_timers(&mut self, now: u64, budget: usize) -> bool {
-        let due = self.waits.timers.iter().take(budget).take_while(|(time, ..)| *time <= now).count();
+        let due = self.observers.waits.timers.iter().take(budget).take_while(|(time, ..)| *time <= now).count();
         for _ in 0..due {
-            let (_, db, bytes) = self.waits.timers.pop_first().expect("it was counted");
+            let (_, db, bytes) = self.observers.waits.timers.pop_first().expect("it was counted");
             let key = self.hasher.key(&bytes);
-            self.waits.find(db, &key).expect("a timer is removed with its queue").timer = None;
-            self.waits.mark(db, &key);
+            self.observers.waits.find(db, &key).expect("a timer is removed with its queue").timer = None;
+            self.observers.waits.mark(db, &key);
         }
         due > 0
     }
@@ -205,25 +243,25 @@ impl Store {
     /// Returns whether a key with waiting commands is ready.
     #[inline(always)]
     pub fn has_ready(&self) -> bool {
-        !self.waits.ready.is_empty()
+        !self.observers.waits.ready.is_empty()
     }
 
     /// Sets the logical timestamp for keys that become ready from now on.
     pub fn begin_moment(&mut self, moment: u64) {
-        self.waits.moment = moment;
+        self.observers.waits.moment = moment;
     }
 
     /// Returns the logical timestamp of the oldest ready key.
     pub fn first_ready(&self) -> Option<u64> {
-        self.waits.ready.front().map(|ready| ready.moment)
+        self.observers.waits.ready.front().map(|ready| ready.moment)
     }
 
     /// Takes the next ready key, with its database.
     pub fn take_ready(&mut self) -> Option<(Db, Box<[u8]>)> {
         loop {
-            let Ready { db, key, .. } = self.waits.ready.pop_front()?;
+            let Ready { db, key, .. } = self.observers.waits.ready.pop_front()?;
             // The key's last waiter may have been removed.
-            if let Some(awaited) = self.waits.find(db, &self.hasher.key(&key)) {
+            if let Some(awaited) = self.observers.waits.find(db, &self.hasher.key(&key)) {
                 awaited.state = State::Quiet;
                 return Some((db, key));
             }
@@ -232,12 +270,13 @@ impl Store {
 
     /// Queues a command on each of its keys for which `here` returns true.
     pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, here: impl Fn(&Key<'_>) -> bool) {
-        self.waits.waiters.insert(waiter.id, waiter.clone());
-        self.waits.multi_core += usize::from(waiter.is_multi_core());
+        self.observers.waits.waiters.insert(waiter.id, waiter.clone());
+        self.observers.refresh();
+        self.observers.waits.multi_core += usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
             let key = self.hasher.key(bytes);
             if here(&key) {
-                self.waits.enqueue(waiter.place, waiter, &key);
+                self.observers.waits.enqueue(waiter.place, waiter, &key);
                 if waiter.is_timed {
                     // Its next run, on the next tick, sets the exact time for this key.
                     self.set_timer(waiter.db, &key, 0);
@@ -248,42 +287,44 @@ impl Store {
 
     /// Removes a command from all queues. Returns `None` if it is no longer waiting in this store.
     pub fn remove_waiter(&mut self, id: &WaiterId) -> Option<Arc<Waiter>> {
-        let waiter = self.waits.waiters.remove(id)?;
-        self.waits.multi_core -= usize::from(waiter.is_multi_core());
+        let waiter = self.observers.waits.waiters.remove(id)?;
+        self.observers.refresh();
+        self.observers.waits.multi_core -= usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
-            self.waits.dequeue(waiter.place, &waiter, &self.hasher.key(bytes));
+            self.observers.waits.dequeue(waiter.place, &waiter, &self.hasher.key(bytes));
         }
-        if heap::is_sparse(self.waits.keys.len(), self.waits.keys.capacity()) {
-            self.waits.keys.shrink_to_fit(|awaited| awaited.hash);
+        if heap::is_sparse(self.observers.waits.keys.len(), self.observers.waits.keys.capacity()) {
+            self.observers.waits.keys.shrink_to_fit(|awaited| awaited.hash);
         }
         Some(waiter)
     }
 
     /// Returns the commands that wait here.
     pub fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
-        self.waits.waiters.values()
+        self.observers.waits.waiters.values()
     }
 
     /// Returns whether that command waits here.
     pub fn has_waiter(&self, id: &WaiterId) -> bool {
-        self.waits.waiters.contains_key(id)
+        self.observers.waits.waiters.contains_key(id)
     }
 
     /// Returns whether any command waits here that needs the stores of several cores.
     #[inline]
     pub fn has_multi_core_waiters(&self) -> bool {
-        self.waits.multi_core > 0
+        self.observers.waits.multi_core > 0
     }
 
     /// Returns whether a multi-core command waits for `key`.
     pub fn has_multi_core_waiter(&mut self, db: Db, key: &Key<'_>) -> bool {
-        self.has_multi_core_waiters() && self.waits.find(db, key).is_some_and(|awaited| awaited.multi_core > 0)
+        self.has_multi_core_waiters()
+            && self.observers.waits.find(db, key).is_some_and(|awaited| awaited.multi_core > 0)
     }
 
     /// Returns whether a multi-core command waits for `key` in any database.
     pub fn has_multi_core_waiter_anywhere(&self, key: &Key<'_>) -> bool {
         let found = |awaited: &Awaited| awaited.multi_core > 0 && *awaited.key == *key.bytes;
-        self.has_multi_core_waiters() && self.waits.keys.find(key.hash, found).is_some()
+        self.has_multi_core_waiters() && self.observers.waits.keys.find(key.hash, found).is_some()
     }
 
     /// Returns the commands in the queue of `key` that are to run again, starting at position `from`.
@@ -294,35 +335,39 @@ impl Store {
         from: u64,
         exists: bool,
     ) -> impl Iterator<Item = &Arc<Waiter>> {
-        let awaited = self.waits.find(db, key).filter(|awaited| exists || awaited.on_deletion > 0);
+        let awaited = self.observers.waits.find(db, key).filter(|awaited| exists || awaited.on_deletion > 0);
         let queue = awaited.into_iter().flat_map(move |awaited| awaited.queue.range(from..));
         queue.map(|(_, waiter)| waiter).filter(move |waiter| exists || waiter.on_deletion)
     }
 
     /// Stalls the queue of `key` until the command at position `at` is retried or removed.
     pub fn park(&mut self, db: Db, key: &Key<'_>, at: u64) {
-        if let Some(awaited) = self.waits.find(db, key) {
+        if let Some(awaited) = self.observers.waits.find(db, key) {
             awaited.state = State::StalledKey(at);
         }
     }
 
     /// Returns whether the queue of `key` is parked.
     pub fn is_parked(&mut self, db: Db, key: &Key<'_>) -> bool {
-        self.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::StalledKey(_)))
+        self.observers.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::StalledKey(_)))
     }
 
     /// Undoes [`park`](Store::park) and marks the key ready again.
     pub fn unpark(&mut self, db: Db, key: &Key<'_>, place: u64) {
-        let Some(awaited) = self.waits.find(db, key).filter(|awaited| awaited.state == State::StalledKey(place)) else {
+        let Some(awaited) =
+            self.observers.waits.find(db, key).filter(|awaited| awaited.state == State::StalledKey(place))
+        else {
             return;
         };
         awaited.state = State::Ready;
-        self.waits.ready.push_back(Ready { moment: self.waits.moment, db, key: key.bytes.into() });
+        self.observers.waits.ready.push_back(Ready { moment: self.observers.waits.moment, db, key: key.bytes.into() });
     }
 
     /// Returns whether any command waits here.
     #[cfg(any(test, fuzzing))]
     pub fn is_awaited(&self) -> bool {
-        !self.waits.is_empty() || !self.waits.keys.is_empty() || !self.waits.ready.is_empty()
+        !self.observers.waits.is_empty()
+            || !self.observers.waits.keys.is_empty()
+            || !self.observers.waits.ready.is_empty()
     }
 }

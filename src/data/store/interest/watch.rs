@@ -6,6 +6,11 @@
 use crate::base::heap;
 use crate::base::ids::Db;
 use crate::data::key::Key;
+use crate::data::store::Store;
+use crate::data::store::change::{Outcome, Removal};
+use crate::data::store::contents::Contents;
+use crate::data::store::observer::{Interest, Observer, Target};
+use crate::slot::Slot;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
@@ -21,10 +26,47 @@ struct Watch {
     writes: u64,
 }
 
-impl crate::data::store::Store {
+impl Store {
     /// Returns how many keys are watched.
     pub fn watched_keys(&self) -> usize {
-        self.watches.0.len()
+        self.observers.watches.0.len()
+    }
+
+    /// Moves the versions of watched keys to the store that received their slots.
+    pub fn give_watches(&mut self, to: &mut Store, has_got: impl Fn(Slot) -> bool) {
+        self.observers.watches.give(&mut to.observers.watches, |key| has_got(Slot::of_key(key)));
+        self.observers.refresh();
+        to.observers.refresh();
+    }
+
+    /// Watches a key and returns its version. Each `watch` needs an [`unwatch`](Store::unwatch).
+    pub fn watch(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
+        let writes = self.observers.watches.add(db, key);
+        self.observers.refresh();
+        self.version(db, key, writes, now)
+    }
+
+    /// Returns whether any key is watched.
+    #[cfg(any(test, fuzzing))]
+    pub fn is_watched(&self) -> bool {
+        !self.observers.watches.is_empty()
+    }
+
+    /// Removes one watcher of a key.
+    pub fn unwatch(&mut self, db: Db, key: &Key<'_>) {
+        self.observers.watches.remove(db, key);
+        self.observers.refresh();
+    }
+
+    /// Returns the version of a watched key, which changes if and only if the key does. Expiry counts as a change; deleting an
+    /// already expired key does not.
+    pub fn watch_version(&mut self, db: Db, key: &Key<'_>, now: u64) -> u64 {
+        let writes = self.observers.watches.writes(db, key);
+        self.version(db, key, writes, now)
+    }
+
+    fn version(&mut self, db: Db, key: &Key<'_>, writes: u64, now: u64) -> u64 {
+        writes << 1 | u64::from(self.locate_live(db, key, now).is_some())
     }
 }
 
@@ -36,7 +78,7 @@ impl Watches {
     }
 
     /// Adds a watcher and returns the key's write count.
-    pub fn add(&mut self, db: Db, key: &Key<'_>) -> u64 {
+    fn add(&mut self, db: Db, key: &Key<'_>) -> u64 {
         let hash = key.hash;
         let entry = self.0.entry(hash, |watch| watch.is(db, key), |watch| watch.hash);
         let watch = match entry {
@@ -50,7 +92,7 @@ impl Watches {
     }
 
     /// Removes one watcher.
-    pub fn remove(&mut self, db: Db, key: &Key<'_>) {
+    fn remove(&mut self, db: Db, key: &Key<'_>) {
         if let Ok(mut entry) = self.0.find_entry(key.hash, |watch| watch.is(db, key)) {
             entry.get_mut().watchers -= 1;
             if entry.get().watchers == 0 {
@@ -63,37 +105,52 @@ impl Watches {
     }
 
     /// Moves the watches whose keys match `goes` to `to`, which must not contain them.
-    pub fn give(&mut self, to: &mut Watches, goes: impl Fn(&[u8]) -> bool) {
+    fn give(&mut self, to: &mut Watches, goes: impl Fn(&[u8]) -> bool) {
         for watch in self.0.extract_if(|watch| goes(&watch.key)) {
             to.0.insert_unique(watch.hash, watch, |watch| watch.hash);
         }
     }
 
     /// Returns the key's write count.
-    pub fn writes(&self, db: Db, key: &Key<'_>) -> u64 {
+    fn writes(&self, db: Db, key: &Key<'_>) -> u64 {
         self.0.find(key.hash, |watch| watch.is(db, key)).map_or(0, |watch| watch.writes)
     }
 
-    /// Counts a write.
-    #[cold]
-    pub fn written(&mut self, db: Db, key: &Key<'_>) {
-        if let Some(watch) = self.0.find_mut(key.hash, |watch| watch.is(db, key)) {
+    fn count_write(&mut self, target: &Target<'_>) {
+        if let Some(watch) = self.0.find_mut(target.at.hash, |watch| watch.is(target.at.db, &target.key())) {
             watch.writes += 1;
         }
     }
+}
 
-    /// Counts a write to every key.
-    pub fn all_written(&mut self) {
-        self.0.iter_mut().for_each(|watch| watch.writes += 1);
+impl Observer for Watches {
+    fn interest(&self) -> Interest {
+        if self.is_empty() { Interest::default() } else { Interest::Writes }
     }
 
-    /// Counts a write to each key that exists in either of two databases that are about to be swapped.
-    pub fn swapped(&mut self, a: Db, b: Db, is_there: impl Fn(Db, u64, &[u8]) -> bool) {
-        for watch in self.0.iter_mut().filter(|watch| watch.db == a || watch.db == b) {
-            if is_there(a, watch.hash, &watch.key) || is_there(b, watch.hash, &watch.key) {
-                watch.writes += 1;
-            }
+    fn after_write(&mut self, target: &Target<'_>, outcome: Outcome) {
+        if outcome != Outcome::Unchanged && !self.is_empty() {
+            self.count_write(target);
         }
+    }
+
+    fn before_removal(&mut self, target: &Target<'_>, reason: Removal) {
+        if reason == Removal::Deleted {
+            self.count_write(target);
+        }
+    }
+
+    /// Counts a write to each key that exists in either database.
+    fn after_swap(&mut self, contents: Contents<'_>, a: Db, b: Db, now: u64) {
+        for watch in self.0.iter_mut().filter(|watch| watch.db == a || watch.db == b) {
+            let mut cells = [a, b].into_iter().filter_map(|db| contents.find(db, watch.hash, &watch.key));
+            let exists = cells.any(|cell| contents.expiry(cell).is_none_or(|time| now <= time));
+            watch.writes += u64::from(exists);
+        }
+    }
+
+    fn after_load(&mut self, _: &mut Self) {
+        self.0.iter_mut().for_each(|watch| watch.writes += 1);
     }
 }
 

@@ -1,109 +1,92 @@
-//! The hooks through which a store announces changes to its snapshot.
+//! Preserves the old state of entries that change before the snapshot has written them.
 
-use super::{Extent, Snapshot, Store};
+use super::Snapshot;
 use crate::base::ids::Db;
 use crate::base::simulation::RarePath;
-use crate::data::key::Key;
+use crate::data::store::change::{Extent, Location, Outcome, Removal};
+use crate::data::store::contents::Contents;
+use crate::data::store::observer::{Interest, Observer, Target};
+use crate::data::store::values::lazy_free::FlushedTables;
+use crate::slot::Slot;
 use std::ops::Range;
 
 /// An entry up to this size is serialized for any change, because a note about it would not be smaller.
 const SMALL_ENTRY: usize = 128;
 
 impl Snapshot {
-    /// Returns whether the entry in `cell` has yet to be captured.
-    fn needs(&self, db: Db, slot: usize, cell: u32) -> bool {
-        !self.is_passed(self.emptied.original(db), slot) && !self.notes.is_done(cell)
+    /// Returns whether an entry has yet to be captured.
+    fn needs(&self, at: Location) -> bool {
+        !self.is_passed(self.emptied.original(at.db), at.slot.index()) && !self.notes.is_done(at.cell)
     }
 
-    fn preserve(&mut self, store: &Store, db: Db, slot: usize, cell: u32, extent: Extent) {
-        if self.needs(db, slot, cell) {
+    fn preserve(&mut self, &Target { contents, at }: &Target<'_>, extent: Extent<'_>) {
+        if self.needs(at) {
             RarePath::SnapshotPreservedValue.reached();
-            self.capture(store, self.emptied.original(db), cell);
-            self.notes.set_done(cell, true);
+            self.capture(contents, self.emptied.original(at.db), at.cell);
+            self.notes.set_done(at.cell, true);
         }
-        self.queue.record_change(cell, extent);
+        self.queue.record_change(at.cell, extent);
+    }
+
+    /// Saves `ranges` of a long string. Returns false if the whole value has to be preserved instead.
+    fn save_ranges(&mut self, &Target { contents, at }: &Target<'_>, ranges: &[Range<usize>]) -> bool {
+        let Some(string) = contents.long_string(at.cell) else { return false };
+        if self.needs(at) {
+            return self.notes.save_ranges(at.cell, contents.expiry(at.cell), string, ranges);
+        }
+        self.is_patching = self.queue.begin_edit(string, ranges);
+        self.is_patching
     }
 }
 
-impl Store {
-    fn with_snapshot<T>(&mut self, work: impl FnOnce(&mut Snapshot, &Store) -> T) -> Option<T> {
-        let mut snapshot = self.snapshot.take()?;
-        let result = work(&mut snapshot, self);
-        self.snapshot = Some(snapshot);
-        Some(result)
+impl Observer for Option<Box<Snapshot>> {
+    fn interest(&self) -> Interest {
+        if self.is_some() { Interest::Writes } else { Interest::default() }
     }
 
-    /// Must precede a change of the value of `key`.
-    #[cold]
-    pub(in crate::data::store) fn before_change(&mut self, db: Db, key: &Key<'_>, extent: Extent) {
-        self.with_snapshot(|snapshot, store| {
-            store.locate(db, key).map(|(_, cell)| snapshot.preserve(store, db, key.slot.index(), cell, extent))
-        });
+    fn before_write(&mut self, target: &Target<'_>, extent: Extent<'_>) {
+        let (Some(snapshot), &Target { contents, at }) = (self, target) else { return };
+        match extent {
+            Extent::Expiry if contents.memory_usage(at.cell) > SMALL_ENTRY => {
+                if snapshot.needs(at) {
+                    snapshot.notes.save_expiry(at.cell, contents.expiry(at.cell));
+                }
+            }
+            Extent::Ranges(ranges) if snapshot.save_ranges(target, ranges) => {}
+            _ => snapshot.preserve(target, extent),
+        }
     }
 
-    /// Must precede the deletion of an entry.
-    #[cold]
-    pub(in crate::data::store) fn before_unlink(&mut self, db: Db, slot: usize, cell: u32) {
-        self.with_snapshot(|snapshot, store| snapshot.preserve(store, db, slot, cell, Extent::Whole));
+    fn after_write(&mut self, &Target { contents, at }: &Target<'_>, outcome: Outcome) {
+        let Some(snapshot) = self else { return };
+        if outcome == Outcome::Created {
+            snapshot.notes.set_done(at.cell, true);
+        }
+        if std::mem::take(&mut snapshot.is_patching) {
+            snapshot.queue.end_edit(contents.long_string(at.cell).expect("an edit keeps a long string").clone());
+        }
     }
 
-    /// Must precede a change of an entry's expiry time alone.
-    #[cold]
-    pub(in crate::data::store) fn before_expiry_change(&mut self, db: Db, slot: usize, cell: u32) {
-        self.with_snapshot(|snapshot, store| {
-            let handle = store.handle(cell);
-            if store.memory_usage(handle) <= SMALL_ENTRY {
-                snapshot.preserve(store, db, slot, cell, Extent::Part);
-            } else if snapshot.needs(db, slot, cell) {
-                snapshot.notes.save_expiry(cell, store.deadline(handle));
+    fn before_removal(&mut self, target: &Target<'_>, _: Removal) {
+        self.before_write(target, Extent::Whole);
+    }
+
+    fn after_relocation(&mut self, from: u32, to: u32) {
+        self.iter_mut().for_each(|snapshot| snapshot.notes.relocate(from, to));
+    }
+
+    fn retain_flushed(&mut self, db: Db, slot: Option<Slot>, tables: &mut Option<FlushedTables>) {
+        let Some(snapshot) = self else { return };
+        *tables = tables.take().and_then(|tables| match slot {
+            Some(slot) => snapshot.emptied_slot(db, slot.index(), tables),
+            None => {
+                snapshot.emptied.unlist(db);
+                snapshot.emptied_database(db, tables)
             }
         });
     }
 
-    /// Must precede an edit of `ranges` of a string. If it returns true, [`after_patch`](Self::after_patch) must follow the edit.
-    #[cold]
-    pub(in crate::data::store) fn before_patch(
-        &mut self,
-        db: Db,
-        key: &Key<'_>,
-        ranges: &[Range<usize>],
-        now: u64,
-    ) -> bool {
-        let Some((_, cell)) = self.locate_live(db, key, now) else {
-            // An expired key that is retained is about to be replaced.
-            self.before_change(db, key, Extent::Whole);
-            return false;
-        };
-        let (handle, slot) = (self.handle(cell), key.slot.index());
-        let is_released = self.with_snapshot(|snapshot, store| {
-            let is_needed = snapshot.needs(db, slot, cell);
-            let is_saved = store.share_string(handle).is_some_and(|string| match is_needed {
-                true => snapshot.notes.save_ranges(cell, store.deadline(handle), &string, ranges),
-                false => snapshot.queue.begin_edit(&string, ranges),
-            });
-            if !is_saved {
-                snapshot.preserve(store, db, slot, cell, Extent::Part);
-            }
-            is_saved && !is_needed
-        });
-        is_released == Some(true)
-    }
-
-    #[cold]
-    pub(in crate::data::store) fn after_patch(&mut self, db: Db, key: &Key<'_>) {
-        let string = self.locate(db, key).and_then(|(_, cell)| self.share_string(self.handle(cell)));
-        self.with_snapshot(|snapshot, _| snapshot.queue.end_edit(string.expect("an edit keeps a long string")));
-    }
-
-    /// Must follow the creation of an entry.
-    #[inline]
-    pub(in crate::data::store) fn after_create(&mut self, cell: u32) {
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.notes.set_done(cell, true));
-    }
-
-    /// Must follow the move of an entry to another cell.
-    #[inline]
-    pub(in crate::data::store) fn after_relocate(&mut self, from: u32, to: u32) {
-        self.snapshot.iter_mut().for_each(|snapshot| snapshot.notes.relocate(from, to));
+    fn after_swap(&mut self, _: Contents<'_>, a: Db, b: Db, _: u64) {
+        self.iter_mut().for_each(|snapshot| snapshot.emptied.swap(a, b));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::base::ids::Db;
 use crate::data::store::table::SlotTable;
-use crate::data::store::values::lazy_free::Doomed;
+use crate::data::store::values::lazy_free::FlushedTables;
 use std::collections::BTreeSet;
 
 /// The databases and slots flushed since the snapshot began, and their retained tables.
@@ -19,7 +19,7 @@ pub struct Emptied {
 
 /// Tables detached by a flush.
 pub struct Kept {
-    doomed: Doomed,
+    flushed: FlushedTables,
     /// The database's original number.
     pub db: Db,
     /// The first slot that was unwritten at the flush. `younger` lists slots to skip, because they hold only newer keys.
@@ -68,32 +68,32 @@ impl Emptied {
         self.original.swap(a.index(), b.index());
         self.current[self.original[a.index()].index()] = a;
         self.current[self.original[b.index()].index()] = b;
-        self.kept.iter_mut().for_each(|kept| kept.doomed.swap(a, b));
+        self.kept.iter_mut().for_each(|kept| kept.flushed.swap(a, b));
     }
 
     /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
-        self.kept.iter_mut().for_each(|kept| kept.doomed.unlist(db));
+        self.kept.iter_mut().for_each(|kept| kept.flushed.unlist(db));
     }
 
     /// Retains the tables of the database with the original number `db`. Slots before `first` are already written.
-    pub fn keep_database(&mut self, db: Db, first: usize, doomed: Doomed) {
+    pub fn keep_database(&mut self, db: Db, first: usize, flushed: FlushedTables) {
         let younger = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
         self.databases.insert(db);
-        self.kept.push(Kept { doomed, db, first, younger, table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { flushed, db, first, younger, table: 0, line: 0, place: 0 });
     }
 
     /// Keeps the tables of a slot.
-    pub fn keep_slot(&mut self, db: Db, slot: usize, doomed: Doomed) {
+    pub fn keep_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) {
         self.slots.insert((db, slot));
-        self.kept.push(Kept { doomed, db, first: slot, younger: BTreeSet::new(), table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { flushed, db, first: slot, younger: BTreeSet::new(), table: 0, line: 0, place: 0 });
     }
 }
 
 impl Kept {
     /// Returns the next entry that may have to be written.
     pub fn next(&mut self, memory: &[u8]) -> Option<u32> {
-        while let Some(table) = self.doomed.tables().get(self.table) {
+        while let Some(table) = self.flushed.tables().get(self.table) {
             while self.line < table.lines() {
                 let found = entry(table, memory, self.line, self.place);
                 self.place += 1;
@@ -113,8 +113,8 @@ impl Kept {
     }
 
     /// Returns the retained tables for freeing.
-    pub fn release(self) -> Doomed {
-        self.doomed
+    pub fn release(self) -> FlushedTables {
+        self.flushed
     }
 }
 

@@ -1,12 +1,14 @@
 //! The keys that a snapshot has captured and not delivered yet, and the memory that they take.
 
 use super::notes::Former;
-use super::{Extent, Store};
 use crate::base::ids::Db;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::data::rdb::commands;
 use crate::data::rdb::frozen::Frozen;
 use crate::data::rdb::write::{self, Record, Style};
+use crate::data::store::change::Extent;
+use crate::data::store::contents::Contents;
+use crate::data::types::value::definition::CopyOnWrite;
 use crate::data::types::value::{Kind, Value};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -90,23 +92,22 @@ impl Queue {
     }
 
     /// Serializes or freezes an entry, as it was at the start. Returns the work, in bytes.
-    pub fn capture(&mut self, store: &Store, db: Db, cell: u32, former: Option<Former>) -> usize {
-        let handle = store.handle(cell);
-        let Former { expiry, undo } = former.unwrap_or_else(|| Former { expiry: store.deadline(handle), undo: None });
-        let (idle, frequency) = (store.idle_seconds(handle, self.now), store.frequency(handle, self.now));
+    pub fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32, former: Option<Former>) -> usize {
+        let Former { expiry, undo } = former.unwrap_or_else(|| Former { expiry: contents.expiry(cell), undo: None });
+        let (idle, frequency) = contents.usage(cell, self.now);
         let mut restored = Vec::new();
         let mut record =
-            Record { key: store.key_of(handle), value: store.value(handle), deadline: expiry, idle, frequency };
+            Record { key: contents.key(cell), value: contents.value(cell), deadline: expiry, idle, frequency };
         self.keys += 1;
-        let frozen = match (store.outside(handle), undo) {
+        let frozen = match (contents.outside(cell), undo) {
             (None, _) => None,
             (Some(at), _) if at.kind != Kind::String => Frozen::of(record.value),
-            (Some(at), None) => Frozen::of_string(store.objects.string(at.number)),
+            (Some(at), None) => Frozen::of_string(contents.objects.string(at.number)),
             (Some(at), Some(undo)) if undo.length() > Threshold::WrittenAtOnce.get() => {
-                Some(Frozen::of_edited(store.objects.string(at.number), *undo))
+                Some(Frozen::of_edited(contents.objects.string(at.number), *undo))
             }
             (Some(at), Some(undo)) => {
-                undo.restore(store.objects.string(at.number), 0..undo.length(), &mut restored);
+                undo.restore(contents.objects.string(at.number), 0..undo.length(), &mut restored);
                 record.value = Value::Bytes(&restored);
                 None
             }
@@ -124,9 +125,9 @@ impl Queue {
         self.large.push_back(Large {
             frame,
             value,
-            kind: store.kind(handle),
+            kind: contents.kind(cell),
             cell,
-            size: store.memory_usage(handle),
+            size: contents.memory_usage(cell),
             unshared: 0,
         });
         0
@@ -151,7 +152,7 @@ impl Queue {
     }
 
     /// Accounts for a change of an entry that has been captured.
-    pub(super) fn record_change(&mut self, cell: u32, extent: Extent) {
+    pub(super) fn record_change(&mut self, cell: u32, extent: Extent<'_>) {
         if self.open.len() >= Threshold::SnapshotPart.get() {
             self.sealed_bytes += self.open.len();
             self.sealed.push_back(self.open.clone());
@@ -160,11 +161,11 @@ impl Queue {
         }
         let Some(index) = self.numbers.get(&cell).map(|number| number - self.first) else { return };
         let large = &self.large[index];
-        let unshared = match (extent, large.kind) {
-            (Extent::Whole, _) | (_, Kind::String) => large.size,
-            // These usually change at their ends.
-            (Extent::Part, Kind::List | Kind::Stream) => large.unshared.max(COPIED_PIECE),
-            (Extent::Part, _) => large.unshared + COPIED_PIECE,
+        let unshared = match large.kind.copy_on_write() {
+            _ if extent == Extent::Whole => large.size,
+            CopyOnWrite::Whole => large.size,
+            CopyOnWrite::Ends => large.unshared.max(COPIED_PIECE),
+            CopyOnWrite::Piece => large.unshared + COPIED_PIECE,
         };
         self.set_unshared(index, unshared.min(large.size));
     }

@@ -6,17 +6,11 @@ use crate::base::chunks::Chunks;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::data::rdb::frozen::Frozen;
-use crate::data::store::names::Names;
 use crate::data::store::table::SlotTable;
 use crate::data::store::values::object_table::ObjectTable;
 use crate::data::store::{Slab, Store};
 use crate::data::types::value::Object;
-use std::sync::Arc;
 
-/// A value with more heap bytes than this is freed lazily.
-const LARGE: usize = 64 * 1024;
-/// A stream with more nodes than this is freed lazily. Source: Redis's `LAZYFREE_THRESHOLD`.
-const NODES: usize = 64;
 /// Bytes of a large vector that are released in one step.
 const PIECE: usize = limits::FREED_AT_ONCE;
 /// How many entries or objects are freed in one step.
@@ -33,12 +27,10 @@ pub struct LazyFree {
     objects: Vec<Object>,
     /// Frozen values released by snapshots.
     frozen: Vec<Frozen>,
-    /// Indexes of field TTLs and idempotent IDs of flushed databases.
-    names: Vec<Names>,
     /// How many of the large objects were freed so far.
     freed: u64,
     /// Tables whose entries are still in the arena.
-    doomed: Vec<Doomed>,
+    flushed: Vec<FlushedTables>,
     /// The slabs of stores that were flushed.
     slabs: Vec<ObjectTable>,
     long_keys: Vec<Slab<Box<[u8]>>>,
@@ -49,7 +41,7 @@ pub struct LazyFree {
 }
 
 /// The tables of a flushed slot or database. The arena remains in use, so their entries are freed individually.
-pub struct Doomed {
+pub struct FlushedTables {
     tables: Vec<SlotTable>,
     /// The next table and line to free.
     table: usize,
@@ -58,10 +50,10 @@ pub struct Doomed {
     listed: Option<Db>,
 }
 
-impl Doomed {
+impl FlushedTables {
     /// Wraps `tables` for freeing. `listed` is the database whose expiry index still lists their entries.
-    pub fn new(tables: Vec<SlotTable>, listed: Option<Db>) -> Doomed {
-        Doomed { tables, table: 0, line: 0, listed }
+    pub fn new(tables: Vec<SlotTable>, listed: Option<Db>) -> FlushedTables {
+        FlushedTables { tables, table: 0, line: 0, listed }
     }
 
     /// Returns the tables. Valid only before freeing starts.
@@ -89,7 +81,7 @@ impl LazyFree {
     pub fn free_later(&mut self, object: Object) {
         // A string that would take one step is freed now, so that the next value reuses its memory instead of new pages.
         let is_one_step = matches!(object, Object::String(_)) && object.heap_bytes() <= 2 * PIECE;
-        if is_large(&object) && !is_one_step {
+        if object.is_slow_to_free() && !is_one_step {
             self.objects.push(object);
         }
     }
@@ -97,11 +89,6 @@ impl LazyFree {
     /// Queues a snapshot's frozen values.
     pub fn free_frozen_later(&mut self, frozen: impl IntoIterator<Item = Frozen>) {
         self.frozen.extend(frozen);
-    }
-
-    /// Queues an index of field TTLs or idempotent IDs.
-    pub fn free_names_later(&mut self, names: Option<Box<Names>>) {
-        self.names.extend(names.map(|names| *names));
     }
 
     /// Queues the handle list of an expiry index.
@@ -120,11 +107,10 @@ impl LazyFree {
 
     /// Takes over the pending work of `other`.
     pub fn inherit(&mut self, other: &mut LazyFree) {
-        let LazyFree { objects, frozen, names, freed, doomed, slabs, long_keys, lists, tables } = other;
-        debug_assert!(doomed.is_empty(), "entries stay with their arena");
+        let LazyFree { objects, frozen, freed, flushed, slabs, long_keys, lists, tables } = other;
+        debug_assert!(flushed.is_empty(), "entries stay with their arena");
         self.objects.append(objects);
         self.frozen.append(frozen);
-        self.names.append(names);
         self.freed += std::mem::take(freed);
         self.slabs.append(slabs);
         self.long_keys.append(long_keys);
@@ -139,37 +125,37 @@ impl LazyFree {
     }
 
     /// Queues tables together with their entries.
-    pub fn doom(&mut self, doomed: Doomed) {
-        if !doomed.tables.is_empty() {
-            self.doomed.push(doomed);
+    pub fn free_entries_later(&mut self, flushed: FlushedTables) {
+        if !flushed.tables.is_empty() {
+            self.flushed.push(flushed);
         }
     }
 
     /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
-        self.doomed.iter_mut().for_each(|doomed| doomed.unlist(db));
+        self.flushed.iter_mut().for_each(|flushed| flushed.unlist(db));
     }
 
     /// Records that two databases were swapped.
     pub fn swap(&mut self, a: Db, b: Db) {
-        self.doomed.iter_mut().for_each(|doomed| doomed.swap(a, b));
+        self.flushed.iter_mut().for_each(|flushed| flushed.swap(a, b));
     }
 
     /// Returns whether flushed entries are still in the arena.
     #[cfg(debug_assertions)]
-    pub fn has_doomed(&self) -> bool {
-        !self.doomed.is_empty()
+    pub fn has_flushed(&self) -> bool {
+        !self.flushed.is_empty()
     }
 
     /// Records that the arena was cleared, so the queued tables have no entries left to free.
-    pub fn forget_doomed(&mut self) {
-        self.tables.extend(self.doomed.drain(..).map(|doomed| doomed.tables));
+    pub fn forget_flushed(&mut self) {
+        self.tables.extend(self.flushed.drain(..).map(|flushed| flushed.tables));
     }
 
     /// Frees some memory outside the arena. Returns false if there was nothing to free.
     fn step(&mut self) -> bool {
         if let Some(object) = self.objects.last_mut() {
-            if shrink(object) {
+            if !object.free_some(ENTRIES) {
                 self.objects.pop();
                 self.freed += 1;
             }
@@ -181,10 +167,6 @@ impl LazyFree {
             }
             return true;
         }
-        if !self.names.is_empty() {
-            self.names.pop_if(|names| !names.release(ENTRIES));
-            return true;
-        }
         if let Some(list) = self.lists.last_mut() {
             if (0..CHUNKS).any(|_| !list.pop_chunk()) {
                 self.lists.pop();
@@ -194,7 +176,7 @@ impl LazyFree {
         if let Some(slab) = self.slabs.last_mut() {
             for _ in 0..ENTRIES {
                 match slab.pop() {
-                    Some(object) if is_large(&object) => {
+                    Some(Some(object)) if object.is_slow_to_free() => {
                         self.objects.push(object);
                         break;
                     }
@@ -223,10 +205,10 @@ impl Store {
     pub fn reclaim(&mut self, steps: usize) -> bool {
         let mut step = || {
             self.lazy_free.step()
-                || self.free_doomed_later()
+                || self.free_flushed_entries()
                 || self.arena.trim()
                 || self.objects.trim()
-                || self.tracking.free_some()
+                || self.observers.free_some()
         };
         let has_more = (0..steps).all(|_| step());
         if !has_more {
@@ -237,8 +219,8 @@ impl Store {
 
     /// Returns the number of pending items (large values and flushed data), and of large values freed since the last reset.
     pub fn freed_later(&self) -> (usize, u64) {
-        let LazyFree { objects, slabs, doomed, freed, .. } = &self.lazy_free;
-        (objects.len() + doomed.len() + slabs.iter().map(ObjectTable::places).sum::<usize>(), *freed)
+        let LazyFree { objects, slabs, flushed, freed, .. } = &self.lazy_free;
+        (objects.len() + flushed.len() + slabs.iter().map(ObjectTable::places).sum::<usize>(), *freed)
     }
 
     /// Resets the count of lazily freed values.
@@ -247,59 +229,35 @@ impl Store {
     }
 
     /// Frees some entries of flushed tables. Returns false if there are none.
-    fn free_doomed_later(&mut self) -> bool {
-        let Some(mut doomed) = self.lazy_free.doomed.pop() else { return false };
+    fn free_flushed_entries(&mut self) -> bool {
+        let Some(mut flushed) = self.lazy_free.flushed.pop() else { return false };
         let mut entries = 0;
         for _ in 0..TABLES {
-            let Some(table) = doomed.tables.get(doomed.table).copied() else { break };
-            while doomed.line < table.lines() && entries < ENTRIES {
+            let Some(table) = flushed.tables.get(flushed.table).copied() else { break };
+            while flushed.line < table.lines() && entries < ENTRIES {
                 let mut line = [0; crate::data::store::table::PLACES];
                 let mut count = 0;
-                for (_, handle) in table.in_line(self.arena.memory(), doomed.line) {
+                for (_, handle) in table.in_line(self.arena.memory(), flushed.line) {
                     self.prefetch_handle(handle);
                     line[count] = handle;
                     count += 1;
                 }
-                line[..count].iter().for_each(|&handle| self.discard(doomed.listed, handle));
+                line[..count].iter().for_each(|&handle| self.discard(flushed.listed, handle));
                 entries += count;
-                doomed.line += 1;
+                flushed.line += 1;
             }
-            if doomed.line < table.lines() {
+            if flushed.line < table.lines() {
                 break;
             }
-            doomed.tables[doomed.table].clear(&mut self.arena);
-            (doomed.table, doomed.line) = (doomed.table + 1, 0);
+            flushed.tables[flushed.table].clear(&mut self.arena);
+            (flushed.table, flushed.line) = (flushed.table + 1, 0);
         }
-        if doomed.table < doomed.tables.len() {
-            self.lazy_free.doomed.push(doomed);
+        if flushed.table < flushed.tables.len() {
+            self.lazy_free.flushed.push(flushed);
         } else {
-            self.lazy_free.free_tables_later(doomed.tables);
+            self.lazy_free.free_tables_later(flushed.tables);
         }
         true
-    }
-}
-
-fn is_large(object: &Object) -> bool {
-    object.heap_bytes() > LARGE || matches!(object, Object::Stream(stream) if stream.node_count() > NODES)
-}
-
-/// Frees part of an object. Returns true when the rest is small enough to drop.
-fn shrink(object: &mut Object) -> bool {
-    match object {
-        Object::String(bytes) => {
-            // If the string is shared, as with a snapshot, its last owner frees it.
-            let Some(bytes) = Arc::get_mut(bytes) else { return true };
-            // Shrinking a vector this large releases pages in place, without a copy.
-            let kept = bytes.capacity().saturating_sub(PIECE);
-            bytes.truncate(kept);
-            bytes.shrink_to(kept);
-            kept <= PIECE
-        }
-        Object::List(list) => !list.release(ENTRIES),
-        Object::Set(set) => !set.release(ENTRIES),
-        Object::Zset(zset) => !zset.release(ENTRIES),
-        Object::Hash(hash) => !hash.release(ENTRIES),
-        Object::Stream(stream) => !stream.release(ENTRIES),
     }
 }
 
@@ -365,7 +323,7 @@ mod tests {
         assert!(store.reclaim(1));
         while store.reclaim(1) {}
         let left = &store.lazy_free;
-        assert!(left.slabs.is_empty() && left.lists.is_empty() && left.tables.is_empty() && left.doomed.is_empty());
+        assert!(left.slabs.is_empty() && left.lists.is_empty() && left.tables.is_empty() && left.flushed.is_empty());
     }
 
     #[test]

@@ -2,14 +2,17 @@
 
 use crate::base::ids::Db;
 use crate::data::key::Key;
+use crate::data::store::change::{Extent, Location};
 use crate::data::store::values::object_table::{At, ObjectTable};
 use crate::data::store::{Handle, Store};
-use crate::data::types::value::{Kind, Object, Value};
-use crate::data::types::{hash::Hash, list::List, set::Set, stream::Stream, zset::Zset};
+use crate::data::types::value::definition::{Owned, SlabEntry, ValueType};
+use crate::data::types::value::{Kind, Object, Value, with_value_types};
 
-/// A type of collection.
-pub trait Collection: Sized {
-    /// `value`, if it is of this type.
+/// A value type that is edited in place: any but strings.
+pub trait Collection: ValueType + Sized {
+    /// Its type.
+    const KIND: Kind;
+    /// Returns `value` if it is of this type.
     fn of(value: Value<'_>) -> Option<&Self>;
     /// Returns the value at `at` mutably, if it is of this type.
     fn of_mut(outside: &mut ObjectTable, at: At) -> Option<&mut Self>;
@@ -17,46 +20,34 @@ pub trait Collection: Sized {
     fn into_object(self) -> Object;
     /// Returns the bytes that it has on the heap.
     fn heap_bytes(&self) -> usize;
-    /// Returns whether it is a hash with field TTLs.
-    fn has_field_ttls(&self) -> bool;
 }
 
-macro_rules! collections {
-    ($($name:ident: $find:expr;)*) => {$(
-        impl Collection for $name {
+macro_rules! define_collections {
+    (String, Bytes, strings, $string:ty; $($kind:ident, $view:ident, $slab:ident, $type:ty;)*) => {$(
+        impl Collection for $type {
+            const KIND: Kind = Kind::$kind;
+
             fn of(value: Value<'_>) -> Option<&Self> {
-                if let Value::$name(value) = value { Some(value) } else { None }
+                if let Value::$view(value) = value { Some(value) } else { None }
             }
 
-            fn of_mut(outside: &mut ObjectTable, at: At) -> Option<&mut Self> {
-                let find: fn(&mut ObjectTable, u32) -> Option<&mut Self> = $find;
-                if at.kind == Kind::$name { find(outside, at.number) } else { None }
+            fn of_mut(objects: &mut ObjectTable, at: At) -> Option<&mut Self> {
+                let owned: &mut Owned<Self> = (at.kind == Kind::$kind).then(|| objects.$slab.get_mut(at.number))?.owned_mut()?;
+                Some(owned)
             }
 
             fn into_object(self) -> Object {
-                Object::$name(self.into())
+                Object::$kind(self.into())
             }
 
             #[inline]
             fn heap_bytes(&self) -> usize {
-                $name::heap_bytes(self)
-            }
-
-            #[inline]
-            fn has_field_ttls(&self) -> bool {
-                matches!(Value::$name(self), Value::Hash(hash) if hash.expiring().is_some())
+                self.size()
             }
         }
     )*};
 }
-
-collections! {
-    List: |outside, number| Some(outside.lists.get_mut(number));
-    Hash: |outside, number| Some(outside.hashes.get_mut(number));
-    Set: |outside, number| Some(outside.sets.get_mut(number));
-    Zset: |outside, number| Some(outside.zsets.get_mut(number));
-    Stream: |outside, number| outside.streams.get_mut(number).as_deref_mut();
-}
+with_value_types!(define_collections);
 
 /// The key holds another type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,20 +69,27 @@ impl Store {
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<Option<R>, OtherType> {
         let Some((_, handle)) = self.locate_live(db, key, now) else { return Ok(None) };
-        let at = self.outside(self.handle(handle)).ok_or(OtherType)?;
-        self.before_edit(db, key);
-        let collection = C::of_mut(&mut self.objects, at).ok_or(OtherType)?;
-        let (before, had_field_ttls) = (collection.heap_bytes(), collection.has_field_ttls());
-        let (result, changed) = edit(collection);
-        self.used.heap = self.used.heap - before + collection.heap_bytes();
-        if had_field_ttls && !collection.has_field_ttls() {
-            self.forget_expiring(db, key.bytes);
-        }
-        self.record_access(self.handle(handle), now, changed);
-        if changed {
-            self.edited(db, key);
-        }
+        let (result, is_changed) = self.edit_entry(Location::new(db, key, handle), edit)?;
+        self.record_access(self.handle(handle), now, is_changed);
         Ok(Some(result))
+    }
+
+    /// Edits a collection without counting that as an access.
+    #[inline(always)]
+    pub(in crate::data::store) fn edit_entry<C: Collection, R>(
+        &mut self,
+        at: Location,
+        edit: impl FnOnce(&mut C) -> (R, bool),
+    ) -> Result<(R, bool), OtherType> {
+        let object = self.contents().outside(at.cell).filter(|object| object.kind == C::KIND).ok_or(OtherType)?;
+        self.before_edit(at, Extent::Part);
+        let collection = C::of_mut(&mut self.objects, object).expect("the type was checked");
+        let (size, expiry) = (collection.size(), collection.next_expiry());
+        let (result, is_changed) = edit(collection);
+        self.used.heap = self.used.heap - size + collection.size();
+        let reschedules = collection.next_expiry() != expiry;
+        self.after_edit(at, is_changed, reschedules);
+        Ok((result, is_changed))
     }
 }
 
@@ -100,6 +98,7 @@ mod tests {
     use super::*;
     use crate::data::store::Deadline;
     use crate::data::store::model_tests::store;
+    use crate::data::types::{hash::Hash, set::Set};
 
     #[test]
     fn in_place_edit_updates_memory_usage() {

@@ -3,6 +3,7 @@
 use crate::base::heap::touched;
 use crate::base::ids::Db;
 use crate::data::key::Key;
+use crate::data::store::change::{Extent, Location};
 use crate::data::store::entry::{self, Header, OUTSIDE, RAW};
 use crate::data::store::write::{Content, fits};
 use crate::data::store::{Deadline, Handle, Store};
@@ -59,12 +60,7 @@ impl Store {
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
-        self.before_edit(db, key);
-        let (result, changed) = self.change_string(db, key, least, now, edit);
-        if changed {
-            self.edited(db, key);
-        }
-        result
+        self.change_string(db, key, least, Extent::Part, now, edit)
     }
 
     /// Like [`edit_string_if`](Self::edit_string_if), for an edit that stays within `ranges`. A snapshot then copies only those.
@@ -76,16 +72,8 @@ impl Store {
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
-        let is_released = self.has_snapshot() && self.before_patch(db, key, ranges, now);
         let length = ranges.iter().map(|range| range.end).max().unwrap_or(0);
-        let (result, changed) = self.change_string(db, key, length, now, edit);
-        if is_released {
-            self.after_patch(db, key);
-        }
-        if changed {
-            self.edited(db, key);
-        }
-        result
+        self.change_string(db, key, length, Extent::Ranges(ranges), now, edit)
     }
 
     fn change_string<R>(
@@ -93,45 +81,41 @@ impl Store {
         db: Db,
         key: &Key<'_>,
         least: usize,
+        extent: Extent<'_>,
         now: u64,
-        edit: impl FnOnce(&mut [u8]) -> R,
+        edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
-        let handle = match self.locate_live(db, key, now) {
-            Some((place, handle)) => {
-                let old = Header::read(self.arena.memory(), handle);
-                if old.is_inline_string() && fits(key.bytes, least) {
-                    let clock = self.clock.used(old.clock(), now, &mut self.random);
-                    let new = old.with(RAW, true).with_clock(clock).with_value_len(least.max(old.value_len()));
-                    let handle = self.reshape(db, place, handle, old, new);
-                    let value = entry::value_part_mut(self.arena.memory_mut(), handle, new);
-                    value[old.value_len()..].fill(0);
-                    return edit(value);
-                }
-                if old.has(OUTSIDE) && old.kind() == Kind::String {
-                    let clock = self.clock.used(old.clock(), now, &mut self.random);
-                    old.with(RAW, true).with_clock(clock).write(self.arena.memory_mut(), handle);
-                    self.handle(handle)
-                } else {
-                    let mut bytes = Vec::with_capacity(least);
-                    if old.is_inline_string() {
-                        bytes.extend_from_slice(entry::value_part(self.arena.memory(), handle, old));
-                    }
-                    let content = Content::Object(Object::string(bytes));
-                    self.store(db, key, Some((place, handle)), content, RAW, Deadline::Keep, now)
-                }
-            }
-            None => {
-                let found = self.locate(db, key);
-                let zeroes = vec![0; least];
-                let content = if fits(key.bytes, least) {
-                    Content::Bytes(&zeroes)
-                } else {
-                    Content::Object(Object::string(zeroes))
-                };
-                self.store(db, key, found, content, RAW, Deadline::Clear, now)
-            }
+        let live = self.locate_live(db, key, now);
+        let Some((place, cell)) = live.filter(|(_, cell)| self.contents().kind(*cell) == Kind::String) else {
+            let mut bytes = vec![0; least];
+            let (result, _) = edit(&mut bytes);
+            let content =
+                if fits(key.bytes, least) { Content::Bytes(&bytes) } else { Content::Object(Object::string(bytes)) };
+            self.store(db, key, self.locate(db, key), content, RAW, Deadline::Keep, now);
+            return result;
         };
-        self.edit_stored(handle, least, edit)
+        self.before_edit(Location::new(db, key, cell), extent);
+        let old = Header::read(self.arena.memory(), cell);
+        let new = old.with(RAW, true).with_clock(self.clock.used(old.clock(), now, &mut self.random));
+        let cell = if old.has(OUTSIDE) {
+            new.write(self.arena.memory_mut(), cell);
+            cell
+        } else if fits(key.bytes, least) {
+            let new = new.with_value_len(least.max(old.value_len()));
+            let cell = self.reshape(db, place, cell, old, new);
+            entry::value_part_mut(self.arena.memory_mut(), cell, new)[old.value_len()..].fill(0);
+            cell
+        } else {
+            let mut bytes = Vec::with_capacity(least);
+            bytes.extend_from_slice(entry::value_part(self.arena.memory(), cell, old));
+            let new = new.with(OUTSIDE, true).with_value_len(entry::NUMBER);
+            let cell = self.reshape(db, place, cell, old, new);
+            self.attach_object(cell, new, Object::string(bytes));
+            cell
+        };
+        let (result, is_changed) = self.edit_stored(self.handle(cell), least, edit);
+        self.after_edit(Location::new(db, key, cell), is_changed, false);
+        result
     }
 
     fn edit_stored<R>(&mut self, handle: Handle, least: usize, edit: impl FnOnce(&mut [u8]) -> R) -> R {
@@ -160,7 +144,8 @@ impl Store {
 
     /// Returns a copy-on-write reference to an entry's string, if it is stored outside the cell.
     pub fn share_string(&self, handle: Handle) -> Option<Arc<Vec<u8>>> {
-        self.outside(handle).filter(|at| at.kind == Kind::String).map(|at| self.objects.string(at.number).clone())
+        self.assert_live(handle);
+        self.contents().long_string(handle.0).cloned()
     }
 
     /// Returns the name that OBJECT ENCODING reports.

@@ -4,6 +4,7 @@
 //! of its original first entry. Entries are only appended, and empty nodes are removed. Invariants: `length` is the number of
 //! live entries in all nodes, and `first_id` is the ID of the first one.
 
+pub(crate) mod commands;
 mod group;
 mod groups;
 mod id;

@@ -1,0 +1,87 @@
+//! Encodes the commands that recreate a value.
+
+use crate::resp::{Proto, Reply};
+
+/// Elements that one command adds. Source: Redis 7.0 `AOF_REWRITE_ITEMS_PER_CMD`.
+const ELEMENTS: usize = 64;
+
+/// Writes one command.
+pub fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
+    let mut reply = Reply::new(out, Proto::Resp2);
+    reply.array(args.len());
+    args.iter().for_each(|arg| reply.bulk(arg));
+}
+
+/// Groups the elements of one value into commands.
+pub struct Batch<'a> {
+    out: &'a mut Vec<u8>,
+    key: &'a [u8],
+    /// The length of the output at which the budget is spent.
+    limit: usize,
+    name: &'static [u8],
+    /// The encoded arguments after the key, and their number.
+    arguments: Vec<u8>,
+    count: usize,
+    /// Commands to write after the one that is being built.
+    followers: Vec<u8>,
+}
+
+impl<'a> Batch<'a> {
+    /// Starts writing about `budget` bytes of commands for `key`. [`flush`](Self::flush) must follow.
+    pub fn new(out: &'a mut Vec<u8>, key: &'a [u8], budget: usize) -> Batch<'a> {
+        let limit = out.len().saturating_add(budget);
+        Batch { out, key, limit, name: b"", arguments: Vec::new(), count: 0, followers: Vec::new() }
+    }
+
+    pub fn key(&self) -> &'a [u8] {
+        self.key
+    }
+
+    /// Returns the length of the output at which the budget is spent.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Returns whether the budget is spent.
+    pub fn is_full(&self) -> bool {
+        self.out.len() + self.arguments.len() + self.followers.len() >= self.limit
+    }
+
+    /// Returns the output, for writing whole commands.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        self.flush();
+        self.out
+    }
+
+    /// Writes a whole command.
+    pub fn command(&mut self, args: &[&[u8]]) {
+        command(self.output(), args);
+    }
+
+    /// Queues a command to follow the one that gets the next element.
+    pub fn follow_with(&mut self, args: &[&[u8]]) {
+        command(&mut self.followers, args);
+    }
+
+    /// Adds the arguments of one element to a command of the form `name key element...`.
+    pub fn push(&mut self, name: &'static [u8], arguments: &[&[u8]]) {
+        let mut encoder = Reply::new(&mut self.arguments, Proto::Resp2);
+        arguments.iter().for_each(|argument| encoder.bulk(argument));
+        (self.name, self.count) = (name, self.count + arguments.len());
+        if self.count == ELEMENTS * arguments.len() {
+            self.flush();
+        }
+    }
+
+    /// Ends the command that is being built.
+    pub fn flush(&mut self) {
+        if self.count > 0 {
+            let mut encoder = Reply::new(self.out, Proto::Resp2);
+            encoder.array(2 + std::mem::take(&mut self.count));
+            encoder.bulk(self.name);
+            encoder.bulk(self.key);
+            self.out.append(&mut self.arguments);
+            self.out.append(&mut self.followers);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The interface of state that is derived from a store's keys, such as watched keys or a snapshot.
+
+use super::change::{Extent, Flush, Location, Outcome, Removal};
+use super::contents::Contents;
+use super::values::lazy_free::FlushedTables;
+use crate::base::ids::Db;
+use crate::data::key::Key;
+use crate::slot::Slot;
+
+/// The changes to single entries that an observer needs. It may receive more, and it always receives changes to whole slots and
+/// databases. Each level includes the previous one.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Interest {
+    /// Changes that affect the time at which a part of a value expires.
+    #[default]
+    ExpiringParts,
+    /// The creation, replacement and removal of keys.
+    Keys,
+    /// All changes.
+    Writes,
+}
+
+/// The entry that is changing.
+#[derive(Clone, Copy)]
+pub struct Target<'s> {
+    pub contents: Contents<'s>,
+    pub at: Location,
+}
+
+impl<'s> Target<'s> {
+    pub fn key(&self) -> Key<'s> {
+        Key { bytes: self.contents.key(self.at.cell), slot: self.at.slot, hash: self.at.hash }
+    }
+}
+
+/// Receives the changes to a store. A rename is a removal followed by a write.
+pub trait Observer {
+    /// Returns what it currently needs. Call `Observers::refresh` after an operation that raises it.
+    fn interest(&self) -> Interest {
+        Interest::default()
+    }
+
+    /// Called while an existing entry still has its old state.
+    fn before_write(&mut self, _target: &Target<'_>, _extent: Extent<'_>) {}
+
+    /// Called once the entry has its new state.
+    fn after_write(&mut self, _target: &Target<'_>, _outcome: Outcome) {}
+
+    /// Called while the entry still exists.
+    fn before_removal(&mut self, _target: &Target<'_>, _reason: Removal) {}
+
+    /// Called when a write or defragmentation has moved an entry to another cell.
+    fn after_relocation(&mut self, _from: u32, _to: u32) {}
+
+    /// Called once per flush. The keys are not reported individually.
+    fn after_flush(&mut self, _flush: Flush) {}
+
+    /// Offers the tables of a flushed database or slot. An observer that takes them must later pass them to the lazy free list.
+    fn retain_flushed(&mut self, _db: Db, _slot: Option<Slot>, _tables: &mut Option<FlushedTables>) {}
+
+    /// Called after SWAPDB.
+    fn after_swap(&mut self, _contents: Contents<'_>, _a: Db, _b: Db, _now: u64) {}
+
+    /// Called after a loaded store has replaced the flushed data. `loaded` is the observer that saw the loading.
+    fn after_load(&mut self, _loaded: &mut Self) {}
+
+    /// Called after a slot has moved to the store with the observer `to` and these `contents`.
+    fn after_slot_move(&mut self, _slot: Slot, _contents: Contents<'_>, _to: &mut Self) {}
+}
