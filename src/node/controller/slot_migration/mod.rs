@@ -24,9 +24,8 @@ mod rejection;
 mod request;
 mod routing;
 
-use super::{AofState, Handled, cluster_disabled, now, parse_number, refusal, seconds};
-use crate::cluster::migration::handover::ASK_AFTER_MS;
-use crate::cluster::{Action, Cluster};
+use super::{AofState, Handled, cluster_disabled, parse_number, refusal, seconds};
+use crate::cluster::Cluster;
 use crate::contract::topology::NodeId;
 use crate::data::plane::message::stats::MigrationStats;
 use crate::node::config::Config;
@@ -168,17 +167,13 @@ impl SlotMigrations {
         Ok(Job { task: self.requested(&slots, source), ..Job::new(name, false, slots, source, cluster.my_id()) })
     }
 
-    /// Drops the queued exports. If the current one has granted its slots, returns the actions that take them back.
-    fn cancel_exports(&mut self, cluster: Option<&mut Cluster>) -> Result<Option<Vec<Action>>, Error> {
-        if self.exports.is_empty() {
-            return Err(Error::new("ERR No slot migration is in progress"));
-        }
-        self.stats.cancelled += self.exports.len() as u64 - 1;
-        self.exports.truncate(1);
-        let Some(cluster) = cluster.filter(|cluster| cluster.hands_over()) else { return Ok(None) };
-        // The other node may have the slots already.
-        let busy = format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
-        cluster.take_back(now()).map(Some).ok_or(refusal(busy))
+    /// Drops the matching exports that are queued behind the current one, and returns their number.
+    fn cancel_queued_exports(&mut self, matches: impl Fn(&Job) -> bool) -> usize {
+        let (before, current) = (self.exports.len(), self.exports.front().map(Export::number));
+        self.exports.retain(|export| Some(export.number()) == current || !matches(&export.job));
+        let count = before - self.exports.len();
+        self.stats.cancelled += count as u64;
+        count
     }
 
     /// Finishes the oldest claimed import.

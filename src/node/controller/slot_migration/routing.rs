@@ -6,10 +6,11 @@ use super::import::ImportEvent;
 use super::import::state::Stage;
 use super::import::state::router;
 use super::request::{Request, parse_filter};
-use super::{ExportStep, ImportStep, Outcome};
+use super::{ExportStep, ImportStep, Job, Outcome};
 use crate::base::ids::Db;
 use crate::cluster::Cluster;
 use crate::cluster::command::confirmation_timeout_ms;
+use crate::cluster::migration::handover::ASK_AFTER_MS;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
@@ -40,7 +41,10 @@ impl Controller {
                 Some(driver) => migrations.migrate(&args[2..], &driver.cluster, &mut self.replication),
                 None => Err(cluster_disabled()),
             },
-            Some(b"cancelslotmigrations") => self.cancel_exports(outgoing),
+            Some(b"cancelslotmigrations") if migrations.exports.is_empty() => {
+                Err(Error::new("ERR No slot migration is in progress"))
+            }
+            Some(b"cancelslotmigrations") => self.cancel_exports(|_| true, outgoing).map(drop),
             Some(b"getslotmigrations") => {
                 return call.requester.reply_with(call.command.proto, outgoing, |reply| migrations.write(reply));
             }
@@ -73,11 +77,7 @@ impl Controller {
             b"cancel" if !rest.is_empty() => {
                 let matches = parse_filter(rest)?;
                 let imports = self.migrations.imports.numbers(|import| matches(&import.job));
-                let mut count = imports.len();
-                if self.migrations.exports.iter().any(|export| matches(&export.job)) {
-                    count += self.migrations.exports.len();
-                    self.cancel_exports(outgoing)?;
-                }
+                let mut count = imports.len() + self.cancel_exports(&matches, outgoing)?;
                 self.fail_imports(&imports, CANCELLED, outgoing);
                 let matches = |request: &Request| matches(&request.job);
                 count += self.migrations.end_requests(matches, Outcome::Cancelled(""), &self.config, outgoing);
@@ -88,12 +88,23 @@ impl Controller {
         Ok(())
     }
 
-    fn cancel_exports(&mut self, outgoing: &mut Outgoing) -> Handled {
-        match self.migrations.cancel_exports(self.cluster.as_mut().map(|driver| &mut driver.cluster))? {
-            Some(actions) => self.queue_actions(actions, Then::Nothing, outgoing),
+    /// Cancels the matching exports, and returns their number.
+    fn cancel_exports(&mut self, matches: impl Fn(&Job) -> bool, outgoing: &mut Outgoing) -> Result<usize, Error> {
+        let queued = self.migrations.cancel_queued_exports(&matches);
+        if !self.migrations.exports.front().is_some_and(|export| matches(&export.job)) {
+            return Ok(queued);
+        }
+        match self.cluster.as_mut().filter(|driver| driver.cluster.hands_over()) {
+            Some(driver) => {
+                // The slots are granted, so the target may already own them.
+                let busy =
+                    format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
+                let actions = driver.cluster.take_back(now()).ok_or(refusal(busy))?;
+                self.queue_actions(actions, Then::Nothing, outgoing);
+            }
             None => self.end_export(Outcome::Cancelled(CANCELLED), outgoing),
         }
-        Ok(())
+        Ok(queued + 1)
     }
 
     pub(crate) fn tick_migrations(&mut self, outgoing: &mut Outgoing) {

@@ -82,3 +82,17 @@ fn an_export_ignores_the_barriers_of_its_predecessor() {
     assert_eq!(export.resume(export.number() - 1, ExportStep::Offered, 0, outgoing), Ok(None));
     assert_eq!(export.resume(export.number(), ExportStep::Offered, 0, outgoing), Ok(Some(ExportEvent::Advance)));
 }
+
+#[test]
+fn cancelling_by_id_keeps_other_exports() {
+    let mut migrations = SlotMigrations::default();
+    let export = |number: u64| Export::new(Job { name: number.to_string(), ..job(true) }, number);
+    migrations.exports.extend((1..=4).map(export));
+    for (id, count) in [("9", 0), ("1", 0), ("3", 1)] {
+        let matches = request::parse_filter(&[b"ID", id.as_bytes()]).unwrap();
+        assert_eq!(migrations.cancel_queued_exports(matches), count);
+    }
+    assert_eq!(Vec::from_iter(migrations.jobs().map(|job| job.name.as_str())), ["1", "2", "4"]);
+    assert_eq!(migrations.cancel_queued_exports(|_| true), 2);
+    assert_eq!(migrations.stats().cancelled, 3);
+}
