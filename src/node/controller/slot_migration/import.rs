@@ -11,7 +11,7 @@ pub(super) mod state;
 
 use super::lost::LostSlots;
 use super::rejection::Rejections;
-use super::{Job, parse_ranges, syncslots};
+use super::{CANCELLED, Job, parse_ranges, syncslots};
 use crate::cluster::Cluster;
 use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
@@ -42,14 +42,14 @@ pub(crate) enum ImportStep {
 }
 
 /// What the controller does next for the import with this number.
-pub enum ImportEvent {
+pub(crate) enum ImportEvent {
     /// Make the imported data durable.
     Sync(u64),
     /// The imported data needs no further sync.
     Durable(u64),
     Granted(u64),
-    /// A failed import has been cleaned up and removed.
-    Failed(Box<Job>),
+    /// A failed or cancelled import has been cleaned up and removed.
+    Aborted(Box<Import>),
 }
 
 #[derive(Default)]
@@ -152,11 +152,11 @@ impl Imports {
             }
             if import.awaits_deletion(cluster) && !self.lost.overlaps(&import.job.slots) {
                 if import.stage() == Stage::CleaningUp {
-                    let job = self.active.remove(index).job;
+                    let import = self.active.remove(index);
                     // Update the file on the next tick, when the deletion has had time to reach the AOF.
                     self.is_file_stale = true;
                     self.hide(Then::Nothing, cores, outgoing);
-                    return Some(ImportEvent::Failed(Box::new(job)));
+                    return Some(ImportEvent::Aborted(Box::new(import)));
                 }
                 import.enter(Stage::WaitingForAck);
                 import.send(b"+OK\r\n".to_vec(), outgoing);
@@ -222,6 +222,14 @@ impl Imports {
         if was_revealed {
             self.hide(Then::Nothing, cores, outgoing);
         }
+    }
+
+    /// Cancels an import, unless it is already being cleaned up. Returns whether it was cancelled.
+    pub fn cancel(&mut self, number: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) -> bool {
+        let Some(import) = self.get(number).filter(|import| import.stage() != Stage::CleaningUp) else { return false };
+        import.mark_cancelled();
+        self.fail(number, CANCELLED, cores, outgoing);
+        true
     }
 
     /// Returns the import that a failed command belongs to, and the reason to report.

@@ -47,6 +47,7 @@ pub(crate) use import::{ImportStep, interrupted_imports};
 /// The size limit of an argument in a control message.
 const MAX_ARG_BYTES: u64 = 1024;
 const HEARTBEAT_MS: u64 = 1000;
+const CANCELLED: &str = "cancelled by an operator";
 
 #[derive(Default)]
 pub struct SlotMigrations {

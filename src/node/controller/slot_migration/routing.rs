@@ -6,7 +6,7 @@ use super::import::ImportEvent;
 use super::import::state::Stage;
 use super::import::state::router;
 use super::request::{Request, parse_filter};
-use super::{ExportStep, ImportStep, Job, Outcome};
+use super::{CANCELLED, ExportStep, ImportStep, Job, Outcome};
 use crate::base::ids::Db;
 use crate::cluster::Cluster;
 use crate::cluster::command::confirmation_timeout_ms;
@@ -29,7 +29,6 @@ use std::time::Duration;
 /// The interval at which an import rechecks the number of online replicas.
 const RECHECK_MS: u64 = 1000;
 
-const CANCELLED: &str = "cancelled by an operator";
 const DEMOTED: &str = "this node is a replica now";
 
 impl Controller {
@@ -76,9 +75,11 @@ impl Controller {
             b"status" => self.migrations.write_tasks(parse_filter(rest)?, reply),
             b"cancel" if !rest.is_empty() => {
                 let matches = parse_filter(rest)?;
-                let imports = self.migrations.imports.numbers(|import| matches(&import.job));
-                let mut count = imports.len() + self.cancel_exports(&matches, outgoing)?;
-                self.fail_imports(&imports, CANCELLED, outgoing);
+                let mut count = self.cancel_exports(&matches, outgoing)?;
+                for number in self.migrations.imports.numbers(|import| matches(&import.job)) {
+                    count += usize::from(self.migrations.imports.cancel(number, &mut self.cores, outgoing));
+                }
+                self.advance_imports(outgoing);
                 let matches = |request: &Request| matches(&request.job);
                 count += self.migrations.end_requests(matches, Outcome::Cancelled(""), &self.config, outgoing);
                 reply.int(count as i64);
@@ -255,8 +256,8 @@ impl Controller {
                 }
                 Some(ImportEvent::Durable(number)) => self.on_import_durable(number, outgoing),
                 Some(ImportEvent::Granted(number)) => self.claim_slots(number, outgoing),
-                Some(ImportEvent::Failed(job)) => {
-                    self.migrations.archive(*job.clone(), Outcome::Failed(&job.message), &self.config)
+                Some(ImportEvent::Aborted(import)) => {
+                    self.migrations.archive(import.job.clone(), import.outcome(), &self.config)
                 }
             }
         }

@@ -96,3 +96,14 @@ fn cancelling_by_id_keeps_other_exports() {
     assert_eq!(migrations.cancel_queued_exports(|_| true), 2);
     assert_eq!(migrations.stats().cancelled, 3);
 }
+
+#[test]
+fn import_is_recorded_as_cancelled_unless_it_failed_first() {
+    let (mut imports, cores, outgoing) = (Imports::default(), &mut FanOut::new(1), &mut Outgoing::default());
+    let (running, failed) = (imports.add(job(false), source()), imports.add(job(false), source()));
+    imports.fail(failed, "error", cores, outgoing);
+    assert!(imports.cancel(running, cores, outgoing));
+    assert!(!imports.cancel(failed, cores, outgoing));
+    assert!(matches!(imports.get(running).unwrap().outcome(), Outcome::Cancelled(CANCELLED)));
+    assert!(matches!(imports.get(failed).unwrap().outcome(), Outcome::Failed("error")));
+}

@@ -11,7 +11,7 @@ use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::data::rdb::shown;
-use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, syncslots};
+use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, Outcome, syncslots};
 use crate::node::controller::{FanOut, InFlightWindows, Then, now, seconds};
 use crate::replication::LinkId;
 use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
@@ -55,6 +55,7 @@ pub(crate) struct Import {
     in_flight: InFlightWindows,
     /// Whether the deletion after a failure has started.
     is_dropped: bool,
+    is_cancelled: bool,
     /// Whether backpressure has stopped reading from the source.
     is_paused: bool,
     /// Whether the source has paused writes and sent its last changes.
@@ -77,6 +78,7 @@ impl Import {
             router,
             in_flight: InFlightWindows::default(),
             is_dropped: false,
+            is_cancelled: false,
             is_paused: false,
             has_all: false,
             received_at: now().mono_ms,
@@ -136,6 +138,16 @@ impl Import {
     pub fn prepare(&mut self) -> Vec<Slot> {
         self.stage = Stage::Preparing;
         self.job.slots.iter().collect()
+    }
+
+    pub fn mark_cancelled(&mut self) {
+        self.is_cancelled = true;
+    }
+
+    /// Returns the outcome of an aborted import.
+    pub fn outcome(&self) -> Outcome<'_> {
+        debug_assert_eq!(self.stage, Stage::CleaningUp);
+        if self.is_cancelled { Outcome::Cancelled(&self.job.message) } else { Outcome::Failed(&self.job.message) }
     }
 
     pub fn take_link(&mut self) -> Option<LinkId> {
