@@ -242,14 +242,20 @@ impl Imports {
         Some((self.of_window(window)?.number(), reason))
     }
 
-    /// Does the periodic work, and returns the imports that have timed out.
-    pub fn tick(&mut self, config: &Config, aof: &AofState, is_loading: bool, outgoing: &mut Outgoing) -> Vec<u64> {
+    /// Does the periodic work, and returns the imports that must fail, each with the reason.
+    pub fn tick(
+        &mut self,
+        config: &Config,
+        aof: &AofState,
+        is_loading: bool,
+        outgoing: &mut Outgoing,
+    ) -> Vec<(u64, &'static str)> {
         let (now, timeout) = (now().mono_ms, config.number::<u64>("repl-timeout") * 1000);
         outgoing.streams.extend(self.rejections.expire(now));
         if std::mem::take(&mut self.is_file_stale) {
             self.update_file(config, aof);
         }
-        let tick = |import: &mut Import| import.tick(now, timeout, is_loading, outgoing).then_some(import.number());
+        let tick = |import: &mut Import| Some((import.number(), import.tick(now, timeout, is_loading, outgoing)?));
         self.active.iter_mut().filter_map(tick).collect()
     }
 

@@ -113,8 +113,11 @@ impl Controller {
         if is_replica {
             self.fail_imports(&self.migrations.imports.numbers(|_| true), DEMOTED, outgoing);
         }
-        let late = self.migrations.imports.tick(&self.config, &self.aof, self.loading.is_loading(), outgoing);
-        self.fail_imports(&late, "the source does not answer in time", outgoing);
+        let imports = &mut self.migrations.imports;
+        for (number, reason) in imports.tick(&self.config, &self.aof, self.loading.is_loading(), outgoing) {
+            imports.fail(number, reason, &mut self.cores, outgoing);
+        }
+        self.advance_imports(outgoing);
         while is_replica && !self.migrations.exports.is_empty() && !self.migrations.has_granted() {
             self.end_export(Outcome::Failed(DEMOTED), outgoing);
         }

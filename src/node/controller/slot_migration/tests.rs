@@ -107,3 +107,12 @@ fn import_is_recorded_as_cancelled_unless_it_failed_first() {
     assert!(matches!(imports.get(running).unwrap().outcome(), Outcome::Cancelled(CANCELLED)));
     assert!(matches!(imports.get(failed).unwrap().outcome(), Outcome::Failed("error")));
 }
+
+#[test]
+fn import_distinguishes_a_restart_from_a_timeout() {
+    let (mut interrupted, outgoing) = (Import::new(job(false), 1, None), &mut Outgoing::default());
+    assert_eq!(interrupted.tick(0, 1000, true, outgoing), None);
+    assert_eq!(interrupted.tick(0, 1000, false, outgoing), Some("interrupted by a restart"));
+    let mut idle = Import::new(job(false), 2, source());
+    assert_eq!(idle.tick(u64::MAX, 1000, false, outgoing), Some("the source does not answer in time"));
+}

@@ -243,10 +243,10 @@ impl Import {
         }
     }
 
-    /// Sends a heartbeat if one is due. Returns whether the import has timed out.
-    pub fn tick(&mut self, now: u64, timeout: u64, is_loading: bool, outgoing: &mut Outgoing) -> bool {
+    /// Sends a heartbeat if one is due. Returns a reason if the import must fail.
+    pub fn tick(&mut self, now: u64, timeout: u64, is_loading: bool, outgoing: &mut Outgoing) -> Option<&'static str> {
         if self.stage >= Stage::Interrupted {
-            return self.stage == Stage::Interrupted && !is_loading;
+            return (self.stage == Stage::Interrupted && !is_loading).then_some("interrupted by a restart");
         }
         let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;
         let timed_out = lease_expired || now > self.received_at + timeout && !self.is_paused;
@@ -254,7 +254,7 @@ impl Import {
             self.heartbeat_at = now;
             self.send(syncslots(&[b"ACK"]), outgoing);
         }
-        timed_out
+        timed_out.then_some("the source does not answer in time")
     }
 }
 
