@@ -289,7 +289,9 @@ impl Controller {
                 self.fail_imports(&all, "all keys of this node were deleted", outgoing);
             }
             (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
-            _ => {}
+            // The import was aborted while the barrier was in flight.
+            (Stage::CleaningUp, _) => {}
+            (stage, step) => debug_assert!(false, "import barrier {step:?} completed in stage {stage:?}"),
         }
     }
 
