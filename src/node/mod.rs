@@ -15,6 +15,7 @@ pub mod loader;
 pub mod log;
 pub mod memory_monitor;
 pub mod nodes_file;
+pub(crate) mod nodes_reply;
 pub mod open_files;
 pub mod pid_file;
 pub mod pinning;

@@ -1,5 +1,6 @@
 //! The input of the health rules, parsed from the replies of coreslot, Redis or Valkey nodes. It holds no passwords.
 
+use crate::node::nodes_reply::Row;
 use crate::node::placement::Place;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
@@ -76,25 +77,20 @@ impl Node {
     }
 
     fn parse(line: &str, source: &str) -> Option<Node> {
-        let columns = Vec::from_iter(line.split_whitespace());
-        let [id, address, flags, primary, _, _, _, _, ranges @ ..] = &columns[..] else { return None };
-        let address = match address.split('@').next()?.rsplit_once(':')? {
+        let row = Row::parse(line, "")?;
+        let address = match row.address.rsplit_once(':')? {
             // A node learns its own address from its first peer.
-            ("", port) if flags.contains("myself") => format!("{}:{port}", source.rsplit_once(':')?.0),
-            ("", _) => id.to_string(),
+            ("", port) if row.is("myself") => format!("{}:{port}", source.rsplit_once(':')?.0),
+            ("", _) => row.id.clone(),
             (host, port) if host.contains(':') => format!("[{host}]:{port}"),
             (host, port) => format!("{host}:{port}"),
         };
-        let ranges = ranges.iter().filter_map(|range| {
-            let (first, last) = range.split_once('-').unwrap_or((range, range));
-            Some((first.parse().ok()?..=last.parse().ok()?).map_while(Slot::new))
-        });
         Some(Node {
-            id: id.to_string(),
+            flags: row.flags().map(Into::into).collect(),
+            id: row.id,
             address,
-            flags: flags.split(',').map(Into::into).collect(),
-            primary: (*primary != "-").then(|| primary.to_string()),
-            slots: ranges.flatten().collect(),
+            primary: row.primary,
+            slots: row.slots,
             ..Node::default()
         })
     }
@@ -212,14 +208,13 @@ impl Report {
     /// Adds the reply to CLUSTER NODES.
     pub fn add_view(&mut self, text: &str) {
         let mut owners = BTreeSet::new();
-        for line in text.lines() {
-            let columns = Vec::from_iter(line.split_whitespace());
-            let [id, _, flags, _, _, _, _, _, ranges @ ..] = &columns[..] else { continue };
-            owners.extend(ranges.iter().filter(|range| !range.starts_with('[')).map(|range| (*id, *range)));
-            if flags.contains("myself") {
-                self.id = Some(id.to_string());
-                let open = ranges.iter().filter_map(|range| range.strip_prefix('[')?.split_once('-'));
-                self.open_slots = open.filter_map(|(slot, _)| slot.parse().ok()).collect();
+        for row in text.lines().filter_map(|line| Row::parse(line, "")) {
+            if row.is("myself") {
+                self.id = Some(row.id.clone());
+                self.open_slots = row.open.iter().map(Slot::number).collect();
+            }
+            if !row.slots.is_empty() {
+                owners.insert((row.id, row.slots.to_string()));
             }
         }
         self.owners = Some(digest(owners));

@@ -6,8 +6,8 @@ use crate::tools::access::describe;
 use crate::tools::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
 
 use crate::base::lock::lock;
+pub(super) use crate::node::nodes_reply::Row;
 use crate::node::placement::Place;
-use crate::slot::set::SlotSet;
 pub(super) use crate::tools::access::Access;
 use clap::ArgMatches;
 use std::fmt;
@@ -126,60 +126,7 @@ impl From<Reply> for Info {
     }
 }
 
-/// A line of CLUSTER NODES.
-#[derive(Clone)]
-pub struct Row {
-    pub id: String,
-    pub address: String,
-    pub primary: Option<String>,
-    pub epoch: u64,
-    pub slots: SlotSet,
-    bus_port: u16,
-    flags: String,
-    /// The slots that are migrating or importing key by key.
-    pub open: SlotSet,
-    is_connected: bool,
-}
-
 impl Row {
-    fn parse(line: &str, own_ip: IpAddr) -> Option<Row> {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        let [id, address, flags, primary, _, _, epoch, link, ranges @ ..] = &columns[..] else { return None };
-        let (address, bus_port) = address.split(',').next()?.split_once('@')?;
-        let slots =
-            Vec::from_iter(ranges.iter().copied().filter(|range| !range.starts_with('['))).join(" ").parse().ok()?;
-        let open = Vec::from_iter(ranges.iter().filter_map(|range| range.strip_prefix('[')?.split('-').next()));
-        Some(Row {
-            id: id.to_string(),
-            address: if address.rfind(':') == Some(0) { format!("{own_ip}{address}") } else { address.into() },
-            primary: (*primary != "-").then(|| primary.to_string()),
-            epoch: epoch.parse().ok()?,
-            slots,
-            bus_port: bus_port.parse().ok()?,
-            flags: flags.to_string(),
-            open: open.join(" ").parse().ok()?,
-            is_connected: *link == "connected",
-        })
-    }
-
-    pub fn is(&self, flag: &str) -> bool {
-        self.flags.split(',').any(|own| own == flag)
-    }
-
-    /// Returns whether the node is flagged as failing or has no address.
-    pub fn is_down(&self) -> bool {
-        self.is("fail") || self.is("fail?") || self.is("noaddr")
-    }
-
-    pub fn is_connected(&self) -> bool {
-        self.is_connected && !self.is_down()
-    }
-
-    /// Returns the node's address, or its ID if the address is unknown.
-    pub fn name(&self) -> &str {
-        if self.is("noaddr") { &self.id } else { &self.address }
-    }
-
     /// Fails if the node is down or has an open slot.
     pub fn check(&self) -> Result {
         if self.is_down() {
@@ -350,9 +297,9 @@ impl Member {
     }
 
     pub fn all_rows(&self) -> Result<Vec<Row>> {
-        let parse = |line| {
-            Row::parse(line, self.ip).ok_or_else(|| format!("{self} sent an invalid CLUSTER NODES line: {line}"))
-        };
+        let host = self.ip.to_string();
+        let parse =
+            |line| Row::parse(line, &host).ok_or_else(|| format!("{self} sent an invalid CLUSTER NODES line: {line}"));
         self.call("CLUSTER NODES")?.text().lines().map(parse).collect()
     }
 
@@ -366,7 +313,7 @@ impl Member {
 
     pub fn meet(&self, other: &Member) -> Result {
         if self.row_of(&other.id)?.is_none() {
-            self.call(&format!("CLUSTER MEET {} {} {}", other.ip, other.port, other.myself()?.bus_port))?;
+            self.call(&format!("CLUSTER MEET {} {} {}", other.ip, other.port, other.myself()?.bus_port()))?;
         }
         Ok(())
     }

@@ -1,0 +1,68 @@
+//! Parses the reply to CLUSTER NODES from a coreslot, Redis or Valkey node.
+
+use crate::slot::set::SlotSet;
+
+/// A line of CLUSTER NODES.
+#[derive(Clone)]
+pub struct Row {
+    pub id: String,
+    /// `host:port`, without brackets around an IPv6 address.
+    pub address: String,
+    pub primary: Option<String>,
+    pub epoch: u64,
+    pub slots: SlotSet,
+    bus_port: u16,
+    flags: String,
+    /// The slots that are migrating or importing key by key.
+    pub open: SlotSet,
+    is_connected: bool,
+}
+
+impl Row {
+    /// Parses a line. `default_host` replaces an empty host: a node learns its own address only from its first peer.
+    pub fn parse(line: &str, default_host: &str) -> Option<Row> {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [id, address, flags, primary, _, _, epoch, link, ranges @ ..] = &columns[..] else { return None };
+        let (address, bus_port) = address.split(',').next()?.split_once('@')?;
+        let slots =
+            Vec::from_iter(ranges.iter().copied().filter(|range| !range.starts_with('['))).join(" ").parse().ok()?;
+        let open = Vec::from_iter(ranges.iter().filter_map(|range| range.strip_prefix('[')?.split('-').next()));
+        Some(Row {
+            id: id.to_string(),
+            address: if address.rfind(':') == Some(0) { format!("{default_host}{address}") } else { address.into() },
+            primary: (*primary != "-").then(|| primary.to_string()),
+            epoch: epoch.parse().ok()?,
+            slots,
+            bus_port: bus_port.parse().ok()?,
+            flags: flags.to_string(),
+            open: open.join(" ").parse().ok()?,
+            is_connected: *link == "connected",
+        })
+    }
+
+    pub fn bus_port(&self) -> u16 {
+        self.bus_port
+    }
+
+    pub fn flags(&self) -> impl Iterator<Item = &str> {
+        self.flags.split(',')
+    }
+
+    pub fn is(&self, flag: &str) -> bool {
+        self.flags().any(|own| own == flag)
+    }
+
+    /// Returns whether the node is flagged as failing or has no address.
+    pub fn is_down(&self) -> bool {
+        self.is("fail") || self.is("fail?") || self.is("noaddr")
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.is_connected && !self.is_down()
+    }
+
+    /// Returns the node's address, or its ID if the address is unknown.
+    pub fn name(&self) -> &str {
+        if self.is("noaddr") { &self.id } else { &self.address }
+    }
+}
