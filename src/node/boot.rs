@@ -3,7 +3,7 @@
 
 use super::aof::directory::Directory;
 use super::aof::writer::LogWriter;
-use super::config::Config;
+use super::config::{Config, key};
 use super::listeners::{self, Listeners};
 use super::log::{self as node_log, LogDrain};
 use super::nodes_file::NodesFile;
@@ -141,10 +141,10 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
         options,
         registry,
         identity: identity.clone(),
-        sockets: config.number::<u32>("maxclients").saturating_add(open_files::RESERVED as u32),
+        sockets: config.number::<u32>(key!("maxclients")).saturating_add(open_files::RESERVED as u32),
         backend: preferred_backend(&config),
         may_fall_back,
-        tiny_io: config.flag("debug-tiny-io"),
+        tiny_io: config.flag(key!("debug-tiny-io")),
         pinning,
         bus_waker: bus_waker.try_clone()?,
         threads,
@@ -157,7 +157,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
     let aof_writer = LogWriter::start(directory, group_commit.clone())?;
-    let background_purge = config.flag("jemalloc-bg-thread");
+    let background_purge = config.flag(key!("jemalloc-bg-thread"));
     bus_cpu.into_iter().for_each(pin_bus_core);
     http.serve()?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
@@ -228,11 +228,11 @@ fn pin_bus_core(cpu: usize) {
 }
 
 fn allows_epoll(config: &Config) -> bool {
-    config.choice("io-backend") == "auto"
+    config.choice(key!("io-backend")) == "auto"
 }
 
 fn preferred_backend(config: &Config) -> Backend {
-    match (config.choice("io-backend"), config.choice("io-uring-multishot")) {
+    match (config.choice(key!("io-backend")), config.choice(key!("io-uring-multishot"))) {
         ("epoll", _) => Backend::Epoll,
         (_, "auto") => Backend::IoUring { multishot: ring::has_reliable_multishot() },
         (_, choice) => Backend::IoUring { multishot: choice == "yes" },
@@ -248,11 +248,11 @@ fn control_plane(
 ) -> Result<(Option<ClusterDriver>, Arc<Topology>), StartError> {
     let options = cluster_options(config, owners);
     let seeded = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
-    if !config.flag("cluster-enabled") {
+    if !config.flag(key!("cluster-enabled")) {
         // A standalone node never announces its address.
         return Ok((None, Cluster::new(Options::default(), seeded)?.topology().into()));
     }
-    let path = config.path("cluster-config-file").ok_or("cluster-config-file is empty")?;
+    let path = config.path(key!("cluster-config-file")).ok_or("cluster-config-file is empty")?;
     let (file, text) = NodesFile::open(&path)?;
     let cluster = match text {
         Some(text) => Cluster::load(options, seeded, &text, controller::now())

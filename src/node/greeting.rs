@@ -1,7 +1,7 @@
 //! The startup log lines: the version, directives that have no effect, and a summary of the memory, persistence and password
 //! settings, so that an operator notices problems early.
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::base::{limits, version};
 use crate::data::acl::Users;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// Logs the startup banner once the ports are bound. Redis's test suite waits for `PID:` in these lines.
 pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
     let port = config.main_port();
-    let mode = if config.flag("cluster-enabled") { "cluster" } else { "standalone" };
+    let mode = if config.flag(key!("cluster-enabled")) { "cluster" } else { "standalone" };
     log::warn!(
         "coreslot {} (Redis {} compatible), {mode} mode, port {port}, data cores: {cores}, commit: {}, PID: {}",
         version::VERSION,
@@ -29,19 +29,19 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
 
 /// Prints configuration warnings to standard error if the node logs to a file or daemonizes, since the user would miss them.
 pub fn tell_starter(config: &Config) {
-    if !config.text("logfile").is_empty() || config.flag("daemonize") {
+    if !config.text(key!("logfile")).is_empty() || config.flag(key!("daemonize")) {
         config.warnings().iter().for_each(|warning| eprintln!("{warning}"));
     }
 }
 
 /// Returns a warning if an AOF exists while `appendonly` is off: it becomes stale, and could be loaded later.
 fn unread_log(config: &Config) -> Option<String> {
-    let folder = config.path("appenddirname").filter(|_| !config.flag("appendonly"))?;
-    let manifest = folder.join(format!("{}.manifest", String::from_utf8_lossy(config.text("appendfilename"))));
+    let folder = config.path(key!("appenddirname")).filter(|_| !config.flag(key!("appendonly")))?;
+    let manifest = folder.join(format!("{}.manifest", String::from_utf8_lossy(config.text(key!("appendfilename")))));
     let changed = |path: PathBuf| path.metadata().and_then(|facts| facts.modified()).ok();
     changed(manifest)?;
     let last = std::fs::read_dir(&folder).ok()?.flatten().filter_map(|file| changed(file.path())).max();
-    let advice = match last > config.path("dbfilename").and_then(changed) {
+    let advice = match last > config.path(key!("dbfilename")).and_then(changed) {
         true => "It is newer than the snapshot. To load it, run SHUTDOWN NOSAVE and restart with appendonly yes.",
         false => {
             "To enable it, use CONFIG SET appendonly yes. Restarting with appendonly yes would load its stale data."
@@ -55,13 +55,13 @@ fn node_state(config: &Config, users: &Users) -> String {
         0 => "no limit (maxmemory 0)".to_owned(),
         bytes => format!("{} MiB (maxmemory)", bytes >> 20),
     };
-    let persistence = match (!config.settings().has_save_points, config.flag("appendonly")) {
+    let persistence = match (!config.settings().has_save_points, config.flag(key!("appendonly"))) {
         (true, false) => "none",
         (false, false) => "snapshots",
         (true, true) => "append-only file",
         (false, true) => "append-only file and snapshots",
     };
-    let clients = match (users.default_user().is_open(), config.flag("protected-mode")) {
+    let clients = match (users.default_user().is_open(), config.flag(key!("protected-mode"))) {
         (false, _) => "password required",
         (true, true) => "local only (protected-mode, no password)",
         (true, false) => "any host, no password",

@@ -7,7 +7,7 @@
 //! CONFIG SET of `port`, `tls-port` or `bind` first shuts down the old listeners, because the new ones may need the same
 //! addresses. If binding fails, the old ones resume. In either case, every core is sent its current listeners.
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::cores::bus::socket;
 use crate::data::plane::message::{ClientListener, ListenerKind};
 use crate::node::start_error::StartError;
@@ -48,10 +48,14 @@ impl Listeners {
     pub fn open(config: &Config, cores: usize) -> Result<Listeners, StartError> {
         let tcp = bind_all(config, cores, PREDECESSOR)?;
         let mut unix = Vec::new();
-        for (name, is_proxied) in [("unixsocket", false), ("proxy-unixsocket", true)] {
+        for (name, is_proxied) in [(key!("unixsocket"), false), (key!("proxy-unixsocket"), true)] {
             let Some(path) = config.path(name) else { continue };
             unix.push((
-                bind_unix(&path, config.number("unixsocketperm"), group_id(config.text("unixsocketgroup"))?)?,
+                bind_unix(
+                    &path,
+                    config.number(key!("unixsocketperm")),
+                    group_id(config.text(key!("unixsocketgroup")))?,
+                )?,
                 path,
                 ListenerKind { is_shared: true, tls: false, is_proxied },
             ));
@@ -99,7 +103,7 @@ impl Listeners {
             Ok(tcp) => self.tcp = tcp,
             Err(error) => {
                 for listener in &self.tcp {
-                    socket2::SockRef::from(&listener.socket).listen(config.number("tcp-backlog"))?;
+                    socket2::SockRef::from(&listener.socket).listen(config.number(key!("tcp-backlog")))?;
                 }
                 return Err(error);
             }
@@ -133,26 +137,26 @@ pub const HTTP_BACKLOG: i32 = 511;
 /// # Errors
 /// Names the address that cannot be bound.
 pub fn bind_http(config: &Config, retry_timeout: Duration) -> Result<Vec<TcpListener>, StartError> {
-    let port = config.number("http-port");
-    let addresses = config.addresses("http-bind").iter().filter(|_| port != 0);
+    let port = config.number(key!("http-port"));
+    let addresses = config.addresses(key!("http-bind")).iter().filter(|_| port != 0);
     let listeners = addresses.map(|address| bind(&String::from_utf8_lossy(address), port, HTTP_BACKLOG, retry_timeout));
     listeners.filter_map(Result::transpose).collect()
 }
 
 fn bind_all(config: &Config, cores: usize, retry_timeout: Duration) -> Result<Vec<Listener>, StartError> {
     let canonical = [
-        ("port", false, false),
-        ("tls-port", true, false),
-        ("proxy-port", false, true),
-        ("proxy-tls-port", true, true),
+        (key!("port"), false, false),
+        (key!("tls-port"), true, false),
+        (key!("proxy-port"), false, true),
+        (key!("proxy-tls-port"), true, true),
     ]
     .map(|(name, tls, is_proxied)| (config.number::<u16>(name), ListenerKind { is_shared: true, tls, is_proxied }));
-    let backlog: i32 = config.number("tcp-backlog");
-    if config.core_port_base(false).is_none() && config.number::<u16>("core-port-base") != 0 {
+    let backlog: i32 = config.number(key!("tcp-backlog"));
+    if config.core_port_base(false).is_none() && config.number::<u16>(key!("core-port-base")) != 0 {
         log::warn!("Plaintext core ports are disabled because port is 0");
     }
     let mut all = Vec::new();
-    for address in config.addresses("bind") {
+    for address in config.addresses(key!("bind")) {
         let address = String::from_utf8_lossy(address);
         for (port, kind) in canonical.into_iter().filter(|(port, _)| *port != 0) {
             if let Some(socket) = bind(&address, port, backlog, retry_timeout)? {
@@ -170,9 +174,9 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, retry_timeout: Duration
     for (core, tls) in cores.flat_map(|core| [(core, false), (core, true)]) {
         let Some(base) = config.core_port_base(tls) else { continue };
         let port = base.checked_add(core as u16).ok_or("core-port-base is too high for this many data cores")?;
-        for address in config.addresses("bind") {
+        for address in config.addresses(key!("bind")) {
             if let Some(socket) =
-                bind(&String::from_utf8_lossy(address), port, config.number("tcp-backlog"), retry_timeout)?
+                bind(&String::from_utf8_lossy(address), port, config.number(key!("tcp-backlog")), retry_timeout)?
             {
                 set_options(&socket, config)?;
                 all.push(Listener { socket, core, kind: ListenerKind { tls, ..ListenerKind::default() } });
@@ -184,10 +188,10 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, retry_timeout: Duration
 
 /// Sets the configured socket options on a listener. Accepted connections inherit them.
 fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError> {
-    if config.flag("debug-tiny-io") {
+    if config.flag(key!("debug-tiny-io")) {
         crate::cores::sockets::shrink_buffers(listener)?;
     }
-    let mark: u32 = config.number("socket-mark-id");
+    let mark: u32 = config.number(key!("socket-mark-id"));
     if mark == 0 {
         return Ok(());
     }
@@ -248,7 +252,7 @@ fn try_bind(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
 pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartError> {
     const BACKLOG: i32 = 511;
     let mut listeners = Vec::new();
-    for address in config.addresses("bind") {
+    for address in config.addresses(key!("bind")) {
         let address = String::from_utf8_lossy(address);
         let Some(listener) = bind(&address, port, BACKLOG, PREDECESSOR)? else { continue };
         set_options(&listener, config)?;

@@ -17,7 +17,7 @@ mod crash;
 mod line;
 
 use self::line::LineForm;
-use super::config::Config;
+use super::config::{Config, key};
 use super::syslog::Syslog;
 use crate::base::escape;
 use crate::base::user_data;
@@ -69,7 +69,7 @@ pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
     }
     SINK.get_or_init(|| Arc::clone(&drain.sink));
     std::panic::set_hook(Box::new(report_panic));
-    if let Err(error) = crash::install(config.text("logfile"), report_crash) {
+    if let Err(error) = crash::install(config.text(key!("logfile")), report_crash) {
         log::warn!("Fatal signals will not be logged: {error}");
     }
     Ok(drain)
@@ -204,11 +204,11 @@ impl LogDrain {
 
     /// Applies `loglevel`, `logfile` and the other logging directives.
     pub fn configure(&self, config: &Config) {
-        log::set_max_level(filter(config.choice("loglevel")));
-        user_data::set_hidden(config.flag("hide-user-data-from-log"));
+        log::set_max_level(filter(config.choice(key!("loglevel"))));
+        user_data::set_hidden(config.flag(key!("hide-user-data-from-log")));
         self.sink().form = LineForm::of(config);
-        self.sink().logs_crashes = config.flag("crash-log-enabled");
-        self.set_file(config.path("logfile"));
+        self.sink().logs_crashes = config.flag(key!("crash-log-enabled"));
+        self.set_file(config.path(key!("logfile")));
     }
 
     /// Switches the output to `file`; `None` is standard output.

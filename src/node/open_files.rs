@@ -3,7 +3,7 @@
 //! Like Redis, the node raises its limit as far as permitted. If that is not enough, it lowers `maxclients` and logs a warning.
 //! It also raises the limit on locked memory, which the rings need.
 
-use super::config::{Caller, Config};
+use super::config::{Caller, Config, key};
 use crate::cores::acceptor::SPARE_DESCRIPTORS;
 use std::io;
 use std::num::NonZero;
@@ -62,15 +62,15 @@ fn reserved(config: &Config, allowed: u64) -> u64 {
     let cores = config.data_cores(*CPUS) as u64;
     let core_ports = [false, true].into_iter().filter_map(|tls| config.core_port_base(tls)).count();
     // The bus core and the accepting core each have a descriptor for a listener.
-    let listeners = 2 * (core_ports * config.addresses("bind").len()) as u64;
-    let links = if config.flag("cluster-enabled") { BUS_LINKS } else { 0 };
-    let http = if config.number::<u16>("http-port") != 0 { HTTP } else { 0 };
+    let listeners = 2 * (core_ports * config.addresses(key!("bind")).len()) as u64;
+    let links = if config.flag(key!("cluster-enabled")) { BUS_LINKS } else { 0 };
+    let http = if config.number::<u16>(key!("http-port")) != 0 { HTTP } else { 0 };
     let elastic = links.min(allowed / BUS_SHARE) + http.min(allowed / BUS_SHARE);
     RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + elastic
 }
 
 fn needed(config: &Config) -> u64 {
-    config.number::<u64>("maxclients") + reserved(config, u64::MAX)
+    config.number::<u64>(key!("maxclients")) + reserved(config, u64::MAX)
 }
 
 /// Raises the limit for the configuration as far as possible. Returns the limit, and the number of clients that it allows.
@@ -88,7 +88,7 @@ pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
 
 /// Raises the limit for `maxclients`, or lowers `maxclients` to what the limit allows.
 pub fn adjust(config: &mut Config) {
-    let (wanted, needed) = (config.number::<u64>("maxclients"), needed(config));
+    let (wanted, needed) = (config.number::<u64>(key!("maxclients")), needed(config));
     let (allowed, clients) = match make_room(config) {
         Ok(room) => room,
         Err(error) => return log::warn!("Cannot read the open file limit: {error}"),

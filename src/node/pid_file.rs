@@ -1,6 +1,6 @@
 //! The file that holds the process id while the node runs (`pidfile`).
 
-use super::config::Config;
+use super::config::{Config, key};
 use super::service;
 use std::path::PathBuf;
 
@@ -13,14 +13,16 @@ pub struct PidFile(Option<PathBuf>);
 impl PidFile {
     /// Writes the file, if one is configured. As in Redis, a failure is not fatal.
     pub fn write(config: &mut Config) -> PidFile {
-        if config.text("pidfile").is_empty() && service::is_background(config) {
-            config.assume("pidfile", DEFAULT);
+        if config.text(key!("pidfile")).is_empty() && service::is_background(config) {
+            config.assume(key!("pidfile"), DEFAULT);
         }
-        PidFile(config.path("pidfile").filter(|path| match std::fs::write(path, format!("{}\n", std::process::id())) {
-            Ok(()) => true,
-            Err(error) => {
-                log::warn!("Failed to write PID file {}: {error}", path.display());
-                false
+        PidFile(config.path(key!("pidfile")).filter(|path| {
+            match std::fs::write(path, format!("{}\n", std::process::id())) {
+                Ok(()) => true,
+                Err(error) => {
+                    log::warn!("Failed to write PID file {}: {error}", path.display());
+                    false
+                }
             }
         }))
     }

@@ -9,7 +9,7 @@
 
 mod topology;
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::cores::unpinned;
 use core_affinity::CoreId;
 use std::io::ErrorKind;
@@ -39,8 +39,8 @@ impl Pinning {
     /// Chooses among `cpus`, which this process may use, for `cores` data cores.
     pub fn choose(config: &Config, cpus: &[CoreId], cores: usize) -> Pinning {
         let list = config.cpu_list();
-        let by_name = config.is_named("pin-cores") || !list.is_empty() || config.bus_cpu().is_some();
-        if !config.flag("pin-cores") || cpus.is_empty() {
+        let by_name = config.is_named(key!("pin-cores")) || !list.is_empty() || config.bus_cpu().is_some();
+        if !config.flag(key!("pin-cores")) || cpus.is_empty() {
             return Pinning::none(cores);
         }
         let topology = Topology::read("/sys/devices/system".as_ref(), &Vec::from_iter(cpus.iter().map(|cpu| cpu.id)));

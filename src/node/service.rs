@@ -2,7 +2,7 @@
 //!
 //! Used by the thread that starts the node, and then by the bus core.
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::node::start_error::StartError;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -38,7 +38,7 @@ pub fn go_to_background(config: &Config) -> Result<(), StartError> {
 
 /// Returns whether the node runs in the background.
 pub fn is_background(config: &Config) -> bool {
-    config.flag("daemonize") && !is_supervised(config)
+    config.flag(key!("daemonize")) && !is_supervised(config)
 }
 
 /// Notifies the service manager that the node is ready.
@@ -58,7 +58,7 @@ pub fn extend_timeout(config: &Config) {
 
 /// Returns whether a service manager expects notifications from the node.
 fn is_supervised(config: &Config) -> bool {
-    match config.choice("supervised") {
+    match config.choice(key!("supervised")) {
         "systemd" => true,
         "auto" => std::env::var_os("NOTIFY_SOCKET").is_some(),
         _ => false,

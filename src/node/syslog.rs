@@ -2,7 +2,7 @@
 //!
 //! Runs on the thread that writes the log, and never blocks: a record that syslog does not accept immediately is dropped.
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::base::escape;
 use jiff::Zoned;
 use std::io;
@@ -29,17 +29,17 @@ impl Syslog {
     /// # Errors
     /// When no socket can be created.
     pub fn open(config: &Config) -> io::Result<Option<Syslog>> {
-        if !config.flag("syslog-enabled") {
+        if !config.flag(key!("syslog-enabled")) {
             return Ok(None);
         }
-        let facility = match config.choice("syslog-facility").strip_prefix("local") {
+        let facility = match config.choice(key!("syslog-facility")).strip_prefix("local") {
             Some(number) => 16 + number.parse().unwrap_or(0),
             None => 1,
         };
         if !Path::new(SOCKET).exists() {
             log::warn!("Cannot reach syslog at {SOCKET}. Start a syslog daemon, or set syslog-enabled no.");
         }
-        let name = escape::line(config.text("syslog-ident")).into_owned();
+        let name = escape::line(config.text(key!("syslog-ident"))).into_owned();
         Syslog::connect(Path::new(SOCKET), name, facility).map(Some)
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Owned by the bus core's thread.
 
-use super::config::Config;
+use super::config::{Config, key};
 use crate::base::environment;
 use std::fs::{self, File};
 use std::io;
@@ -34,7 +34,7 @@ impl Title {
 
     /// Sets the configured title.
     pub fn show(&self, config: &Config) {
-        let Some((start, room)) = self.place.filter(|_| config.flag("set-proc-title")) else { return };
+        let Some((start, room)) = self.place.filter(|_| config.flag(key!("set-proc-title"))) else { return };
         let mut title = self.text(config).into_bytes();
         // Pad with zeros, to terminate the title and erase any longer one.
         title.truncate(room - 1);
@@ -45,22 +45,22 @@ impl Title {
     }
 
     fn text(&self, config: &Config) -> String {
-        let port = |name: &str| config.number::<u16>(name);
+        let port = |key| config.number::<u16>(key);
         let address = config
-            .addresses("bind")
+            .addresses(key!("bind"))
             .first()
             .map_or("*".into(), |address| String::from_utf8_lossy(address).into_owned());
-        let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
+        let text = |key| String::from_utf8_lossy(config.text(key)).into_owned();
         let values = [
             ("{title}", self.called.clone()),
             ("{listen-addr}", format!("{address}:{}", config.main_port())),
-            ("{server-mode}", if config.flag("cluster-enabled") { "[cluster]".into() } else { String::new() }),
-            ("{port}", port("port").to_string()),
-            ("{tls-port}", port("tls-port").to_string()),
-            ("{unixsocket}", text("unixsocket")),
+            ("{server-mode}", if config.flag(key!("cluster-enabled")) { "[cluster]".into() } else { String::new() }),
+            ("{port}", port(key!("port")).to_string()),
+            ("{tls-port}", port(key!("tls-port")).to_string()),
+            ("{unixsocket}", text(key!("unixsocket"))),
             ("{config-file}", config.file().map(|path| path.display().to_string()).unwrap_or_default()),
         ];
-        fill(&text("proc-title-template"), &values)
+        fill(&text(key!("proc-title-template")), &values)
     }
 }
 

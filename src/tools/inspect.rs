@@ -8,7 +8,7 @@ use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::topology::NodeFlags;
 use crate::data::rdb::read::Item;
 use crate::node::aof::directory::{Directory, Names};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use clap::{Arg, Command, value_parser};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -61,10 +61,10 @@ type Finding = Result<String, String>;
 /// Checks all files that a node with this configuration would read at startup.
 pub fn inspect(config: &Config, names: Names) -> Inspection {
     let mut inspection = Inspection::start(config.dir());
-    let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
-    inspection.add(config.dir(), &text("dbfilename"), snapshot);
+    let text = |key| String::from_utf8_lossy(config.text(key)).into_owned();
+    inspection.add(config.dir(), &text(key!("dbfilename")), snapshot);
     inspection.add_log(names);
-    inspection.add(config.dir(), &text("cluster-config-file"), nodes);
+    inspection.add(config.dir(), &text(key!("cluster-config-file")), nodes);
     inspection.finish()
 }
 

@@ -309,6 +309,7 @@ fn explain(error: &clap::Error, gathered: &Gathered, input: impl Read) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::config::key;
     use proptest::prelude::*;
     use std::io;
 
@@ -331,7 +332,7 @@ mod tests {
     }
 
     fn shown(args: &[&str], name: &str) -> String {
-        String::from_utf8(run(args).value(name).show()).unwrap()
+        String::from_utf8(run(args).values[name].show()).unwrap()
     }
 
     #[test]
@@ -416,7 +417,7 @@ mod tests {
             [&[path, "--port", "2"][..], &["--port", "2", path], &[path, "port", "2"], &[path, "--port", "2", "-"]]
         {
             let config = run(args);
-            assert_eq!((config.number::<u16>("port"), config.number::<u32>("hz")), (2, 20), "{args:?}");
+            assert_eq!((config.number::<u16>(key!("port")), config.number::<u32>(key!("hz"))), (2, 20), "{args:?}");
             assert_eq!(config.file(), Some(Path::new(path)));
         }
         assert_eq!(shown(&[path, "--save", "2 2"], "save"), "1 1 2 2");
@@ -429,7 +430,7 @@ mod tests {
     fn a_dash_reads_lines_from_standard_input() {
         let args = ["-", "--hz", "7"].map(OsString::from);
         let Ok(Invocation::Run(config)) = parse(args, &b"port 5\nhz 6"[..]) else { panic!() };
-        assert_eq!((config.number::<u16>("port"), config.number::<u32>("hz")), (5, 7));
+        assert_eq!((config.number::<u16>(key!("port")), config.number::<u32>(key!("hz"))), (5, 7));
     }
 
     #[test]

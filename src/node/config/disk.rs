@@ -6,7 +6,7 @@ use super::load::can_append;
 use crate::base::text_file;
 use crate::cluster::Cluster;
 use crate::cluster::now::Now;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::slot::owner::OwnerMap;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
@@ -18,11 +18,11 @@ impl Config {
     /// # Errors
     /// Names the file and the reason.
     pub(super) fn check_disk(&self) -> Result<(), ConfigError> {
-        if self.flag("appendonly") {
-            let folder = self.path("appenddirname").filter(|folder| folder.is_dir());
+        if self.flag(key!("appendonly")) {
+            let folder = self.path(key!("appenddirname")).filter(|folder| folder.is_dir());
             writable(&folder.as_deref().unwrap_or(self.dir()).join("temp-check"))?;
         }
-        match self.path("cluster-config-file").filter(|_| self.flag("cluster-enabled")) {
+        match self.path(key!("cluster-config-file")).filter(|_| self.flag(key!("cluster-enabled"))) {
             Some(path) => writable(&path).and_then(|()| self.check_nodes_file(&path)),
             None => Ok(()),
         }

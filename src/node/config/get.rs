@@ -61,7 +61,7 @@ impl Config {
         match row.kind {
             // Monitoring tools expect a number.
             Kind::MemoryLimit => self.maxmemory().to_string().into(),
-            _ => self.value(row.name).show(),
+            _ => self.value_of(row).show(),
         }
     }
 }

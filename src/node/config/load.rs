@@ -3,7 +3,7 @@
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
 use super::value::{Value, os_message};
-use super::{Config, include, table, user};
+use super::{Config, include, key, table, user};
 use crate::base::text_file;
 use crate::data::command::spec;
 use crate::node::config::value::{Kind, Line};
@@ -37,11 +37,11 @@ impl Config {
 
     /// Checks the constraints that involve several directives.
     fn check_consistency(&self) -> Result<(), ConfigError> {
-        if let Some(path) = self.path("logfile") {
+        if let Some(path) = self.path(key!("logfile")) {
             can_append(&path)
                 .map_err(|error| ConfigError::new(format!("Can't open the log file: {}", os_message(&error))))?;
         }
-        if self.flag("cluster-enabled") && self.replica_of().is_some() {
+        if self.flag(key!("cluster-enabled")) && self.replica_of().is_some() {
             return Err(ConfigError::new("replicaof directive not allowed in cluster mode"));
         }
         Ok(())
@@ -204,15 +204,15 @@ mod tests {
     #[test]
     fn later_lines_win_and_comments_are_skipped() {
         let config = loaded("# comment\n\n  PORT 1\r\n\tport \"2\"\n slave-priority 7");
-        assert_eq!(config.number::<u16>("port"), 2);
-        assert_eq!(config.number::<u32>("replica-priority"), 7);
+        assert_eq!(config.number::<u16>(key!("port")), 2);
+        assert_eq!(config.number::<u32>(key!("replica-priority")), 7);
     }
 
     #[test]
     fn save_lines_add_up_after_the_first() {
-        assert_eq!(loaded("save 900 1\nsave 300 10").value("save").show(), b"900 1 300 10");
-        assert_eq!(loaded("save \"900 1\"\nsave ''").value("save").show(), b"");
-        assert_eq!(loaded("save ''\nsave 1 2").value("save").show(), b"1 2");
+        assert_eq!(loaded("save 900 1\nsave 300 10").value(key!("save")).show(), b"900 1 300 10");
+        assert_eq!(loaded("save \"900 1\"\nsave ''").value(key!("save")).show(), b"");
+        assert_eq!(loaded("save ''\nsave 1 2").value(key!("save")).show(), b"1 2");
     }
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
                        hide-user-data-from-log yes\ndual-channel-replication-enabled no\ndisable-thp yes\n";
         let config = loaded(shipped);
         assert!(config.warnings().is_empty(), "{:?}", config.warnings());
-        assert_eq!((config.number::<u64>("slowlog-max-len"), config.text("masterauth")), (7, &b"x"[..]));
+        assert_eq!((config.number::<u64>(key!("slowlog-max-len")), config.text(key!("masterauth"))), (7, &b"x"[..]));
         assert_eq!(loaded("lookahead 1\nrdma-port 1").warnings().len(), 2);
     }
 
@@ -298,8 +298,8 @@ mod tests {
         write("wrong", "hz 10\nhz x");
         let from = format!("dir {}\n", dir.path().display());
         let config = loaded(&format!("{from}maxclients 5\ninclude *.conf\ntimeout 3\ninclude nothing-*"));
-        assert_eq!(config.number::<u16>("port"), 2, "matching files are read in name order");
-        assert_eq!((config.number::<u32>("maxclients"), config.number::<u32>("timeout")), (20, 3));
+        assert_eq!(config.number::<u16>(key!("port")), 2, "matching files are read in name order");
+        assert_eq!((config.number::<u32>(key!("maxclients")), config.number::<u32>(key!("timeout"))), (20, 3));
         assert!(refused(&format!("{from}include absent")).contains("can't open config file"));
         assert!(refused(&format!("{from}include cycle")).contains("more than 16 deep"));
         let error = refused(&format!("{from}include wrong"));
@@ -310,7 +310,7 @@ mod tests {
     fn the_stock_redis_conf_loads() {
         let stock = include_str!("testdata/stock.conf");
         let config = loaded(stock);
-        assert_eq!(config.addresses("bind"), [b"127.0.0.1".to_vec(), b"-::1".to_vec()]);
+        assert_eq!(config.addresses(key!("bind")), [b"127.0.0.1".to_vec(), b"-::1".to_vec()]);
         assert!(config.warnings().len() < 12, "{:#?}", config.warnings());
     }
 

@@ -1,8 +1,8 @@
 //! Defaults derived from the machine's CPUs and memory.
 
-use super::Config;
 use super::memory::usable_memory;
 use super::value::Value;
+use super::{Config, key};
 use crate::base::limits::MAX_CORES;
 use crate::contract::settings::OutputLimit;
 
@@ -10,10 +10,10 @@ const MIB: u64 = 1 << 20;
 /// The capacity of one data core for keys and short values.
 const CORE_CAPACITY: u64 = 30 << 30;
 
-const BACKLOG: &str = "repl-backlog-size";
-const SPOOL: &str = "repl-sync-spool-size";
+const BACKLOG: &str = key!("repl-backlog-size").name();
+const SPOOL: &str = key!("repl-sync-spool-size").name();
 /// Only its replica class is derived.
-const LIMITS: &str = "client-output-buffer-limit";
+const LIMITS: &str = key!("client-output-buffer-limit").name();
 
 /// The inputs of the derived settings.
 #[derive(Clone, Debug, Default)]
@@ -36,14 +36,14 @@ impl Sizing {
 
     /// Returns `None` for a setting that is never derived.
     pub fn is_explicit(&self, name: &str) -> Option<bool> {
-        [BACKLOG, SPOOL, LIMITS, "batch-wait-us"].contains(&name).then(|| self.explicit.contains(&name))
+        [BACKLOG, SPOOL, LIMITS, key!("batch-wait-us").name()].contains(&name).then(|| self.explicit.contains(&name))
     }
 }
 
 impl Config {
     /// Returns whether a setting whose effect is otherwise derived was given a value.
-    pub fn is_explicit(&self, name: &str) -> bool {
-        self.sizing.is_explicit(name) == Some(true)
+    pub fn is_explicit<const TYPE: char>(&self, key: key::Key<TYPE>) -> bool {
+        self.sizing.is_explicit(key.name()) == Some(true)
     }
 
     /// Derives the sizes of the replication buffers from the node's memory and cores, from now on.
@@ -106,8 +106,12 @@ mod tests {
     }
 
     fn mebibytes(config: &Config) -> [u64; 3] {
-        [config.number(BACKLOG), config.settings().output_limit_replica.hard, config.number(SPOOL)]
-            .map(|size| size / MIB)
+        [
+            config.number(key!("repl-backlog-size")),
+            config.settings().output_limit_replica.hard,
+            config.number(key!("repl-sync-spool-size")),
+        ]
+        .map(|size| size / MIB)
     }
 
     #[test]

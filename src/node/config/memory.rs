@@ -1,7 +1,7 @@
 //! The memory directives, and the limit that the machine or its cgroups (v1 or v2) put on the process.
 
-use super::Config;
 use super::value::Value;
+use super::{Config, key};
 use crate::base::pages;
 use crate::contract::settings::DefragSettings;
 use std::path::Path;
@@ -72,15 +72,16 @@ fn limit_warning(maxmemory: u64, limit: u64) -> Option<String> {
 impl Config {
     /// Returns `maxmemory` in bytes.
     pub fn maxmemory(&self) -> u64 {
-        match self.value("maxmemory") {
+        match self.value(key!("maxmemory")) {
             Value::Percent(percent) => usable_memory() / 100 * u64::from(*percent),
-            _ => self.number("maxmemory"),
+            Value::Number(bytes) => *bytes as u64,
+            other => unreachable!("maxmemory is {other:?}"),
         }
     }
 
     /// Returns a warning if `maxmemory` has no effect, or does not protect the process from its cgroup's limit.
     pub fn memory_warning(&self) -> Option<String> {
-        if matches!(self.value("maxmemory"), Value::Percent(1..)) && self.maxmemory() == 0 {
+        if matches!(self.value(key!("maxmemory")), Value::Percent(1..)) && self.maxmemory() == 0 {
             return Some(
                 "The size of RAM is unknown, so a maxmemory percentage sets no limit. Set it in bytes.".into(),
             );
@@ -90,7 +91,7 @@ impl Config {
 
     /// Applies `disable-thp` to this process.
     pub(crate) fn apply_huge_pages(&self) {
-        if self.flag("disable-thp")
+        if self.flag(key!("disable-thp"))
             && let Err(error) = pages::disable_huge_pages()
         {
             log::warn!(
@@ -102,12 +103,12 @@ impl Config {
 
     pub(super) fn defrag(&self) -> DefragSettings {
         DefragSettings {
-            enabled: self.flag("activedefrag"),
-            ignore_bytes: self.number("active-defrag-ignore-bytes"),
-            thresholds: ["active-defrag-threshold-lower", "active-defrag-threshold-upper"]
-                .map(|name| self.number(name)),
-            efforts: ["active-defrag-cycle-min", "active-defrag-cycle-max"].map(|name| self.number(name)),
-            step_us: self.number("active-defrag-cycle-us"),
+            enabled: self.flag(key!("activedefrag")),
+            ignore_bytes: self.number(key!("active-defrag-ignore-bytes")),
+            thresholds: [key!("active-defrag-threshold-lower"), key!("active-defrag-threshold-upper")]
+                .map(|key| self.number(key)),
+            efforts: [key!("active-defrag-cycle-min"), key!("active-defrag-cycle-max")].map(|key| self.number(key)),
+            step_us: self.number(key!("active-defrag-cycle-us")),
         }
     }
 }

@@ -17,6 +17,7 @@
 pub mod cluster;
 pub mod command_line;
 pub mod directive;
+pub mod key;
 pub mod table;
 pub mod value;
 
@@ -36,6 +37,7 @@ mod snapshot;
 mod tls;
 mod user;
 
+pub use crate::config_key as key;
 pub use error::ConfigError;
 pub use get::reply_help;
 pub use machine::data_cores;
@@ -44,6 +46,7 @@ pub use set::{Caller, Changes, failed as set_failed};
 
 use crate::tls::Identity;
 use directive::{Directive, Meaning};
+use key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
@@ -80,99 +83,104 @@ impl Default for Config {
     }
 }
 
-/// Accessors by directive name. A wrong name or type is a programming error, and panics.
+/// Accessors by [`Key`]. A wrong name or type is a compile error.
 impl Config {
     /// Records the primary set by REPLICAOF.
     pub fn set_primary(&mut self, primary: Option<(String, u16)>) {
         let primary = primary.map(|(host, port)| (host.into_bytes(), port));
-        self.values.insert("replicaof", Value::ReplicaOf(primary));
+        self.values.insert(key!("replicaof").name(), Value::ReplicaOf(primary));
     }
 
-    /// The value of parameter `name`.
-    pub fn value(&self, name: &str) -> &Value {
-        self.values.get(name).unwrap_or_else(|| panic!("{name} is not a parameter"))
+    /// The value of a parameter.
+    pub fn value<const TYPE: char>(&self, key: Key<TYPE>) -> &Value {
+        &self.values[key.name()]
+    }
+
+    /// The value of `row`, which must be a parameter.
+    fn value_of(&self, row: &Directive) -> &Value {
+        &self.values[row.name]
     }
 
     /// Returns whether a `yes` or `no` parameter is `yes`.
-    pub fn flag(&self, name: &str) -> bool {
-        match self.value(name) {
+    pub fn flag(&self, key: key::Flag) -> bool {
+        match self.value(key) {
             Value::Bool(yes) => *yes,
-            other => panic!("{name} is not a flag: {other:?}"),
+            other => unreachable!("{key:?} is not a flag: {other:?}"),
         }
     }
 
     /// A numeric parameter. Its bounds in the table make sure that it fits `N`.
-    pub fn number<N: TryFrom<i128>>(&self, name: &str) -> N {
-        let (Value::Number(number) | Value::Octal(number)) = *self.value(name) else {
-            panic!("{name} is not a number")
+    pub fn number<N: TryFrom<i128>>(&self, key: key::Number) -> N {
+        let (Value::Number(number) | Value::Octal(number)) = *self.value(key) else {
+            unreachable!("{key:?} is not a number")
         };
-        N::try_from(number).unwrap_or_else(|_| panic!("{name} does not fit the requested type"))
+        N::try_from(number).unwrap_or_else(|_| panic!("{key:?} does not fit the requested type"))
     }
 
     /// A text parameter.
-    pub fn text(&self, name: &str) -> &[u8] {
-        match self.value(name) {
+    pub fn text(&self, key: key::Text) -> &[u8] {
+        match self.value(key) {
             Value::Text(text) => text,
-            other => panic!("{name} is not a string: {other:?}"),
+            other => unreachable!("{key:?} is not a string: {other:?}"),
         }
     }
 
     /// The keyword of a choice parameter.
-    pub fn choice(&self, name: &str) -> &'static str {
-        match self.value(name) {
+    pub fn choice(&self, key: key::Choice) -> &'static str {
+        match self.value(key) {
             Value::Choice(word) => word,
-            other => panic!("{name} is not an enum: {other:?}"),
+            other => unreachable!("{key:?} is not an enum: {other:?}"),
         }
     }
 
     /// A text parameter that names a file, as a path from the working directory; `None` if empty.
-    pub fn path(&self, name: &str) -> Option<PathBuf> {
-        let text = self.text(name);
+    pub fn path(&self, key: key::Text) -> Option<PathBuf> {
+        let text = self.text(key);
         (!text.is_empty()).then(|| self.dir().join(std::ffi::OsStr::from_bytes(text)))
     }
 
     /// The working directory, absolute. The node enters it when it starts and when `dir` changes.
     pub fn dir(&self) -> &Path {
-        Path::new(std::ffi::OsStr::from_bytes(self.text("dir")))
+        Path::new(std::ffi::OsStr::from_bytes(self.text(key!("dir"))))
     }
 
     /// The addresses to listen on: for clients (`bind`), or for HTTP (`http-bind`).
-    pub fn addresses(&self, name: &str) -> &[Vec<u8>] {
-        match self.value(name) {
+    pub fn addresses(&self, key: key::Addresses) -> &[Vec<u8>] {
+        match self.value(key) {
             Value::Bind(addresses) => addresses,
-            other => panic!("{name} is {other:?}"),
+            other => unreachable!("{key:?} is {other:?}"),
         }
     }
 
     /// The host and port of the primary, in standalone mode.
     pub fn replica_of(&self) -> Option<(&[u8], u16)> {
-        match self.value("replicaof") {
+        match self.value(key!("replicaof")) {
             Value::ReplicaOf(Some((host, port))) => Some((host, *port)),
             _ => None,
         }
     }
 
     /// The keywords of a multiple-choice parameter, such as `shutdown-on-sigint`.
-    pub fn words(&self, name: &str) -> &[&'static str] {
-        match self.value(name) {
+    pub fn words(&self, key: key::Words) -> &[&'static str] {
+        match self.value(key) {
             Value::Choices(words) => words,
-            other => panic!("{name} is not a list: {other:?}"),
+            other => unreachable!("{key:?} is not a list: {other:?}"),
         }
     }
 
     /// The CPUs for the data cores in order; empty means any.
     pub fn cpu_list(&self) -> Vec<usize> {
-        value::cpus(self.text("cpu-list")).unwrap_or_default()
+        value::cpus(self.text(key!("cpu-list"))).unwrap_or_default()
     }
 
     /// The CPU for the bus core, if one is named.
     pub fn bus_cpu(&self) -> Option<usize> {
-        usize::try_from(self.number::<i64>("bus-cpu")).ok()
+        usize::try_from(self.number::<i64>(key!("bus-cpu"))).ok()
     }
 
     /// Returns how many data cores to start on a machine of `cpus` CPUs.
     pub fn data_cores(&self, cpus: usize) -> usize {
-        match (self.number("data-cores"), self.cpu_list().len()) {
+        match (self.number(key!("data-cores")), self.cpu_list().len()) {
             (0, 0) => data_cores(cpus),
             (0, listed) => listed.min(crate::base::limits::MAX_CORES),
             (cores, _) => cores,
@@ -190,8 +198,8 @@ impl Config {
     }
 
     /// Returns whether this directive was set in a file or on the command line, to any value.
-    pub fn is_named(&self, name: &str) -> bool {
-        self.named.contains(name)
+    pub fn is_named<const TYPE: char>(&self, key: Key<TYPE>) -> bool {
+        self.named.contains(key.name())
     }
 
     /// Checks the resources that startup needs: users, certificates, bind addresses, data files and the Unix socket's directory.
@@ -206,7 +214,7 @@ impl Config {
         }
         self.check_addresses()?;
         self.check_disk()?;
-        match self.path("unixsocket").as_deref().and_then(Path::parent) {
+        match self.path(key!("unixsocket")).as_deref().and_then(Path::parent) {
             Some(folder) if !folder.as_os_str().is_empty() && !folder.is_dir() => {
                 Err(ConfigError::new(format!("The directory {} for the Unix socket does not exist", folder.display())))
             }
@@ -217,9 +225,9 @@ impl Config {
     /// Checks that a listener is configured and that this host has the bind addresses. The ports are not checked, because the
     /// node that is about to be restarted may be using them.
     fn check_addresses(&self) -> Result<(), ConfigError> {
-        let has_port = ["port", "tls-port"].iter().any(|name| self.number::<u16>(name) != 0);
-        let addresses = if has_port { self.addresses("bind") } else { &[] };
-        if addresses.is_empty() && self.path("unixsocket").is_none() {
+        let has_port = [key!("port"), key!("tls-port")].into_iter().any(|key| self.number::<u16>(key) != 0);
+        let addresses = if has_port { self.addresses(key!("bind")) } else { &[] };
+        if addresses.is_empty() && self.path(key!("unixsocket")).is_none() {
             return Err(ConfigError::new("Configured to not listen anywhere"));
         }
         // An address with a leading `-` is optional.
@@ -245,10 +253,8 @@ impl Config {
     }
 
     /// Sets a text parameter to a value derived from other settings.
-    pub fn assume(&mut self, name: &str, text: impl Into<Vec<u8>>) {
-        if let Some(row) = table::find(name.as_bytes()) {
-            self.put(row, Value::Text(text.into()));
-        }
+    pub fn assume(&mut self, key: key::Text, text: impl Into<Vec<u8>>) {
+        self.values.insert(key.name(), Value::Text(text.into()));
     }
 
     /// Sets the value of `row` and returns the previous one.
@@ -268,13 +274,13 @@ mod tests {
     #[test]
     fn typed_accessors_return_defaults() {
         let config = Config::default();
-        assert_eq!(config.number::<u16>("port"), 6379);
-        assert!(config.flag("protected-mode"));
-        assert_eq!(config.addresses("bind"), [b"*".to_vec(), b"-::*".to_vec()]);
+        assert_eq!(config.number::<u16>(key!("port")), 6379);
+        assert!(config.flag(key!("protected-mode")));
+        assert_eq!(config.addresses(key!("bind")), [b"*".to_vec(), b"-::*".to_vec()]);
         assert_eq!(config.replica_of(), None);
-        assert_eq!(config.words("shutdown-on-sigterm"), ["default"]);
-        assert_eq!(config.path("logfile"), None);
-        assert_eq!(config.path("cluster-config-file"), Some(config.dir().join("nodes.conf")));
+        assert_eq!(config.words(key!("shutdown-on-sigterm")), ["default"]);
+        assert_eq!(config.path(key!("logfile")), None);
+        assert_eq!(config.path(key!("cluster-config-file")), Some(config.dir().join("nodes.conf")));
         assert!(config.dir().is_absolute());
         assert_eq!((config.bus_cpu(), config.data_cores(8)), (None, 7));
     }

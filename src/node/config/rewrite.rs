@@ -6,7 +6,7 @@
 
 use super::directive::Directive;
 use super::value::{Value, os_message};
-use super::{Config, table};
+use super::{Config, key, table};
 use crate::base::text_file;
 use crate::node::folder;
 use crate::resp::Error;
@@ -53,13 +53,13 @@ impl Config {
 
     /// Returns the lines for `row`, each with whether to append it if the file has no line to replace.
     fn lines(&self, row: &Directive) -> Vec<(Vec<u8>, bool)> {
-        let (value, default) = (self.value(row.name), row.default_value());
+        let (value, default) = (self.value_of(row), row.default_value());
         let lines = value.lines(row.kind).into_iter().map(|line| [row.name.as_bytes(), b" ", &line].concat());
         // A derived size is omitted, so that it is derived again on a different machine.
         let is_explicit = self.sizing.is_explicit(row.name);
         match (value, &default) {
             // In a cluster the roles are in nodes.conf.
-            (Value::ReplicaOf(_), _) if self.flag("cluster-enabled") => Vec::new(),
+            (Value::ReplicaOf(_), _) if self.flag(key!("cluster-enabled")) => Vec::new(),
             (Value::Bind(_), _) if *value == default => Vec::new(),
             (Value::Text(text), Value::Text(default)) if text.is_empty() && default.is_empty() => Vec::new(),
             // Always written, because the default may be different at the next startup.
@@ -243,7 +243,7 @@ mod tests {
         config.rewrite(false, Vec::new()).unwrap();
         let mut again = Config::default();
         again.load_file(&path, b"").unwrap();
-        assert_eq!((again.number::<u32>("hz"), again.number::<u32>("maxclients")), (50, 7));
+        assert_eq!((again.number::<u32>(key!("hz")), again.number::<u32>(key!("maxclients"))), (50, 7));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
@@ -259,7 +259,7 @@ mod tests {
                     let line = [row.name.as_bytes(), b" ", &line].concat();
                     config.load_text(&text_file::decode_config(line).unwrap()).unwrap();
                 }
-                assert_eq!(*config.value(row.name), value, "{}", row.name);
+                assert_eq!(*config.value_of(row), value, "{}", row.name);
             }
         }
     }

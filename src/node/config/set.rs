@@ -4,7 +4,7 @@ use super::directive::{Directive, Meaning};
 use super::load::refuse;
 use super::machine::Sizing;
 use super::value::Value;
-use super::{Config, no_effect, table};
+use super::{Config, key, no_effect, table};
 use crate::node::config::value::Kind;
 use crate::resp::Error;
 
@@ -28,8 +28,17 @@ impl Changes {
         self.0.iter().map(|(name, _)| *name)
     }
 
-    /// Returns whether parameter `name` is among them.
-    pub fn contains(&self, name: &str) -> bool {
+    /// Returns whether a parameter is among them.
+    pub fn contains<const TYPE: char>(&self, key: key::Key<TYPE>) -> bool {
+        self.has_name(key.name())
+    }
+
+    /// Returns the name of the first of `keys` that is among them.
+    pub fn first_of<const TYPE: char>(&self, keys: &[key::Key<TYPE>]) -> Option<&'static str> {
+        keys.iter().map(|key| key.name()).find(|name| self.has_name(name))
+    }
+
+    fn has_name(&self, name: &str) -> bool {
         self.names().any(|changed| changed == name)
     }
 }
@@ -88,7 +97,7 @@ impl Config {
         if !row.mutable {
             return Err(failed(called, "can't set immutable config"));
         }
-        if row.protected && !self.allows("enable-protected-configs", caller.local) {
+        if row.protected && !self.allows(key!("enable-protected-configs"), caller.local) {
             return Err(failed(called, "can't set protected config"));
         }
         if row.deny_loading && caller.loading {
@@ -97,9 +106,9 @@ impl Config {
         Ok(())
     }
 
-    /// Returns whether the parameter `name`, one of `no`, `yes` and `local`, allows a client to do what it guards.
-    pub fn allows(&self, name: &str, local: bool) -> bool {
-        match self.choice(name) {
+    /// Returns whether the parameter `key`, one of `no`, `yes` and `local`, allows a client to do what it guards.
+    pub fn allows(&self, key: key::Choice, local: bool) -> bool {
+        match self.choice(key) {
             "yes" => true,
             "local" => local,
             _ => false,
@@ -117,9 +126,9 @@ impl Config {
         let value = row.read_value(&words, old)?;
         refuse(row, &value)?;
         self.sizing.record(row.name, &words);
-        if *self.value(row.name) != value || row.of_file {
+        if *self.value_of(row) != value || row.of_file {
             let before = self.put(row, value);
-            if !changes.contains(row.name) {
+            if !changes.has_name(row.name) {
                 changes.0.extend(before.map(|before| (row.name, before)));
             }
         }
@@ -127,8 +136,8 @@ impl Config {
     }
 
     fn log_warnings(&self, changes: &Changes) {
-        for row in table::all().filter(|row| changes.contains(row.name)) {
-            if let (Meaning::Accepted(reason), false) = (row.meaning, self.value(row.name).asks_nothing()) {
+        for row in table::all().filter(|row| changes.has_name(row.name)) {
+            if let (Meaning::Accepted(reason), false) = (row.meaning, self.value_of(row).asks_nothing()) {
                 log::warn!("{}", no_effect(&[row.name], reason));
             }
         }
@@ -164,7 +173,7 @@ mod tests {
         let changed =
             set(&mut config, &["maxclients", "5", "hz", "10", "SLAVE-PRIORITY", "1", "replica-priority", "2"]);
         assert_eq!(changed.unwrap(), ["maxclients", "replica-priority"]);
-        assert_eq!(config.number::<u32>("replica-priority"), 2);
+        assert_eq!(config.number::<u32>(key!("replica-priority")), 2);
     }
 
     #[test]
@@ -175,7 +184,7 @@ mod tests {
             error,
             "ERR CONFIG SET failed (possibly related to argument 'maxmemory') - argument must be a memory value"
         );
-        assert_eq!(config.number::<u32>("maxclients"), 10_000);
+        assert_eq!(config.number::<u32>(key!("maxclients")), 10_000);
     }
 
     #[test]
@@ -183,7 +192,7 @@ mod tests {
         let mut config = Config::default();
         let changes = config.set(&[b"min-slaves-to-write", b"1", b"min-replicas-to-write", b"2"], Caller::default());
         config.undo(changes.unwrap());
-        assert_eq!(config.number::<u32>("min-replicas-to-write"), 0);
+        assert_eq!(config.number::<u32>(key!("min-replicas-to-write")), 0);
     }
 
     #[test]
@@ -235,9 +244,9 @@ mod tests {
     fn save_is_replaced_not_added_to() {
         let mut config = Config::default();
         set(&mut config, &["save", "10 1"]).unwrap();
-        assert_eq!(config.value("save").show(), b"10 1");
+        assert_eq!(config.value(key!("save")).show(), b"10 1");
         set(&mut config, &["save", ""]).unwrap();
-        assert_eq!(config.value("save").show(), b"");
+        assert_eq!(config.value(key!("save")).show(), b"");
     }
 
     #[test]
@@ -245,7 +254,7 @@ mod tests {
         let mut config = Config::default();
         config.load_text(b"enable-protected-configs yes").unwrap();
         for row in table::all().filter(|row| row.is_parameter() && row.mutable && !row.of_file) {
-            let value = String::from_utf8(config.value(row.name).show()).unwrap();
+            let value = String::from_utf8(config.value_of(row).show()).unwrap();
             let changed = set(&mut config, &[row.name, &value]).unwrap_or_else(|error| panic!("{error}"));
             assert!(changed.is_empty(), "{}", row.name);
         }

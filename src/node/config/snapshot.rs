@@ -1,7 +1,7 @@
 //! Builds the immutable settings snapshot that the data plane reads.
 
-use super::Config;
 use super::value::Value;
+use super::{Config, key};
 use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
 use crate::contract::ack_policy::AckPolicy;
@@ -14,162 +14,174 @@ impl Config {
     /// The settings for the data cores as of now.
     pub fn settings(&self) -> Settings {
         let [output_limit_normal, output_limit_replica, output_limit_pubsub] = self.output_limits();
-        let cluster_enabled = self.flag("cluster-enabled");
+        let [large_requests, large_replies] = self.large_commands();
         Settings {
-            cluster_enabled,
+            cluster_enabled: self.flag(key!("cluster-enabled")),
             port: self.main_port(),
-            databases: self.number(if cluster_enabled { "cluster-databases" } else { "databases" }),
-            has_save_points: matches!(self.value("save"), Value::Save(points) if !points.is_empty()),
-            protected_mode: self.flag("protected-mode"),
-            maxclients: self.number("maxclients"),
-            timeout: self.number("timeout"),
-            tcp_keepalive: self.number("tcp-keepalive"),
-            proto_max_bulk_len: self.number("proto-max-bulk-len"),
-            client_query_buffer_limit: self.number("client-query-buffer-limit"),
+            databases: self.number(self.databases_key()),
+            has_save_points: matches!(self.value(key!("save")), Value::Save(points) if !points.is_empty()),
+            protected_mode: self.flag(key!("protected-mode")),
+            maxclients: self.number(key!("maxclients")),
+            timeout: self.number(key!("timeout")),
+            tcp_keepalive: self.number(key!("tcp-keepalive")),
+            proto_max_bulk_len: self.number(key!("proto-max-bulk-len")),
+            client_query_buffer_limit: self.number(key!("client-query-buffer-limit")),
             output_limit_normal,
             output_limit_pubsub,
             output_limit_replica,
             maxmemory: self.maxmemory(),
             defrag: self.defrag(),
             maxmemory_policy: self.eviction_policy(),
-            maxmemory_samples: self.number("maxmemory-samples"),
-            maxmemory_eviction_tenacity: self.number("maxmemory-eviction-tenacity"),
+            maxmemory_samples: self.number(key!("maxmemory-samples")),
+            maxmemory_eviction_tenacity: self.number(key!("maxmemory-eviction-tenacity")),
             maxmemory_clients: self.maxmemory_clients(),
-            lfu_log_factor: self.number("lfu-log-factor"),
-            lfu_decay_time: self.number("lfu-decay-time"),
-            hz: self.number("hz"),
-            active_expire_effort: self.number("active-expire-effort"),
-            lazyfree_user_flush: self.flag("lazyfree-lazy-user-flush"),
-            lazyfree_user_del: self.flag("lazyfree-lazy-user-del"),
-            lazyfree_server_del: self.flag("lazyfree-lazy-server-del"),
-            lazyfree_expire: self.flag("lazyfree-lazy-expire"),
-            lazyfree_eviction: self.flag("lazyfree-lazy-eviction"),
+            lfu_log_factor: self.number(key!("lfu-log-factor")),
+            lfu_decay_time: self.number(key!("lfu-decay-time")),
+            hz: self.number(key!("hz")),
+            active_expire_effort: self.number(key!("active-expire-effort")),
+            lazyfree_user_flush: self.flag(key!("lazyfree-lazy-user-flush")),
+            lazyfree_user_del: self.flag(key!("lazyfree-lazy-user-del")),
+            lazyfree_server_del: self.flag(key!("lazyfree-lazy-server-del")),
+            lazyfree_expire: self.flag(key!("lazyfree-lazy-expire")),
+            lazyfree_eviction: self.flag(key!("lazyfree-lazy-eviction")),
             encodings: self.encodings(),
-            small_set_entries: self.number("set-max-listpack-entries"),
-            small_set_value: self.number("set-max-listpack-value"),
+            small_set_entries: self.number(key!("set-max-listpack-entries")),
+            small_set_value: self.number(key!("set-max-listpack-value")),
             notify: self.notify(),
-            slowlog_log_slower_than: self.number("slowlog-log-slower-than"),
-            slowlog_max_len: self.number("slowlog-max-len"),
-            large_requests: self.large_commands("commandlog-request-larger-than", "commandlog-large-request-max-len"),
-            large_replies: self.large_commands("commandlog-reply-larger-than", "commandlog-large-reply-max-len"),
+            slowlog_log_slower_than: self.number(key!("slowlog-log-slower-than")),
+            slowlog_max_len: self.number(key!("slowlog-max-len")),
+            large_requests,
+            large_replies,
             slot_stats: ["cpu", "net"].map(|metric| self.counts_by_slot(metric)),
-            latency_monitor_threshold: self.number("latency-monitor-threshold"),
-            latency_tracking: self.flag("latency-tracking"),
+            latency_monitor_threshold: self.number(key!("latency-monitor-threshold")),
+            latency_tracking: self.flag(key!("latency-tracking")),
             latency_percentiles: self.latency_percentiles(),
-            busy_reply_threshold: self.number("busy-reply-threshold"),
-            lua_enable_deprecated_api: self.flag("lua-enable-deprecated-api"),
-            tracking_table_max_keys: self.number("tracking-table-max-keys"),
-            acllog_max_len: self.number("acllog-max-len"),
+            busy_reply_threshold: self.number(key!("busy-reply-threshold")),
+            lua_enable_deprecated_api: self.flag(key!("lua-enable-deprecated-api")),
+            tracking_table_max_keys: self.number(key!("tracking-table-max-keys")),
+            acllog_max_len: self.number(key!("acllog-max-len")),
             enable_debug_command: self.debug_command(),
-            rdb_compression: self.flag("rdbcompression"),
-            rdb_checksum: self.flag("rdbchecksum"),
+            rdb_compression: self.flag(key!("rdbcompression")),
+            rdb_checksum: self.flag(key!("rdbchecksum")),
             rdb_version: self.rdb_version(),
             server: self.server_settings(),
-            rdb_any_version: self.choice("rdb-version-check") == "relaxed",
-            rdb_skip_unsupported_keys: self.flag("rdb-skip-unsupported-keys"),
-            key_load_delay: self.number("key-load-delay"),
-            appendonly: self.flag("appendonly"),
+            rdb_any_version: self.choice(key!("rdb-version-check")) == "relaxed",
+            rdb_skip_unsupported_keys: self.flag(key!("rdb-skip-unsupported-keys")),
+            key_load_delay: self.number(key!("key-load-delay")),
+            appendonly: self.flag(key!("appendonly")),
             appendfsync: self.appendfsync(),
-            snapshot_memory_budget: self.number("snapshot-memory-budget"),
-            rdb_key_save_delay: self.number("rdb-key-save-delay"),
-            replica_read_only: self.flag("replica-read-only"),
-            replica_serve_stale_data: self.flag("replica-serve-stale-data"),
-            replica_ignore_maxmemory: self.flag("replica-ignore-maxmemory"),
-            min_replicas_to_write: self.number("min-replicas-to-write"),
-            min_replicas_max_lag: self.number("min-replicas-max-lag"),
+            snapshot_memory_budget: self.number(key!("snapshot-memory-budget")),
+            rdb_key_save_delay: self.number(key!("rdb-key-save-delay")),
+            replica_read_only: self.flag(key!("replica-read-only")),
+            replica_serve_stale_data: self.flag(key!("replica-serve-stale-data")),
+            replica_ignore_maxmemory: self.flag(key!("replica-ignore-maxmemory")),
+            min_replicas_to_write: self.number(key!("min-replicas-to-write")),
+            min_replicas_max_lag: self.number(key!("min-replicas-max-lag")),
             proxy: self.proxy(),
             ack_policy: self.ack_policy(),
-            reads_need_lease: self.choice("read-policy") == "lease",
-            acks_in_mixed_cluster: self.choice("ack-in-mixed-cluster") == "try",
+            reads_need_lease: self.choice(key!("read-policy")) == "lease",
+            acks_in_mixed_cluster: self.choice(key!("ack-in-mixed-cluster")) == "try",
             core_balancing: self.balances_cores(),
-            core_port_shards: self.flag("core-port-shards"),
-            hop_spin_us: self.number("hop-spin-us"),
-            batch_wait_us: self.number("batch-wait-us"),
-            busy_poll_us: self.number("busy-poll-us"),
-            cluster_require_full_coverage: self.flag("cluster-require-full-coverage"),
-            cluster_confine_scripts: self.flag("cluster-confine-scripts"),
-            cluster_allow_reads_when_down: self.flag("cluster-allow-reads-when-down"),
-            cluster_allow_pubsubshard_when_down: self.flag("cluster-allow-pubsubshard-when-down"),
+            core_port_shards: self.flag(key!("core-port-shards")),
+            hop_spin_us: self.number(key!("hop-spin-us")),
+            batch_wait_us: self.number(key!("batch-wait-us")),
+            busy_poll_us: self.number(key!("busy-poll-us")),
+            cluster_require_full_coverage: self.flag(key!("cluster-require-full-coverage")),
+            cluster_confine_scripts: self.flag(key!("cluster-confine-scripts")),
+            cluster_allow_reads_when_down: self.flag(key!("cluster-allow-reads-when-down")),
+            cluster_allow_pubsubshard_when_down: self.flag(key!("cluster-allow-pubsubshard-when-down")),
         }
     }
 
-    fn large_commands(&self, from: &str, max_len: &str) -> LargeCommands {
-        LargeCommands {
+    /// Returns the limits of the logs of large requests and of large replies.
+    fn large_commands(&self) -> [LargeCommands; 2] {
+        let limits = |from, max_len| LargeCommands {
             from: usize::try_from(self.number::<i64>(from)).unwrap_or(usize::MAX),
             max_len: self.number(max_len),
-        }
+        };
+        [
+            limits(key!("commandlog-request-larger-than"), key!("commandlog-large-request-max-len")),
+            limits(key!("commandlog-reply-larger-than"), key!("commandlog-large-reply-max-len")),
+        ]
+    }
+
+    /// Returns the parameter that sets the number of databases in the node's mode.
+    pub(crate) fn databases_key(&self) -> key::Number {
+        if self.flag(key!("cluster-enabled")) { key!("cluster-databases") } else { key!("databases") }
     }
 
     fn counts_by_slot(&self, metric: &str) -> bool {
-        self.flag("cluster-enabled")
-            && self.words("cluster-slot-stats-enabled").iter().any(|word| ["yes", metric].contains(word))
+        self.flag(key!("cluster-enabled"))
+            && self.words(key!("cluster-slot-stats-enabled")).iter().any(|word| ["yes", metric].contains(word))
     }
 
     /// Returns the RDB version to write. 0 means the oldest that can represent the data.
     pub fn rdb_version(&self) -> u16 {
-        self.choice("rdb-version").parse().unwrap_or(0)
+        self.choice(key!("rdb-version")).parse().unwrap_or(0)
     }
 
     /// Returns the port that identifies the node: `port`, or `tls-port` if that is 0.
     pub fn main_port(&self) -> u16 {
-        match self.number("port") {
-            0 => self.number("tls-port"),
+        match self.number(key!("port")) {
+            0 => self.number(key!("tls-port")),
             port => port,
         }
     }
 
     /// Returns the TLS or plaintext port of data core 0. `None` if those core ports are off, or the matching main port is 0.
     pub fn core_port_base(&self, tls: bool) -> Option<u16> {
-        let (base, main) = if tls { ("tls-core-port-base", "tls-port") } else { ("core-port-base", "port") };
+        let (base, main) =
+            if tls { (key!("tls-core-port-base"), key!("tls-port")) } else { (key!("core-port-base"), key!("port")) };
         Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
     }
 
     fn proxy(&self) -> ProxySettings {
         ProxySettings {
-            timeout_ms: self.number("proxy-timeout"),
-            closes_in_doubt: self.choice("proxy-in-doubt") == "close",
-            max_links: self.number("proxy-max-links"),
-            max_lag_ms: (self.choice("route-reads") == "replica").then(|| self.number("route-reads-max-lag")),
-            tls: self.flag("tls-cluster"),
+            timeout_ms: self.number(key!("proxy-timeout")),
+            closes_in_doubt: self.choice(key!("proxy-in-doubt")) == "close",
+            max_links: self.number(key!("proxy-max-links")),
+            max_lag_ms: (self.choice(key!("route-reads")) == "replica")
+                .then(|| self.number(key!("route-reads-max-lag"))),
+            tls: self.flag(key!("tls-cluster")),
         }
     }
 
     /// Returns the policy of clients that have none of their own.
     pub fn ack_policy(&self) -> AckPolicy {
-        if let Value::AckPolicy(policy) = self.value("ack-policy") { *policy } else { AckPolicy::default() }
+        if let Value::AckPolicy(policy) = self.value(key!("ack-policy")) { *policy } else { AckPolicy::default() }
     }
 
     /// Returns whether core ports are configured.
     pub fn has_core_ports(&self) -> bool {
-        ["core-port-base", "tls-core-port-base"].iter().any(|name| self.number::<u16>(name) != 0)
+        [key!("core-port-base"), key!("tls-core-port-base")].into_iter().any(|key| self.number::<u16>(key) != 0)
     }
 
     /// Returns whether slots and connections move between cores by load. With core ports, clients choose the core.
     pub fn balances_cores(&self) -> bool {
-        self.flag("core-balancing") && !self.has_core_ports()
+        self.flag(key!("core-balancing")) && !self.has_core_ports()
     }
 
     fn encodings(&self) -> EncodingLimits {
         EncodingLimits {
-            hash_entries: self.number("hash-max-listpack-entries"),
-            hash_value: self.number("hash-max-listpack-value"),
-            list_size: self.number("list-max-listpack-size"),
-            list_compress_depth: self.number("list-compress-depth"),
-            set_intset_entries: self.number("set-max-intset-entries"),
-            zset_entries: self.number("zset-max-listpack-entries"),
-            zset_value: self.number("zset-max-listpack-value"),
-            hll_sparse_bytes: self.number("hll-sparse-max-bytes"),
-            stream_node_bytes: self.number("stream-node-max-bytes"),
-            stream_node_entries: self.number("stream-node-max-entries"),
+            hash_entries: self.number(key!("hash-max-listpack-entries")),
+            hash_value: self.number(key!("hash-max-listpack-value")),
+            list_size: self.number(key!("list-max-listpack-size")),
+            list_compress_depth: self.number(key!("list-compress-depth")),
+            set_intset_entries: self.number(key!("set-max-intset-entries")),
+            zset_entries: self.number(key!("zset-max-listpack-entries")),
+            zset_value: self.number(key!("zset-max-listpack-value")),
+            hll_sparse_bytes: self.number(key!("hll-sparse-max-bytes")),
+            stream_node_bytes: self.number(key!("stream-node-max-bytes")),
+            stream_node_entries: self.number(key!("stream-node-max-entries")),
             stream_idempotency: IdempotencyLimits {
-                seconds: self.number("stream-idmp-duration"),
-                max_size: self.number("stream-idmp-maxsize"),
+                seconds: self.number(key!("stream-idmp-duration")),
+                max_size: self.number(key!("stream-idmp-maxsize")),
             },
         }
     }
 
     fn eviction_policy(&self) -> EvictionPolicy {
-        match self.choice("maxmemory-policy") {
+        match self.choice(key!("maxmemory-policy")) {
             "allkeys-lru" => EvictionPolicy::AllKeysLru,
             "allkeys-lfu" => EvictionPolicy::AllKeysLfu,
             "allkeys-random" => EvictionPolicy::AllKeysRandom,
@@ -185,14 +197,15 @@ impl Config {
 
     /// A percentage is relative to `maxmemory`.
     fn maxmemory_clients(&self) -> u64 {
-        match self.value("maxmemory-clients") {
+        match self.value(key!("maxmemory-clients")) {
             Value::Percent(percent) => self.maxmemory() / 100 * u64::from(*percent),
-            _ => self.number("maxmemory-clients"),
+            Value::Number(bytes) => *bytes as u64,
+            other => unreachable!("maxmemory-clients is {other:?}"),
         }
     }
 
     fn debug_command(&self) -> u8 {
-        match self.choice("enable-debug-command") {
+        match self.choice(key!("enable-debug-command")) {
             "yes" => 2,
             "local" => 1,
             _ => 0,
@@ -200,7 +213,7 @@ impl Config {
     }
 
     fn appendfsync(&self) -> Fsync {
-        match self.choice("appendfsync") {
+        match self.choice(key!("appendfsync")) {
             "always" => Fsync::Always,
             "no" => Fsync::No,
             _ => Fsync::EverySecond,
@@ -209,7 +222,7 @@ impl Config {
 
     /// Returns how redirections and CLUSTER SLOTS name nodes. The control plane needs it, not the data plane.
     pub fn endpoint_type(&self) -> EndpointType {
-        match self.choice("cluster-preferred-endpoint-type") {
+        match self.choice(key!("cluster-preferred-endpoint-type")) {
             "hostname" => EndpointType::Hostname,
             "unknown-endpoint" => EndpointType::Unknown,
             _ => EndpointType::Ip,
@@ -217,21 +230,21 @@ impl Config {
     }
 
     pub(super) fn output_limits(&self) -> [OutputLimit; 3] {
-        match self.value("client-output-buffer-limit") {
+        match self.value(key!("client-output-buffer-limit")) {
             Value::OutputLimits(limits) => *limits,
             _ => Default::default(),
         }
     }
 
     fn notify(&self) -> Class {
-        match self.value("notify-keyspace-events") {
+        match self.value(key!("notify-keyspace-events")) {
             Value::Notify(classes) => *classes,
             _ => Class::default(),
         }
     }
 
     fn latency_percentiles(&self) -> Box<[f64]> {
-        match self.value("latency-tracking-info-percentiles") {
+        match self.value(key!("latency-tracking-info-percentiles")) {
             Value::Percentiles(percentiles) => percentiles.as_slice().into(),
             _ => Box::default(),
         }

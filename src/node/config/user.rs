@@ -1,6 +1,6 @@
 //! `user` lines, which are validated when parsed and become ACL users at startup.
 
-use super::Config;
+use super::{Config, key};
 use crate::data::acl::{RuleError, User, Users, merge_selectors};
 
 /// A user as a line defines it: a name and its rules, selectors merged.
@@ -28,13 +28,13 @@ pub fn read(name: &[u8], rules: &[&[u8]], earlier: &[Declared]) -> Result<Declar
 impl Config {
     /// Returns whether new users may use all channels: `acl-pubsub-default`.
     pub fn new_users_hear_all(&self) -> bool {
-        self.choice("acl-pubsub-default") == "allchannels"
+        self.choice(key!("acl-pubsub-default")) == "allchannels"
     }
 
     /// The users that the node starts with: those of the ACL file, or those of `user` lines.
     pub fn initial_users(&self) -> Result<Users, String> {
-        let mut users = Users::new(self.text("requirepass"));
-        if self.path("aclfile").is_none() {
+        let mut users = Users::new(self.text(key!("requirepass")));
+        if self.path(key!("aclfile")).is_none() {
             users.define(&self.users, self.new_users_hear_all())?;
             return Ok(users);
         }
@@ -53,10 +53,12 @@ impl Config {
 
     /// Returns a warning if a node that starts with this configuration needs no password despite `requirepass`.
     pub(crate) fn password_warning(&self) -> Option<String> {
-        if self.text("requirepass").is_empty() || !self.initial_users().is_ok_and(|it| it.default_user().is_open()) {
+        if self.text(key!("requirepass")).is_empty()
+            || !self.initial_users().is_ok_and(|it| it.default_user().is_open())
+        {
             return None;
         }
-        let (source, fix) = match self.path("aclfile") {
+        let (source, fix) = match self.path(key!("aclfile")) {
             Some(_) => ("aclfile", "Give the user 'default' a password in that file"),
             None => ("the line 'user default'", "Replace nopass with a password in that line"),
         };
@@ -65,8 +67,8 @@ impl Config {
 
     /// Returns the users in the ACL file, to replace `users`, or all errors in the file.
     pub fn users_of_file(&self, users: &Users) -> Result<Users, String> {
-        let name = String::from_utf8_lossy(self.text("aclfile")).into_owned();
-        let path = self.path("aclfile").unwrap_or_default();
+        let name = String::from_utf8_lossy(self.text(key!("aclfile"))).into_owned();
+        let path = self.path(key!("aclfile")).unwrap_or_default();
         let text = crate::base::text_file::read(&path).map_err(|error| {
             let words = super::value::os_message(&error);
             format!("Error loading ACLs, opening file '{name}': {words}")

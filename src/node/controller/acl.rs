@@ -5,7 +5,7 @@ use crate::base::escape;
 use crate::base::number::parse_i64;
 use crate::data::acl::{DEFAULT, Users};
 use crate::data::command::help;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::resp::Error;
 use std::io::Read;
 
@@ -31,7 +31,11 @@ pub fn execute(args: &[&[u8]], users: &Users, config: &Config) -> Result<(Option
 
 /// Returns the `user` lines for redis.conf, unless an ACL file is configured.
 pub fn user_lines(users: &Users, config: &Config) -> Vec<Vec<u8>> {
-    if config.path("aclfile").is_some() { Vec::new() } else { users.iter().map(|user| user.config_line()).collect() }
+    if config.path(key!("aclfile")).is_some() {
+        Vec::new()
+    } else {
+        users.iter().map(|user| user.config_line()).collect()
+    }
 }
 
 fn set_user(users: &Users, config: &Config, name: &[u8], rules: &[&[u8]]) -> Result<Users, Error> {
@@ -53,12 +57,12 @@ fn delete_users(users: &Users, names: &[&[u8]]) -> Result<(Users, usize), Error>
 }
 
 pub fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
-    config.path("aclfile").ok_or(Error::new(NO_FILE))?;
+    config.path(key!("aclfile")).ok_or(Error::new(NO_FILE))?;
     config.users_of_file(users).map_err(refusal)
 }
 
 fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
-    let path = config.path("aclfile").ok_or(Error::new(NO_FILE))?;
+    let path = config.path(key!("aclfile")).ok_or(Error::new(NO_FILE))?;
     let mut text = Vec::new();
     for user in users.iter() {
         text.extend(user.acl_file_line().map_err(|rule| {

@@ -12,6 +12,7 @@ use crate::contract::node_state::{Disk, DiskError};
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::{Answer, BusCommand, Query};
 use crate::node::aof::writer::Event;
+use crate::node::config::key;
 use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
@@ -24,7 +25,7 @@ impl Controller {
     }
 
     pub(crate) fn reconfigure_aof(&mut self, outgoing: &mut Outgoing) {
-        let wanted = self.config.flag("appendonly");
+        let wanted = self.config.flag(key!("appendonly"));
         if wanted && self.aof.is_off() && !self.loading.is_loading() {
             self.start_aof(outgoing);
         } else if !wanted && !self.aof.is_off() {

@@ -2,7 +2,7 @@
 //! `replica-ignore-disk-write-errors`.
 
 use crate::data::command::foreign::Foreign;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::replication::Replication;
 use crate::replication::divergence::Cause;
 use crate::resp::Error;
@@ -40,15 +40,15 @@ impl ApplyErrors {
         self.unexpected_errors += 1;
         if from_disk && *error == Error::NoSuchDatabase {
             // The next rewrite would lose the keys of that database.
-            let directive = if config.flag("cluster-enabled") { "cluster-databases" } else { "databases" };
-            let count: u64 = config.number(directive);
+            let directive = config.databases_key().name();
+            let count: u64 = config.number(config.databases_key());
             return Verdict::RejectAof(format!(
                 "The append-only file uses more databases than the {count} of this node: raise '{directive}'"
             ));
         }
-        let (this, from) = match (config.choice("propagation-error-behavior"), from_disk) {
+        let (this, from) = match (config.choice(key!("propagation-error-behavior")), from_disk) {
             ("panic", true) => ("server", "AOF"),
-            ("panic" | "panic-on-replicas", false) if config.flag("replica-read-only") => ("replica", "master"),
+            ("panic" | "panic-on-replicas", false) if config.flag(key!("replica-read-only")) => ("replica", "master"),
             _ => return Verdict::Diverged(cause_of(name, error)),
         };
         Verdict::Exit(format!(
@@ -58,7 +58,7 @@ impl ApplyErrors {
 
     /// Returns whether the primary's commands may be applied although they cannot be persisted, and warns if so.
     pub fn tolerates_disk_error(&mut self, config: &Config, now: u64) -> bool {
-        let tolerates = config.flag("replica-ignore-disk-write-errors");
+        let tolerates = config.flag(key!("replica-ignore-disk-write-errors"));
         if tolerates && self.warned_at.is_none_or(|last| now > last + WARN_INTERVAL_MS) {
             self.warned_at = Some(now);
             log::warn!("Replica is applying a command even though it is unable to write to disk.");

@@ -12,7 +12,7 @@ use crate::data::acl::Users;
 use crate::data::plane::message::Message;
 use crate::data::plane::message::query::{BusCommand, Query};
 use crate::node::config::cluster::cluster_options;
-use crate::node::config::{Caller, Changes, Config, reply_help, set_failed};
+use crate::node::config::{Caller, Changes, Config, key, reply_help, set_failed};
 use crate::node::open_files;
 use crate::node::start_error::StartError;
 use crate::resp::Error;
@@ -43,12 +43,14 @@ impl Controller {
                     return Err(error);
                 }
                 self.reconfigured(outgoing);
-                if changes.contains("requirepass") {
+                if changes.contains(key!("requirepass")) {
                     // CONFIG REWRITE updates `user` lines, but not the ACL file.
-                    if let Some(warning) = self.config.path("aclfile").and_then(|_| self.config.password_warning()) {
+                    if let Some(warning) =
+                        self.config.path(key!("aclfile")).and_then(|_| self.config.password_warning())
+                    {
                         log::warn!("{warning}");
                     }
-                    Arc::make_mut(&mut self.users).set_default_password(self.config.text("requirepass"));
+                    Arc::make_mut(&mut self.users).set_default_password(self.config.text(key!("requirepass")));
                     self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), None), Then::Nothing, outgoing);
                 }
                 let settings = Arc::new(self.config.settings());
@@ -65,8 +67,7 @@ impl Controller {
     /// Applies the changes that can fail. On an error the caller rolls all of them back.
     fn apply_changes(&mut self, changes: &Changes, outgoing: &mut Outgoing) -> Handled {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
-        let changed = |names: &[&'static str]| names.iter().copied().find(|name| changes.contains(name));
-        if let Some(name) = changed(&["oom-score-adj", "oom-score-adj-values"])
+        if let Some(name) = changes.first_of(&[key!("oom-score-adj").untyped(), key!("oom-score-adj-values")])
             && !self.oom_score.apply(&self.config, self.replication.is_replica())
         {
             return Err(set_failed(name.as_bytes(), "Failed to set the out-of-memory score."));
@@ -74,16 +75,16 @@ impl Controller {
         if let (Some(name), Some(cluster)) = (changes.names().next(), self.cluster()) {
             cluster.check(cluster_options(&self.config, self.owners.clone())).map_err(rejected(name))?;
         }
-        if changes.contains("maxclients") {
+        if changes.contains(key!("maxclients")) {
             let (_, most) = open_files::make_room(&self.config).map_err(rejected("maxclients"))?;
-            if most < self.config.number("maxclients") {
+            if most < self.config.number(key!("maxclients")) {
                 let text = "The operating system is not able to handle the specified number of clients, try with";
                 return Err(set_failed(b"maxclients", &format!("{text} {most}")));
             }
         }
-        if changes.contains("data-cores")
+        if changes.contains(key!("data-cores"))
             && open_files::make_room(&self.config).is_ok_and(|(_, clients)| clients <= 1)
-            && self.config.number::<u64>("maxclients") > 1
+            && self.config.number::<u64>(key!("maxclients")) > 1
         {
             return Err(set_failed(b"data-cores", "No file descriptors would be left for clients. Raise 'ulimit -n'."));
         }
@@ -93,31 +94,34 @@ impl Controller {
             let failed = logged(name, "Unable to update TLS configuration. Check server logs.");
             identity.load(&self.config.tls_options()).map_err(failed)?;
         }
-        if let Some(name) = changed(&["appendonly", "dir"]).filter(|_| self.config.flag("appendonly")) {
+        if let Some(name) = changes
+            .first_of(&[key!("appendonly").untyped(), key!("dir").untyped()])
+            .filter(|_| self.config.flag(key!("appendonly")))
+        {
             log_names(&self.config).check().map_err(logged(name, "Unable to turn on AOF. Check server logs."))?;
         }
-        if changes.contains("data-cores") {
+        if changes.contains(key!("data-cores")) {
             self.resizer.prepare_cores(&self.config, &mut self.listeners).map_err(rejected("data-cores"))?;
         }
-        if let Some(name) = changed(&["port", "tls-port", "proxy-port"]) {
+        if let Some(name) = changes.first_of(&[key!("port"), key!("tls-port"), key!("proxy-port")]) {
             self.rebind(outgoing).map_err(logged(name, "Unable to listen on this port. Check server logs."))?;
-        } else if changes.contains("bind") {
+        } else if changes.contains(key!("bind")) {
             self.rebind(outgoing).map_err(logged("bind", "Failed to bind to specified addresses."))?;
         }
-        if let Some(name) = changed(&["http-port", "http-bind"]) {
+        if let Some(name) = changes.first_of(&[key!("http-port").untyped(), key!("http-bind").untyped()]) {
             let failed = logged(name, "Unable to bind the HTTP listener. Check server logs.");
             self.http.reopen(&self.config).map_err(failed)?;
         }
-        if changes.contains("dir") {
+        if changes.contains(key!("dir")) {
             self.enter_dir().map_err(rejected("dir"))?;
         }
-        if changes.contains("data-cores") {
+        if changes.contains(key!("data-cores")) {
             self.resizer.resize_cores(&self.config, &self.owners);
         }
-        if changed(&["data-cores", "http-port"]).is_some() {
+        if changes.first_of(&[key!("data-cores"), key!("http-port")]).is_some() {
             open_files::adjust(&mut self.config);
         }
-        if let Some(warning) = self.config.memory_warning().filter(|_| changes.contains("maxmemory")) {
+        if let Some(warning) = self.config.memory_warning().filter(|_| changes.contains(key!("maxmemory"))) {
             log::warn!("{warning}");
         }
         if tls.is_some() {
@@ -134,7 +138,7 @@ impl Controller {
                 Err(reason) => log::warn!("SIGUSR1: the certificates stay as they were: {reason}"),
             }
         }
-        if self.config.path("aclfile").is_some() {
+        if self.config.path(key!("aclfile")).is_some() {
             let mut users = load_users(&self.users, &self.config);
             // The signal may be meant for the certificates, and the file may predate CONFIG SET requirepass.
             if users.as_mut().is_ok_and(|users| users.keep_authentication_of(&self.users)) {
@@ -164,7 +168,7 @@ impl Controller {
     pub(super) fn follow_renamed_dir(&mut self) {
         let Some(new) = env::current_dir().ok().filter(|found| found != self.config.dir()) else { return };
         let old = self.config.dir().to_owned();
-        self.config.assume("dir", new.as_os_str().as_bytes());
+        self.config.assume(key!("dir"), new.as_os_str().as_bytes());
         self.log_drain.configure(&self.config);
         log::warn!("The directory {old:?} was renamed to {new:?}: set 'dir' to that before the next start");
         self.aof.follow_rename(old, new);
@@ -172,7 +176,7 @@ impl Controller {
     }
 
     fn move_nodes_file(&self) {
-        if let (Some(driver), Some(path)) = (&self.cluster, self.config.path("cluster-config-file")) {
+        if let (Some(driver), Some(path)) = (&self.cluster, self.config.path(key!("cluster-config-file"))) {
             driver.saver.move_to(path);
         }
     }
@@ -196,7 +200,7 @@ impl Controller {
     fn reconfigured(&mut self, outgoing: &mut Outgoing) {
         self.log_drain.configure(&self.config);
         self.title.show(&self.config);
-        heap::give_back_in_background(self.config.flag("jemalloc-bg-thread"));
+        heap::give_back_in_background(self.config.flag(key!("jemalloc-bg-thread")));
         let options = super::replication::options(&self.config);
         self.with_replication(outgoing, |replication| replication.configure(options));
         self.reconfigure_aof(outgoing);
@@ -219,10 +223,10 @@ impl Controller {
 /// Returns the configured settings of cluster bus links.
 pub fn link_settings(config: &Config, identity: &Identity) -> LinkSettings {
     LinkSettings {
-        source: String::from_utf8_lossy(config.text("bind-source-addr")).parse().ok(),
+        source: String::from_utf8_lossy(config.text(key!("bind-source-addr"))).parse().ok(),
         stall_timeout_ms: cluster_options(config, OwnerMap::even(1)).stall_timeout_ms(),
-        output_limit: config.number("cluster-link-sendbuf-limit"),
-        tls: config.flag("tls-cluster").then(|| identity.clone()),
+        output_limit: config.number(key!("cluster-link-sendbuf-limit")),
+        tls: config.flag(key!("tls-cluster")).then(|| identity.clone()),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::data::plane::holds::board::ActiveHold;
 use crate::data::plane::message::query::{Answer, Query, StatsQuery};
 use crate::data::plane::message::stats::{NodeReport, SaveFacts};
 use crate::data::plane::message::{Message, ThreadId};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
@@ -140,7 +140,7 @@ impl Controller {
 fn authenticate(scrape: &Scrape, users: &Users, config: &Config) -> Option<Arc<User>> {
     let default = users.default_user();
     let is_local = scrape.is_local && scrape.host.is_trusted(config);
-    if !is_local && config.flag("protected-mode") && default.is_without_password() {
+    if !is_local && config.flag(key!("protected-mode")) && default.is_without_password() {
         return None;
     }
     match &scrape.user {

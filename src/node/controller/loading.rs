@@ -20,6 +20,7 @@ use crate::data::load::Plan;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::node::aof::directory::Directory;
+use crate::node::config::key;
 use crate::node::controller::pause::INDEFINITELY;
 use crate::node::controller::rdb::state::NO_DATA_YET;
 use crate::node::controller::rdb::state::Purpose;
@@ -74,7 +75,7 @@ impl Controller {
     /// Starts the initial load, and reports a slow load to the data cores.
     pub(crate) fn tick_loading(&mut self, outgoing: &mut Outgoing) {
         self.schedule_slot_deletions(outgoing);
-        if self.loading.became_slow(self.config.number("loading-process-events-interval-bytes")) {
+        if self.loading.became_slow(self.config.number(key!("loading-process-events-interval-bytes"))) {
             return self.publish_disk_state(outgoing);
         }
         match (self.loading.stage(), self.loading.phase()) {

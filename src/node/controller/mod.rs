@@ -54,7 +54,7 @@ use crate::data::plane::message::{Message, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::borrowed;
 use crate::node::aof::writer::LogWriter;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::aof::state::AofState;
 use crate::node::controller::cluster::driver::ClusterCall;
 use crate::node::controller::connections::Connections;
@@ -184,7 +184,9 @@ impl Controller {
             broadcasts: Default::default(),
             replication: replication::create(&config, router, log.clone(), resources.registry, resources.random),
             // A missing AOF is created by the same path that loads one. The loader also reports an inaccessible file.
-            loading: LoadState::new(config.flag("appendonly") || snapshot_path(&config).try_exists().unwrap_or(true)),
+            loading: LoadState::new(
+                config.flag(key!("appendonly")) || snapshot_path(&config).try_exists().unwrap_or(true),
+            ),
             config,
             users,
             cluster: resources.cluster,

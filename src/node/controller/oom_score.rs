@@ -1,7 +1,7 @@
 //! Applies `oom-score-adj`, which has separate values for primaries and replicas.
 
-use crate::node::config::Config;
 use crate::node::config::value::Value;
+use crate::node::config::{Config, key};
 use std::io;
 
 const FILE: &str = "/proc/self/oom_score_adj";
@@ -16,8 +16,8 @@ pub struct OomScore {
 impl OomScore {
     /// Sets the configured score for the role, or restores the original one.
     fn try_apply(&mut self, config: &Config, replica: bool) -> io::Result<()> {
-        let mode = config.choice("oom-score-adj");
-        let Value::OomScores(scores) = config.value("oom-score-adj-values") else { return Ok(()) };
+        let mode = config.choice(key!("oom-score-adj"));
+        let Value::OomScores(scores) = config.value(key!("oom-score-adj-values")) else { return Ok(()) };
         let wanted = scores[usize::from(replica)];
         let base = match self.base {
             Some(base) => base,

@@ -17,6 +17,7 @@ use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::BusCommand;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::store::Progress;
+use crate::node::config::key;
 use crate::node::controller::rdb::state::{FOR_FILE, Purpose, Save, has_save_points};
 use crate::node::service;
 use crate::resp::Error;
@@ -200,14 +201,14 @@ impl Controller {
         if chunk.number & FOR_SLOTS != 0 {
             return self.with_export(outgoing, |export, _, outgoing| export.push_chunk(chunk, outgoing));
         }
-        self.chunks.push(chunk, self.config.number("rdb-key-save-delay"), now().mono_ms);
+        self.chunks.push(chunk, self.config.number(key!("rdb-key-save-delay")), now().mono_ms);
         self.dispatch_chunks(outgoing);
     }
 
     pub(crate) fn dispatch_chunks(&mut self, outgoing: &mut Outgoing) {
         loop {
             let running = [self.rdb.current().map(|save| save.number), self.replication.snapshot_number()];
-            let Some(chunk) = self.chunks.next(&running, self.config.number("rdb-key-save-delay"), now().mono_ms)
+            let Some(chunk) = self.chunks.next(&running, self.config.number(key!("rdb-key-save-delay")), now().mono_ms)
             else {
                 return;
             };

@@ -25,7 +25,7 @@ use crate::data::plane::message::replication::ReplicaHandoff;
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::node::aof::writer::UNANSWERED;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::aof::state::OWN_STREAM;
 use crate::node::controller::rdb::header::header_for_replicas;
 use crate::node::controller::replication::full_sync::Replacing;
@@ -74,39 +74,39 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
 }
 
 pub fn options(config: &Config) -> Options {
-    let seconds = |name: &str| config.number::<u64>(name) * 1000;
-    let read_delay = 2 * std::time::Duration::from_micros(config.number("batch-wait-us"));
+    let seconds = |key| config.number::<u64>(key) * 1000;
+    let read_delay = 2 * std::time::Duration::from_micros(config.number(key!("batch-wait-us")));
     Options {
         // A node that replicates over TLS announces its TLS port.
-        port: match config.number("tls-port") {
-            port if port != 0 && config.flag("tls-replication") => port,
-            _ => config.number("port"),
+        port: match config.number(key!("tls-port")) {
+            port if port != 0 && config.flag(key!("tls-replication")) => port,
+            _ => config.number(key!("port")),
         },
-        user: config.text("masteruser").to_vec(),
-        password: config.text("masterauth").to_vec(),
-        announce_ip: config.text("replica-announce-ip").to_vec(),
-        announce_port: config.number("replica-announce-port"),
-        timeout: seconds("repl-timeout"),
-        ping_period: seconds("repl-ping-replica-period"),
+        user: config.text(key!("masteruser")).to_vec(),
+        password: config.text(key!("masterauth")).to_vec(),
+        announce_ip: config.text(key!("replica-announce-ip")).to_vec(),
+        announce_port: config.number(key!("replica-announce-port")),
+        timeout: seconds(key!("repl-timeout")),
+        ping_period: seconds(key!("repl-ping-replica-period")),
         backlog_size: backlog_size(config),
-        backlog_ttl: seconds("repl-backlog-ttl"),
-        diskless: config.flag("repl-diskless-sync"),
-        sync_delay: seconds("repl-diskless-sync-delay"),
-        sync_replicas: config.number("repl-diskless-sync-max-replicas"),
-        checksum: config.flag("rdbchecksum"),
-        load: match config.choice("repl-diskless-load") {
+        backlog_ttl: seconds(key!("repl-backlog-ttl")),
+        diskless: config.flag(key!("repl-diskless-sync")),
+        sync_delay: seconds(key!("repl-diskless-sync-delay")),
+        sync_replicas: config.number(key!("repl-diskless-sync-max-replicas")),
+        checksum: config.flag(key!("rdbchecksum")),
+        load: match config.choice(key!("repl-diskless-load")) {
             "swapdb" => Load::Beside,
             "on-empty-db" => Load::DirectIfEmpty,
             _ => Load::Spooled,
         },
-        priority: config.number("replica-priority"),
-        read_only: config.flag("replica-read-only"),
-        announced: config.flag("replica-announced"),
-        min_replicas: config.number("min-replicas-to-write"),
+        priority: config.number(key!("replica-priority")),
+        read_only: config.flag(key!("replica-read-only")),
+        announced: config.flag(key!("replica-announced")),
+        min_replicas: config.number(key!("min-replicas-to-write")),
         stall_timeout: config.ack_policy().needs_replicas().then_some(crate::base::limits::STALL_TIMEOUT_MS),
         read_delay,
-        standby_delay: if config.is_explicit("batch-wait-us") { read_delay } else { STANDBY_DELAY },
-        max_lag: config.number("min-replicas-max-lag"),
+        standby_delay: if config.is_explicit(key!("batch-wait-us")) { read_delay } else { STANDBY_DELAY },
+        max_lag: config.number(key!("min-replicas-max-lag")),
         output_limit: config.settings().output_limit_replica,
     }
 }
@@ -312,8 +312,8 @@ impl Controller {
         port: u16,
         outgoing: &mut Outgoing,
     ) {
-        let source = String::from_utf8_lossy(self.config.text("bind-source-addr")).parse().ok();
-        let tls = self.config.flag("tls-replication").then(|| self.identity.clone());
+        let source = String::from_utf8_lossy(self.config.text(key!("bind-source-addr"))).parse().ok();
+        let tls = self.config.flag(key!("tls-replication")).then(|| self.identity.clone());
         outgoing.streams.push(StreamCommand::Connect(link, direction, host, port, source, tls));
     }
 
@@ -360,7 +360,7 @@ impl Controller {
         if let Some(reason) = self.replication.refusal() {
             return refuse(handoff, reason);
         }
-        adopt(&mut handoff, link, Direction::Out, !self.config.flag("repl-disable-tcp-nodelay"), outgoing);
+        adopt(&mut handoff, link, Direction::Out, !self.config.flag(key!("repl-disable-tcp-nodelay")), outgoing);
         let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
         let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
@@ -497,7 +497,7 @@ impl Controller {
         if requests.is_empty() {
             return;
         }
-        let (now, timeout, mut needs_sync) = (now(), self.config.number("ack-timeout"), false);
+        let (now, timeout, mut needs_sync) = (now(), self.config.number(key!("ack-timeout")), false);
         if self.cluster.as_mut().is_some_and(|driver| driver.cluster.want_lease(now)) {
             self.with_cluster(outgoing, |cluster| cluster.renew_lease_now(now));
         }
@@ -529,7 +529,7 @@ impl Controller {
 
 /// Returns how to spool the stream during a full sync, unless that is disabled.
 fn spool_options(config: &Config) -> Option<SpoolOptions> {
-    let (disk, limit) = (config.number("repl-sync-spool-size"), config.settings().output_limit_replica);
+    let (disk, limit) = (config.number(key!("repl-sync-spool-size")), config.settings().output_limit_replica);
     let limits = [limit.soft, limit.hard].into_iter().filter(|limit| *limit > 0);
     let memory = limits.map(|limit| limit / 4).fold(Threshold::SpoolFrom.get() as u64, u64::min);
     (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
@@ -537,7 +537,7 @@ fn spool_options(config: &Config) -> Option<SpoolOptions> {
 
 /// Returns `repl-backlog-size`. The minimum value means one backlog block, whatever the block size in effect.
 fn backlog_size(config: &Config) -> u64 {
-    let size = config.number("repl-backlog-size");
+    let size = config.number(key!("repl-backlog-size"));
     if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }
 }
 

@@ -13,6 +13,7 @@ pub(super) mod state;
 use super::{Controller, Handled, Holder, Requester, Then, now};
 use crate::cores::bus::driver::{Outgoing, Signal};
 use crate::data::plane::message::query::{BusCommand, Query};
+use crate::node::config::key;
 use crate::node::controller::pause::INDEFINITELY;
 use crate::node::controller::rdb::state::has_save_points;
 use crate::node::{service, snapshot_file};
@@ -33,7 +34,8 @@ impl Controller {
 
     pub(super) fn process_signal(&mut self, outgoing: &mut Outgoing) {
         if let Some(signal) = self.shutdown.take_signal() {
-            let directive = if signal == Signal::Interrupt { "shutdown-on-sigint" } else { "shutdown-on-sigterm" };
+            let directive =
+                if signal == Signal::Interrupt { key!("shutdown-on-sigint") } else { key!("shutdown-on-sigterm") };
             let flags = self.config.words(directive);
             let options = ShutdownOptions::new(has_save_points(&self.config), |flag| flags.contains(&flag));
             self.begin_shutdown(options, None, outgoing);
@@ -69,7 +71,7 @@ impl Controller {
 
     /// Performs `step` and those that follow from it.
     pub(super) fn run_shutdown(&mut self, step: ShutdownStep, outgoing: &mut Outgoing) {
-        let timeout = self.config.number::<u64>("shutdown-timeout") * 1000;
+        let timeout = self.config.number::<u64>(key!("shutdown-timeout")) * 1000;
         match step {
             ShutdownStep::Wait => {}
             ShutdownStep::StepDown => {

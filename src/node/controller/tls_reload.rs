@@ -1,6 +1,6 @@
 //! `tls-auto-reload-interval`: reloads certificates whose files have changed.
 
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::tls::Identity;
 
 #[derive(Default)]
@@ -11,7 +11,7 @@ pub struct TlsReloader {
 impl TlsReloader {
     /// Checks the files when due. A failed reload keeps the old certificates and is retried at the next check.
     pub fn tick(&mut self, config: &Config, identity: &Identity, now_ms: u64) {
-        let interval_ms = config.number::<u64>("tls-auto-reload-interval") * 1000;
+        let interval_ms = config.number::<u64>(key!("tls-auto-reload-interval")) * 1000;
         if interval_ms == 0 || now_ms < self.checked_at_ms + interval_ms || !config.uses_tls() {
             return;
         }

@@ -1,7 +1,7 @@
 //! Logs long-lasting *holds* (conditions that delay commands), and decides whether the node is stuck.
 
 use crate::data::plane::holds::board::{ActiveHold, Cause};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 
 /// The age at which a hold is first logged, and the interval of reminders.
 const FIRST_MS: u64 = 2000;
@@ -9,7 +9,7 @@ const REPEAT_MS: u64 = 60_000;
 
 /// Returns whether a hold that no operator asked for has reached `stuck-hold-threshold`.
 pub fn is_stuck(hold: &ActiveHold, config: &Config) -> bool {
-    !hold.cause.is_requested() && (1..=hold.age_ms).contains(&config.number("stuck-hold-threshold"))
+    !hold.cause.is_requested() && (1..=hold.age_ms).contains(&config.number(key!("stuck-hold-threshold")))
 }
 
 /// Describes a hold for the log and the health checks.

@@ -3,7 +3,7 @@
 //! A web page can point its own domain at 127.0.0.1 and then read this endpoint through the visitor's browser. Such a
 //! request comes from loopback but names that domain, so protected mode treats it as remote.
 
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// The host that a request names: lower case, without port or trailing dot. Empty if it names none.
@@ -32,9 +32,9 @@ impl Host {
             || name.ends_with(".localhost")
             || name.parse::<Ipv4Addr>().is_ok()
             || name.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok()
-            || is(config.text("cluster-announce-hostname"))
-            || config.addresses("http-bind").iter().any(|bound| is(bound.strip_prefix(b"-").unwrap_or(bound)))
-            || config.addresses("http-allowed-hosts").iter().any(|allowed| is(allowed))
+            || is(config.text(key!("cluster-announce-hostname")))
+            || config.addresses(key!("http-bind")).iter().any(|bound| is(bound.strip_prefix(b"-").unwrap_or(bound)))
+            || config.addresses(key!("http-allowed-hosts")).iter().any(|allowed| is(allowed))
             || std::fs::read("/proc/sys/kernel/hostname").is_ok_and(|own| is(&own))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Lines for the systemd journal have a priority prefix, which the journal strips.
 
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use jiff::Zoned;
 use std::os::unix::fs::MetadataExt;
 
@@ -34,17 +34,17 @@ enum TimeForm {
 impl LineForm {
     /// Returns the configured format.
     pub fn of(config: &Config) -> LineForm {
-        let format = match config.choice("log-format") {
+        let format = match config.choice(key!("log-format")) {
             "logfmt" => Format::Logfmt,
             "json" => Format::Json,
             _ => Format::Legacy,
         };
-        let time = match config.choice("log-timestamp-format") {
+        let time = match config.choice(key!("log-timestamp-format")) {
             "iso8601" => TimeForm::Iso8601,
             "milliseconds" => TimeForm::Milliseconds,
             _ => TimeForm::Legacy,
         };
-        LineForm { format, time, for_journal: config.path("logfile").is_none() && journal_reads() }
+        LineForm { format, time, for_journal: config.path(key!("logfile")).is_none() && journal_reads() }
     }
 
     /// Formats a line. `mark` is the level character, and `role` the node's role letter.

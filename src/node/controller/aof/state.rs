@@ -10,7 +10,7 @@ use crate::data::plane::message::Notice;
 use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::writer::{Event, LogWriter, Task};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::rdb::header::empty_snapshot;
 use crate::node::controller::{FanOut, Then, seconds};
 use crate::replication::commit::SharedLog;
@@ -162,7 +162,7 @@ impl AofState {
 
     /// Opens the AOF at startup, with an empty base if there is none.
     pub fn open(&mut self, config: &Config) {
-        let snapshot = config.flag("aof-use-rdb-preamble");
+        let snapshot = config.flag(key!("aof-use-rdb-preamble"));
         self.writer.give(Task::Start(snapshot, if snapshot { empty_snapshot(config) } else { Vec::new() }));
     }
 
@@ -212,10 +212,10 @@ impl AofState {
     }
 
     pub fn configure_writer(&mut self, config: &Config, is_saving: bool) {
-        lock(&self.log).disk().set_clock(config.flag("aof-timestamp-enabled").then_some(seconds));
+        lock(&self.log).disk().set_clock(config.flag(key!("aof-timestamp-enabled")).then_some(seconds));
         let policy = config.settings().appendfsync;
-        let skips_fsync = config.flag("no-appendfsync-on-rewrite") && is_saving;
-        let collects = !config.flag("aof-disable-auto-gc");
+        let skips_fsync = config.flag(key!("no-appendfsync-on-rewrite")) && is_saving;
+        let collects = !config.flag(key!("aof-disable-auto-gc"));
         let wanted = Some((policy, skips_fsync, collects));
         if self.configured != wanted {
             let collected = self.configured.is_none_or(|(.., collected)| collected);
@@ -265,6 +265,6 @@ impl AofState {
 
 /// Returns the configured location of the AOF.
 pub fn names(config: &Config) -> Names {
-    let text = |name: &str| String::from_utf8_lossy(config.text(name)).into_owned();
-    Names { dir: config.dir().to_owned(), folder: text("appenddirname"), file: text("appendfilename") }
+    let text = |key| String::from_utf8_lossy(config.text(key)).into_owned();
+    Names { dir: config.dir().to_owned(), folder: text(key!("appenddirname")), file: text(key!("appendfilename")) }
 }

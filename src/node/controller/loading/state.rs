@@ -13,7 +13,7 @@ use crate::data::plane::registry::Registry;
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::windows::FROM_DISK;
 use crate::node::controller::windows::router;
 use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
@@ -269,13 +269,13 @@ impl LoadState {
         plan.keep_expired |= matches!(reload, Some(Reload::Rdb { .. }));
         let (settings, waker) = (Arc::new(config.settings()), waker.try_clone()?);
         let router = Arc::new(router(registry, plan.owners.clone()));
-        let source = if reload.map_or(config.flag("appendonly"), |reload| reload == Reload::Aof) {
+        let source = if reload.map_or(config.flag(key!("appendonly")), |reload| reload == Reload::Aof) {
             if reload.is_none() {
                 seed_aof_from_rdb(config).map_err(io::Error::other)?;
             }
             let router = router.clone();
-            let may_truncate = config.flag("aof-load-truncated");
-            let max_corrupt_tail = config.number("aof-load-corrupt-tail-max-size");
+            let may_truncate = config.flag(key!("aof-load-truncated"));
+            let max_corrupt_tail = config.number(key!("aof-load-corrupt-tail-max-size"));
             let request = reader::Request { names, plan, settings, may_truncate, max_corrupt_tail, registry, router };
             Source::Log(LogReader::start(request, waker)?)
         } else {
@@ -398,7 +398,7 @@ impl LoadState {
         let text = match self.reload {
             Some((Reload::Rdb { .. }, _)) => "ERR Error trying to load the RDB dump",
             Some((Reload::Aof, _)) => "ERR Error trying to load the AOF files, check server logs",
-            None if config.flag("appendonly") => {
+            None if config.flag(key!("appendonly")) => {
                 return Err(format!("{reason}. {FATAL} (redis-check-aof tells where a file is damaged.)"));
             }
             None => {
@@ -421,5 +421,5 @@ fn seed_aof_from_rdb(config: &Config) -> Result<(), String> {
         return Ok(());
     }
     log::warn!("Found an RDB file but no AOF: using the RDB file as the AOF base");
-    directory.begin_with(&path, config.flag("aof-use-rdb-preamble"))
+    directory.begin_with(&path, config.flag(key!("aof-use-rdb-preamble")))
 }

@@ -2,7 +2,7 @@
 
 use crate::base::limits;
 use crate::data::rdb::write;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::seconds;
 use crate::replication::SnapshotFacts;
 
@@ -44,6 +44,6 @@ pub(crate) fn empty_snapshot(config: &Config) -> Vec<u8> {
     write::end(&mut bytes);
     let mut sum = crate::data::rdb::checksum::Checksum::default();
     sum.update(&bytes);
-    bytes.extend(if config.flag("rdbchecksum") { sum.value() } else { 0 }.to_le_bytes());
+    bytes.extend(if config.flag(key!("rdbchecksum")) { sum.value() } else { 0 }.to_le_bytes());
     bytes
 }

@@ -13,8 +13,8 @@ use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::rdb::write;
 use crate::data::store::Progress;
 use crate::node::bulk_file::Policy;
-use crate::node::config::Config;
 use crate::node::config::value::Value;
+use crate::node::config::{Config, key};
 use crate::node::controller::rdb::header::header;
 use crate::node::controller::{FanOut, Requester, Then, monotonic_seconds, seconds};
 use crate::node::snapshot_file::{Destination, Format, SnapshotWriter, Written};
@@ -375,7 +375,7 @@ impl RdbState {
 
     /// Returns whether writes are refused because the last snapshot failed.
     pub fn blocks_writes(&self, config: &Config) -> bool {
-        self.facts.failed && has_save_points(config) && config.flag("stop-writes-on-bgsave-error")
+        self.facts.failed && has_save_points(config) && config.flag(key!("stop-writes-on-bgsave-error"))
     }
 
     pub fn is_rewriting(&self) -> bool {
@@ -386,7 +386,7 @@ impl RdbState {
         let dir = config.dir();
         // The name is unique, because the writer of a cancelled save may still be running.
         let name = format!("{}.{}", std::process::id(), self.last);
-        let checked = config.flag("rdbchecksum");
+        let checked = config.flag(key!("rdbchecksum"));
         if !base {
             // The final save uses redis-server's temporary name, which tools look for.
             let is_last = self.purpose() == Some(Purpose::Shutdown);
@@ -397,13 +397,13 @@ impl RdbState {
                 keeps_name: true,
                 format: Format::Snapshot { checked },
                 policy: Policy {
-                    syncs: config.flag("rdb-save-incremental-fsync"),
+                    syncs: config.flag(key!("rdb-save-incremental-fsync")),
                     is_read_soon: is_last || self.purpose() == Some(Purpose::Reload),
                 },
             };
         }
-        let stamp = config.flag("aof-timestamp-enabled").then(seconds);
-        let format = match config.flag("aof-use-rdb-preamble") {
+        let stamp = config.flag(key!("aof-timestamp-enabled")).then(seconds);
+        let format = match config.flag(key!("aof-use-rdb-preamble")) {
             true => Format::Snapshot { checked },
             false => Format::Commands { hasher, stamp },
         };
@@ -412,7 +412,7 @@ impl RdbState {
             path: dir.join(format!("temp-rewriteaof-bg-{name}.aof")),
             keeps_name: false,
             format,
-            policy: Policy { syncs: config.flag("aof-rewrite-incremental-fsync"), is_read_soon: false },
+            policy: Policy { syncs: config.flag(key!("aof-rewrite-incremental-fsync")), is_read_soon: false },
         }
     }
 
@@ -435,7 +435,7 @@ impl RdbState {
 }
 
 pub fn snapshot_path(config: &Config) -> PathBuf {
-    config.dir().join(String::from_utf8_lossy(config.text("dbfilename")).into_owned())
+    config.dir().join(String::from_utf8_lossy(config.text(key!("dbfilename"))).into_owned())
 }
 
 pub fn has_save_points(config: &Config) -> bool {
@@ -443,5 +443,5 @@ pub fn has_save_points(config: &Config) -> bool {
 }
 
 fn save_points(config: &Config) -> &[(i64, i64)] {
-    if let Value::Save(points) = config.value("save") { points } else { &[] }
+    if let Value::Save(points) = config.value(key!("save")) { points } else { &[] }
 }

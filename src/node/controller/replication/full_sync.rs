@@ -7,7 +7,7 @@ use crate::cores::clock;
 use crate::cores::wake::Waker;
 use crate::data::load::{Loaded, Plan};
 use crate::data::plane::message::GlobalOp;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::rdb::state::has_save_points;
 use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
 use crate::node::loader::{Event, SnapshotLoader, Spool};
@@ -109,7 +109,7 @@ impl FullSync {
 
 /// Returns the paths for a primary's snapshot. It replaces this node's RDB file, unless `rdb-del-sync-files` applies.
 pub fn spool(config: &Config, is_aof_off: bool, is_node_empty: bool) -> Spool {
-    let is_temporary = config.flag("rdb-del-sync-files") && !has_save_points(config) && is_aof_off;
+    let is_temporary = config.flag(key!("rdb-del-sync-files")) && !has_save_points(config) && is_aof_off;
     let unfinished = config.dir().join(format!("temp-{}.{}.rdb", clock::unix_us(), std::process::id()));
     Spool { unfinished, is_node_empty, path: (!is_temporary).then(|| snapshot_path(config)) }
 }

@@ -5,7 +5,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::load::Facts;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::loading::state::Resumption;
 use crate::node::controller::{Requester, now, parse_number};
 use crate::replication::divergence::Cause;
@@ -41,7 +41,7 @@ impl Role {
     ) {
         self.has_begun = true;
         // A cluster replica resumes from its own history, like a demoted primary.
-        let is_configured = primary.is_some() && !config.flag("cluster-enabled");
+        let is_configured = primary.is_some() && !config.flag(key!("cluster-enabled"));
         config.set_primary(primary.clone());
         replication.tick(now().mono_ms);
         replication.follow(primary);
@@ -91,7 +91,7 @@ pub fn current_primary(replication: &Replication) -> Primary {
 
 /// Checks REPLICAOF. Returns `None` if this node already replicates that primary.
 pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replication) -> Result<Option<Primary>, Error> {
-    if config.flag("cluster-enabled") {
+    if config.flag(key!("cluster-enabled")) {
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
     }
     if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {

@@ -4,7 +4,7 @@ use crate::cluster::failover::step_down::StepDown;
 use crate::cluster::now::Now;
 use crate::cluster::{Action, Cluster};
 use crate::cores::bus::driver::Signal;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::Requester;
 use crate::node::controller::rdb::state::has_save_points;
 use crate::resp::Error;
@@ -90,7 +90,7 @@ impl ShutdownOptions {
         if FLAGS.into_iter().map(count).sum::<usize>() < args.len() || has("save") && has("nosave") {
             return Err(Error::Syntax);
         }
-        if has("failover") && !config.flag("cluster-enabled") {
+        if has("failover") && !config.flag(key!("cluster-enabled")) {
             return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
         }
         Ok(Some(Self::new(has_save_points(config), has)))

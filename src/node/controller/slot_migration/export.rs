@@ -20,7 +20,7 @@ use crate::data::plane::message::Notice;
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::data::store::Progress;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
 use crate::replication::LinkId;
 use crate::resp::parse;
@@ -380,8 +380,8 @@ impl Export {
 
     /// Pauses and drains writes to the slots if the target's lag is within the limit. -1 means any lag.
     fn try_pause(&mut self, config: &Config, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        let max_lag = match config.number::<i64>("slot-migration-max-failover-repl-bytes") {
-            0 => config.number("cluster-slot-migration-handoff-max-lag-bytes"),
+        let max_lag = match config.number::<i64>(key!("slot-migration-max-failover-repl-bytes")) {
+            0 => config.number(key!("cluster-slot-migration-handoff-max-lag-bytes")),
             bytes => bytes,
         };
         if max_lag == -1 || self.waiting() <= Threshold::ExportWindow.scale(SMALL_LAG).max(max_lag as usize) {

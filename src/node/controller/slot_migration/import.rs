@@ -17,7 +17,7 @@ use crate::contract::topology::NodeId;
 use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::windows::spread;
 use crate::node::controller::{AofState, ClusterDriver, FOR_SLOTS, FanOut, Then, now};
 use crate::node::folder;
@@ -250,7 +250,7 @@ impl Imports {
         is_loading: bool,
         outgoing: &mut Outgoing,
     ) -> Vec<(u64, &'static str)> {
-        let (now, timeout) = (now().mono_ms, config.number::<u64>("repl-timeout") * 1000);
+        let (now, timeout) = (now().mono_ms, config.number::<u64>(key!("repl-timeout")) * 1000);
         outgoing.streams.extend(self.rejections.expire(now));
         if std::mem::take(&mut self.is_file_stale) {
             self.update_file(config, aof);
@@ -302,7 +302,7 @@ impl Imports {
 }
 
 fn imports_file(config: &Config) -> PathBuf {
-    config.dir().join(format!("{}.imports", String::from_utf8_lossy(config.text("cluster-config-file"))))
+    config.dir().join(format!("{}.imports", String::from_utf8_lossy(config.text(key!("cluster-config-file")))))
 }
 
 /// Returns the slots that the imports file or the loaded snapshot lists as importing.

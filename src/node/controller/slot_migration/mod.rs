@@ -28,7 +28,7 @@ use super::{AofState, Handled, cluster_disabled, parse_number, refusal, seconds}
 use crate::cluster::Cluster;
 use crate::contract::topology::NodeId;
 use crate::data::plane::message::stats::MigrationStats;
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::replication::{LinkId, Replication};
 use crate::resp::{Error, Proto, Reply};
 use crate::slot::Slot;
@@ -216,7 +216,8 @@ impl SlotMigrations {
             _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
         }
         self.history.push_back(job);
-        self.history.drain(..self.history.len().saturating_sub(config.number("cluster-slot-migration-log-max-len")));
+        self.history
+            .drain(..self.history.len().saturating_sub(config.number(key!("cluster-slot-migration-log-max-len"))));
     }
 
     /// Writes the reply to GETSLOTMIGRATIONS, latest first.
@@ -338,7 +339,7 @@ fn syncslots(args: &[&[u8]]) -> Vec<u8> {
 
 /// Encodes AUTH, if `masterauth` is set.
 pub(super) fn auth_command(config: &Config) -> Option<Vec<u8>> {
-    let (user, password) = (config.text("masteruser"), config.text("masterauth"));
+    let (user, password) = (config.text(key!("masteruser")), config.text(key!("masterauth")));
     let user = Some(user).filter(|user| !user.is_empty());
     let args: Vec<&[u8]> = [&b"AUTH"[..]].into_iter().chain(user).chain([password]).collect();
     (!password.is_empty()).then(|| encode(&args))

@@ -15,6 +15,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::bus::replica_links::{Direction, StreamCommand};
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::message::replication::ReplicaHandoff;
+use crate::node::config::key;
 use crate::node::controller::connections::adopt;
 use crate::node::controller::{
     ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, borrowed, cluster_disabled, now, refusal,
@@ -125,8 +126,8 @@ impl Controller {
             // The former primary may have been importing slots.
             self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
         }
-        let (now, timeout) = (now().mono_ms, self.config.number::<u64>("repl-timeout") * 1000);
-        let max_pause_ms = self.config.number("cluster-slot-migration-write-pause-timeout");
+        let (now, timeout) = (now().mono_ms, self.config.number::<u64>(key!("repl-timeout")) * 1000);
+        let max_pause_ms = self.config.number(key!("cluster-slot-migration-write-pause-timeout"));
         self.take_exported(outgoing);
         self.with_export(outgoing, |export, _, outgoing| export.tick(now, timeout, max_pause_ms, outgoing));
         let failed = Outcome::Failed("the source did not start the migration");
@@ -307,7 +308,7 @@ impl Controller {
         let replicas = online.max(required);
         if acks < replicas {
             self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, RECHECK_MS, u64::MAX));
-        } else if self.aof.is_off() || self.config.choice("appendfsync") == "no" {
+        } else if self.aof.is_off() || self.config.choice(key!("appendfsync")) == "no" {
             self.on_import_durable(ticket & !FOR_SLOTS, outgoing);
         } else {
             self.await_local_sync(

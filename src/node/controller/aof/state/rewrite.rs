@@ -9,7 +9,7 @@ use crate::base::lock::lock;
 use crate::base::simulation::RarePath;
 use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::writer::{Incr, Task};
-use crate::node::config::Config;
+use crate::node::config::{Config, key};
 use crate::node::controller::rdb::state::Save;
 use crate::node::controller::{monotonic_seconds, seconds};
 use crate::resp::Error;
@@ -131,8 +131,8 @@ impl AofState {
 
     /// Schedules a rewrite if the AOF has grown enough or has to move.
     pub fn check_auto_rewrite(&mut self, config: &Config) {
-        let percentage: u64 = config.number("auto-aof-rewrite-percentage");
-        let min_size: u64 = config.number("auto-aof-rewrite-min-size");
+        let percentage: u64 = config.number(key!("auto-aof-rewrite-percentage"));
+        let min_size: u64 = config.number(key!("auto-aof-rewrite-min-size"));
         let (facts, now) = (self.facts(), monotonic_seconds());
         let grown = (facts.current * 100 / facts.base.max(1)).saturating_sub(100);
         let due = self.state == State::On && percentage > 0 && facts.current > min_size && grown >= percentage;

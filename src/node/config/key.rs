@@ -1,0 +1,146 @@
+//! Directive names that are checked against the [table](super::table) at compile time.
+
+use super::directive::Directive;
+use super::table::GROUPS;
+use super::value::Kind;
+
+/// Returns the [`Key`] of a parameter, given its canonical name.
+///
+/// ```
+/// # use coreslot::node::config::{Config, key};
+/// assert!(!Config::default().flag(key!("appendonly")));
+/// ```
+///
+/// An unknown name does not compile:
+///
+/// ```compile_fail,E0080
+/// # use coreslot::node::config::{Config, key};
+/// Config::default().flag(key!("append-only"));
+/// ```
+///
+/// Neither does an accessor for another type:
+///
+/// ```compile_fail,E0308
+/// # use coreslot::node::config::{Config, key};
+/// Config::default().flag(key!("port"));
+/// ```
+#[macro_export]
+macro_rules! config_key {
+    ($name:literal) => {
+        $crate::node::config::key::Key::<{ $crate::node::config::key::type_of($name) }>::unchecked($name)
+    };
+}
+
+/// The name of a parameter, created by [`key!`](crate::config_key).
+///
+/// `TYPE` selects the accessor. It is a letter because a const parameter cannot be an enum.
+#[derive(Clone, Copy, Debug)]
+pub struct Key<const TYPE: char>(&'static str);
+
+/// The key of a `yes` or `no` parameter.
+pub type Flag = Key<'f'>;
+/// The key of an integer.
+pub type Number = Key<'n'>;
+/// The key of a string.
+pub type Text = Key<'t'>;
+/// The key of a single keyword.
+pub type Choice = Key<'c'>;
+/// The key of a set of keywords.
+pub type Words = Key<'w'>;
+/// The key of a list of addresses.
+pub type Addresses = Key<'a'>;
+/// A key that can be read only as a [`Value`](super::value::Value).
+pub type Untyped = Key<'u'>;
+
+impl<const TYPE: char> Key<TYPE> {
+    /// Public only for the expansion of `key!`.
+    #[doc(hidden)]
+    pub const fn unchecked(name: &'static str) -> Self {
+        Key(name)
+    }
+
+    /// Returns the parameter's canonical name.
+    pub const fn name(self) -> &'static str {
+        self.0
+    }
+
+    /// Erases the type, so that keys of different types can share a list.
+    pub const fn untyped(self) -> Untyped {
+        Key(self.0)
+    }
+}
+
+/// Returns the `TYPE` of a parameter's key. `key!` evaluates this at compile time, where a panic is a compile error.
+#[doc(hidden)]
+pub const fn type_of(name: &str) -> char {
+    let Some(row) = INDEX[bucket(&INDEX, name)] else { panic!("no directive has this canonical name") };
+    match row.kind {
+        Kind::Bool => 'f',
+        Kind::Number(..) | Kind::Memory(..) | Kind::Octal(..) => 'n',
+        Kind::Text | Kind::Directory | Kind::CpuList => 't',
+        Kind::Choice(_) | Kind::OomScoreAdj => 'c',
+        Kind::Choices(_) => 'w',
+        Kind::Bind => 'a',
+        Kind::Line(_) => panic!("this directive is not a parameter"),
+        _ => 'u',
+    }
+}
+
+/// Must exceed the number of directives.
+const BUCKETS: usize = 1024;
+type Index = [Option<&'static Directive>; BUCKETS];
+
+/// A hash table of the rows. Constant evaluation is interpreted, so a linear search for each key would slow the build.
+static INDEX: Index = {
+    let (mut index, mut groups): (Index, _) = ([None; BUCKETS], GROUPS.as_slice());
+    while let [group, rest @ ..] = groups {
+        let mut rows = group.rows;
+        while let [row, rest @ ..] = rows {
+            index[bucket(&index, row.name)] = Some(row);
+            rows = rest;
+        }
+        groups = rest;
+    }
+    index
+};
+
+/// Returns the bucket that holds `name`, or the empty one where it belongs.
+const fn bucket(index: &Index, name: &str) -> usize {
+    let (mut at, mut bytes) = (0, name.as_bytes());
+    while let [byte, rest @ ..] = bytes {
+        (at, bytes) = ((at * 37 + *byte as usize) % BUCKETS, rest);
+    }
+    while matches!(index[at], Some(row) if !is_equal(row.name.as_bytes(), name.as_bytes())) {
+        at = (at + 1) % BUCKETS;
+    }
+    at
+}
+
+const fn is_equal(left: &[u8], right: &[u8]) -> bool {
+    match (left, right) {
+        ([one, left @ ..], [other, right @ ..]) => *one == *other && is_equal(left, right),
+        _ => left.is_empty() && right.is_empty(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::config::{Config, table};
+
+    #[test]
+    fn every_parameter_is_readable_as_its_key_type() {
+        let config = Config::default();
+        for name in table::all().filter(|row| row.is_parameter()).map(|row| row.name) {
+            match type_of(name) {
+                'f' => _ = config.flag(Key(name)),
+                'n' => _ = config.number::<i128>(Key(name)),
+                't' => _ = config.text(Key(name)),
+                'c' => _ = config.choice(Key(name)),
+                'w' => _ = config.words(Key(name)),
+                'a' => _ = config.addresses(Key(name)),
+                _ => _ = config.value(Untyped::unchecked(name)),
+            }
+        }
+    }
+}
