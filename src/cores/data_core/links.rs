@@ -86,7 +86,7 @@ impl DataCore {
         let fd = OwnedFd::from(stream);
         prepare(&fd, self.plane.settings.tcp_keepalive);
         let socket = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd));
-        let socket = socket.ok_or_else(|| io::Error::other("this core has as many sockets as it may"))?;
+        let socket = socket.ok_or_else(|| io::Error::other("this core has reached its socket limit"))?;
         self.links.sockets.insert(link, (socket, session));
         self.links.links.insert(socket, link);
         self.sockets.receive(&mut self.ring, socket);

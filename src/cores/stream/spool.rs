@@ -50,7 +50,7 @@ impl Spool {
     pub fn run(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
         match self.follow(link, options, commit) {
             Err(error) if self.delete_before(0) == 0 => log::warn!(
-                "Cannot spool the writes during a full sync, so they wait in memory: {error}. Check the disk of 'dir'."
+                "Cannot spool the writes during a full sync, so they are buffered in memory: {error}. Check the disk of 'dir'."
             ),
             result => result?,
         }
@@ -77,7 +77,7 @@ impl Spool {
                     "Raise repl-sync-spool-size"
                 };
                 log::warn!(
-                    "The spool of a full sync is full at {used} bytes, so further writes wait in memory. {remedy}."
+                    "The spool of a full sync is full at {used} bytes, so further writes are buffered in memory. {remedy}."
                 );
             }
             chunks.clear();
@@ -140,7 +140,7 @@ fn free_space(options: &SpoolOptions) -> io::Result<u64> {
 /// Returns how large a spool of `used` bytes may grow. Fails if it must give its space back: the AOF may need the same disk.
 fn disk_share(used: u64, free: u64) -> io::Result<u64> {
     if free < used / 2 {
-        return Err(io::Error::other(format!("the disk is filling up, and the spool has {used} bytes of it")));
+        return Err(io::Error::other(format!("the disk is filling up, and the spool uses {used} bytes")));
     }
     Ok((used + free) / 2)
 }

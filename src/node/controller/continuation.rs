@@ -126,7 +126,7 @@ impl Controller {
             Then::Populated => self.on_populated_slots(slots(&answers), outgoing),
             Then::StartupKeys => {
                 if self.loading.had_data() {
-                    log::info!("The data is loaded: {sum} keys");
+                    log::info!("Dataset loaded: {sum} keys");
                 }
                 self.cores.count_changes(Then::Loaded, outgoing);
             }

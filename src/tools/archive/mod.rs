@@ -18,7 +18,7 @@ pub fn at<E: Display>(path: &Path) -> impl Fn(E) -> String {
 /// Explains a failure to use temporary space.
 pub fn no_scratch_space(error: std::io::Error) -> String {
     format!(
-        "cannot use {} for temporary files: {error}. Set TMPDIR to a directory with room",
+        "cannot use {} for temporary files: {error}. Set TMPDIR to a directory with free space",
         std::env::temp_dir().display()
     )
 }

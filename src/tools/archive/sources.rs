@@ -68,7 +68,7 @@ pub fn open(path: &Path) -> Result<Vec<Source>> {
         paths.iter().flat_map(|path| list(path).unwrap_or_default()).filter(|it| has_extension(it, "manifest"));
     let (snapshots, aofs) = (with("rdb"), [with("manifest"), with("aof"), nested.collect()].concat());
     match (&snapshots[..], &aofs[..]) {
-        ([], []) => Err(at(path)("no backup, .rdb file or AOF is there")),
+        ([], []) => Err(at(path)("found no backup, .rdb file or AOF")),
         (_, []) | ([], [_]) => snapshots.iter().chain(&aofs).map(|path| open_file(path)).collect(),
         ([one, ..], [other, ..]) | ([], [one, other, ..]) => {
             Err(format!("there are both {} and {}: name the ones to restore", one.display(), other.display()))

@@ -29,7 +29,7 @@ pub fn command() -> Command {
     Command::new("backup")
         .about("Save every slot to RDB files with a manifest, while clients keep working")
         .arg(any_node())
-        .arg(Arg::new("FOLDER").required(true).value_parser(value_parser!(PathBuf)).help("A new or empty folder"))
+        .arg(Arg::new("FOLDER").required(true).value_parser(value_parser!(PathBuf)).help("A new or empty directory"))
         .arg(super::seconds("wait", "60", "How long to wait for a failover or an open slot"))
 }
 
@@ -62,7 +62,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             print(format!("the backup is complete: {keys} keys, {}, in {}", size(bytes), folder.display()));
             return Ok(());
         }
-        print(format!("{} slots were moving or unavailable, and are fetched again", missing.len()));
+        print(format!("{} slots were moving or unavailable, and will be fetched again", missing.len()));
     }
     Err(format!("the slots {missing} are still missing after {MAX_ROUNDS} attempts: run coreslot cluster check"))
 }
@@ -84,7 +84,7 @@ fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
     paths.retain(|path| !path.ends_with("lost+found"));
     if !paths.is_empty() && !matches!(manifest::read_unchecked(folder), Ok(None)) {
         return Err(format!(
-            "{} is not empty: choose a new folder, because a backup is never overwritten",
+            "{} is not empty: choose a new directory, because a backup is never overwritten",
             folder.display()
         ));
     }
@@ -128,7 +128,7 @@ impl Owner {
         let (started, mut progress) = (Instant::now(), Progress::start());
         while self.node.field("INFO persistence", "rdb_bgsave_in_progress")? == "1" {
             if started.elapsed() > SAVE_TIMEOUT {
-                return Err(format!("{} does not finish its snapshot: check its log", self.node));
+                return Err(format!("{} has not finished its snapshot: check its log", self.node));
             }
             progress.report(&format!("waiting for {} to finish another snapshot", self.node));
             std::thread::sleep(POLL_INTERVAL);

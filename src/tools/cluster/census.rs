@@ -41,7 +41,7 @@ impl Selection {
     pub fn arguments() -> [Arg; 2] {
         [
             option("db", "NUMBER", "Copy only this database, into database 0").value_parser(value_parser!(u32)),
-            switch("skip-unsupported", "Leave out keys of types that coreslot lacks, instead of failing"),
+            switch("skip-unsupported", "Skip keys of unsupported types, instead of failing"),
         ]
     }
 
@@ -57,7 +57,7 @@ impl Selection {
 
     /// Fails for an unsupported key, which `what` describes, unless --skip-unsupported is set.
     pub fn skip(&self, db: u32, key: &[u8], what: &str) -> Result {
-        let (key, remedy) = (key.escape_ascii(), "delete it, or leave such keys out with --skip-unsupported");
+        let (key, remedy) = (key.escape_ascii(), "delete it, or skip such keys with --skip-unsupported");
         if self.skips_unsupported { Ok(()) } else { Err(format!("key \"{key}\" in database {db} is {what}: {remedy}")) }
     }
 
@@ -136,7 +136,7 @@ impl Census {
         let (bytes, libraries) = (size(total.bytes.iter().sum()), total.rest.libraries.len());
         print(format!("the source is intact: {} keys, about {bytes}, and {libraries} function libraries", total.keys));
         for (count, reason) in total.rest.omitted.into_iter().zip(REASONS).filter(|(count, _)| *count > 0) {
-            print(format!("leaving out {count} keys that {reason}"));
+            print(format!("skipping {count} keys that {reason}"));
         }
         Ok(total)
     }

@@ -79,8 +79,9 @@ impl Download {
         // `window` retains the last bytes of each read, because the end marker may span two reads.
         let (mut window, mut stored, mut progress) = (Vec::new(), 0, Progress::start());
         loop {
-            let input =
-                client.peek(READ_TIMEOUT).map_err(|error| format!("the snapshot of {node} broke off: {error}"))?;
+            let input = client
+                .peek(READ_TIMEOUT)
+                .map_err(|error| format!("the snapshot of {node} was interrupted: {error}"))?;
             if input.is_empty() {
                 return Err(format!("{node} has sent nothing for {} s", READ_TIMEOUT.as_secs()));
             }

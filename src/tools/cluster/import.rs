@@ -104,7 +104,7 @@ impl Import<'_> {
             }
             for (db, keys) in info.databases() {
                 let Some(target_db) = self.selection.target_db(db) else {
-                    print(format!("leaving out database {db} of {node}, with {keys} keys"));
+                    print(format!("skipping database {db} of {node}, with {keys} keys"));
                     continue;
                 };
                 check_database(&self.target, target_db)?;

@@ -334,7 +334,7 @@ impl Member {
             }
             Ok(Some(match self.field("INFO replication", "master_sync_read_bytes")?.parse::<u64>() {
                 Ok(bytes @ 1..) => format!("{self} has received {} MiB", bytes >> 20),
-                _ => format!("waiting for {self} to sync; if it does not, its log says why"),
+                _ => format!("waiting for {self} to sync; if it stalls, check its log"),
             }))
         })
     }
@@ -343,10 +343,13 @@ impl Member {
 /// Waits until all members know each other and report `cluster_state:ok`.
 pub fn wait_for_membership(members: &[&Member]) -> Result {
     members.iter().try_for_each(|member| {
-        wait_until(&format!("{member} knows all nodes and serves; the cluster bus ports must be reachable"), || {
-            let rows = member.rows()?;
-            Ok(members.iter().all(|other| rows.iter().any(|row| row.id == other.id)) && member.is_cluster_ok()?)
-        })
+        wait_until(
+            &format!("{member} knows all nodes and reports cluster_state:ok; the cluster bus ports must be reachable"),
+            || {
+                let rows = member.rows()?;
+                Ok(members.iter().all(|other| rows.iter().any(|row| row.id == other.id)) && member.is_cluster_ok()?)
+            },
+        )
     })
 }
 

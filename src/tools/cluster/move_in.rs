@@ -146,7 +146,10 @@ fn plan(cluster: &Survey, new: &[Member]) -> Result<Survey> {
         if node.row.slots.is_empty() {
             plan.plan(node, Some(&primaries[shard].row.id), SlotSet::default());
         } else if node.row.id != primaries[shard].row.id {
-            return Err(format!("{node} serves other slots than {}: list the nodes in slot order", primaries[shard]));
+            return Err(format!(
+                "{node} does not serve the same slots as {}: list the nodes in slot order",
+                primaries[shard]
+            ));
         }
     }
     Ok(plan)

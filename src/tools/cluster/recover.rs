@@ -12,7 +12,7 @@ pub fn command() -> Command {
     Command::new("recover")
         .about("Bring a cluster back without its dead primaries, after it has lost its majority or a whole shard")
         .arg(any_node())
-        .arg(switch("discard-lost-slots", "Serve slots without a live copy again, empty"))
+        .arg(switch("discard-lost-slots", "Reassign slots that have no live copy, without their keys"))
         .arg(switch("yes", "Do not ask for confirmation"))
 }
 
@@ -55,7 +55,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if !options.get_flag("yes") {
         confirm()?;
         if make_plan(&Survey::take(&entry)?)?.0 != plan {
-            return Err("the cluster has changed meanwhile, so nothing was done: run the command again".into());
+            return Err("the cluster changed in the meantime, so nothing was done: run the command again".into());
         }
     }
     let members = cluster.members();

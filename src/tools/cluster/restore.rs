@@ -25,7 +25,7 @@ pub fn command() -> Command {
                 .num_args(1..)
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("A backup folder, RDB files, or the AOF directory of one node per shard"),
+                .help("A backup directory, RDB files, or the AOF directory of one node per shard"),
         )
         .arg(switch("replace", "Overwrite existing keys, instead of keeping them"))
         .arg(

@@ -78,7 +78,7 @@ impl Router {
         rows.iter().filter(|row| row.is_down()).try_for_each(Row::check)?;
         if let unassigned @ 1.. = SLOTS.saturating_sub(rows.iter().map(|row| row.slots.len()).sum()) {
             let remedy = if rows.is_empty() { "create" } else { "recover" };
-            return Err(format!("{entry} knows no owner of {unassigned} slots: use coreslot cluster {remedy}"));
+            return Err(format!("{entry} reports no owner for {unassigned} slots: use coreslot cluster {remedy}"));
         }
         router.primaries = rows.iter().map(|row| entry.access().member(&row.address)).collect::<Result<_>>()?;
         for (index, row) in rows.iter().enumerate() {

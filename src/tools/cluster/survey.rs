@@ -71,7 +71,7 @@ impl Survey {
             match entry.access().member(&row.address) {
                 Ok(member) if member.id == row.id => Node::of(&member),
                 Ok(_) => Err(format!("another node answers at {}: run the command again", row.address)),
-                Err(error) => Err(format!("{error}. If it is dead, wait until the cluster has noticed that")),
+                Err(error) => Err(format!("{error}. If it is dead, wait until the cluster has detected the failure")),
             }
         })?;
         let served =

@@ -399,7 +399,7 @@ impl LoadState {
             Some((Reload::Rdb { .. }, _)) => "ERR Error trying to load the RDB dump",
             Some((Reload::Aof, _)) => "ERR Error trying to load the AOF files, check server logs",
             None if config.flag(key!("appendonly")) => {
-                return Err(format!("{reason}. {FATAL} (redis-check-aof tells where a file is damaged.)"));
+                return Err(format!("{reason}. {FATAL} (redis-check-aof locates the corruption.)"));
             }
             None => {
                 let path = snapshot_path(config).display().to_string();

@@ -213,7 +213,9 @@ impl SlotMigrations {
         let way = if job.is_export { "from" } else { "to" };
         match state {
             "success" => log::info!("Slots {} have moved {way} this node (migration {})", job.slots, job.name),
-            _ => log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name),
+            _ => {
+                log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name)
+            }
         }
         self.history.push_back(job);
         self.history

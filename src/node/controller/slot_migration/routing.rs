@@ -302,7 +302,7 @@ impl Controller {
         let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
         if online < required {
             log::warn!(
-                "A slot import has confirmed writes, and waits for replicas: {online} of {required} are connected"
+                "A slot import with confirmed writes is waiting for replicas: {online} of {required} are connected"
             );
         }
         let replicas = online.max(required);

@@ -69,7 +69,7 @@ impl Copier {
     /// Returns whether unsupported data may be skipped. If so, prints one warning per distinct `what`.
     pub fn may_skip(&mut self, what: &str) -> bool {
         if self.selection.skips_unsupported && self.skipped.insert(what.into()) {
-            print(format!("warning: leaving out {what}"));
+            print(format!("warning: skipping {what}"));
         }
         self.selection.skips_unsupported
     }

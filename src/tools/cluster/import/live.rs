@@ -103,7 +103,9 @@ impl<'a> Live<'a> {
     pub fn wait_for_idle(&mut self, mut idle: Option<Duration>) -> Result {
         print(match idle {
             Some(idle) => {
-                format!("the copy is in sync. Stop all writes to the source: this ends after {idle:?} without any")
+                format!(
+                    "the copy is in sync. Stop all writes to the source: the import finishes after {idle:?} without writes"
+                )
             }
             None => "the copy is in sync. Stop all writes to the source, then type done and press Enter".into(),
         });
@@ -111,7 +113,7 @@ impl<'a> Live<'a> {
         loop {
             match answer.as_ref().and_then(|answer| answer.try_recv().ok()) {
                 Some(true) => (idle, since) = (Some(CONFIRMED_IDLE), Instant::now()),
-                Some(false) => return Err("standard input has ended: use --until-idle in scripts".into()),
+                Some(false) => return Err("standard input is closed: use --until-idle in scripts".into()),
                 None => {}
             }
             let (now, lag) = (Instant::now(), self.catch_up()?);
