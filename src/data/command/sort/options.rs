@@ -64,6 +64,8 @@ impl<'a> Options<'a> {
                 SortOption::By if leaves_slot(values[0]) => {
                     return Err(Error::new("ERR BY option of SORT denied in Cluster mode."));
                 }
+                // As in Redis, a later pattern does not turn sorting back on.
+                SortOption::By if options.by == By::Nothing => {}
                 SortOption::By => options.by = By::Pattern(values[0]),
                 SortOption::Get if values[0] != b"#" && leaves_slot(values[0]) => {
                     return Err(Error::new("ERR GET option of SORT denied in Cluster mode."));

@@ -65,6 +65,8 @@ fn patterns_resolve_strings_and_hash_fields() {
             ("HSET h2 w 3", ":1"),
             ("HSET h3 w 2", ":1"),
             ("SORT l BY w*", "3 2 1"),
+            ("SORT l BY nosort BY w*", "1 2 3"),
+            ("SORT l BY w* BY nosort", "1 2 3"),
             ("SORT l BY h*->w GET # GET name*", "1 one 3 three 2 $-1"),
             ("SORT l BY h*->w DESC GET h*->w", "3 2 1"),
             ("SORT l BY name* ALPHA", "2 1 3"),
