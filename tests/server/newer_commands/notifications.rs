@@ -74,3 +74,25 @@ fn a_replica_shows_each_replicated_command_to_monitors_once() {
         assert!(shown.ends_with(&format!("[0 127.0.0.1:{}] {line}\r\n", primary.port())), "{shown}");
     }
 }
+
+#[test]
+fn stream_keymiss_events_match_redis() {
+    let args = ["--notify-keyspace-events", "Em", "--data-cores", "3"];
+    let nodes = [Node::start(&args), Node::redis(&args[..2])];
+    for (line, count) in [
+        ("XREAD STREAMS a b 0 $", 4),
+        ("XREAD BLOCK 5 STREAMS a 0", 2),
+        ("XREADGROUP GROUP g c STREAMS a >", 1),
+        ("XINFO STREAM a", 1),
+        ("XPENDING a g", 1),
+    ] {
+        for node in &nodes {
+            let (mut client, mut listener) = (node.connect(), node.connect());
+            listener.run("PSUBSCRIBE *");
+            client.run(line);
+            client.run("PUBLISH end end");
+            let misses = std::iter::repeat_with(|| listener.reply()).take_while(|event| event.contains("keymiss"));
+            assert_eq!(misses.count(), count, "{line}");
+        }
+    }
+}

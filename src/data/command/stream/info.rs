@@ -10,17 +10,15 @@ use crate::resp::{Error, Reply};
 
 const ALL: (Id, Id) = (Id::ZERO, Id::MAX);
 
-fn read<'s>(exec: &'s mut Exec<'_>, args: &[&[u8]]) -> Result<(&'s Stream, u64), Error> {
-    let (key, now) = (exec.key(args[2]), exec.now);
-    let stream = collection::read::<Stream>(exec.stores, exec.db, &key, now)?;
-    stream.map(|stream| (stream, now)).ok_or_else(|| Error::NoSuchKey)
-}
-
 /// Builds the reply with `write` in a temporary buffer, because the stream borrows `exec`.
 fn reply_of(exec: &mut Exec<'_>, args: &[&[u8]], write: impl FnOnce(&Stream, u64, &mut Reply<'_>) -> Done) -> Done {
     let mut bytes = Vec::new();
     let proto = exec.reply.proto();
-    let (stream, now) = read(exec, args)?;
+    let (key, now) = (exec.key(args[2]), exec.now);
+    let Some(stream) = collection::read::<Stream>(exec.stores, exec.db, &key, now)? else {
+        collection::missed(exec, &key);
+        return Err(Error::NoSuchKey);
+    };
     write(stream, now, &mut Reply::new(&mut bytes, proto))?;
     exec.reply.raw(&bytes);
     Ok(())

@@ -56,12 +56,13 @@ impl<'a> Shown<'a> {
 pub fn xpending(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let shown = if args.len() == 3 { None } else { Some(Shown::parse(args)?) };
     let (key, now) = (exec.key(args[1]), exec.now);
-    let stream = collection::read::<Stream>(exec.stores, exec.db, &key, exec.now)?;
-    let Some(group) = stream.and_then(|stream| stream.groups.get(args[2])) else {
-        return Err(Error::Bytes(
-            [b"NOGROUP No such key '", args[1], b"' or consumer group '", args[2], b"'"].concat(),
-        ));
+    let no_group =
+        || Error::Bytes([b"NOGROUP No such key '", args[1], b"' or consumer group '", args[2], b"'"].concat());
+    let Some(stream) = collection::read::<Stream>(exec.stores, exec.db, &key, now)? else {
+        collection::missed(exec, &key);
+        return Err(no_group());
     };
+    let group = stream.groups.get(args[2]).ok_or_else(no_group)?;
     match shown {
         None => summary(group, &mut exec.reply),
         Some(shown) => show(group, &shown, now, &mut exec.reply),

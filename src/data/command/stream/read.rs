@@ -146,6 +146,10 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
         // After a wake-up, a key of another type is treated as missing.
         Err(Error::WrongType) if woken => None,
+        Ok(None) if !woken => {
+            collection::missed(exec, &key);
+            None
+        }
         stream => stream?,
     };
     if woken && options.group.is_some() && stream.is_none() {
@@ -203,6 +207,11 @@ fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) 
     let key = exec.key(bytes);
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
         Err(Error::WrongType) if exec.woken.is_some() => None,
+        // Redis also looks up each key twice, and reports both misses.
+        Ok(None) if exec.woken.is_none() => {
+            collection::missed(exec, &key);
+            None
+        }
         stream => stream?,
     };
     let From::After(id) = start else { return Ok(false) };
