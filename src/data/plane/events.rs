@@ -107,6 +107,7 @@ impl Plane {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
                 (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
             }
+            Notice::LocalTtl(db, key) => self.replication.track_local_ttl(db, key),
             Notice::CaughtUpAt(time) => self.role.caught_up(time),
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.clients.find(id).into_iter().for_each(|client| self.close(client.index)),

@@ -80,6 +80,7 @@ impl Controller {
             Notice::Broadcast(batch) => self.broadcast(outgoing, |order| order.accept(*batch)),
             Notice::RoundEnded(round) => self.broadcast(outgoing, |order| order.end_round(round)),
             Notice::Unwatch(..)
+            | Notice::LocalTtl(..)
             | Notice::Publish(..)
             | Notice::Published(..)
             | Notice::Invalidate(..)

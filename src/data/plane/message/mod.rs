@@ -300,6 +300,8 @@ pub enum Notice {
     Broadcast(Box<SourcedMessages>),
     /// Clients of the sender read from this replica.
     ReplicaInUse,
+    /// A client of this writable replica set a TTL on a key of the receiver, whose shard the sender has locked.
+    LocalTtl(Db, Box<[u8]>),
     /// The sender has run a [`Message::Route`].
     Routed,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.

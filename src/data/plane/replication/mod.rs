@@ -18,6 +18,7 @@ mod node_state_tests;
 mod snapshot_tests;
 
 use crate::base::ids::{CoreId, Db};
+use crate::base::limits;
 use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Notice, ThreadId};
 use crate::data::plane::outbox::Outbox;
@@ -58,6 +59,13 @@ impl Replication {
 
             snapshots: snapshot::Snapshots::default(),
             next_use_report_ns: 0,
+        }
+    }
+
+    /// Schedules a key of this core for active expiry on a writable replica, unless too many are tracked already.
+    pub(crate) fn track_local_ttl(&mut self, db: Db, key: Box<[u8]>) {
+        if self.local_ttls.len() < limits::MAX_OWN_DEADLINES {
+            self.local_ttls.insert((db, key));
         }
     }
 

@@ -1,11 +1,10 @@
 //! Role changes, and global operations for the bus core.
 
 use crate::base::ids::{Db, QueryId};
-use crate::base::limits;
 use crate::contract::node_state::NodeState;
 use crate::data::plane::Plane;
 use crate::data::plane::message::query::Answer;
-use crate::data::plane::message::{GlobalOp, Message, ThreadId};
+use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::script::functions::Policy;
 use crate::data::store::Store;
 use crate::resp::Error;
@@ -39,9 +38,14 @@ impl Plane {
             let key = self.options.hasher.key(args[position]);
             let core = self.routes.owners().of(key.slot);
             let Some(store) = self.stores.at(core) else { continue };
-            let has_ttl = store.peek(db, &key, 0).is_some_and(|handle| store.deadline(handle).is_some());
-            if has_ttl && self.replication.local_ttls.len() < limits::MAX_OWN_DEADLINES {
-                self.replication.local_ttls.insert((db, args[position].into()));
+            if store.peek(db, &key, 0).is_none_or(|handle| store.deadline(handle).is_none()) {
+                continue;
+            }
+            if core == self.core() {
+                self.replication.track_local_ttl(db, args[position].into());
+            } else {
+                // The notice arrives before the shard is unlocked, so the slot cannot move in between.
+                self.outbox.notify(core, Notice::LocalTtl(db, args[position].into()));
             }
         }
     }

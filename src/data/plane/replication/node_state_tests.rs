@@ -119,3 +119,20 @@ fn a_client_that_awaits_its_redirect_pops_nothing() {
         node.assert_at_rest();
     }
 }
+
+#[test]
+fn writable_replica_expires_keys_written_under_shard_locks() {
+    let mut node = Node::new(2, 1, Settings { replica_read_only: false, ..Settings::default() });
+    (0..2).for_each(|core| {
+        set_state(&mut node, core, NodeState { replica: true, link_up: true, ..NodeState::default() })
+    });
+    let client = node.connect(0);
+    // The keys are on different cores.
+    for line in ["MULTI", "SET a 1 PX 5000", "SET b 1 PX 5000", "EXEC"] {
+        node.call(client, line);
+    }
+    assert_eq!(node.call(client, "DBSIZE"), ":2\r\n");
+    node.pass(60_000);
+    assert_eq!(node.call(client, "DBSIZE"), ":0\r\n");
+    node.assert_at_rest();
+}
