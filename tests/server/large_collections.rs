@@ -67,7 +67,8 @@ fn element(number: u64) -> String {
 
 /// Sends the same commands to both servers under each of the `settings`, and compares the replies and, in the end, the data.
 fn compare(settings: &[&str], adding: &[&str], others: &[&str]) {
-    let servers = [Node::redis(&[]), Node::start(&["--data-cores", "2", "--pin-cores", "no"])];
+    let args = ["--enable-debug-command", "yes", "--data-cores", "2", "--pin-cores", "no"];
+    let servers = [Node::redis(&args[..2]), Node::start(&args)];
     let mut clients = servers.each_ref().map(Node::connect);
     let all = [adding, others].concat();
     for (seed, setting) in (0..).zip(settings) {

@@ -42,13 +42,7 @@ fn pipeline_resumes_after_cross_core_commands() {
         let bytes: Vec<u8> =
             round.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect::<Vec<u8>>().repeat(200);
         // Send chunks that are not aligned with command boundaries.
-        let sender = thread::scope(|scope| {
-            for piece in bytes.chunks(777) {
-                client.send(piece);
-            }
-            scope.spawn(|| ()).join()
-        });
-        sender.expect("sent");
+        bytes.chunks(777).for_each(|chunk| client.send(chunk));
         for _ in 0..200 {
             let replies: Vec<String> = (0..round.len()).map(|_| client.reply().text()).collect();
             assert_eq!(

@@ -27,7 +27,7 @@ pub fn payload(bytes: &[u8]) -> Vec<u8> {
 /// If the node panics, fails to reply, or cannot restore its own dump of the value.
 pub fn restores(bytes: &[u8]) {
     let payload = payload(bytes);
-    let mut node = Node::new(1, 1, Settings { enable_debug_command: 0, ..Settings::default() });
+    let mut node = Node::new(1, 1, Settings { enable_debug_command: 2, ..Settings::default() });
     let client = node.connect(0);
     if restore(&mut node, client, "key", &payload).starts_with('+') {
         exercise_value(&mut node, client);
@@ -90,6 +90,7 @@ fn exercise_value(node: &mut Node, client: Connection) {
         ask(node, line);
     }
     let (digest, dumped) = (ask(node, "DEBUG DIGEST-VALUE key"), dump(node, client, "key"));
+    assert!(digest.starts_with('*'), "{digest}");
     assert!(restore(node, client, "again", &dumped).starts_with('+'), "RESTORE rejected the node's own dump");
     let ask = |node: &mut Node, line: &str| assert!(!node.call(client, line).is_empty(), "no reply to {line}");
     assert_eq!(node.call(client, "DEBUG DIGEST-VALUE again"), digest);
@@ -97,7 +98,6 @@ fn exercise_value(node: &mut Node, client: Connection) {
         ask(node, line);
     }
     for key in ["key", "again"] {
-        ask(node, &format!("DEBUG RELOAD NOSAVE NOFLUSH {key}"));
         ask(node, &format!("UNLINK {key}"));
     }
     ask(node, "FLUSHALL");
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn valid_payloads_are_usable() {
         for (number, payload) in PAYLOADS.iter().enumerate() {
-            let mut node = Node::new(1, 1, Settings { enable_debug_command: 0, ..Settings::default() });
+            let mut node = Node::new(1, 1, Settings { enable_debug_command: 2, ..Settings::default() });
             let client = node.connect(0);
             let reply = restore(&mut node, client, "key", payload);
             assert_eq!(reply, "+OK\r\n", "{number}: {payload:?}");

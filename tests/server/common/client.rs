@@ -122,7 +122,11 @@ impl Client {
 
     /// Sends a command whose arguments are separated by single spaces, and returns its reply.
     pub fn run(&mut self, line: &str) -> Raw {
-        self.call(&line.split(' ').collect::<Vec<_>>())
+        let reply = self.call(&line.split(' ').collect::<Vec<_>>());
+        // Two servers that both refuse DEBUG DIGEST would seem to have the same data.
+        let is_disabled = line.starts_with("DEBUG ") && reply.starts_with(b"-ERR DEBUG command not allowed");
+        assert!(!is_disabled, "{line} needs --enable-debug-command yes");
+        reply
     }
 
     /// Sends one command like [`Client::run`], and does not wait for its reply.
