@@ -258,13 +258,13 @@ fn write_slots(slots: &SlotSet, reply: &mut Reply<'_>) {
 pub fn write_help(reply: &mut Reply<'_>) {
     const HELP: &[&str] = &[
         "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>] [SLOTS <n> <slot> ...]",
-        "    Begin to count time or bytes by key, of one command in <ratio>.",
+        "    Start tracking CPU time or network bytes per key, sampling one in <ratio> commands.",
         "GET",
         "    Return the <k> hottest keys so far (default: 10).",
         "STOP",
-        "    End counting.",
+        "    Stop tracking.",
         "RESET",
-        "    Forget what was counted.",
+        "    Discard the collected data.",
     ];
     help::write(reply, "HOTKEYS", HELP);
 }

@@ -173,7 +173,7 @@ pub fn write_commandlog_help(reply: &mut Reply<'_>) {
 const COMMANDLOG_HELP: &[&str] = &[
     "GET <count> <type>",
     "    Return the newest <count> entries of a log (-1 means all). Types: SLOW, LARGE-REQUEST, LARGE-REPLY.",
-    "    Entries are those of SLOWLOG GET; large ones have bytes in the place of microseconds.",
+    "    Entries have the format of SLOWLOG GET. The LARGE-* types report bytes instead of microseconds.",
     "LEN <type>",
     "    Return the length of a log.",
     "RESET <type>",

@@ -39,7 +39,7 @@ fn the_counter_predicts_which_scripts_the_directive_rejects() {
             }
         }
         let name = client.call(&["SCRIPT", "LOAD", OTHER_KEY]).strings().remove(0);
-        assert!(node.log().contains(&format!("Script {name} left its slot")));
+        assert!(node.log().contains(&format!("Script {name} accessed another slot")));
     }
 }
 

@@ -54,7 +54,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let encoding = EncodingConfig { limits: &exec.settings.encodings, hasher: exec.hasher };
     let value = dump::restore(payload, encoding).map_err(|problem| {
-        log::warn!("A payload of RESTORE is damaged: {problem}");
+        log::warn!("Corrupt RESTORE payload: {problem}");
         Error::new("ERR Bad data format")
     })?;
 

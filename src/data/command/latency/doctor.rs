@@ -45,21 +45,23 @@ fn advice(event: &str, settings: &Settings) -> Vec<String> {
         "command" => {
             let threshold = settings.latency_monitor_threshold.saturating_mul(1000);
             let logged = u64::try_from(settings.slowlog_log_slower_than).is_ok_and(|slower| slower <= threshold);
-            let inspect = "look at SLOWLOG GET for the commands that were slow; one command that handles many \
+            let inspect = "use SLOWLOG GET to find the slow commands. A command that processes many \
                            elements delays every client of its core."
                 .to_string();
-            let log = format!("the slow log misses some of these: CONFIG SET slowlog-log-slower-than {threshold}.");
+            let log = format!(
+                "the slow log threshold is too high to record them all: use CONFIG SET slowlog-log-slower-than {threshold}."
+            );
             if logged { vec![inspect] } else { vec![inspect, log] }
         }
         "fast-command" => vec![
-            "a command that does almost nothing was slow, so the core was not running: check for other programs on \
-             this core, a virtual machine without its CPU, or swapping."
+            "an O(1) or O(log N) command was slow, which suggests a stalled thread: check for other processes on \
+             the same CPU, CPU steal time, or swapping."
                 .to_string(),
         ],
-        "expire-cycle" => vec!["many keys die at the same time: spread their deadlines.".to_string()],
+        "expire-cycle" => vec!["many keys expire at the same time: add jitter to their TTLs.".to_string()],
         "eviction-cycle" | "eviction-del" => {
             vec![
-                "much had to be evicted at once: lower maxmemory in small steps, and avoid single huge values."
+                "a lot of data was evicted at once: lower maxmemory in small steps, and avoid very large values."
                     .to_string(),
             ]
         }

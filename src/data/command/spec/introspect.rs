@@ -36,19 +36,19 @@ pub fn command(args: &[&[u8]], reply: &mut Reply<'_>, visible: impl Fn(&Spec) ->
 
 const HELP: &[&str] = &[
     "(no subcommand)",
-    "    Tell the facts about all commands, as INFO without names.",
+    "    Return details about all commands.",
     "COUNT",
-    "    Tell how many commands there are.",
+    "    Return the number of commands.",
     "LIST [FILTERBY (MODULE <module-name>|ACLCAT <category>|PATTERN <pattern>)]",
     "    List the names of commands and subcommands.",
     "INFO [<command-name> ...]",
-    "    Tell the facts about the given commands, or about all.",
+    "    Return details about the specified commands (default: all).",
     "DOCS [<command-name> ...]",
-    "    Tell the documentation of the given commands, or of all.",
+    "    Return the documentation of the specified commands (default: all).",
     "GETKEYS <full-command>",
-    "    Tell which arguments of a command are keys.",
+    "    Return the keys of a full command.",
     "GETKEYSANDFLAGS <full-command>",
-    "    Tell which arguments of a command are keys and what it does with them.",
+    "    Return the keys of a full command and their access flags.",
 ];
 
 /// Writes a container command's HELP reply: the usage line, `lines`, and the entry for HELP itself.

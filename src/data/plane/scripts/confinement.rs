@@ -84,7 +84,7 @@ impl Confinement {
         if job.began_ns >= self.next_log_ns {
             self.next_log_ns = job.began_ns + LOG_INTERVAL_NS;
             log::info!(
-                "Script {} left its slot. With cluster-confine-scripts, it needs the flag allow-cross-slot-keys.",
+                "Script {} accessed another slot. With cluster-confine-scripts, it needs the allow-cross-slot-keys flag.",
                 job.name().escape_ascii()
             );
         }
