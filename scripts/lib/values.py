@@ -96,6 +96,42 @@ class Key(NamedTuple):
         return self._replace(deadline=0) == other._replace(deadline=0) and (late or self.deadline == other.deadline)
 
 
+def read_keys(node: Connection, names: list[str], expiry: bool = True, field_expiry: bool = False) -> list[Key]:
+    """Reads keys of the selected database. The flags select the expiry times to read, which older servers cannot report."""
+    kinds = node.pipeline([("TYPE", name) for name in names])
+    deadlines = node.pipeline([("PEXPIRETIME" if expiry else "EXISTS", name) for name in names])
+    lengths = node.pipeline([(LENGTHS.get(kind, "EXISTS"), name) for name, kind in zip(names, kinds, strict=True)])
+    questions: dict[int, Sequence[object]] = {}
+    values: dict[int, Any] = {}
+    for number, (name, kind, length) in enumerate(zip(names, kinds, lengths, strict=True)):
+        if kind in WHOLE and kind != "string" and isinstance(length, int) and length > LARGE:
+            values[number] = in_pieces(node, name, kind)
+        elif kind in WHOLE:
+            command, *rest = WHOLE[kind]
+            questions[number] = (command, name, *rest)
+    values = {number: plain(kinds[number], value) for number, value in (values | ask(node, questions)).items()}
+    more = details(node, names, kinds, values, field_expiry)
+    return [
+        Key(kind, deadlines[number], str(lengths[number]), values.get(number), more.get(number))
+        for number, kind in enumerate(kinds)
+    ]
+
+
+def details(node: Connection, names: list[str], kinds: list[str], values: dict[int, Any], field_expiry: bool) -> dict[int, Any]:
+    """Returns the values' metadata: consumer groups of streams, and expiry times of hash fields."""
+    streams = [number for number, kind in enumerate(kinds) if kind == "stream"]
+    groups = ask(node, {number: ("XINFO", "GROUPS", names[number]) for number in streams})
+    found: dict[int, Any] = {}
+    for number, told in groups.items():
+        found[number] = [named(group) for group in told] if isinstance(told, list) else str(told)
+    if field_expiry:
+        hashes = {number: value for number, value in values.items() if isinstance(value, dict) and value}
+        words = {number: (names[number], "FIELDS", len(fields), *fields) for number, fields in hashes.items()}
+        for number, told in ask(node, {number: ("HPEXPIRETIME", *rest) for number, rest in words.items()}).items():
+            found[number] = dict(zip(hashes[number], told, strict=True)) if isinstance(told, list) else str(told)
+    return found
+
+
 class Comparison:
     """Compares two nodes and holds the result."""
 
@@ -156,37 +192,7 @@ class Comparison:
         return changes
 
     def _read(self, node: Connection, names: list[str]) -> list[Key]:
-        kinds = node.pipeline([("TYPE", name) for name in names])
-        deadlines = node.pipeline([("PEXPIRETIME" if self.has_deadlines else "EXISTS", name) for name in names])
-        lengths = node.pipeline([(LENGTHS.get(kind, "EXISTS"), name) for name, kind in zip(names, kinds, strict=True)])
-        questions: dict[int, Sequence[object]] = {}
-        values: dict[int, Any] = {}
-        for number, (name, kind, length) in enumerate(zip(names, kinds, lengths, strict=True)):
-            if kind in WHOLE and kind != "string" and isinstance(length, int) and length > LARGE:
-                values[number] = in_pieces(node, name, kind)
-            elif kind in WHOLE:
-                command, *rest = WHOLE[kind]
-                questions[number] = (command, name, *rest)
-        values = {number: plain(kinds[number], value) for number, value in (values | ask(node, questions)).items()}
-        more = self._details(node, names, kinds, values)
-        return [
-            Key(kind, deadlines[number], str(lengths[number]), values.get(number), more.get(number))
-            for number, kind in enumerate(kinds)
-        ]
-
-    def _details(self, node: Connection, names: list[str], kinds: list[str], values: dict[int, Any]) -> dict[int, Any]:
-        """Returns the values' metadata: consumer groups of streams, and expiry times of hash fields."""
-        streams = [number for number, kind in enumerate(kinds) if kind == "stream"]
-        groups = ask(node, {number: ("XINFO", "GROUPS", names[number]) for number in streams})
-        found: dict[int, Any] = {}
-        for number, told in groups.items():
-            found[number] = [named(group) for group in told] if isinstance(told, list) else str(told)
-        if self.has_field_deadlines:
-            hashes = {number: value for number, value in values.items() if isinstance(value, dict) and value}
-            words = {number: (names[number], "FIELDS", len(fields), *fields) for number, fields in hashes.items()}
-            for number, told in ask(node, {number: ("HPEXPIRETIME", *rest) for number, rest in words.items()}).items():
-                found[number] = dict(zip(hashes[number], told, strict=True)) if isinstance(told, list) else str(told)
-        return found
+        return read_keys(node, names, self.has_deadlines, self.has_field_deadlines)
 
     def __str__(self) -> str:
         told = f"{self.keys} keys were compared, value by value: {len(self.different) or 'none'} differ"

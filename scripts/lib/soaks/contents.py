@@ -1,24 +1,19 @@
-"""Reads a node's data key by key, to report the differences between two nodes."""
+"""Records a node's per-key digests, for comparison with another node or after a restart. `lib.values` reads the values."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
 
-from lib.soaks.client import Client, Command
+from lib.node import Connection
+from lib.soaks.client import REPLY_SECONDS, Client
+from lib.values import read_keys
 
 SOON_MS = 3000  # a key with a shorter TTL may have expired on only one of the nodes
-READERS: dict[str, tuple[object, ...]] = {
-    "string": ("GET",),
-    "list": ("LRANGE", 0, -1),
-    "zset": ("ZRANGE", 0, -1, "WITHSCORES"),
-    "set": ("SMEMBERS",),
-    "hash": ("HGETALL",),
-    "stream": ("XRANGE", "-", "+"),
-}
 
 
 @dataclass
@@ -78,14 +73,7 @@ def describe_differences(primary: int, replica: int, databases: int) -> Iterator
 
 def value_of(port: int, database: int, name: str) -> Any:
     """The value of a key, in an order that does not depend on the node."""
-    with Client(port) as client:
-        client.ask("READONLY")
-        kind = client.pipeline([["SELECT", database], ["TYPE", name]])[1].decode()
-        if kind not in READERS:
-            return None
-        command, *rest = READERS[kind]
-        question: Command = [str(command), name, *map(str, rest)]
-        value = client.ask(*question)
-    if kind in ("zset", "hash") and isinstance(value, list):
-        value = list(zip(value[::2], value[1::2], strict=True))
-    return sorted(value, key=str) if kind in ("zset", "set", "hash") and isinstance(value, list) else value
+    with closing(Connection(port, REPLY_SECONDS, errors="backslashreplace")) as node:
+        node.pipeline([("READONLY",), ("SELECT", database)])
+        value = read_keys(node, [name])[0].value
+    return sorted(value.items()) if isinstance(value, dict) else value
