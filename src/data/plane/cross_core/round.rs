@@ -14,7 +14,7 @@
 //! two rounds as its core did. Each key sees the same commands in the same order. A client that reacts to part of a
 //! round observes all of it, because delivery is causal ([`mesh`](crate::mesh)) and locked shards catch up
 //! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and subscribers see it
-//! (`push/order.rs`).
+//! (`push/order.rs`). A round without writes bypasses the log, so that reads take no node-wide lock there.
 //!
 //! A write that may wake a multi-core waiter affects all of the waiter's cores. It therefore waits for its client's
 //! commands on other cores, and the client's later commands wait for it. This lets it wait for shard locks without
@@ -86,14 +86,16 @@ impl Round {
         let (round, is_needed) = (self.turn, std::mem::take(&mut self.is_needed));
         (self.turn, self.commands) = (round + 1, 0);
         if is_needed {
-            let writes = |batch: &HopBatch| logs && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0;
-            let of = new_batches(outbox).filter(|batch| writes(batch)).count() as u32;
-            debug_assert!(new_batches(outbox).count() > 1, "a round spans cores and is sent in one flush");
-            self.in_flight.push((round, new_batches(outbox).count(), Listeners::default()));
+            // The log also waits for the batches that only read: they order the round's writes after those that they saw.
+            let is_logged =
+                logs && new_batches(outbox).any(|batch| batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0);
+            let batches = new_batches(outbox).count();
+            debug_assert!(batches > 1, "a round spans cores and is sent in one flush");
+            self.in_flight.push((round, batches, Listeners::default()));
             for batch in new_batches(outbox) {
                 debug_assert!(batch.round.is_none(), "a batch belongs to one round");
                 batch.round = Some(RoundId { sender: sender.0, turn: round });
-                batch.share = (of > 1 && writes(batch)).then_some(Share { sender: sender.0.into(), round, of });
+                batch.share = is_logged.then_some(Share { sender: sender.0.into(), round, of: batches as u32 });
             }
         }
         is_needed
@@ -127,4 +129,27 @@ fn new_batches(outbox: &mut Outbox) -> impl Iterator<Item = &mut HopBatch> {
         Message::Hop(batch) if !batch.is_rest => Some(&mut **batch),
         _ => None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many shares the log expects, according to each batch of a round.
+    fn expected_shares(flags: [u32; 2]) -> Vec<Option<u32>> {
+        let mut outbox = Outbox::new(CoreId(0), 2);
+        for (core, flags) in (0..).zip(flags) {
+            let mut batch = Box::<HopBatch>::default();
+            batch.flags = flags;
+            outbox.queue().push((CoreId(core).into(), Message::Hop(batch)));
+        }
+        assert!(Round { is_needed: true, ..Round::default() }.end(&mut outbox, CoreId(0), true));
+        new_batches(&mut outbox).map(|batch| batch.share.map(|share| share.of)).collect()
+    }
+
+    #[test]
+    fn log_waits_for_the_reads_of_a_round_that_writes() {
+        assert_eq!(expected_shares([flag::READONLY, flag::WRITE]), [Some(2); 2]);
+        assert_eq!(expected_shares([flag::READONLY; 2]), [None; 2]);
+    }
 }
