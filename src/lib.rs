@@ -19,6 +19,7 @@
 //! | the command table, and which arguments are keys | [`data::command::spec`] |
 //! | handlers, such as `string/set.rs` | [`data::command`], called by [`data::plane::dispatch`] |
 //! | keys, expiry, snapshots; collections | [`data::store`]; [`data::types`] |
+//! | the definition of each value type | [`data::types::value`] |
 //! | MOVED, ASK, CROSSSLOT, CLUSTERDOWN | [`data::route`] |
 //! | which core owns a slot, and how that changes | [`slot::owner`], [`data::plane::reassign`] |
 //! | hops, shard locks, transactions, blocking commands | [`data::plane::cross_core`], [`data::plane::message`] |

@@ -42,3 +42,21 @@ pub mod stats;
 #[cfg(any(test, fuzzing))]
 pub mod testing;
 pub mod timeout;
+
+use super::exec::Handler;
+
+/// The handlers of each group, by lower-case command name.
+pub(crate) const HANDLERS: &[&[(&str, Handler)]] = &[
+    string::HANDLERS,
+    generic::HANDLERS,
+    memory::HANDLERS,
+    list::HANDLERS,
+    hash::HANDLERS,
+    set::HANDLERS,
+    zset::HANDLERS,
+    geo::HANDLERS,
+    stream::HANDLERS,
+    bitmap::HANDLERS,
+    hyperloglog::HANDLERS,
+    sort::HANDLERS,
+];

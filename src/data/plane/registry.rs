@@ -2,8 +2,8 @@
 //!
 //! Built at startup, immutable, and shared by all cores.
 
+use crate::data::command;
 use crate::data::command::spec::{self, Spec, flag};
-use crate::data::command::{bitmap, generic, geo, hash, hyperloglog, list, memory, set, sort, stream, string, zset};
 use crate::data::plane::commands::{
     acl, client_library, connection, debug, function, introspection, memory as plane_memory, script, server, slots,
 };
@@ -55,21 +55,7 @@ impl Registry {
         for spec in ["acl", "cluster", "config"].into_iter().filter_map(by_full_name).flat_map(Spec::subcommands) {
             add(spec.full_name(), Run::Node(server::to_bus));
         }
-        let keyed = [
-            string::HANDLERS,
-            generic::HANDLERS,
-            memory::HANDLERS,
-            list::HANDLERS,
-            hash::HANDLERS,
-            set::HANDLERS,
-            zset::HANDLERS,
-            geo::HANDLERS,
-            stream::HANDLERS,
-            bitmap::HANDLERS,
-            hyperloglog::HANDLERS,
-            sort::HANDLERS,
-        ];
-        for (name, handler) in keyed.into_iter().flatten() {
+        for (name, handler) in command::HANDLERS.iter().copied().flatten() {
             add(name, Run::Keyed(*handler));
         }
         for name in run::COMMANDS {

@@ -1,38 +1,7 @@
 //! The command table, assembled from the group files at compile time.
 
-use super::doc::Doc;
-use super::groups::{
-    bitmap, cluster, connection, generic, geo, hash, hyperloglog, list, pubsub, scripting, server, set, sorted_set,
-    stream, string, transactions,
-};
-use super::row::Row;
-use super::{Spec, docs};
-
-/// Commands of one group, with their documentation in the same order.
-struct Group {
-    name: &'static str,
-    rows: &'static [Row],
-    docs: &'static [Doc],
-}
-
-const GROUPS: &[Group] = &[
-    Group { name: "string", rows: string::ROWS, docs: docs::string::DOCS },
-    Group { name: "generic", rows: generic::ROWS, docs: docs::generic::DOCS },
-    Group { name: "list", rows: list::ROWS, docs: docs::list::DOCS },
-    Group { name: "hash", rows: hash::ROWS, docs: docs::hash::DOCS },
-    Group { name: "set", rows: set::ROWS, docs: docs::set::DOCS },
-    Group { name: "sorted-set", rows: sorted_set::ROWS, docs: docs::sorted_set::DOCS },
-    Group { name: "stream", rows: stream::ROWS, docs: docs::stream::DOCS },
-    Group { name: "bitmap", rows: bitmap::ROWS, docs: docs::bitmap::DOCS },
-    Group { name: "hyperloglog", rows: hyperloglog::ROWS, docs: docs::hyperloglog::DOCS },
-    Group { name: "geo", rows: geo::ROWS, docs: docs::geo::DOCS },
-    Group { name: "pubsub", rows: pubsub::ROWS, docs: docs::pubsub::DOCS },
-    Group { name: "transactions", rows: transactions::ROWS, docs: docs::transactions::DOCS },
-    Group { name: "scripting", rows: scripting::ROWS, docs: docs::scripting::DOCS },
-    Group { name: "connection", rows: connection::ROWS, docs: docs::connection::DOCS },
-    Group { name: "server", rows: server::ROWS, docs: docs::server::DOCS },
-    Group { name: "cluster", rows: cluster::ROWS, docs: docs::cluster::DOCS },
-];
+use super::Spec;
+use super::groups::{GROUPS, Group};
 
 /// The number of top-level commands. Their IDs precede those of subcommands.
 pub const TOP_LEVEL: usize = count(false);
