@@ -74,7 +74,7 @@ enum Repair {
     Resume(Pid),
     Unblock(Vec<Rule>),
     RestoreNetwork,
-    RepairDisk(Node),
+    RestoreDisk(Node),
     SetClock(Node),
     RemoveLag(Pid),
     EndFlood,
@@ -338,7 +338,7 @@ impl<'a> Injector<'a> {
             self.broken_disks.insert(node);
         }
         kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(health));
-        vec![Repair::RepairDisk(node)]
+        vec![Repair::RestoreDisk(node)]
     }
 
     fn slow_down(&mut self, node: Node, is_bus_core: bool) -> Vec<Repair> {
@@ -421,7 +421,7 @@ impl<'a> Injector<'a> {
             Repair::Resume(pid) => kernel::with(|kernel| kernel.resume(pid)),
             Repair::Unblock(rules) => kernel::with(|kernel| kernel.network.remove_rules(&rules)),
             Repair::RestoreNetwork => kernel::with(|kernel| kernel.network.degrade(0, None)),
-            Repair::RepairDisk(node) => {
+            Repair::RestoreDisk(node) => {
                 self.broken_disks.remove(&node);
                 kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(Health::Good));
             }
