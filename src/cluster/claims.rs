@@ -10,7 +10,7 @@ use super::now::Now;
 use super::slots::{bits_of, has_slot, overlap, slots_in};
 use super::view::View;
 use super::wire::{Body, Header, SlotBits};
-use crate::contract::topology::{Direction, NodeFlags};
+use crate::contract::topology::Direction;
 use crate::slot::Slot;
 
 /// A primary's claim to slots.
@@ -33,8 +33,8 @@ impl Claim {
         // Ignore it if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate the arrival, or if
         // the owner itself has contradicted it.
         let is_denied = view.nodes[node].disjoint_in == Some(epoch);
-        let is_new = epoch > view.myself().config_epoch && view.foreign_nodes == 0 && !is_denied;
-        (view.nodes[node].config_epoch == epoch && view.is_voter(node) && is_new).then(|| {
+        let is_new = epoch > view.myself().config_epoch() && view.foreign_nodes() == 0 && !is_denied;
+        (view.nodes[node].config_epoch() == epoch && view.is_voter(node) && is_new).then(|| {
             let mine = slots_in(slots).filter(|slot| view.owns(*slot));
             Claim::new(node, epoch, &bits_of(mine.chain(slots_in(&view.slots.claimed_bits(node)))))
         })
@@ -42,7 +42,7 @@ impl Claim {
 
     /// Returns whether a header agrees with the slot map, and its claim if that may change anything.
     pub fn from_header(view: &View, sender: NodeIx, header: &Header) -> (bool, Option<Claim>) {
-        let owner = if view.nodes[sender].is_primary() { Some(sender) } else { view.nodes[sender].replicaof };
+        let owner = if view.nodes[sender].is_primary() { Some(sender) } else { view.nodes[sender].replicaof() };
         let agrees = owner.is_none_or(|owner| *view.slots.bits(owner) == *header.slots);
         let is_new = owner == Some(sender) && (!agrees || overlap(view.slots.disclaimed_bits(), &header.slots));
         (agrees, is_new.then(|| Claim::new(sender, header.config_epoch, &accepted_slots(view, sender, header))))
@@ -56,7 +56,7 @@ impl Claim {
         let lost = *view.slots.bits(sender);
         view.slots.unassign_all_of(sender);
         let node = &mut view.nodes[sender];
-        node.flags = node.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
+        node.mark_replica();
         node.demoted_in = header.current_epoch;
         node.mark_pings_stale();
         view.pending.config_changed();
@@ -81,14 +81,14 @@ impl Claim {
         epoch: u64,
         claimed: &SlotBits,
     ) -> Option<Claim> {
-        let before = view.nodes[node].replicaof;
+        let before = view.nodes[node].replicaof();
         view.set_primary(node);
         let is_succeeded = |before: &NodeIx| {
             let had = view.slots.bits(*before);
-            let is_of_shard = |source: NodeIx| source == *before || view.nodes[source].replicaof == Some(*before);
+            let is_of_shard = |source: NodeIx| source == *before || view.nodes[source].replicaof() == Some(*before);
             let has_arrived =
                 view.slots.arrivals().any(|(slot, source)| is_of_shard(source) && has_slot(claimed, slot));
-            has_arrived || view.nodes[*before].config_epoch < epoch && overlap(had, claimed)
+            has_arrived || view.nodes[*before].config_epoch() < epoch && overlap(had, claimed)
         };
         let succeeded = before.filter(is_succeeded);
         if let Some(before) = succeeded {
@@ -97,7 +97,7 @@ impl Claim {
         // The old primary may have bumped to the election's epoch just before failing, so the elected node wins a tie. A delayed
         // packet from before the sender's demotion does not count as an election.
         let is_elected = epoch > view.nodes[node].demoted_in;
-        let tied = before.filter(|before| view.nodes[*before].config_epoch == epoch);
+        let tied = before.filter(|before| view.nodes[*before].config_epoch() == epoch);
         let before = tied.or(succeeded).filter(|_| is_elected)?;
         Some(Claim { succeeds: Some(before), ..Claim::new(node, epoch, claimed) })
     }
@@ -105,7 +105,7 @@ impl Claim {
     /// Assigns the claimed slots that are unclaimed or held under a lower epoch. Returns the primary that this node must follow.
     pub fn apply(&self, view: &mut View, migration: &mut Migration, lease: &mut Lease) -> Option<NodeIx> {
         let (claimer, claimed) = (self.claimer, &*self.slots);
-        let mine = if view.myself().is_primary() { Some(view.me) } else { view.myself().replicaof };
+        let mine = if view.myself().is_primary() { Some(view.me()) } else { view.myself().replicaof() };
         let (mut taken_from_mine, mut lost, mut have_moved) = (0, Vec::new(), true);
         let mut changes = view.slots.claimed_bits(claimer);
         changes.iter_mut().zip(claimed).for_each(|(known, claimed)| *known ^= claimed);
@@ -128,9 +128,9 @@ impl Claim {
                 have_moved &= migration.inherited.is_migrating_to(view, slot, claimer)
                     || migration.handover.is_granted(slot, claimer);
             }
-            if owner == Some(view.me) {
+            if owner == Some(view.me()) {
                 lost.push(slot);
-            } else if owner.is_some() && view.myself().replicaof == Some(claimer) {
+            } else if owner.is_some() && view.myself().replicaof() == Some(claimer) {
                 migration.catch_up.add(slot);
             }
             view.assign(slot, claimer);
@@ -144,7 +144,7 @@ impl Claim {
         let is_defended =
             |primary: NodeIx| view.nodes[primary].terms().has_arrivals && !view.nodes[primary].has_failed();
         let stays =
-            have_moved && migration.inherited.imports_slots(view) || view.myself().replicaof.is_some_and(is_defended);
+            have_moved && migration.inherited.imports_slots(view) || view.myself().replicaof().is_some_and(is_defended);
         let left_empty = taken_from_mine > 0 && !stays && mine.is_some_and(|mine| view.slots.count(mine) == 0);
         if taken_from_mine > 0 && self.succeeds == mine {
             view.successor = Some(view.nodes[claimer].id);
@@ -165,16 +165,16 @@ impl Claim {
     fn wins(&self, view: &View, migration: &Migration, slot: Slot) -> bool {
         let Claim { claimer, epoch, succeeds, .. } = *self;
         let Some(owner) = view.slots.claimed_owner(slot) else { return true };
-        let known = view.nodes[owner].config_epoch;
+        let known = view.nodes[owner].config_epoch();
         let is_moving = view.slots.opened(slot, Direction::Migrating) == Some(claimer);
-        let is_granted = owner == view.me && migration.handover.is_granted(slot, claimer);
+        let is_granted = owner == view.me() && migration.handover.is_granted(slot, claimer);
         is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
     }
 
     /// Returns the node to replicate after the claimer has taken this shard's last slots.
     fn next_primary(&self, view: &View, taken: usize) -> Option<NodeIx> {
         let successor = view.successor.and_then(|id| view.nodes.find(id)).filter(|node| view.is_voter(*node));
-        let may_follow = view.options.allow_replica_migration || slots_in(&self.slots).count() == taken;
+        let may_follow = view.options().allow_replica_migration || slots_in(&self.slots).count() == taken;
         successor.or(may_follow.then_some(self.claimer))
     }
 }
@@ -183,22 +183,22 @@ impl Claim {
 /// have been replaced, and would win back its old slots.
 pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
     let (other, myself) = (&view.nodes[sender], view.myself());
-    let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch;
-    let may_take_epoch = || view.state.may_bump_epoch(&view.options, now) && view.check_next_epoch(now).is_ok();
+    let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
+    let may_take_epoch = || view.state.may_bump_epoch(view.options(), now) && view.check_next_epoch(now).is_ok();
     // A peer that is denied a lease because of this conflict can never resolve it.
-    let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me), &header.slots);
+    let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me()), &header.slots);
     if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
         return;
     }
-    view.epochs.current = view.epochs.current.saturating_add(1);
-    log::info!("configEpoch collision with node {other}. configEpoch set to {}", view.epochs.current);
-    view.nodes[view.me].config_epoch = view.epochs.current;
+    let epoch = view.epochs().current().saturating_add(1);
+    log::info!("configEpoch collision with node {other}. configEpoch set to {epoch}");
+    view.raise_config_epoch(epoch);
     view.pending.config_changed();
 }
 
 /// Records whether an applied header conflicts with this node's slots, and corrects its sender if it is stale.
 pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, agrees: bool) {
-    let is_disjoint = agrees || !overlap(view.slots.bits(view.me), &header.slots);
+    let is_disjoint = agrees || !overlap(view.slots.bits(view.me()), &header.slots);
     view.nodes[sender].disjoint_in = (view.nodes[sender].is_primary() && is_disjoint).then_some(header.config_epoch);
     if agrees {
         return;
@@ -222,7 +222,7 @@ pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {
 
 fn update_about(view: &View, owner: NodeIx) -> Body {
     let node = &view.nodes[owner];
-    Body::Update { config_epoch: node.config_epoch, node: node.id, slots: view.slots.claimed_bits(owner) }
+    Body::Update { config_epoch: node.config_epoch(), node: node.id, slots: view.slots.claimed_bits(owner) }
 }
 
 /// Returns whether a header may be out of date, because two links can reorder packets.
@@ -230,7 +230,7 @@ pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, head
     let node = &view.nodes[sender];
     let predates_role = match header.replicaof {
         // Only a fresh reply distinguishes a packet from before the promotion from CLUSTER RESET followed by REPLICATE.
-        Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch,
+        Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch(),
         // A packet from before the demotion would hide a sibling from elections.
         None => node.is_replica() && header.config_epoch <= node.demoted_in,
     };
@@ -239,7 +239,7 @@ pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, head
 
 /// Filters a delayed claim so that it takes no slots, which would otherwise be advertised under the newer epoch.
 fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
-    if header.config_epoch >= view.nodes[sender].config_epoch {
+    if header.config_epoch >= view.nodes[sender].config_epoch() {
         return *header.slots;
     }
     let is_harmless =

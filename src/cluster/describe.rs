@@ -53,7 +53,7 @@ impl<'c> Describer<'c> {
         let node = &self.view.nodes[ix];
         *line += node.id.as_str();
         let (ip, port) = match self.client {
-            Some(Transport { tls, ipv6 }) => (node.client_ip(ipv6), node.client_port(tls, &self.view.options)),
+            Some(Transport { tls, ipv6 }) => (node.client_ip(ipv6), node.client_port(tls, self.view.options())),
             None => (node.ip.as_str().into(), node.port),
         };
         write_to(line, format_args!(" {ip}:{port}@{}", node.bus_port));
@@ -62,9 +62,9 @@ impl<'c> Describer<'c> {
             *line += &node.hostname;
         }
         *line += " ";
-        write_flags(line, node.flags);
+        write_flags(line, node.flags());
         *line += " ";
-        *line += node.replicaof.map_or("-", |primary| self.view.nodes[primary].id.as_str());
+        *line += node.replicaof().map_or("-", |primary| self.view.nodes[primary].id.as_str());
         let unix_ms = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix_ms);
         let (ping, pong) = (unix_ms(node.waiting_since()), unix_ms(node.pong_received));
         let link = if node.link.is_some() || node.is_myself() { "connected" } else { "disconnected" };

@@ -84,12 +84,12 @@ impl Lease {
     }
 
     pub fn status(&self, view: &View, now: Now) -> LeaseState {
-        let is_deposed = !view.is_voter(view.me) && self.deposed_at.is_some_and(|at| self.lasts(at, now));
-        if view.myself().replicaof.is_some() || is_deposed {
+        let is_deposed = !view.is_voter(view.me()) && self.deposed_at.is_some_and(|at| self.lasts(at, now));
+        if view.myself().replicaof().is_some() || is_deposed {
             LeaseState::Lost
-        } else if view.foreign_nodes > 0 {
+        } else if view.foreign_nodes() > 0 {
             LeaseState::Unleased
-        } else if self.held_from.is_some_and(|from| self.lasts(from, now)) || !view.is_voter(view.me) {
+        } else if self.held_from.is_some_and(|from| self.lasts(from, now)) || !view.is_voter(view.me()) {
             LeaseState::Held
         } else {
             LeaseState::InDoubt
@@ -98,7 +98,7 @@ impl Lease {
 
     /// Ends the lease if the machine may have been suspended, or the lease time has changed.
     pub fn check_clocks(&mut self, view: &mut View, now: Now) {
-        let time_ms = view.options.lease_ms();
+        let time_ms = view.options().lease_ms();
         let last = view.own.clock.replace(now).unwrap_or(now);
         let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
         if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
@@ -112,7 +112,7 @@ impl Lease {
     /// Updates the cluster state when the lease expires or is regained.
     pub fn check_expiry(&mut self, view: &mut View, now: Now) {
         let has_expired = view.own.lapses && !self.lasts(self.safe_at, now);
-        let has_lapsed = view.is_voter(view.me) && (has_expired || view.looks_crashed_to_others());
+        let has_lapsed = view.is_voter(view.me()) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
             self.held_from = None;
             view.pending.publish |= view.state.rejoin(now);
@@ -129,9 +129,9 @@ impl Lease {
 
     /// Updates the lease mode. Returns whether a renewal is due.
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
-        let is_voter = view.is_voter(view.me);
+        let is_voter = view.is_voter(view.me());
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
-        let lapses = is_voter && view.options.has_short_lease() && view.foreign_nodes == 0 && may_be_replaced;
+        let lapses = is_voter && view.options().has_short_lease() && view.foreign_nodes() == 0 && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Peers apply the previous timeout until they are notified.
@@ -146,7 +146,7 @@ impl Lease {
 
     /// Returns the primary if it must be notified that this replica is eligible. It uses no short lease until then.
     pub fn primary_to_notify(&mut self, view: &View) -> Option<NodeId> {
-        let primary = view.myself().replicaof.map(|primary| &view.nodes[primary]).filter(|_| view.is_eligible());
+        let primary = view.myself().replicaof().map(|primary| &view.nodes[primary]).filter(|_| view.is_eligible());
         let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
         let has_changed = std::mem::replace(&mut self.notified, link) != link;
         link.filter(|_| has_changed).map(|(primary, _)| primary)
@@ -156,10 +156,11 @@ impl Lease {
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
         let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
         let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
-        if !view.is_voter(view.me) || view.foreign_nodes > 0 || !view.own.lapses && !asks_voters {
+        if !view.is_voter(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
             return None;
         }
-        let is_asked = |ix: NodeIx, node: &Node| node.replicaof == Some(view.me) || asks_voters && view.is_voter(ix);
+        let is_asked =
+            |ix: NodeIx, node: &Node| node.replicaof() == Some(view.me()) || asks_voters && view.is_voter(ix);
         let asked = view.nodes.iter().filter(|(ix, node)| is_asked(*ix, node) && !node.has_failed());
         let (asked, links): (Vec<NodeIx>, Vec<LinkId>) =
             asked.filter_map(|(ix, node)| Some((ix, node.link?.id))).unzip();
@@ -182,7 +183,7 @@ impl Lease {
             view.pending.evaluate |= view.state.down().is_some();
         }
         // A primary that waits for replicas confirms no write without a quorum, so its replicas must be free to replace it.
-        let needs_quorum = view.options.ack_replicas > 0 && now.mono_ms < self.wanted_until;
+        let needs_quorum = view.options().ack_replicas > 0 && now.mono_ms < self.wanted_until;
         let by_replicas = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
         if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_replicas()) {
             self.safe_at = stamp;
@@ -203,7 +204,7 @@ impl Lease {
     /// Returns whether `node` must have stopped serving after `silence` milliseconds.
     pub fn has_outlasted_lease(&self, view: &View, node: NodeIx, silence: u64, now: Now) -> bool {
         let (terms, listened) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
-        terms.lapses && view.options.fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
+        terms.lapses && view.options().fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
     }
 }
 
@@ -213,13 +214,12 @@ pub(super) fn promised_until(view: &View, primary: NodeIx) -> u64 {
 }
 
 fn has_forfeited_lease(view: &View, primary: NodeIx) -> bool {
-    view.options.fast_failure_detection && view.looks_crashed(primary)
+    view.options().fast_failure_detection && view.looks_crashed(primary)
 }
 
 pub(super) fn count_foreign_nodes(view: &mut View) {
     let count = view.nodes.iter().filter(|(_, node)| node.is_foreign()).count();
-    let before = std::mem::replace(&mut view.foreign_nodes, count);
-    view.pending.publish |= before != count;
+    let before = view.set_foreign_nodes(count);
     match (before, count) {
         (0, 1..) => log::warn!(
             "This cluster has nodes that are not coreslot, or too old: there are no leases, and ack-policy replicas and \
@@ -231,17 +231,17 @@ pub(super) fn count_foreign_nodes(view: &mut View) {
 }
 
 fn eligible_replicas(view: &View) -> impl Iterator<Item = &Node> {
-    view.nodes.replicas_of(view.me).map(|(_, node)| node).filter(|node| node.terms().is_eligible)
+    view.nodes.replicas_of(view.me()).map(|(_, node)| node).filter(|node| node.terms().is_eligible)
 }
 
 fn is_rejoining(view: &View, now: Now) -> bool {
-    view.options.fast_failure_detection && view.state.must_wait_to_rejoin(&view.options, now)
+    view.options().fast_failure_detection && view.state.must_wait_to_rejoin(view.options(), now)
 }
 
 /// Adopts strict mode from another node of this shard.
 pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
-    let shard = |node: NodeIx| view.nodes[node].replicaof.unwrap_or(node);
-    if view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me) {
+    let shard = |node: NodeIx| view.nodes[node].replicaof().unwrap_or(node);
+    if view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me()) {
         become_strict(view);
     }
 }
@@ -266,7 +266,7 @@ mod tests {
             lease.record_grant(&mut view, NodeIx(node), 10, at(20));
             assert_eq!(lease.status(&view, at(20)), status);
         }
-        assert_eq!(lease.status(&view, at(10 + view.options.lease_ms() * 9 / 10)), LeaseState::InDoubt);
+        assert_eq!(lease.status(&view, at(10 + view.options().lease_ms() * 9 / 10)), LeaseState::InDoubt);
         lease.check_clocks(&mut view, Now { unix_ms: 1000, mono_ms: 30 });
         assert_eq!(lease.status(&view, at(30)), LeaseState::InDoubt);
     }

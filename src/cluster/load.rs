@@ -33,11 +33,10 @@ impl Cluster {
         let nodes = load_nodes(&conf, options.tls_cluster, now)?;
         let slots = load_slots(&conf, &nodes)?;
         let me = find_myself(&nodes)?;
-        let mut epochs = Epochs { current: conf.current_epoch, last_vote: conf.last_vote_epoch };
-        epochs.catch_up(&nodes);
+        let epochs = Epochs::restore(conf.current_epoch, conf.last_vote_epoch, &nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
-        let mut view = View::new(options, nodes, me);
-        (view.slots, view.epochs, view.own.is_strict) = (slots, epochs, conf.is_strict);
+        let mut view = View::restore(options, nodes, me, slots, epochs);
+        view.own.is_strict = conf.is_strict;
         view.set_shard(conf.shard.unwrap_or(view.implied_shard()));
         for (source, slots) in &conf.arrived {
             let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
@@ -59,7 +58,7 @@ impl Cluster {
 
 impl View {
     fn nodes_conf(&self, migration: &Migration) -> String {
-        let Epochs { current, last_vote } = self.epochs;
+        let (current, last_vote) = (self.epochs().current(), self.epochs().last_vote());
         let mut text = Describer::new(self, None).all();
         text += &format!("vars currentEpoch {current} lastVoteEpoch {last_vote}");
         let ranges = |slots: &SlotSet| slots.to_string().replace(' ', ",");
@@ -84,20 +83,20 @@ impl View {
 
     /// Returns the default shard ID, used if nodes.conf has none.
     fn implied_shard(&self) -> NodeId {
-        self.nodes[self.myself().replicaof.unwrap_or(self.me)].id
+        self.nodes[self.myself().replicaof().unwrap_or(self.me())].id
     }
 
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>) {
         let (mut foreign, mut unassigned) = (SlotSet::default(), SlotSet::default());
         for slot in populated {
-            match self.slots.phase(slot, self.me) {
+            match self.slots.phase(slot, self.me()) {
                 Phase::Remote(owner) => {
                     foreign.insert(slot);
                     self.slots.open(slot, Direction::Importing, owner);
                 }
                 Phase::Unassigned => {
                     unassigned.insert(slot);
-                    self.assign(slot, self.me);
+                    self.assign(slot, self.me());
                 }
                 _ => continue,
             }
@@ -145,9 +144,9 @@ fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable
         if primary == replica {
             return Err(Corrupt::file(Problem::OwnPrimary));
         }
-        nodes[replica].replicaof = Some(primary);
+        nodes.set_replicaof(replica, Some(primary));
         // The file omits this flag, without which no replica would migrate to the primary.
-        nodes[primary].flags = nodes[primary].flags.with(NodeFlags::MIGRATE_TO);
+        nodes[primary].set_flag(NodeFlags::MIGRATE_TO, true);
     }
     Ok(nodes)
 }
@@ -163,7 +162,9 @@ fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
     // A replica's line holds its presumed primary's epoch, but it may have been elected under a lower one.
-    node.config_epoch = if node.is_replica() && !node.is_myself() { 0 } else { line.config_epoch };
+    if !node.is_replica() || node.is_myself() {
+        node.learn_epoch(line.config_epoch);
+    }
     node
 }
 

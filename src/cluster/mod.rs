@@ -167,7 +167,7 @@ impl Cluster {
     }
 
     fn assemble(mut view: View, random: Xoshiro256PlusPlus) -> Result<Cluster, OptionsError> {
-        view.options.check()?;
+        view.options().check()?;
         view.announce();
         view.pending.config_changed();
         let (lease, failover, migration) = Default::default();
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// Validates options for [`reconfigure`](Cluster::reconfigure), keeping the current bus port.
     pub fn check(&self, options: Options) -> Result<Options, OptionsError> {
-        let options = Options { bus_port: self.view.options.own_bus_port(), ..options };
+        let options = Options { bus_port: self.view.options().own_bus_port(), ..options };
         options.check().map(|()| options)
     }
 
@@ -233,7 +233,7 @@ impl Cluster {
 
     /// Records a successful save.
     pub fn saved(&mut self) {
-        self.view.saves_fail = false;
+        self.view.saved();
     }
 
     /// Reconciles the slot map with the slots `populated` from disk. Claims unassigned ones, and marks those of other nodes as
@@ -258,17 +258,17 @@ impl Cluster {
 
     /// Returns whether this node replicates a known primary.
     pub fn is_replica(&self) -> bool {
-        self.view.myself().replicaof.is_some()
+        self.view.myself().replicaof().is_some()
     }
 
     /// Returns whether any known node replicates this one, connected or not.
     pub fn has_replicas(&self) -> bool {
-        self.view.nodes.replicas_of(self.view.me).next().is_some()
+        self.view.nodes.replicas_of(self.view.me()).next().is_some()
     }
 
     /// Returns whether this node is a primary that owns slots.
     pub fn is_voting_primary(&self) -> bool {
-        self.view.is_voter(self.view.me)
+        self.view.is_voter(self.view.me())
     }
 
     /// Returns whether `cluster_state` is `fail`.
@@ -288,12 +288,12 @@ impl Cluster {
 
     /// Returns the ID of this node's primary.
     pub fn primary_id(&self) -> Option<NodeId> {
-        self.view.myself().replicaof.map(|primary| self.view.nodes[primary].id)
+        self.view.myself().replicaof().map(|primary| self.view.nodes[primary].id)
     }
 
     /// Returns the numbers of the last ping to any node, and of the last one that this node's primary answered.
     pub fn primary_pings(&self) -> Option<(u64, u64)> {
-        self.view.myself().replicaof.map(|primary| (self.bus.links.last_ping(), self.view.nodes[primary].reply.ping))
+        self.view.myself().replicaof().map(|primary| (self.bus.links.last_ping(), self.view.nodes[primary].reply.ping))
     }
 
     /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
@@ -305,7 +305,7 @@ impl Cluster {
     fn check_suspension(&mut self, now: Now) {
         self.lease.check_clocks(&mut self.view, now);
         self.lease.check_expiry(&mut self.view, now);
-        if self.view.state.was_suspended(&self.view.options, self.failover.manual.is_overdue(now), now) {
+        if self.view.was_suspended(self.failover.manual.is_overdue(now), now) {
             self.failover.election.cancel(&mut self.view);
             self.bus.reset_links(&mut self.view, now);
             self.view.pending.health_changed();
@@ -313,7 +313,7 @@ impl Cluster {
     }
 
     fn forget(&mut self, node: NodeIx) {
-        assert!(node != self.view.me, "a node does not forget itself");
+        assert!(node != self.view.me(), "a node does not forget itself");
         self.bus.links.disconnect(&mut self.view, node);
         self.bus.links.disconnect_inbound(&mut self.view, node);
         self.view.leave_primary(node);
@@ -336,7 +336,7 @@ impl Cluster {
     fn become_replica_of(&mut self, primary: NodeIx) {
         self.failover.manual.reset(&mut self.view);
         self.migration.handover_event(&mut self.view, Event::Demoted);
-        if self.view.myself().replicaof != Some(primary) {
+        if self.view.myself().replicaof() != Some(primary) {
             self.migration.inherited = Default::default();
         }
         self.view.replicate(primary);
@@ -344,8 +344,8 @@ impl Cluster {
 
     /// Promotes this replica. Its new config epoch must already be set.
     fn replace_primary(&mut self, now: Now) {
-        let Some(old) = self.view.myself().replicaof else { return };
-        self.view.set_primary(self.view.me);
+        let Some(old) = self.view.myself().replicaof() else { return };
+        self.view.set_primary(self.view.me());
         self.migration.inherit_slots(&mut self.view, old, now);
         self.failover.abort(&mut self.view);
         self.view.pending.config_changed();
@@ -355,8 +355,8 @@ impl Cluster {
     /// Makes this node a primary in a new shard. A replica deletes its copy of the data.
     fn leave_shard(&mut self) {
         if self.view.myself().is_replica() {
-            self.view.slots.unassign_all_of(self.view.me);
-            self.view.set_primary(self.view.me);
+            self.view.slots.unassign_all_of(self.view.me());
+            self.view.set_primary(self.view.me());
             self.view.pending.actions.push(Action::FlushAll);
         }
         self.migration.inherited = Default::default();
@@ -371,7 +371,7 @@ impl Cluster {
         self.view.follow_shard();
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
-        if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me) {
+        if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me()) {
             // This primary was replaced, so its remaining slots may have been reassigned too.
             self.view.pending.publish |= self.view.state.rejoin(now);
             self.view.pending.announce = true;

@@ -2,6 +2,8 @@
 //!
 //! A [`NodeIx`] is reused after its node is removed, so holders must drop it then. Iteration order is deterministic.
 
+mod status;
+
 use super::LinkId;
 use super::attributes::Attributes;
 use super::now::Now;
@@ -13,7 +15,7 @@ use crate::slot::owner::CorePorts;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::{Index, IndexMut};
 
 /// The capacity of the table. An index has 16 bits, and the highest value means "none".
@@ -39,7 +41,7 @@ pub struct TableFull;
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub struct Node {
-    pub flags: NodeFlags,
+    flags: NodeFlags,
     pub port: u16,
     pub bus_port: u16,
     /// Its plaintext client port with `tls-cluster yes`, its TLS port otherwise; 0 if it announces none.
@@ -56,7 +58,7 @@ pub struct Node {
     pub inbound_link: Option<Link>,
     pub id: NodeId,
     /// The node it replicates; a replica's primary can be unknown.
-    pub replicaof: Option<NodeIx>,
+    replicaof: Option<NodeIx>,
     /// Its address; empty until known.
     pub ip: String,
     /// Its announced host name; empty for none.
@@ -67,7 +69,7 @@ pub struct Node {
     /// A hash of its `availability-zone`, or 0 if unset.
     pub zone: u32,
     /// For a replica, the highest epoch it has advertised; see [`NodeTable::effective_epoch`].
-    pub config_epoch: u64,
+    config_epoch: u64,
     /// Its current epoch when it last became a replica. Any election that it wins afterwards has a higher epoch.
     pub demoted_in: u64,
     /// The epoch of its last direct claim, if that included none of this node's slots.
@@ -402,13 +404,21 @@ impl std::fmt::Display for Node {
 pub struct NodeTable {
     entries: Vec<Option<Node>>,
     by_id: HashMap<NodeId, NodeIx, RandomState>,
+    /// Indexes `Node::replicaof` as (primary, replica) pairs, because elections look up replicas on every packet.
+    replicas: BTreeSet<(NodeIx, NodeIx)>,
+}
+
+fn replicas_in(pairs: &BTreeSet<(NodeIx, NodeIx)>, primary: NodeIx) -> impl Iterator<Item = NodeIx> {
+    pairs.range((primary, NodeIx(0))..(primary, NodeIx(NO_NODE))).map(|(_, replica)| *replica)
 }
 
 impl NodeTable {
     /// Adds `node`, whose ID must be unique.
     pub fn insert(&mut self, node: Node) -> Result<NodeIx, TableFull> {
         assert!(!self.by_id.contains_key(&node.id), "duplicate node ID");
-        let index = self.entries.iter().position(Option::is_none).unwrap_or(self.entries.len());
+        debug_assert!(node.replicaof.is_none(), "a new node has no primary");
+        let end = self.entries.len();
+        let index = if self.len() == end { end } else { self.entries.iter().position(Option::is_none).unwrap_or(end) };
         if index == MAX_NODES {
             return Err(TableFull);
         }
@@ -423,6 +433,7 @@ impl NodeTable {
     pub fn remove(&mut self, ix: NodeIx) -> Option<Node> {
         let node = self.entries[ix.index()].take()?;
         self.by_id.remove(&node.id);
+        self.replicas.retain(|(primary, replica)| *primary != ix && *replica != ix);
         for other in self.entries.iter_mut().flatten() {
             other.failure_reports.retain(|report| report.reporter != ix);
             if other.replicaof == Some(ix) {
@@ -430,6 +441,21 @@ impl NodeTable {
             }
         }
         Some(node)
+    }
+
+    /// Sets or clears the primary of `replica`. Returns the previous one.
+    pub fn set_replicaof(&mut self, replica: NodeIx, primary: Option<NodeIx>) -> Option<NodeIx> {
+        debug_assert!(primary.is_none_or(|ix| ix != replica && self.get(ix).is_some()), "invalid primary");
+        let previous = std::mem::replace(&mut self[replica].replicaof, primary);
+        if let Some(previous) = previous {
+            self.replicas.remove(&(previous, replica));
+        }
+        self.replicas.extend(primary.map(|primary| (primary, replica)));
+        previous
+    }
+
+    pub fn has_replicas(&self) -> bool {
+        !self.replicas.is_empty()
     }
 
     pub fn rename(&mut self, ix: NodeIx, id: NodeId) {
@@ -462,11 +488,16 @@ impl NodeTable {
     }
 
     pub fn replicas_of(&self, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
-        self.iter().filter(move |(_, node)| node.replicaof == Some(primary))
+        replicas_in(&self.replicas, primary).map(|ix| (ix, &self[ix]))
     }
 
     pub fn replicas_mut(&mut self, primary: NodeIx) -> impl Iterator<Item = &mut Node> {
-        self.entries.iter_mut().flatten().filter(move |node| node.replicaof == Some(primary))
+        let (mut entries, mut next) = (self.entries.iter_mut(), 0);
+        replicas_in(&self.replicas, primary).filter_map(move |ix| {
+            let skipped = ix.index() - next;
+            next = ix.index() + 1;
+            entries.nth(skipped)?.as_mut()
+        })
     }
 
     /// Returns the config epoch of `node`, or of its primary if it is a replica.
@@ -515,11 +546,11 @@ mod tests {
     fn a_removed_node_is_forgotten_by_all_others() {
         let mut table = NodeTable::default();
         let (a, b) = (table.insert(node(b'a')).unwrap(), table.insert(node(b'b')).unwrap());
-        table[a].replicaof = Some(b);
+        table.set_replicaof(a, Some(b));
         table[a].failure_reports.push(FailureReport { reporter: b, at: at(0) });
         table.remove(b);
         assert_eq!(table.len(), 1);
-        assert_eq!(table[a].replicaof, None);
+        assert_eq!((table[a].replicaof, table.replicas_of(b).count()), (None, 0));
         assert_eq!(table[a].count_failure_reports(at(0), 1000), 0);
         assert_eq!(table.insert(node(b'c')), Ok(b), "the index is reused");
     }

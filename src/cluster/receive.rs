@@ -53,8 +53,8 @@ impl Cluster {
         // All other packets need a known sender.
         let sender = sender?;
         let Cluster { view, bus, lease, failover, migration, .. } = self;
-        let from_primary = view.myself().replicaof == Some(sender);
-        let from_replica = view.nodes[sender].replicaof == Some(view.me);
+        let from_primary = view.myself().replicaof() == Some(sender);
+        let from_replica = view.nodes[sender].replicaof() == Some(view.me());
         match body {
             Body::Fail(failed) => bus.fail_received(view, sender, failed, now),
             Body::Publish { sharded, channel, message } => {
@@ -198,7 +198,7 @@ impl Cluster {
         };
         self.apply_claim(claim);
         let primary = header.replicaof.and_then(|id| self.view.nodes.find(id)).filter(|primary| *primary != sender);
-        if let Some(primary) = primary.filter(|primary| self.view.nodes[sender].replicaof != Some(*primary)) {
+        if let Some(primary) = primary.filter(|primary| self.view.nodes[sender].replicaof() != Some(*primary)) {
             self.view.set_replica_of(sender, primary);
         }
     }
@@ -206,7 +206,7 @@ impl Cluster {
     fn apply_slots(&mut self, sender: NodeIx, header: &Header) {
         let (agrees, claim) = Claim::from_header(&self.view, sender, header);
         self.apply_claim(claim);
-        if self.view.myself().replicaof == Some(sender) {
+        if self.view.myself().replicaof() == Some(sender) {
             self.migration.catch_up.primary_reported(header);
         }
         check_conflicts(&mut self.view, &mut self.bus, sender, header, agrees);
@@ -215,7 +215,7 @@ impl Cluster {
     /// Handles UPDATE: a third party's report of a node's slots.
     fn handle_update(&mut self, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<()> {
         self.apply_claim(Claim::from_repeated_update(&self.view, node, epoch, slots));
-        if self.view.nodes[node].config_epoch >= epoch {
+        if self.view.nodes[node].config_epoch() >= epoch {
             return None;
         }
         let promotion = Claim::promote(&mut self.view, &mut self.migration, node, epoch, slots);

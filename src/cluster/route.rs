@@ -38,7 +38,7 @@ impl Cluster {
     /// Updates the replication state. Call before [`tick`](Cluster::tick).
     pub fn replication(&mut self, replication: Replication) {
         self.view.replication = replication;
-        self.view.nodes[self.view.me].replication_offset = replication.offset;
+        self.view.myself_mut().replication_offset = replication.offset;
         self.failover.link.update(&self.view, self.bus.links.last_ping());
     }
 
@@ -148,7 +148,7 @@ impl Cluster {
     fn renew_lease(&mut self, now: Now) {
         let Some(links) = self.lease.renew(&mut self.view, now) else { return };
         self.bus.send_lease(&mut self.view, &links, GossipKind::Ping, now.mono_ms);
-        let me = self.view.me;
+        let me = self.view.me();
         self.lease.record_grant(&mut self.view, me, now.mono_ms, now);
     }
 
@@ -165,8 +165,8 @@ impl Cluster {
 
     /// Returns how many replicas must have the slots from `source`, so that their confirmed writes stay protected.
     pub fn replicas_for_import(&self, source: NodeId) -> usize {
-        let electable = self.view.nodes.replicas_of(self.view.me).filter(|(_, node)| node.is_electable()).count();
-        electable.min(self.view.options.ack_replicas.max(self.is_strict(source).into()).into())
+        let electable = self.view.nodes.replicas_of(self.view.me()).filter(|(_, node)| node.is_electable()).count();
+        electable.min(self.view.options().ack_replicas.max(self.is_strict(source).into()).into())
     }
 
     /// Returns whether this shard confirms replies under `ack-policy` or `read-policy`, or is configured to.
@@ -236,7 +236,7 @@ impl Cluster {
             }
             Mode::Takeover => {
                 log::warn!("Taking over the master (user request).");
-                self.view.epochs.bump(&mut self.view.nodes, self.view.me);
+                self.view.take_next_epoch();
                 self.replace_primary(now);
             }
         }
@@ -292,7 +292,7 @@ impl Cluster {
 
     /// Returns the owner of `slot`, unless it is this node.
     pub fn other_owner(&self, slot: Slot) -> Option<NodeId> {
-        let owner = self.view.slots.owner(slot).filter(|owner| *owner != self.view.me)?;
+        let owner = self.view.slots.owner(slot).filter(|owner| *owner != self.view.me())?;
         Some(self.view.nodes[owner].id)
     }
 
@@ -345,7 +345,7 @@ impl Cluster {
 
     /// Schedules cleanup of the `populated` slots that other nodes own.
     pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
-        let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me), Phase::Remote(_));
+        let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me()), Phase::Remote(_));
         let strays = populated.into_iter().filter(is_stray).collect();
         self.migration.strays.add(&mut self.view, strays);
         self.settle(now)

@@ -197,7 +197,8 @@ mod tests {
         }
 
         fn mark(&mut self, node: u16, flags: NodeFlags) {
-            self.nodes[NodeIx(node)].flags = NodeFlags::PRIMARY.with(flags);
+            let node = &mut self.nodes[NodeIx(node)];
+            *node = Node::new(node.id, NodeFlags::PRIMARY.with(flags));
         }
     }
 

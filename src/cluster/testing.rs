@@ -182,7 +182,7 @@ impl Network {
             own.into_iter().for_each(|(_, link)| self.close(member, link));
             let id = self.id(member);
             for Member { cluster, .. } in &mut self.members {
-                cluster.view.replication.link_up &= cluster.view.myself().replicaof != cluster.view.nodes.find(id);
+                cluster.view.replication.link_up &= cluster.view.myself().replicaof() != cluster.view.nodes.find(id);
             }
             // Drop in-flight events.
             self.events.retain(
@@ -327,7 +327,7 @@ pub fn view_of(me: u16) -> View {
         let node = view.nodes.insert(Node::new(NodeId::parse(&[b'a' + number as u8; 40]).unwrap(), flags)).unwrap();
         match number {
             0..3 => view.slots.assign(Slot::new(number).unwrap(), node),
-            _ => view.nodes[node].replicaof = Some(NodeIx(0)),
+            _ => _ = view.nodes.set_replicaof(node, Some(NodeIx(0))),
         }
     }
     view

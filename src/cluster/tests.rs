@@ -382,7 +382,7 @@ fn cluster_info_matches_redis() {
     node.cluster.bus.stats.sent.count(MessageKind::FailoverAuthRequest);
     node.cluster.bus.stats.received.count(MessageKind::Pong);
     let peer = node.cluster.view.nodes.find(NodeId::parse(PEER.as_bytes()).unwrap()).unwrap();
-    node.cluster.view.nodes[peer].flags = NodeFlags::PRIMARY.with(NodeFlags::PFAIL);
+    node.cluster.view.nodes[peer].mark_suspected();
     assert_eq!(
         node.text_of("CLUSTER INFO"),
         "cluster_state:fail|cluster_slots_assigned:20|cluster_slots_ok:10|cluster_slots_pfail:10|\

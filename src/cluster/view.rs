@@ -17,21 +17,21 @@ use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub struct View {
-    pub options: Options,
+    options: Options,
     pub nodes: NodeTable,
-    pub me: NodeIx,
+    me: NodeIx,
     pub slots: SlotMap,
-    pub epochs: Epochs,
+    epochs: Epochs,
     pub state: State,
     pub replication: Replication,
     /// The number of peers without lease support, as of the last tick.
-    pub foreign_nodes: usize,
+    foreign_nodes: usize,
     pub own: OwnStatus,
     /// The node that replaced this shard's primary, while the old primary still owns migrating slots.
     pub successor: Option<NodeId>,
     pub pending: Pending,
     /// Whether the last attempt to save failed.
-    pub saves_fail: bool,
+    saves_fail: bool,
     /// The address in the last [`Action::Replicate`].
     following: Option<(String, u16)>,
 }
@@ -55,6 +55,77 @@ pub struct OwnStatus {
 impl View {
     pub fn new(options: Options, nodes: NodeTable, me: NodeIx) -> View {
         View { options, nodes, me, state: State::starting(), ..View::default() }
+    }
+
+    /// Creates a view from the contents of nodes.conf.
+    pub fn restore(options: Options, nodes: NodeTable, me: NodeIx, slots: SlotMap, epochs: Epochs) -> View {
+        View { slots, epochs, ..View::new(options, nodes, me) }
+    }
+
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    #[cfg(test)]
+    pub fn options_mut(&mut self) -> &mut Options {
+        &mut self.options
+    }
+
+    pub fn me(&self) -> NodeIx {
+        self.me
+    }
+
+    pub fn epochs(&self) -> Epochs {
+        self.epochs
+    }
+
+    /// Raises the current epoch. Returns whether it changed.
+    pub fn raise_current_epoch(&mut self, epoch: u64) -> bool {
+        self.epochs.raise(epoch)
+    }
+
+    /// Raises this node's config epoch, and the current epoch if that is lower.
+    pub fn raise_config_epoch(&mut self, epoch: u64) {
+        debug_assert!(epoch >= self.myself().config_epoch(), "the config epoch decreases");
+        self.epochs.raise(epoch);
+        self.myself_mut().learn_epoch(epoch);
+    }
+
+    /// Takes the highest config epoch without an election.
+    pub fn take_next_epoch(&mut self) {
+        self.epochs.bump(&mut self.nodes, self.me);
+    }
+
+    /// Records a vote in the current epoch.
+    pub fn record_vote(&mut self) {
+        debug_assert!(self.is_voter(self.me), "only primaries with slots vote");
+        self.epochs.record_vote();
+    }
+
+    /// Takes a new ID and clears the epochs, which must not decrease under the same ID.
+    pub fn reset_identity(&mut self, id: NodeId) {
+        self.epochs = Epochs::default();
+        self.myself_mut().reset_epoch();
+        self.nodes.rename(self.me, id);
+        self.set_shard(id);
+    }
+
+    pub fn foreign_nodes(&self) -> usize {
+        self.foreign_nodes
+    }
+
+    /// Updates the number of peers without lease support. Returns the previous number.
+    pub fn set_foreign_nodes(&mut self, count: usize) -> usize {
+        self.pending.publish |= self.foreign_nodes != count;
+        std::mem::replace(&mut self.foreign_nodes, count)
+    }
+
+    pub fn myself_mut(&mut self) -> &mut Node {
+        &mut self.nodes[self.me]
+    }
+
+    pub fn my_replicas_mut(&mut self) -> impl Iterator<Item = &mut Node> {
+        self.nodes.replicas_mut(self.me)
     }
 
     pub fn myself(&self) -> &Node {
@@ -103,8 +174,8 @@ impl View {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
         let is_newer = |owner: &Node| match owner.has_failed() && header.replicaof.is_none() {
-            true => owner.config_epoch >= header.config_epoch,
-            false => owner.config_epoch > header.config_epoch,
+            true => owner.config_epoch() >= header.config_epoch,
+            false => owner.config_epoch() > header.config_epoch,
         };
         slots_in(&of_others)
             .filter_map(|slot| self.slots.claimed_owner(slot))
@@ -123,15 +194,13 @@ impl View {
         }
         myself.attributes.clone_from(&options.attributes);
         myself.hostname = options.announce_hostname.clone().unwrap_or_default();
-        myself.flags = myself.flags.without(NodeFlags::NO_FAILOVER);
-        if options.replica_no_failover {
-            myself.flags = myself.flags.with(NodeFlags::NO_FAILOVER);
-        }
+        myself.set_flag(NodeFlags::NO_FAILOVER, options.replica_no_failover);
     }
 
     fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags, Attributes) {
-        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, flags, attributes, .. } = self.myself();
-        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, *flags, attributes.clone())
+        let Node { ip, hostname, port, secondary_port, bus_port, core_ports, attributes, .. } = self.myself();
+        let flags = self.myself().flags();
+        (ip.clone(), hostname.clone(), [*port, *secondary_port, *bus_port], *core_ports, flags, attributes.clone())
     }
 
     pub fn replication_address(&self, host: &str, node: &Node) -> Option<(String, u16)> {
@@ -140,11 +209,11 @@ impl View {
 
     pub fn check_invariants(&self) {
         let exists = |ix: NodeIx| self.nodes.get(ix).is_some();
-        assert!(self.myself().config_epoch <= self.epochs.current, "configEpoch exceeds currentEpoch");
+        assert!(self.myself().config_epoch() <= self.epochs.current(), "configEpoch exceeds currentEpoch");
         assert!(self.slots.owners().all(exists), "a removed node owns slots");
         for (ix, node) in self.nodes.iter() {
             assert_eq!(node.is_myself(), ix == self.me, "misplaced MYSELF flag");
-            assert!(node.replicaof.is_none_or(|primary| primary != ix && exists(primary)), "invalid primary");
+            assert!(node.replicaof().is_none_or(|primary| primary != ix && exists(primary)), "invalid primary");
             assert!(node.failure_reports.is_sorted_by(|a, b| a.reporter < b.reporter), "unsorted failure reports");
             assert!(node.failure_reports.iter().all(|report| exists(report.reporter)), "report from a removed node");
         }
@@ -167,15 +236,15 @@ impl View {
 
     /// Assigns `slot`. In a cluster with replicas, a primary's first slot makes it a target for replica migration.
     pub fn assign(&mut self, slot: Slot, owner: NodeIx) {
+        debug_assert!(self.nodes.get(owner).is_some(), "a removed node gets a slot");
         self.slots.assign(slot, owner);
         if owner != self.me {
             self.slots.close(slot, Direction::Migrating);
         } else {
             self.successor = None;
         }
-        if self.slots.count(owner) == 1 && self.nodes.iter().any(|(_, node)| node.replicaof.is_some()) {
-            let owner = &mut self.nodes[owner];
-            owner.flags = owner.flags.with(NodeFlags::MIGRATE_TO);
+        if self.slots.count(owner) == 1 && self.nodes.has_replicas() {
+            self.nodes[owner].set_flag(NodeFlags::MIGRATE_TO, true);
         }
     }
 
@@ -187,7 +256,7 @@ impl View {
         if self.myself().is_primary() {
             self.slots.close_all(); // Only primaries have open slots.
         }
-        if self.myself().replicaof != Some(primary) {
+        if self.myself().replicaof() != Some(primary) {
             // Strict mode is adopted again if the new primary is strict.
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
@@ -205,10 +274,10 @@ impl View {
         }
         let was_replica = self.leave_primary(node);
         let entry = &mut self.nodes[node];
-        entry.flags = entry.flags.without(NodeFlags::REPLICA).with(NodeFlags::PRIMARY);
+        entry.mark_primary();
         if was_replica && node != self.me {
             // The shard had replicas, so it qualifies for replica migration.
-            entry.flags = entry.flags.with(NodeFlags::MIGRATE_TO);
+            entry.set_flag(NodeFlags::MIGRATE_TO, true);
         }
         self.pending.config_changed();
     }
@@ -216,33 +285,32 @@ impl View {
     pub fn set_replica_of(&mut self, node: NodeIx, primary: NodeIx) {
         assert!(node != primary, "a node does not replicate itself");
         self.leave_primary(node);
+        self.nodes.set_replicaof(node, Some(primary));
         let entry = &mut self.nodes[node];
-        entry.flags = entry.flags.without(NodeFlags::PRIMARY.with(NodeFlags::MIGRATE_TO)).with(NodeFlags::REPLICA);
-        (entry.replicaof, entry.confirmed) = (Some(primary), Confirmed::default());
+        entry.mark_replica();
+        entry.confirmed = Confirmed::default();
         if let Some(link) = &mut entry.link {
             link.synced_version = None;
         }
-        let primary = &mut self.nodes[primary];
-        primary.flags = primary.flags.with(NodeFlags::MIGRATE_TO);
+        self.nodes[primary].set_flag(NodeFlags::MIGRATE_TO, true);
         self.pending.config_changed();
     }
 
     /// Detaches `node` from its primary. Returns whether it had one.
     pub fn leave_primary(&mut self, node: NodeIx) -> bool {
-        let Some(primary) = self.nodes[node].replicaof.take() else { return false };
+        let Some(primary) = self.nodes.set_replicaof(node, None) else { return false };
         if primary == self.me {
             self.forget_arrivals();
         }
         if self.nodes.replicas_of(primary).next().is_none() {
-            let primary = &mut self.nodes[primary];
-            primary.flags = primary.flags.without(NodeFlags::MIGRATE_TO);
+            self.nodes[primary].set_flag(NodeFlags::MIGRATE_TO, false);
         }
         true
     }
 
     /// Returns the actual primary if this node is a sub-replica, and logs that.
     pub fn grand_primary(&self) -> Option<NodeIx> {
-        let grand = self.nodes[self.myself().replicaof?].replicaof.filter(|grand| *grand != self.me)?;
+        let grand = self.nodes[self.myself().replicaof()?].replicaof().filter(|grand| *grand != self.me)?;
         log::warn!("I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {}", self.nodes[grand]);
         Some(grand)
     }
@@ -256,7 +324,7 @@ impl View {
 
     /// Keeps a replica's shard ID equal to its primary's. It retains the ID when it is promoted.
     pub fn follow_shard(&mut self) {
-        let primary = self.myself().replicaof.map(|primary| &self.nodes[primary]);
+        let primary = self.myself().replicaof().map(|primary| &self.nodes[primary]);
         if let Some(primary) = primary.filter(|primary| primary.shard != ShardId::Unknown) {
             self.set_shard(primary.shard_id());
         }
@@ -268,7 +336,7 @@ impl View {
     }
 
     pub fn primary_address(&self) -> Option<(String, u16)> {
-        let primary = &self.nodes[self.myself().replicaof?];
+        let primary = &self.nodes[self.myself().replicaof()?];
         // Another node may have taken over its IP address.
         let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
         self.replication_address(host, primary)
@@ -286,6 +354,19 @@ impl View {
             None => self.pending.actions.insert(0, Action::StopReplication),
         }
         self.following = wanted;
+    }
+
+    /// See [`State::was_suspended`].
+    pub fn was_suspended(&mut self, overdue: bool, now: Now) -> bool {
+        self.state.was_suspended(&self.options, overdue, now)
+    }
+
+    pub fn saves_fail(&self) -> bool {
+        self.saves_fail
+    }
+
+    pub fn saved(&mut self) {
+        self.saves_fail = false;
     }
 
     pub fn save_failed(&mut self) {

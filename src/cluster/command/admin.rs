@@ -3,7 +3,6 @@
 use super::{Call, Refusal, shown_short};
 use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
-use crate::cluster::epochs::Epochs;
 use crate::cluster::nodes::random_id;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
@@ -15,7 +14,7 @@ pub(super) fn bump_epoch(view: &mut View, call: &Call<'_>, reply: &mut Reply<'_>
         return Err(Error::new("TRYAGAIN This master does not know yet whether it was replaced"));
     }
     let word = if view.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
-    reply.simple(&format!("{word} {}", view.myself().config_epoch));
+    reply.simple(&format!("{word} {}", view.myself().config_epoch()));
     Ok(())
 }
 
@@ -26,11 +25,10 @@ pub(super) fn set_config_epoch(view: &mut View, call: &Call<'_>) -> Result<(), E
     if view.nodes.len() > 1 {
         return Err(Refusal::EpochWithOthers.into());
     }
-    if view.myself().config_epoch != 0 {
+    if view.myself().config_epoch() != 0 {
         return Err(Refusal::EpochAlreadySet.into());
     }
-    view.nodes[view.me].config_epoch = epoch;
-    view.epochs.current = view.epochs.current.max(epoch);
+    view.raise_config_epoch(epoch);
     log::warn!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH");
     view.pending.config_changed();
     Ok(())
@@ -63,7 +61,7 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error>
 }
 
 fn forget_the_cluster(cluster: &mut Cluster) {
-    if cluster.view.myself().is_replica() || cluster.view.nodes.replicas_of(cluster.view.me).next().is_some() {
+    if cluster.view.myself().is_replica() || cluster.view.nodes.replicas_of(cluster.view.me()).next().is_some() {
         cluster.leave_shard();
     }
     // The bans must not spread to the next cluster that this node joins.
@@ -71,17 +69,14 @@ fn forget_the_cluster(cluster: &mut Cluster) {
     cluster.view.own.is_strict = false;
     cluster.view.slots.close_all();
     cluster.failover.manual.reset(&mut cluster.view);
-    cluster.view.slots.unassign_all_of(cluster.view.me);
+    cluster.view.slots.unassign_all_of(cluster.view.me());
     for other in cluster.view.peers() {
         cluster.forget(other);
     }
 }
 
 fn reset_identity(view: &mut View, id: NodeId) {
-    view.epochs = Epochs::default();
-    view.nodes[view.me].config_epoch = 0;
+    view.reset_identity(id);
     log::warn!("configEpoch set to 0 via CLUSTER RESET HARD");
-    view.nodes.rename(view.me, id);
-    view.set_shard(id);
     log::info!("Node hard reset, now I'm {id}");
 }

@@ -37,13 +37,13 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error
         Err(_) if NodeId::parse(id).is_some_and(|id| cluster.bus.bans.holds(id, call.now)) => return Ok(()),
         found => found?,
     };
-    if node == cluster.view.me {
+    if node == cluster.view.me() {
         return Err(Refusal::ForgetMyself.into());
     }
-    if cluster.view.myself().replicaof == Some(node) {
+    if cluster.view.myself().replicaof() == Some(node) {
         return Err(Refusal::ForgetMyPrimary.into());
     }
-    cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options.ban_seconds, call.now);
+    cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options().ban_seconds, call.now);
     cluster.forget(node);
     cluster.bus.bans.refresh(&cluster.view.nodes, call.now);
     cluster.view.pending.announce = true;
@@ -64,13 +64,13 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
         }
         _ => return Err(arity("replicate")),
     };
-    if primary == cluster.view.me {
+    if primary == cluster.view.me() {
         return Err(Refusal::ReplicateMyself.into());
     }
     if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::ReplicateReplica.into());
     }
-    let is_in_use = cluster.view.slots.count(cluster.view.me) != 0 || call.facts.keys != 0;
+    let is_in_use = cluster.view.slots.count(cluster.view.me()) != 0 || call.facts.keys != 0;
     if cluster.view.myself().is_primary() && is_in_use {
         return Err(Refusal::ReplicateWithData.into());
     }
@@ -97,7 +97,7 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     if cluster.view.myself().is_primary() {
         return Err(Refusal::FailoverOfPrimary.into());
     }
-    let primary = cluster.view.myself().replicaof.ok_or(Refusal::PrimaryUnknown)?;
+    let primary = cluster.view.myself().replicaof().ok_or(Refusal::PrimaryUnknown)?;
     let node = &cluster.view.nodes[primary];
     if mode == Mode::Coordinated && (node.has_failed() || node.is_unreachable()) {
         return Err(Refusal::PrimaryIsDown.into());

@@ -154,7 +154,7 @@ impl Cluster {
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Action>, Error> {
         let bumps = all.iter().any(|args| matches!(find(args), Ok(Handler::BumpEpoch)));
-        if may_wait && bumps && !self.view.epochs.is_greatest(&self.view.nodes, self.view.me) {
+        if may_wait && bumps && !self.view.epochs().is_greatest(&self.view.nodes, self.view.me()) {
             self.view.check_next_epoch(now)?;
         }
         for args in all {
@@ -169,7 +169,7 @@ impl Cluster {
         match find(call.args)? {
             Handler::Read(read) => read(&self.view, call, reply),
             Handler::Info => views::info(&self.view, &self.bus.stats, reply),
-            _ if self.view.saves_fail => Err(Refusal::NotSaved.into()),
+            _ if self.view.saves_fail() => Err(Refusal::NotSaved.into()),
             Handler::Write(write) => write(self, call).map(|()| reply.ok()),
             Handler::Slots(run, change) => run(&mut self.view, &self.migration, call, change).map(|()| reply.ok()),
             Handler::BumpEpoch => admin::bump_epoch(&mut self.view, call, reply),
@@ -178,7 +178,7 @@ impl Cluster {
 
     fn conclude(&mut self, now: Now) -> Vec<Action> {
         // The next tick retries a failed save, so that read-only commands do not wait for it.
-        if self.view.saves_fail { Vec::new() } else { self.settle(now) }
+        if self.view.saves_fail() { Vec::new() } else { self.settle(now) }
     }
 }
 

@@ -77,7 +77,7 @@ fn target(view: &View, slot: Slot, id: &[u8]) -> Result<NodeIx, Error> {
         return Err(Refusal::NotOwner(slot.number()).into());
     }
     let target = find_primary(view, id, Refusal::NodeNotKnown)?;
-    let Phase::Arrived(source) = view.slots.phase(slot, view.me) else { return Ok(target) };
+    let Phase::Arrived(source) = view.slots.phase(slot, view.me()) else { return Ok(target) };
     Err(Error::SlotUnreleased(slot.number(), view.nodes[source].id.as_str().into()))
 }
 
@@ -94,7 +94,7 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
     let keys = call.facts.keys_in_slot;
     let owner = find_primary(&cluster.view, id, Refusal::UnknownNode)?;
     let was_mine = cluster.view.owns(slot);
-    let is_mine = owner == cluster.view.me;
+    let is_mine = owner == cluster.view.me();
     if was_mine && !is_mine && keys != 0 {
         return Err(Refusal::SlotHasKeys(slot.number()).into());
     }
@@ -111,11 +111,11 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
     }
     if was_mine && !is_mine && !cluster.migration.inherited.imports_slots(&cluster.view) {
         // A primary that is left without slots replicates the new owner.
-        cluster.follow(cluster.view.options.allow_replica_migration.then_some(owner));
+        cluster.follow(cluster.view.options().allow_replica_migration.then_some(owner));
     }
     if let Some(source) = source {
         cluster.view.slots.close(slot, Direction::Importing);
-        if source != cluster.view.me {
+        if source != cluster.view.me() {
             slot_arrived(&mut cluster.view, slot, source);
         }
         cluster.migration.announce_arrival(&mut cluster.view, &mut cluster.bus, is_bumped, call.now);

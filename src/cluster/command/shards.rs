@@ -86,7 +86,7 @@ struct Piece {
 fn replicas_by_primary(view: &View) -> BTreeMap<NodeIx, Vec<NodeIx>> {
     let mut replicas: BTreeMap<NodeIx, Vec<NodeIx>> = BTreeMap::new();
     for (ix, node) in view.nodes.iter() {
-        if let Some(primary) = node.replicaof {
+        if let Some(primary) = node.replicaof() {
             replicas.entry(primary).or_default().push(ix);
         }
     }
@@ -115,7 +115,7 @@ impl NodeWriter<'_> {
     }
 
     fn endpoint<'n>(&'n self, node: &'n Node) -> Cow<'n, str> {
-        match self.view.options.endpoint {
+        match self.view.options().endpoint {
             EndpointType::Ip => self.ip(node),
             preferred => node.endpoint(preferred, self.facts.transport().ipv6),
         }
@@ -129,7 +129,7 @@ impl NodeWriter<'_> {
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.view.nodes[ix];
         let (main, secondary) = (node.port, node.secondary_port);
-        let (plain, tls) = if self.view.options.tls_cluster { (secondary, main) } else { (main, secondary) };
+        let (plain, tls) = if self.view.options().tls_cluster { (secondary, main) } else { (main, secondary) };
         let announced_or =
             |index: usize, real| Some(node.attributes.ports[index]).filter(|port| *port != 0).unwrap_or(real);
         let mut ports = [("port", announced_or(0, plain)), ("tls-port", announced_or(1, tls))];
@@ -147,13 +147,13 @@ impl NodeWriter<'_> {
 
     /// Writes `[endpoint, port, id, {metadata}]`.
     fn write_endpoint(&self, reply: &mut Reply<'_>, ix: NodeIx, core_port: Option<u16>) {
-        let (node, preferred) = (&self.view.nodes[ix], self.view.options.endpoint);
+        let (node, preferred) = (&self.view.nodes[ix], self.view.options().endpoint);
         reply.array(4);
         match preferred {
             EndpointType::Unknown => reply.null(),
             _ => reply.bulk(self.endpoint(node).as_bytes()),
         }
-        reply.int(i64::from(core_port.unwrap_or_else(|| node.client_port(self.facts.tls, &self.view.options))));
+        reply.int(i64::from(core_port.unwrap_or_else(|| node.client_port(self.facts.tls, self.view.options()))));
         reply.bulk(node.id.as_bytes());
         let ip = self.ip(node);
         let ip = (preferred != EndpointType::Ip).then_some(("ip", &*ip));

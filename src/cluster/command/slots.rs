@@ -16,7 +16,7 @@ pub(super) fn flush(view: &mut View, migration: &Migration, call: &Call<'_>) -> 
     if let Some(slot) = Slot::all().find(|slot| migration.handover.is_handed_over(*slot)) {
         return Err(Refusal::SlotHandedOver(slot.number()).into());
     }
-    view.slots.unassign_all_of(view.me);
+    view.slots.unassign_all_of(view.me());
     view.pending.config_changed();
     Ok(())
 }
@@ -76,7 +76,7 @@ impl Change {
             // Neither an owned nor an unassigned slot can be importing.
             view.slots.close(slot, Direction::Importing);
             match self {
-                Change::Add => view.assign(slot, view.me),
+                Change::Add => view.assign(slot, view.me()),
                 Change::Delete => view.slots.unassign(slot),
             }
         }

@@ -52,7 +52,7 @@ pub(super) fn replicas(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> R
 /// CLUSTER COUNT-FAILURE-REPORTS id
 pub(super) fn count_failure_reports(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let node = &view.nodes[find_node(view, call.parameters()[0])?];
-    reply.int(node.count_failure_reports(call.now, view.options.node_timeout_ms) as i64);
+    reply.int(node.count_failure_reports(call.now, view.options().node_timeout_ms) as i64);
     Ok(())
 }
 
@@ -99,7 +99,7 @@ pub(super) fn info(view: &View, stats: &BusStats, reply: &mut Reply<'_>) -> Resu
         slots.assigned() - fail - pfail,
         view.nodes.len(),
         view.state.size(),
-        view.epochs.current,
+        view.epochs().current(),
         view.nodes.effective_epoch(view.myself()),
     );
     text += &messages(&stats.sent, "sent");

@@ -48,10 +48,10 @@ impl OffsetComparison {
         }
         let began = *began;
         let keeps_trying =
-            view.is_in_strict_shard() && now.since(began) <= view.options.node_timeout_ms + COLLECT_TIMEOUT_MS;
-        let timeout_ms = if is_electing { view.options.manual_failover_timeout_ms } else { SILENT_MS };
+            view.is_in_strict_shard() && now.since(began) <= view.options().node_timeout_ms + COLLECT_TIMEOUT_MS;
+        let timeout_ms = if is_electing { view.options().manual_failover_timeout_ms } else { SILENT_MS };
         match requested {
-            _ if !view.is_voter(view.me) => *self = Self::Done,
+            _ if !view.is_voter(view.me()) => *self = Self::Done,
             Some(at) if now.since(at) <= timeout_ms => {}
             Some(_) if !keeps_trying => {
                 log::warn!("No replica took over: serving the local dataset.");
@@ -98,7 +98,7 @@ fn reaches_majority(view: &View) -> bool {
 }
 
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
-    view.nodes.replicas_of(view.me).filter(|(_, node)| node.is_electable())
+    view.nodes.replicas_of(view.me()).filter(|(_, node)| node.is_electable())
 }
 
 fn has_reported(node: &Node) -> bool {

@@ -83,7 +83,7 @@ impl ElectionDelay {
 pub fn retry_ms(view: &View, retries: u32) -> u64 {
     let slow = view.vote_timeout_ms().saturating_mul(2);
     let fast = FIRST_RETRY_MS.saturating_mul(1 << retries.min(32));
-    if view.options.fast_failover { fast.min(slow) } else { slow }
+    if view.options().fast_failover { fast.min(slow) } else { slow }
 }
 
 /// Orders this replica among all candidates.
@@ -96,7 +96,7 @@ impl Ranking<'_> {
     /// Returns the monotonic time at which to request votes.
     pub fn election_time(&self, primary: NodeIx, began: Now, jitter: u64, retries: u32, now: Now) -> u64 {
         let delays = self.delays(primary);
-        let delays = if retries > 0 && self.view.options.fast_failover { delays.again() } else { delays };
+        let delays = if retries > 0 && self.view.options().fast_failover { delays.again() } else { delays };
         let silence = if self.all_offsets_known(primary, began) { 0 } else { delays.silence };
         let own = began.mono_ms.saturating_add(delays.fixed + jitter % delays.random + silence);
         let turn = match self.last_request(now).filter(|_| delays.turn > 0) {
@@ -117,7 +117,7 @@ impl Ranking<'_> {
     fn yields_retry(&self, primary: NodeIx, retries: u32) -> bool {
         const TRIES: u32 = 4;
         let better = || self.rank_among_replicas(primary) + self.tie_rank(primary);
-        self.view.options.fast_failover && (1..=TRIES).contains(&retries) && better() > 0
+        self.view.options().fast_failover && (1..=TRIES).contains(&retries) && better() > 0
     }
 
     fn last_request(&self, now: Now) -> Option<Request> {
@@ -125,10 +125,10 @@ impl Ranking<'_> {
     }
 
     fn delays(&self, primary: NodeIx) -> ElectionDelay {
-        if !self.view.options.fast_failover {
+        if !self.view.options().fast_failover {
             return ElectionDelay::REDIS;
         }
-        let scaled = ElectionDelay::scaled(self.view.options.node_timeout_ms);
+        let scaled = ElectionDelay::scaled(self.view.options().node_timeout_ms);
         if self.view.looks_crashed(primary) || self.view.nodes[primary].terms().lapses {
             ElectionDelay::DEAD.at_most(scaled)
         } else {
@@ -173,7 +173,7 @@ impl Ranking<'_> {
             waits && self.view.slots.count(*ix) > 0 && position(*ix) < position(primary)
         };
         let candidates = self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_electable());
-        let primaries: BTreeSet<NodeIx> = candidates.filter_map(|node| node.replicaof).filter(goes_first).collect();
+        let primaries: BTreeSet<NodeIx> = candidates.filter_map(|node| node.replicaof()).filter(goes_first).collect();
         primaries.len() as u64
     }
 }

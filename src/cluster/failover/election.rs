@@ -107,7 +107,7 @@ impl Election {
             Stage::Requesting { voters, .. } if voters.len() < view.quorum() => return Err(Blocker::Votes),
             Stage::Requesting { epoch, .. } => return Ok(Step::Promote(*epoch)),
         }
-        let epoch = view.epochs.current.saturating_add(1);
+        let epoch = view.epochs().current().saturating_add(1);
         attempt.stage = Stage::Requesting { epoch, at: now, voters: BTreeSet::new() };
         view.own.is_candidate = true;
         Ok(Step::RequestVotes(epoch))
@@ -151,7 +151,7 @@ impl Election {
     }
 
     pub fn record_request(&mut self, view: &View, candidate: NodeIx, now: Now) {
-        if let Some(primary) = view.nodes[candidate].replicaof {
+        if let Some(primary) = view.nodes[candidate].replicaof() {
             self.last_request = Some(Request { primary: view.nodes[primary].id, at: now });
         }
     }
@@ -191,7 +191,7 @@ impl Election {
         }
         self.last_logged = Some((blocker, now));
         let failed_at = view.nodes[primary].failed_at;
-        let usual = view.options.node_timeout_ms.saturating_add(SILENT_MS);
+        let usual = view.options().node_timeout_ms.saturating_add(SILENT_MS);
         if blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= usual) {
             log::warn!("Currently unable to failover: {blocker}");
         }

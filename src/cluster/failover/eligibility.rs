@@ -49,7 +49,7 @@ impl Evidence {
     pub fn own(view: &View) -> Evidence {
         let Replication { data_missing, primary_silent_ms, .. } = view.replication;
         let is_fresh = max_data_age_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max));
-        Evidence { is_enabled: !view.options.replica_no_failover, has_data: !data_missing, is_fresh }
+        Evidence { is_enabled: !view.options().replica_no_failover, has_data: !data_missing, is_fresh }
     }
 
     /// Errs towards eligibility, because an unreachable peer may be on the majority side of a partition.
@@ -57,7 +57,7 @@ impl Evidence {
         let replica = &view.nodes[node];
         let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
         Evidence {
-            is_enabled: !replica.flags.any(NodeFlags::NO_FAILOVER),
+            is_enabled: !replica.flags().any(NodeFlags::NO_FAILOVER),
             has_data: !view.looks_crashed(node) && !replica.has_no_address(),
             is_fresh: !(replica.has_failed() && is_silent_for(max_data_age_ms(view).unwrap_or(0))),
         }
@@ -75,14 +75,14 @@ impl Evidence {
 
 /// Returns how long a replica stays eligible without contact with its primary; `None` means unlimited.
 pub fn max_data_age_ms(view: &View) -> Option<u64> {
-    let (factor, timeout) = (view.options.replica_validity_factor, view.options.node_timeout_ms);
-    let oldest = view.options.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
+    let (factor, timeout) = (view.options().replica_validity_factor, view.options().node_timeout_ms);
+    let oldest = view.options().repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
     // Failure detection itself takes one node timeout.
     (factor > 0).then_some(oldest.saturating_add(timeout))
 }
 
 pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
-    let primary = view.myself().replicaof?;
+    let primary = view.myself().replicaof()?;
     let wanted = view.own.force_ack || view.is_fenced() && Evidence::own(view).is_enabled;
     (view.myself().is_replica() && wanted && view.slots.count(primary) > 0).then_some(primary)
 }
@@ -95,13 +95,13 @@ impl View {
 
     /// Returns whether this replica has replicated from its current primary, however long ago.
     pub fn has_stream(&self) -> bool {
-        self.myself().replicaof.is_some() && self.replication.primary_silent_ms.is_some()
+        self.myself().replicaof().is_some() && self.replication.primary_silent_ms.is_some()
     }
 
     /// Returns whether a node of this shard has used `ack-policy` or `read-policy`, or this one is configured to wait for
     /// replicas.
     pub fn is_in_strict_shard(&self) -> bool {
-        self.own.is_strict || self.options.ack_replicas > 0
+        self.own.is_strict || self.options().ack_replicas > 0
     }
 
     /// Returns whether `node` could be elected without further contact with its primary.
@@ -112,9 +112,9 @@ impl View {
     /// Returns whether every sibling is fenced and not ahead (rule 2). Uses only replies to pings of the current election
     /// attempt.
     pub fn is_freshest(&self) -> bool {
-        let Some((primary, last_ping)) = self.myself().replicaof.zip(self.own.election_ping) else { return false };
+        let Some((primary, last_ping)) = self.myself().replicaof().zip(self.own.election_ping) else { return false };
         !awaits_lost_siblings(self, primary, self.own.clock.unwrap_or_default())
-            && self.siblings(self.me, primary).all(|Node { reply, .. }| {
+            && self.siblings(self.me(), primary).all(|Node { reply, .. }| {
                 let is_ahead = is_ahead((reply.terms, reply.offset), self.is_eligible(), self.replication.offset);
                 reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
             })
@@ -126,14 +126,14 @@ impl View {
     }
 
     pub fn is_fenced(&self) -> bool {
-        self.myself().replicaof.is_some_and(|primary| self.nodes[primary].has_failed())
+        self.myself().replicaof().is_some_and(|primary| self.nodes[primary].has_failed())
     }
 
     /// Returns the other electable coreslot replicas of `primary`. Includes sub-replicas, whose role may be stale.
     pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
-        let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof == Some(primary);
+        let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof() == Some(primary);
         let is_sibling =
-            move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof.is_some_and(follows);
+            move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof().is_some_and(follows);
         let others = self.nodes.iter().filter(is_sibling).map(|(_, node)| node);
         others.filter(|node| node.is_electable() && !node.is_foreign())
     }
@@ -155,10 +155,10 @@ impl Fence {
 
     pub fn finish_unfencing(&mut self, view: &View, now: Now) {
         let Some((primary, last_ping, began)) = self.0 else { return };
-        let primary = view.myself().replicaof.filter(|current| view.nodes[*current].id == primary);
+        let primary = view.myself().replicaof().filter(|current| view.nodes[*current].id == primary);
         let is_unfenced = |node: &Node| node.reply.ping > last_ping && !node.reply.terms.is_fenced;
         if now.since(began) > view.vote_timeout_ms()
-            || primary.is_none_or(|primary| view.siblings(view.me, primary).all(is_unfenced))
+            || primary.is_none_or(|primary| view.siblings(view.me(), primary).all(is_unfenced))
         {
             self.0 = None;
         }
@@ -172,7 +172,7 @@ fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
     let is_recent = |at: Now| at.mono_ms > last_packet && now.since(at) < view.vote_timeout_ms();
     let may_have_writes =
         |(ix, node): &(NodeIx, &Node)| node.failed_at.is_some_and(is_recent) && !view.looks_crashed(*ix);
-    (1..=view.nodes.replicas_of(primary).filter(may_have_writes).count()).contains(&view.options.ack_replicas.into())
+    (1..=view.nodes.replicas_of(primary).filter(may_have_writes).count()).contains(&view.options().ack_replicas.into())
 }
 
 /// Returns whether a voter can accept `candidate` as the most up-to-date replica (rule 3).
@@ -204,14 +204,14 @@ mod tests {
         assert!(view.is_eligible());
         view.replication.data_missing = true;
         assert_eq!(Evidence::own(&view).check(), Err(Ineligible::NoData));
-        view.options.replica_no_failover = true;
+        view.options_mut().replica_no_failover = true;
         assert_eq!(Evidence::own(&view).check(), Err(Ineligible::Disabled));
     }
 
     #[test]
     fn a_demoted_primary_counts_its_former_replicas_as_siblings() {
         let mut view = view_of(3);
-        view.nodes[NodeIx(4)].replicaof = Some(view.me);
-        assert!(view.siblings(view.me, NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
+        view.nodes.set_replicaof(NodeIx(4), Some(view.me()));
+        assert!(view.siblings(view.me(), NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
     }
 }

@@ -43,7 +43,7 @@ pub fn header_received(view: &mut View, sender: NodeIx, link: LinkId, header: &H
 }
 
 fn has_live_primary(view: &View, replica: NodeIx) -> bool {
-    let primary = view.nodes[replica].replicaof.map(|primary| &view.nodes[primary]);
+    let primary = view.nodes[replica].replicaof().map(|primary| &view.nodes[primary]);
     primary.is_some_and(|primary| primary.link.is_some() && !primary.has_failed())
 }
 
@@ -53,7 +53,7 @@ impl View {
         let node = &self.nodes[primary];
         let is_stale =
             |it: &Node| !it.is_foreign() && !it.is_myself() && Some(it.replication_offset) < node.sync.last_offset();
-        self.options.fast_failure_detection
+        self.options().fast_failure_detection
             && self.contact(primary) == Contact::Closed
             && self.nodes.replicas_of(primary).all(|(_, replica)| !replica.is_electable() || is_stale(replica))
     }
@@ -84,7 +84,7 @@ fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
 pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
     let node = &view.nodes[primary];
     let down_ms = node.silence_ms(now).max(node.failed_at.map_or(0, |at| now.since(at)));
-    down_ms <= view.options.node_timeout_ms
+    down_ms <= view.options().node_timeout_ms
 }
 
 /// Returns whether a candidate must wait for the node timeout, and records that.
@@ -123,7 +123,7 @@ impl LinkWatch {
 
     /// Pings the primary while this replica is disconnected or behind. That also starts the node timeout promptly.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
-        let Some(primary) = view.myself().replicaof else { return };
+        let Some(primary) = view.myself().replicaof() else { return };
         if self.lost_after.is_some() || view.nodes[primary].sync.last_offset() > Some(view.replication.offset) {
             bus.ping_if_idle(view, primary, now);
         }
@@ -146,7 +146,7 @@ pub struct OffsetReports {
 
 impl OffsetReports {
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        if !view.is_voter(view.me) {
+        if !view.is_voter(view.me()) {
             *self = OffsetReports::default();
             return;
         }
@@ -162,7 +162,7 @@ impl OffsetReports {
 
     /// Returns whether a replica at `offset` could still be considered in sync.
     pub fn admits(&self, view: &View, offset: u64) -> bool {
-        offset >= self.urgent && view.is_voter(view.me)
+        offset >= self.urgent && view.is_voter(view.me())
     }
 
     pub fn report_now(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
@@ -176,8 +176,8 @@ impl OffsetReports {
 
 /// Returns the replicas that could be elected early. One that has crashed must synchronize first.
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
-    let replicas = view.nodes.replicas_of(view.me);
-    replicas.filter(|(ix, node)| !node.flags.any(NodeFlags::NO_FAILOVER) && !view.looks_crashed(*ix))
+    let replicas = view.nodes.replicas_of(view.me());
+    replicas.filter(|(ix, node)| !node.flags().any(NodeFlags::NO_FAILOVER) && !view.looks_crashed(*ix))
 }
 
 /// Returns the link to `node`, unless reports would only pile up on it.

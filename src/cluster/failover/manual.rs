@@ -53,14 +53,14 @@ impl ManualFailover {
 
     pub fn start(&mut self, view: &mut View, mode: Mode, now: Now) {
         let side = if mode == Mode::Coordinated { Side::Replica { primary_offset: None } } else { Side::MayStart };
-        self.set(view, Some((side, now.mono_ms + view.options.manual_failover_timeout_ms)));
+        self.set(view, Some((side, now.mono_ms + view.options().manual_failover_timeout_ms)));
     }
 
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, replica: NodeIx, now: Now) {
         // The pause of an earlier attempt may have expired.
         view.replication.writes_paused = false;
-        let timeout_ms = view.options.manual_failover_timeout_ms;
+        let timeout_ms = view.options().manual_failover_timeout_ms;
         self.set(view, Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms)));
         view.pending.actions.push(Action::PauseWrites(Some(now.mono_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);

@@ -73,7 +73,7 @@ impl Failover {
     /// Applies a header. Returns whether to start the election of a manual failover.
     pub fn header_received(&mut self, view: &mut View, sender: NodeIx, header: &Header) -> bool {
         self.voter.release_ballots(header);
-        let is_paused_primary = view.myself().replicaof == Some(sender) && header.message_flags.paused;
+        let is_paused_primary = view.myself().replicaof() == Some(sender) && header.message_flags.paused;
         is_paused_primary && self.manual.primary_paused(view, header.offset)
     }
 
@@ -96,7 +96,7 @@ impl Failover {
                 if !view.own.force_ack {
                     // Exchange offsets with the siblings to determine the rank.
                     bus.gossip_with(view, GossipKind::Ping, |node| {
-                        node.replicaof == Some(primary) && !node.is_myself()
+                        node.replicaof() == Some(primary) && !node.is_myself()
                     });
                 }
                 return self.elect(view, bus, now);
@@ -105,8 +105,8 @@ impl Failover {
             Ok(Step::Promote(epoch)) => {
                 Self::report_promotion(view, primary, now);
                 log::warn!("Failover election won: I'm the new master.");
-                if view.myself().config_epoch < epoch {
-                    view.nodes[view.me].config_epoch = epoch;
+                if view.myself().config_epoch() < epoch {
+                    view.raise_config_epoch(epoch);
                     log::warn!("configEpoch set to {epoch} after successful failover");
                 }
                 return true;
@@ -129,13 +129,13 @@ impl Failover {
     }
 
     fn request_votes(view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {
-        view.epochs.current = epoch;
+        view.raise_current_epoch(epoch);
         log::warn!("Starting a failover election for epoch {epoch}.");
         let failed = &view.nodes[primary];
         // Voters must see FAIL first. After a node timeout they may have cleared it legitimately, so do not resend it.
         let is_new =
-            failed.has_failed() && failed.failed_at.is_some_and(|at| now.since(at) <= view.options.node_timeout_ms);
-        if is_new && view.options.fast_failover {
+            failed.has_failed() && failed.failed_at.is_some_and(|at| now.since(at) <= view.options().node_timeout_ms);
+        if is_new && view.options().fast_failover {
             bus.broadcast(view, view.packet(Body::Fail(failed.id)));
         }
         bus.broadcast(view, view.packet(Body::AuthRequest));
@@ -158,7 +158,7 @@ impl Failover {
         header: &Header,
         now: Now,
     ) {
-        if header.current_epoch == view.epochs.current {
+        if header.current_epoch == view.epochs().current() {
             self.election.record_request(view, sender, now);
         }
         self.vote(view, bus, lease, sender, header, now);
@@ -177,7 +177,7 @@ impl Failover {
             Ok(()) => {
                 view.pending.config_changed();
                 bus.send_to(view, sender, Body::AuthAck);
-                log::warn!("Failover auth granted to {candidate} for epoch {}", view.epochs.current);
+                log::warn!("Failover auth granted to {candidate} for epoch {}", view.epochs().current());
             }
             Err(vote::Denial::NoVoter) => {}
             Err(denial) => log::warn!("Failover auth denied to {candidate}: {denial}"),
@@ -186,27 +186,27 @@ impl Failover {
 
     pub fn acknowledgements_count(&self, view: &View) -> bool {
         let is_fenced = view.is_fenced() || self.fence.is_lifting();
-        view.myself().replicaof.is_some() && Evidence::own(view).is_enabled && !is_fenced && !view.own.force_ack
+        view.myself().replicaof().is_some() && Evidence::own(view).is_enabled && !is_fenced && !view.own.force_ack
     }
 
     /// Sends FAIL to unfenced siblings and polls their offsets, while fencing depends on them.
     pub fn poll_siblings(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let waits = view.own.election_ping.is_some() && view.must_yield();
         let waits = waits && view.is_fenced() || self.fence.is_lifting();
-        let Some(primary) = view.myself().replicaof.filter(|_| waits) else { return };
-        if view.nodes[primary].failed_at.is_some_and(|at| now.since(at) <= view.options.node_timeout_ms) {
+        let Some(primary) = view.myself().replicaof().filter(|_| waits) else { return };
+        if view.nodes[primary].failed_at.is_some_and(|at| now.since(at) <= view.options().node_timeout_ms) {
             let unfenced = view.nodes.replicas_of(primary).filter(|(_, node)| !node.terms().is_fenced);
             for sibling in unfenced.map(|(sibling, _)| sibling).collect::<Vec<_>>() {
                 bus.send_to(view, sibling, Body::Fail(view.nodes[primary].id));
             }
         }
-        let siblings: Vec<NodeId> = view.siblings(view.me, primary).map(|node| node.id).collect();
+        let siblings: Vec<NodeId> = view.siblings(view.me(), primary).map(|node| node.id).collect();
         bus.gossip_with(view, GossipKind::Ping, |node| siblings.contains(&node.id));
     }
 
     /// Sends MFSTART if a manual failover waits for `node` to pause. Runs for each new link too, because the request needs one.
     pub fn request_pause(&self, view: &mut View, bus: &mut Bus, node: NodeIx) {
-        if self.manual.awaits_pause() && view.myself().replicaof == Some(node) {
+        if self.manual.awaits_pause() && view.myself().replicaof() == Some(node) {
             bus.send_to(view, node, Body::ManualFailoverStart);
         }
     }

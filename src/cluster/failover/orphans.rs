@@ -39,7 +39,7 @@ impl Orphans {
         self.last_scan = Some(now);
         let working = working_replicas(view);
         mark_orphans(view, &working, now);
-        let may_migrate = view.options.allow_replica_migration && view.state.down().is_none();
+        let may_migrate = view.options().allow_replica_migration && view.state.down().is_none();
         let orphans = if may_migrate { find_orphans(view, now) } else { Vec::new() };
         if orphans != self.waiting {
             (self.waiting, self.waiting_since) = (orphans, now);
@@ -56,7 +56,7 @@ impl Orphans {
 fn working_replicas(view: &View) -> Working {
     let mut working = Working::new();
     for (_, node) in view.nodes.iter().filter(|(_, node)| node.is_replica() && !node.has_failed()) {
-        if let Some(primary) = node.replicaof {
+        if let Some(primary) = node.replicaof() {
             *working.entry(primary).or_default() += 1;
         }
     }
@@ -64,9 +64,9 @@ fn working_replicas(view: &View) -> Working {
 }
 
 fn mark_orphans(view: &mut View, working: &Working, now: Now) {
-    for ix in view.peers().into_iter().chain([view.me]) {
+    for ix in view.peers().into_iter().chain([view.me()]) {
         let node = &mut view.nodes[ix];
-        let had_replicas = node.flags.any(NodeFlags::MIGRATE_TO);
+        let had_replicas = node.flags().any(NodeFlags::MIGRATE_TO);
         let is_orphan = node.is_primary() && !node.has_failed() && had_replicas && !working.contains_key(&ix);
         node.orphaned_since = is_orphan.then(|| node.orphaned_since.unwrap_or(now));
     }
@@ -80,17 +80,17 @@ fn find_orphans(view: &View, now: Now) -> Vec<NodeIx> {
 
 /// Returns whether this node's primary keeps enough replicas without it.
 fn is_spare(view: &View) -> bool {
-    let Some(primary) = view.myself().replicaof else { return false };
+    let Some(primary) = view.myself().replicaof() else { return false };
     let doubtful = NodeFlags::FAIL.with(NodeFlags::PFAIL);
-    let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(doubtful)).count();
-    left > view.options.migration_barrier
+    let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags().any(doubtful)).count();
+    left > view.options().migration_barrier
 }
 
 /// Returns whether Redis's rule selects this node.
 fn is_redis_choice(view: &View, working: &Working) -> bool {
     let most = working.values().copied().max().unwrap_or(0);
     let is_candidate = |node: &Node| {
-        let siblings = node.replicaof.and_then(|primary| working.get(&primary));
+        let siblings = node.replicaof().and_then(|primary| working.get(&primary));
         node.is_replica() && !node.has_failed() && siblings == Some(&most)
     };
     let first = view.nodes.iter().filter(|(_, node)| is_candidate(node)).map(|(_, node)| node.id).min();

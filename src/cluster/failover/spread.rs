@@ -58,7 +58,7 @@ impl Cost {
 /// Redis's rule.
 pub fn rank(view: &View, orphans: &[NodeIx]) -> Option<Vec<Move>> {
     let absent = NodeFlags::FAIL.with(NodeFlags::HANDSHAKE).with(NodeFlags::NO_ADDRESS);
-    let is_live = |node: &&Node| !node.flags.any(absent);
+    let is_live = |node: &&Node| !node.flags().any(absent);
     let mut nodes = view.nodes.iter().map(|(_, node)| node).filter(is_live);
     if !nodes.all(|node| node.is_myself() || node.terms().spreads_replicas) {
         return None;
@@ -66,7 +66,7 @@ pub fn rank(view: &View, orphans: &[NodeIx]) -> Option<Vec<Move>> {
     let (mut moves, mut worst) = (Vec::new(), None);
     for (donor, primary) in view.nodes.iter().filter(|(_, node)| node.is_primary() && is_live(node)) {
         let replicas: Vec<&Node> = view.nodes.replicas_of(donor).map(|(_, node)| node).filter(is_live).collect();
-        if replicas.len() <= view.options.migration_barrier.max(1) {
+        if replicas.len() <= view.options().migration_barrier.max(1) {
             continue;
         }
         for replica in &replicas {

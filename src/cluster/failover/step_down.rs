@@ -29,7 +29,7 @@ impl StepDown {
             return is_redirecting.then(Vec::new);
         }
         let mut replicas: Vec<_> =
-            cluster.view.nodes.replicas_of(cluster.view.me).filter(|(_, node)| node.link.is_some()).collect();
+            cluster.view.nodes.replicas_of(cluster.view.me()).filter(|(_, node)| node.link.is_some()).collect();
         let awaits_response = self.asked.last().is_some_and(|(_, at)| now.since(*at) < RESPONSE_MS);
         if !replicas.is_empty() && (awaits_response || cluster.is_in_manual_failover()) {
             return Some(Vec::new());

@@ -77,8 +77,8 @@ fn demotion_is_broadcast_unless_cluster_has_redis_nodes() {
         let mut network = three_shards(Options::default());
         let (successor, now) = (network.id(3), network.now);
         let cluster = &mut network.members[0].cluster;
-        cluster.view.foreign_nodes = foreign_nodes;
-        cluster.view.slots.unassign_all_of(cluster.view.me);
+        cluster.view.set_foreign_nodes(foreign_nodes);
+        cluster.view.slots.unassign_all_of(cluster.view.me());
         let successor = cluster.view.nodes.find(successor).unwrap();
         cluster.view.set_primary(successor);
         cluster.become_replica_of(successor);
@@ -120,7 +120,7 @@ fn isolated_primary_is_replaced_and_rejoins_as_replica() {
     network.run_until(6000, |network| (1..6).all(|member| owner_of_slot_0(network, member) == Some(3)));
     network.set(0, Machine::Up);
     network.run_until(6000, |network| !is_primary(network, 0) && all_agree(network, 3));
-    let primary = network.view(0, 0).and_then(|node| node.replicaof);
+    let primary = network.view(0, 0).and_then(|node| node.replicaof());
     assert_eq!(primary.map(|ix| network.members[0].cluster.view.nodes[ix].id), Some(network.id(3)));
 }
 
@@ -129,10 +129,10 @@ fn winner_persists_greatest_epoch() {
     let mut network = three_shards(Options::default());
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| all_agree(network, 3));
-    let epoch = network.members[3].cluster.view.myself().config_epoch;
-    assert_eq!(epoch, network.members[3].cluster.view.epochs.current);
+    let epoch = network.members[3].cluster.view.myself().config_epoch();
+    assert_eq!(epoch, network.members[3].cluster.view.epochs().current());
     assert!((0..3).all(|member| {
-        network.members[member].cluster.view.nodes[network.members[member].cluster.view.me].config_epoch < epoch
+        network.members[member].cluster.view.nodes[network.members[member].cluster.view.me()].config_epoch() < epoch
     }));
     let text = &network.members[3].saved;
     assert!(text.contains(&format!("myself,master - 0 0 {epoch} connected 0-5460")), "{text}");
@@ -219,7 +219,7 @@ fn replica_with_highest_offset_wins() {
     network.run_until(1000, |network| all_agree(network, 6));
     network.run(1000);
     let cluster = &network.members[3].cluster;
-    assert_eq!(cluster.view.myself().replicaof.map(|ix| cluster.view.nodes[ix].id), Some(network.id(6)));
+    assert_eq!(cluster.view.myself().replicaof().map(|ix| cluster.view.nodes[ix].id), Some(network.id(6)));
 }
 
 #[test]
@@ -317,7 +317,8 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
     (0..4).for_each(|member| network.set(member, Machine::Dead));
     network.run_until(3000, |network| (9..13).all(|member| is_primary(network, member)));
     network.run(500);
-    let mut epochs: Vec<_> = (9..13).map(|member| network.members[member].cluster.view.myself().config_epoch).collect();
+    let mut epochs: Vec<_> =
+        (9..13).map(|member| network.members[member].cluster.view.myself().config_epoch()).collect();
     epochs.sort();
     epochs.dedup();
     assert_eq!(epochs.len(), 4, "the epochs are distinct");
@@ -328,12 +329,12 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
 fn tied_replicas_start_one_election() {
     let mut network = Network::cluster(3, 5, Options::default());
     settle(&mut network);
-    let before = network.members[1].cluster.view.epochs.current;
+    let before = network.members[1].cluster.view.epochs().current();
     network.set(0, Machine::Dead);
     let candidates = [3, 6, 9, 12, 15];
     network.run_until(1000, |network| candidates.iter().any(|member| all_agree(network, *member)));
     network.run(1000);
-    assert_eq!(network.members[1].cluster.view.epochs.current, before + 1);
+    assert_eq!(network.members[1].cluster.view.epochs().current(), before + 1);
 }
 
 #[test]
@@ -417,8 +418,8 @@ fn paused_writes_resume_after_topology_is_published() {
     set_replication(&mut network, 3, 1, 0);
     let (now, me) = (network.now, &mut network.members[0].cluster);
     let successor =
-        me.view.nodes.iter().find(|(_, node)| node.replicaof == Some(me.view.me)).map(|(ix, _)| ix).unwrap();
-    me.view.slots.unassign_all_of(me.view.me);
+        me.view.nodes.iter().find(|(_, node)| node.replicaof() == Some(me.view.me())).map(|(ix, _)| ix).unwrap();
+    me.view.slots.unassign_all_of(me.view.me());
     me.become_replica_of(successor);
     let actions = me.settle(now);
     let place = |wanted: fn(&Action) -> bool| actions.iter().position(wanted);
@@ -454,7 +455,7 @@ fn a_forced_failover_needs_votes_and_a_takeover_none() {
     [0, 1, 2].into_iter().for_each(|member| network.set(member, Machine::Dead));
     assert_eq!(network.reply_to(3, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.run_until(300, |network| all_agree(network, 3));
-    assert!(network.members[3].cluster.view.myself().config_epoch > 3);
+    assert!(network.members[3].cluster.view.myself().config_epoch() > 3);
 }
 
 #[test]
@@ -467,7 +468,7 @@ fn an_orphaned_primary_gets_a_replica_from_one_that_can_spare_it() {
     let replicas_of_0 = |network: &Network| {
         let working = |cluster: &Cluster| {
             let primary = cluster.view.nodes.find(network.id(0)).unwrap();
-            cluster.view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags.any(NodeFlags::FAIL)).count()
+            cluster.view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags().any(NodeFlags::FAIL)).count()
         };
         working(&network.members[1].cluster)
     };
@@ -512,7 +513,7 @@ fn request_of(network: &Network, candidate: usize, change: impl Fn(&mut Packet))
 
 fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
     let mut packet = network.members[voter].cluster.view.packet(Body::AuthAck);
-    packet.header.current_epoch = network.members[candidate].cluster.view.epochs.current;
+    packet.header.current_epoch = network.members[candidate].cluster.view.epochs().current();
     packet
 }
 
@@ -532,12 +533,12 @@ fn returning_primary_loses_epoch_tie_to_successor() {
         let Some((old, candidate)) = pair.map(|old| (old, old + 3)) else { continue };
         // The old primary bumps and persists its epoch, then crashes before announcing it.
         let cluster = &mut network.members[old].cluster;
-        cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
-        let taken = cluster.view.epochs.current;
+        cluster.view.take_next_epoch();
+        let taken = cluster.view.epochs().current();
         network.members[old].saved = network.members[old].cluster.nodes_conf();
         network.set(old, Machine::Dead);
         network.run_until(1000, |network| is_primary(network, candidate));
-        assert_eq!(network.view(candidate, candidate).unwrap().config_epoch, taken);
+        assert_eq!(network.view(candidate, candidate).unwrap().config_epoch(), taken);
         network.set(old, Machine::Up);
         network.run_until(10_000, |network| !is_primary(network, old));
         network.run(5000);

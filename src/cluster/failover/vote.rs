@@ -73,24 +73,24 @@ impl Voter {
         header: &Header,
         now: Now,
     ) -> Result<(), Denial> {
-        if !view.is_voter(view.me) {
+        if !view.is_voter(view.me()) {
             return Err(Denial::NoVoter);
         }
-        if !view.state.is_role_confirmed(&view.options, now) {
+        if !view.state.is_role_confirmed(view.options(), now) {
             return Err(Denial::RoleUnconfirmed);
         }
-        let (request, current) = (header.current_epoch, view.epochs.current);
+        let (request, current) = (header.current_epoch, view.epochs().current());
         if request < current {
             return Err(Denial::OldEpoch { request, current });
         }
-        if view.epochs.last_vote >= current {
-            return Err(Denial::AlreadyVoted(view.epochs.last_vote));
+        if view.epochs().last_vote() >= current {
+            return Err(Denial::AlreadyVoted(view.epochs().last_vote()));
         }
         let candidate = &view.nodes[sender];
         if candidate.is_primary() {
             return Err(Denial::CandidateIsPrimary);
         }
-        let primary = candidate.replicaof.ok_or(Denial::UnknownPrimary)?;
+        let primary = candidate.replicaof().ok_or(Denial::UnknownPrimary)?;
         if !view.nodes[primary].has_failed() && !header.message_flags.force_ack {
             return Err(Denial::PrimaryIsUp);
         }
@@ -115,19 +115,19 @@ impl Voter {
             return Err(Denial::NoLink);
         }
         let (primary, candidate) = (view.nodes[primary].id, candidate.id);
-        view.epochs.last_vote = view.epochs.current;
+        view.record_vote();
         let keep = view.vote_timeout_ms();
         self.ballots.retain(|ballot| ballot.primary != primary && now.since(ballot.at) < keep);
-        self.ballots.push(Ballot { primary, candidate, epoch: view.epochs.current, at: now });
+        self.ballots.push(Ballot { primary, candidate, epoch: view.epochs().current(), at: now });
         Ok(())
     }
 
     /// Returns the deferred request once it is due. Drops it if it is obsolete, or if a sibling has more data.
     pub fn take_deferred(&mut self, view: &mut View, now: Now) -> Option<(NodeIx, Header)> {
-        let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs.current)?;
+        let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs().current())?;
         let candidate = view.find_peer(header.sender)?;
         let is_down = |node: &Node| node.has_failed() || header.message_flags.force_ack && node.link.is_none();
-        let primary = view.nodes[candidate].replicaof.filter(|primary| is_down(&view.nodes[*primary]))?;
+        let primary = view.nodes[candidate].replicaof().filter(|primary| is_down(&view.nodes[*primary]))?;
         if must_defer_vote(view, candidate, primary, now) {
             self.deferred = Some(header);
             return None;
@@ -142,7 +142,7 @@ impl Voter {
     fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
         let node = &view.nodes[primary];
         let counts =
-            |ballot: &Ballot| ballot.epoch > node.config_epoch && now.since(ballot.at) < view.vote_timeout_ms();
+            |ballot: &Ballot| ballot.epoch > node.config_epoch() && now.since(ballot.at) < view.vote_timeout_ms();
         self.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
     }
 
@@ -156,9 +156,9 @@ impl Voter {
     }
 
     fn check_ballots(&self, view: &View, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {
-        let wait = view.options.node_timeout_ms.saturating_mul(2);
+        let wait = view.options().node_timeout_ms.saturating_mul(2);
         // Ignore votes from before the primary was re-elected.
-        let mut ballots = self.ballots.iter().filter(|ballot| ballot.epoch >= primary.config_epoch);
+        let mut ballots = self.ballots.iter().filter(|ballot| ballot.epoch >= primary.config_epoch());
         match ballots.find(|ballot| ballot.primary == primary.id && ballot.candidate != candidate.id) {
             Some(ballot) if now.since(ballot.at) < wait => Err(Denial::VotedForAnother(wait - now.since(ballot.at))),
             _ => Ok(()),
@@ -176,7 +176,7 @@ impl Voter {
         // A partitioned primary may have lost only some of its slots.
         let is_current = view.is_voter(primary) && (!header.down || view.newer_owners(primary, header).is_empty());
         let is_granted = is_current && !view.nodes[primary].has_failed() && !self.has_voted_against(view, primary, now);
-        if is_granted && (extras.terms.lapses || view.myself().replicaof.is_none()) {
+        if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none()) {
             let promised = &mut view.nodes[primary].lease.promised_until;
             *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
         }
@@ -188,7 +188,7 @@ impl Voter {
 fn check_slot_epochs(view: &View, header: &Header) -> Result<(), Denial> {
     let request = header.config_epoch;
     for slot in slots_in(&header.slots) {
-        let owner = view.slots.claimed_owner(slot).map_or(0, |owner| view.nodes[owner].config_epoch);
+        let owner = view.slots.claimed_owner(slot).map_or(0, |owner| view.nodes[owner].config_epoch());
         if owner > request {
             return Err(Denial::SlotEpoch { slot: slot.number(), owner, request });
         }

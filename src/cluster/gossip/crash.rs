@@ -37,17 +37,17 @@ impl View {
 
     /// Returns whether peers may consider this primary crashed because all its connections were closed.
     pub fn looks_crashed_to_others(&self) -> bool {
-        self.options.fast_failure_detection
+        self.options().fast_failure_detection
             && !self.replication.link_up
             && self.nodes.iter().all(|(node, _)| self.contact(node) != Contact::Connected)
             && self.quorum() < self.state.size()
-            && self.nodes.replicas_of(self.me).any(|(_, node)| node.crash.has_closed && node.dialing.failures > 0)
+            && self.nodes.replicas_of(self.me()).any(|(_, node)| node.crash.has_closed && node.dialing.failures > 0)
     }
 
     /// Returns the state of this node's own connections with `node`.
     pub fn contact(&self, node: NodeIx) -> Contact {
         let entry = &self.nodes[node];
-        let replicates = self.myself().replicaof == Some(node) && self.replication.link_up;
+        let replicates = self.myself().replicaof() == Some(node) && self.replication.link_up;
         match entry.link.is_some() || entry.inbound_link.is_some() || replicates {
             true => Contact::Connected,
             false if entry.crash.has_closed => Contact::Closed,
@@ -68,7 +68,7 @@ impl Bus {
         let witnesses: Vec<NodeIx> = match entry.dialing.refused {
             _ if entry.is_in_handshake() => return,
             Some((1, _)) => {
-                let primary = entry.replicaof.unwrap_or(node);
+                let primary = entry.replicaof().unwrap_or(node);
                 let voters =
                     view.slots.owners().filter(|ix| *ix != primary && view.nodes[*ix].link.is_some()).collect();
                 let voters = choose(&mut self.random, voters, RANDOM_WITNESSES);
@@ -112,7 +112,7 @@ impl Bus {
         let persists =
             entry.dialing.refused.is_some_and(|(times, first)| times >= REFUSALS && now.since(first) >= REFUSED_MS);
         let was_up = entry.pong_received.is_some() && !entry.is_suspected() && !entry.has_failed();
-        if view.options.fast_failure_detection && persists && was_up && view.looks_crashed(node) {
+        if view.options().fast_failure_detection && persists && was_up && view.looks_crashed(node) {
             log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry);
             self.detector.suspect(view, node);
             self.fail_if_agreed(view, node, now);

@@ -56,12 +56,12 @@ impl Bus {
     }
 
     fn check_health(&mut self, view: &mut View, lease: &Lease, node: NodeIx, now: Now) {
-        let half_timeout = view.options.node_timeout_ms / 2;
+        let half_timeout = view.options().node_timeout_ms / 2;
         if link_is_stuck(view, node, half_timeout, now) {
             self.links.disconnect(view, node);
             self.links.connect_if_due(view, node, now);
         }
-        let interval = Some(view.options.ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
+        let interval = Some(view.options().ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
         let pong_is_old = view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
         // Only a direct pong clears FAIL.
         let may_be_back = view.nodes[node].has_failed() && !holds_failure(view, node, now);
@@ -89,12 +89,12 @@ impl Bus {
     /// Reports overdue and newly suspected nodes.
     pub fn report_failures(&mut self, view: &mut View, now: Now) {
         if self.inquiry.is_isolated(view) {
-            let voters: Vec<NodeIx> = view.slots.owners().filter(|ix| *ix != view.me && view.is_idle(*ix)).collect();
+            let voters: Vec<NodeIx> = view.slots.owners().filter(|ix| *ix != view.me() && view.is_idle(*ix)).collect();
             voters.into_iter().for_each(|voter| self.ping(view, voter, now));
         }
         let due = self.inquiry.tick(view, now);
         if !due.is_empty() {
-            let voters = view.slots.owners().filter(|ix| *ix != view.me && !due.contains(ix)).collect();
+            let voters = view.slots.owners().filter(|ix| *ix != view.me() && !due.contains(ix)).collect();
             let recipients = choose(&mut self.random, voters, FANOUT);
             self.send_reports(view, &due, &recipients);
         }
@@ -105,13 +105,13 @@ impl Bus {
     /// which is faster than gossip and avoids all-to-all traffic.
     fn report_new_suspects(&mut self, view: &mut View) {
         let suspects = self.detector.take_new_suspects(view);
-        if suspects.is_empty() || !view.is_voter(view.me) {
+        if suspects.is_empty() || !view.is_voter(view.me()) {
             return;
         }
         let aggregators = aggregators(view);
         self.send_reports(view, &suspects, &aggregators);
         // A replica aggregates reports only for its own primary, to limit broadcasts.
-        let candidates = view.nodes.iter().filter_map(|(ix, node)| Some((node.replicaof?, ix)));
+        let candidates = view.nodes.iter().filter_map(|(ix, node)| Some((node.replicaof()?, ix)));
         let candidates: Vec<_> = candidates.filter(|(primary, _)| suspects.contains(primary)).collect();
         for (primary, candidate) in candidates {
             self.send_reports(view, &[primary], &[candidate]);
@@ -129,7 +129,7 @@ impl Bus {
     }
 
     pub fn fail_received(&mut self, view: &mut View, sender: NodeIx, failed: NodeId, now: Now) {
-        let Some(node) = view.nodes.find(failed).filter(|node| *node != view.me) else { return };
+        let Some(node) = view.nodes.find(failed).filter(|node| *node != view.me()) else { return };
         let entry = &view.nodes[node];
         if !entry.has_failed() && !entry.is_in_handshake() {
             log::info!("FAIL message received from {} about {}", view.nodes[sender], entry);
@@ -163,7 +163,7 @@ impl Bus {
 
     /// Sends the cluster state to this primary's replicas, which do not replace it while it serves.
     pub fn report_state_to_replicas(&mut self, view: &mut View) {
-        let me = Some(view.me);
-        self.gossip_with(view, GossipKind::Pong, |node| node.replicaof == me && !node.is_foreign());
+        let me = Some(view.me());
+        self.gossip_with(view, GossipKind::Pong, |node| node.replicaof() == me && !node.is_foreign());
     }
 }

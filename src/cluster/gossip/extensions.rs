@@ -22,7 +22,7 @@ impl Bus {
             None => Dialect::Redis70,
         };
         let previous = std::mem::replace(&mut node.dialect, dialect);
-        view.pending.publish |= dialect != previous && view.myself().replicaof == Some(sender);
+        view.pending.publish |= dialect != previous && view.myself().replicaof() == Some(sender);
         let Some(link) = view.nodes[sender].link.filter(|_| dialect > previous) else { return };
         let myself = view.myself();
         let has_inherited_shard = myself.is_primary() && myself.shard_id() != myself.id;
@@ -34,7 +34,7 @@ impl Bus {
     /// Records a ban that `sender` reports. Returns the node to forget.
     pub fn apply_ban(&mut self, view: &View, sender: NodeIx, id: NodeId, seconds: u64, now: Now) -> Option<NodeIx> {
         let node = view.nodes.find(id);
-        let is_exempt = node.is_some() && [Some(view.me), Some(sender), view.myself().replicaof].contains(&node);
+        let is_exempt = node.is_some() && [Some(view.me()), Some(sender), view.myself().replicaof()].contains(&node);
         let is_new = !is_exempt && self.bans.add(id, seconds, now);
         let node = node.filter(|_| is_new)?;
         log::info!("Forgetting node {}, as reported by {}", view.nodes[node], view.nodes[sender]);
@@ -68,7 +68,7 @@ pub fn restrict_extensions(view: &View, peer: Option<&Node>, packet: &mut Arc<Pa
     let dialect = peer.map(|peer| peer.dialect).unwrap_or_default();
     // Redis and Valkey invent a shard ID for a primary that announces none, and expect its replicas to match.
     let is_invented = |primary: NodeIx| view.nodes[primary].shard == ShardId::Unsupported;
-    let omits_shard = peer.is_some_and(|peer| peer.is_foreign()) && view.myself().replicaof.is_some_and(is_invented);
+    let omits_shard = peer.is_some_and(|peer| peer.is_foreign()) && view.myself().replicaof().is_some_and(is_invented);
     if (dialect != Dialect::Coreslot || omits_shard)
         && let Body::Gossip { extensions, .. } = &mut Arc::make_mut(packet).body
     {

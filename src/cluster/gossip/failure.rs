@@ -61,17 +61,17 @@ impl FailureDetector {
     }
 
     fn awaits_reconnects(&self, view: &View) -> bool {
-        view.options.fast_failure_detection && self.cut_off_at.is_some()
+        view.options().fast_failure_detection && self.cut_off_at.is_some()
     }
 
     /// Marks `node` PFAIL, unless it is already down.
     pub fn suspect(&mut self, view: &mut View, node: NodeIx) {
         let entry = &mut view.nodes[node];
-        if entry.flags.any(DOWN) {
+        if entry.flags().any(DOWN) {
             return;
         }
         log::debug!("*** NODE {} possibly failing", entry.id);
-        entry.flags = entry.flags.with(NodeFlags::PFAIL);
+        entry.mark_suspected();
         if !self.suspects.contains(&node) {
             self.suspects.push(node);
         }
@@ -98,11 +98,11 @@ impl FailureDetector {
         if entry.failure_reports.len() < view.state.size() / 2 {
             return false;
         }
-        let reporters = entry.recent_failure_reports(now, view.options.node_timeout_ms);
+        let reporters = entry.recent_failure_reports(now, view.options().node_timeout_ms);
         // A report from before the node's last packet is about an earlier fault.
         let last_packet = entry.data_received.map_or(0, |at| at.mono_ms);
         let reporters = reporters.filter(|report| report.at.mono_ms >= last_packet && view.is_voter(report.reporter));
-        reporters.count() + usize::from(view.is_voter(view.me)) >= view.quorum()
+        reporters.count() + usize::from(view.is_voter(view.me())) >= view.quorum()
     }
 
     /// Applies a FAIL message if this node's own observations agree with it.
@@ -122,9 +122,9 @@ impl FailureDetector {
 
 /// Updates whether `node` has timed out. Returns whether it has been silent for the node timeout or its lease time.
 pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> bool {
+    let silence = view.nodes[node].silence_ms(now);
+    let is_late = silence > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
-    let silence = entry.silence_ms(now);
-    let is_late = silence > view.options.node_timeout_ms;
     // Flags from nodes.conf or from gossip about a new node are of unknown age.
     let had_timed_out = entry.has_timed_out();
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
@@ -133,17 +133,17 @@ pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> 
 }
 
 pub fn uses_redis_rules(view: &View) -> bool {
-    !view.options.fast_failure_detection || view.foreign_nodes > 0
+    !view.options().fast_failure_detection || view.foreign_nodes() > 0
 }
 
 /// Returns whether `node` is this replica's primary and has stopped serving.
 fn is_down_primary(view: &View, node: NodeIx) -> bool {
-    view.myself().replicaof == Some(node) && view.nodes[node].reports_down && !uses_redis_rules(view)
+    view.myself().replicaof() == Some(node) && view.nodes[node].reports_down && !uses_redis_rules(view)
 }
 
 /// Returns the healthy primaries with the lowest IDs.
 pub fn aggregators(view: &View) -> Vec<NodeIx> {
-    let up = |node: &Node| node.is_primary() && !node.flags.any(DOWN.with(NodeFlags::HANDSHAKE));
+    let up = |node: &Node| node.is_primary() && !node.flags().any(DOWN.with(NodeFlags::HANDSHAKE));
     let mut first: Vec<(NodeId, NodeIx)> =
         view.nodes.iter().filter(|(_, node)| up(node)).map(|(ix, node)| (node.id, ix)).collect();
     if first.len() > AGGREGATORS {
@@ -155,7 +155,7 @@ pub fn aggregators(view: &View) -> Vec<NodeIx> {
 
 /// Adds or removes a primary's failure report about `node`. Returns whether the number of valid reports grew.
 pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: bool, now: Now) -> bool {
-    let node_timeout_ms = view.options.node_timeout_ms;
+    let node_timeout_ms = view.options().node_timeout_ms;
     let reports = &mut view.nodes[node].failure_reports;
     let report = FailureReport { reporter, at: now };
     match reports.binary_search_by_key(&reporter, |report| report.reporter) {
@@ -171,14 +171,13 @@ pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
     let is_awaited = view.has_only_stale_replicas(node);
     let entry = &mut view.nodes[node];
     entry.sync.is_awaited |= is_awaited;
-    entry.flags = entry.flags.without(NodeFlags::PFAIL).with(NodeFlags::FAIL);
-    entry.failed_at = Some(now);
+    entry.mark_failed(now);
     view.pending.failure_changed();
 }
 
 /// Handles a pong on the outbound link. Returns whether it is fresh (see [`Link::stale_pings`]).
 pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
-    let is_my_primary = view.myself().replicaof == Some(node);
+    let is_my_primary = view.myself().replicaof() == Some(node);
     let entry = &mut view.nodes[node];
     entry.pong_received = Some(now);
     entry.ping_sent = None;
@@ -191,7 +190,7 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
     // This replica's primary may be about to notice that it has lost the quorum.
     entry.fail_received.take_if(|_| !is_my_primary);
     if entry.is_suspected() {
-        entry.flags = entry.flags.without(NodeFlags::PFAIL);
+        entry.clear_suspicion();
         view.pending.health_changed();
     } else if entry.has_failed() && !holds_failure(view, node, now) && !is_down_primary(view, node) {
         clear_failure(view, node);
@@ -201,12 +200,12 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
 
 /// Returns whether Redis's rules keep the FAIL flag of a primary that answers, so that its failover can finish.
 pub fn holds_failure(view: &View, node: NodeIx, now: Now) -> bool {
-    let undo_after = view.options.node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
+    let undo_after = view.options().node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
     uses_redis_rules(view)
         && view.is_voter(node)
         && !view.nodes[node].sync.is_awaited
         && view.nodes[node].failed_at.is_some_and(|at| now.since(at) <= undo_after)
-        && (!view.options.fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
+        && (!view.options().fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
 }
 
 fn clear_failure(view: &mut View, node: NodeIx) {
@@ -216,9 +215,7 @@ fn clear_failure(view: &mut View, node: NodeIx) {
         false => "master without slots ",
     };
     log::info!("Clear FAIL state for node {}: {role}is reachable again.", view.nodes[node]);
-    let entry = &mut view.nodes[node];
-    entry.flags = entry.flags.without(NodeFlags::FAIL);
-    (entry.failed_at, entry.fail_received) = (None, None);
+    view.nodes[node].clear_failure();
     view.pending.failure_changed();
 }
 

@@ -56,7 +56,7 @@ impl Links {
         view.nodes.rename(node, header.sender);
         log::info!("Handshake with node {} completed.", view.nodes[node]);
         let entry = &mut view.nodes[node];
-        entry.flags = entry.flags.without(NodeFlags::HANDSHAKE).with(role_of(header.flags));
+        entry.finish_handshake(role_of(header.flags));
         view.pending.config_changed();
         true
     }
@@ -65,11 +65,11 @@ impl Links {
     /// `overrides` it.
     fn learn_own_address(&self, view: &mut View, link: LinkId, overrides: bool) {
         let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.peer(link) else { return };
-        let myself = &view.nodes[view.me];
-        let wanted = view.options.announce_ip.is_none() && (overrides || myself.ip.is_empty());
+        let myself = &view.nodes[view.me()];
+        let wanted = view.options().announce_ip.is_none() && (overrides || myself.ip.is_empty());
         if wanted && *ip != myself.ip && is_ip_text(ip) {
             log::warn!("IP address for this node updated to {ip}");
-            view.nodes[view.me].ip = ip.clone();
+            view.myself_mut().ip = ip.clone();
             view.pending.config_changed();
         }
     }
@@ -77,7 +77,7 @@ impl Links {
 
 impl View {
     pub fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
-        let longest = self.options.node_timeout_ms.max(MIN_HANDSHAKE_MS);
+        let longest = self.options().node_timeout_ms.max(MIN_HANDSHAKE_MS);
         let node = &self.nodes[node];
         node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
     }

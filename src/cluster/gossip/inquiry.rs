@@ -50,7 +50,7 @@ impl Inquiry {
     pub fn reported(&mut self, view: &View, node: NodeIx, now: Now) -> bool {
         let is_quiet = view.nodes[node].data_received.is_none_or(|at| now.since(at) > overdue_ms(view));
         let may_ask = may_inquire(view, node) && self.asked < MAX_PINGS_PER_TICK;
-        let pings = may_ask && is_quiet && view.is_idle(node) && view.is_voter(view.me);
+        let pings = may_ask && is_quiet && view.is_idle(node) && view.is_voter(view.me());
         if pings {
             self.asked += 1;
             self.inquire(node);
@@ -60,7 +60,7 @@ impl Inquiry {
 
     /// Starts an inquiry about this replica's primary, and returns it, if its lease renewal is late.
     pub fn watch_primary(&mut self, view: &View, now: Now) -> Option<NodeIx> {
-        let primary = view.myself().replicaof?;
+        let primary = view.myself().replicaof()?;
         let (node, terms) = (&view.nodes[primary], view.nodes[primary].terms());
         node.data_received.filter(|at| terms.lapses && now.since(*at) > u64::from(terms.lease_ms) / 4)?;
         self.inquire(primary);
@@ -99,14 +99,14 @@ impl Inquiry {
 }
 
 fn may_inquire(view: &View, node: NodeIx) -> bool {
-    let is_requested = view.options.lease_time_ms > 0 || view.options.ack_replicas > 0;
-    view.options.fast_failure_detection && (is_requested || view.nodes[node].terms().lapses)
+    let is_requested = view.options().lease_time_ms > 0 || view.options().ack_replicas > 0;
+    view.options().fast_failure_detection && (is_requested || view.nodes[node].terms().lapses)
 }
 
 fn overdue_ms(view: &View) -> u64 {
-    (view.options.node_timeout_ms / OVERDUE_DIVISOR).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
+    (view.options().node_timeout_ms / OVERDUE_DIVISOR).clamp(*OVERDUE_MS.start(), *OVERDUE_MS.end())
 }
 
 fn is_overdue(node: &Node) -> bool {
-    node.waiting_since().is_some() && !node.flags.any(DOWN)
+    node.waiting_since().is_some() && !node.flags().any(DOWN)
 }

@@ -28,7 +28,7 @@ impl LagProbe {
 
     /// Completes the current probe if possible. Returns the primary if it must be pinged for a new one.
     pub fn poll(&mut self, view: &View, now: Now) -> Option<NodeIx> {
-        let primary = view.myself().replicaof.filter(|_| view.options.zone != 0 && view.replication.link_up);
+        let primary = view.myself().replicaof().filter(|_| view.options().zone != 0 && view.replication.link_up);
         let link = primary.and_then(|primary| view.nodes[primary].link);
         self.probe.take_if(|probe| link.is_none_or(|link| link.id != probe.ping.0));
         if let Some(probe) =

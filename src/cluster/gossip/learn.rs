@@ -54,8 +54,7 @@ impl Bus {
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
         view.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
         (node.core_ports, node.zone) = (core_ports, zone);
-        if header.current_epoch > view.epochs.current {
-            view.epochs.current = header.current_epoch;
+        if view.raise_current_epoch(header.current_epoch) {
             // No fsync is needed: votes and candidacies are persisted separately.
             view.pending.write_later = true;
         }
@@ -69,7 +68,7 @@ impl Bus {
         view.nodes[sender].lease.terms = header.extras.map(|extras| extras.terms);
         adopt_strictness(view, sender);
         // Redis and Valkey learn the TLS port only from a PING; see `ports.rs`.
-        let has_tls_port = !view.options.tls_cluster && view.myself().secondary_port != 0;
+        let has_tls_port = !view.options().tls_cluster && view.myself().secondary_port != 0;
         let node = &view.nodes[sender];
         if let Some(link) = node.link.filter(|_| has_tls_port && !was_foreign && node.is_foreign()) {
             self.send_gossip(view, &[link.id], GossipKind::Ping, Some(sender));
@@ -79,7 +78,7 @@ impl Bus {
     pub fn apply_gossip(&mut self, view: &mut View, sender: NodeIx, entries: &[GossipEntry], now: Now) {
         for entry in entries {
             match view.nodes.find(entry.id) {
-                Some(node) if node == view.me => {}
+                Some(node) if node == view.me() => {}
                 Some(node) => self.compare(view, sender, node, entry, now),
                 None => self.learn(view, entry, now),
             }
@@ -92,7 +91,7 @@ impl Bus {
             if record_report(view, sender, node, is_up, now) {
                 self.fail_if_agreed(view, node, now);
             }
-            if entry.flags.any(NodeFlags::FAIL) && view.myself().replicaof == Some(node) {
+            if entry.flags.any(NodeFlags::FAIL) && view.myself().replicaof() == Some(node) {
                 // This replica may have missed the FAIL message, or still reached its primary then.
                 view.nodes[node].fail_received = Some(now);
             }
@@ -101,13 +100,13 @@ impl Bus {
             self.ping(view, node, now);
         }
         let known = &view.nodes[node];
-        if is_up && known.ping_sent.is_none() && known.count_failure_reports(now, view.options.node_timeout_ms) == 0 {
+        if is_up && known.ping_sent.is_none() && known.count_failure_reports(now, view.options().node_timeout_ms) == 0 {
             view.record_indirect_pong(node, entry, now);
         }
         // Hot path: compare addresses only for nodes that are down or have none.
         let known = &view.nodes[node];
         let moved = || known.ip != entry.ip.as_str() || (known.port, known.bus_port) != (entry.port, entry.bus_port);
-        if is_up && known.flags.any(DOWN.with(NodeFlags::NO_ADDRESS)) && moved() && has_address(entry) {
+        if is_up && known.flags().any(DOWN.with(NodeFlags::NO_ADDRESS)) && moved() && has_address(entry) {
             self.links.move_node(view, node, &entry.ip, (entry.port, entry.bus_port, entry.secondary_port), now);
         }
     }
@@ -149,7 +148,7 @@ impl Links {
         let node_entry = &mut view.nodes[node];
         node_entry.ip = ip.into();
         (node_entry.port, node_entry.bus_port, node_entry.secondary_port) = ports;
-        node_entry.flags = node_entry.flags.without(NodeFlags::NO_ADDRESS);
+        node_entry.set_flag(NodeFlags::NO_ADDRESS, false);
         self.connect_if_due(view, node, now);
         view.pending.config_changed();
     }
@@ -159,7 +158,7 @@ impl Links {
         log::info!("Node {} is no longer at its address: another node answers there.", view.nodes[node]);
         self.disconnect(view, node);
         let entry = &mut view.nodes[node];
-        entry.flags = entry.flags.with(NodeFlags::NO_ADDRESS);
+        entry.set_flag(NodeFlags::NO_ADDRESS, true);
         entry.ip.clear();
         if entry.hostname.is_empty() {
             (entry.port, entry.bus_port, entry.secondary_port) = (0, 0, 0);
@@ -170,11 +169,7 @@ impl Links {
 
 impl View {
     pub fn apply_flags(&mut self, sender: NodeIx, header: &Header) {
-        let reported = NodeFlags(header.flags.0 & NodeFlags::NO_FAILOVER.0);
-        let node = &mut self.nodes[sender];
-        let flags = node.flags.without(NodeFlags::NO_FAILOVER).with(reported);
-        if flags != node.flags {
-            node.flags = flags;
+        if self.nodes[sender].set_flag(NodeFlags::NO_FAILOVER, header.flags.any(NodeFlags::NO_FAILOVER)) {
             self.pending.config_changed();
         }
     }

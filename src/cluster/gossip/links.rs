@@ -161,10 +161,10 @@ impl Links {
     /// Applies the connect timeout. With TLS the socket layer does so instead: aborting slow handshakes under load could prevent
     /// any from completing.
     pub fn expire_attempt(&mut self, view: &mut View, node: NodeIx, now: Now) {
-        if view.options.tls_cluster {
+        if view.options().tls_cluster {
             return;
         }
-        let longest = MIN_DIALING_MS.max(view.options.node_timeout_ms / DIALING_DIVISOR);
+        let longest = MIN_DIALING_MS.max(view.options().node_timeout_ms / DIALING_DIVISOR);
         let Some((link, started)) = view.nodes[node].dialing.attempt else { return };
         if now.since(started) > longest {
             self.cut(view, link);
@@ -259,7 +259,7 @@ fn record_failure(dialing: &mut Dialing, end: LinkEnd, now: Now) {
 
 /// Returns whether to reconnect an unresponsive link. Unlike Redis, also does so while the inbound link works.
 pub fn link_is_stuck(view: &View, node: NodeIx, half_timeout: u64, now: Now) -> bool {
-    let (entry, timeout) = (&view.nodes[node], view.options.node_timeout_ms);
+    let (entry, timeout) = (&view.nodes[node], view.options().node_timeout_ms);
     let (Some(link), Some(ping)) = (entry.link, entry.ping_sent) else { return false };
     let is_silent = entry.data_received.is_none_or(|at| now.since(at) > half_timeout);
     let unanswered = now.since(ping);

@@ -79,8 +79,8 @@ impl Bus {
             Some(&Peer::Outbound(node)) if view.nodes[node].link.is_none() => {
                 let entry = &mut view.nodes[node];
                 (entry.link, entry.dialing) = (Some(Link::new(link, now)), Dialing::default());
-                let kind = if entry.flags.any(NodeFlags::MEET) { GossipKind::Meet } else { GossipKind::Ping };
-                entry.flags = entry.flags.without(NodeFlags::MEET);
+                let kind = if entry.flags().any(NodeFlags::MEET) { GossipKind::Meet } else { GossipKind::Ping };
+                entry.set_flag(NodeFlags::MEET, false);
                 self.send_gossip(view, &[link], kind, Some(node));
                 // An outstanding ping keeps its timestamp.
                 view.nodes[node].ping_sent.get_or_insert(now);

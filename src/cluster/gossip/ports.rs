@@ -19,13 +19,13 @@ use std::sync::Arc;
 impl View {
     /// Returns the `pport` value for `node` that no receiver misreads.
     pub fn portable_secondary_port(&self, node: &Node) -> u16 {
-        if self.options.tls_cluster { node.secondary_port } else { 0 }
+        if self.options().tls_cluster { node.secondary_port } else { 0 }
     }
 }
 
 /// Adds the TLS ports to a gossip packet if `peer` may need them.
 pub fn add_tls_ports(view: &View, peer: Option<&Node>, kind: GossipKind, packet: &mut Arc<Packet>) {
-    let Some(peer) = peer.filter(|_| !view.options.tls_cluster) else { return };
+    let Some(peer) = peer.filter(|_| !view.options().tls_cluster) else { return };
     // Redis takes a new node's ports from its MEET. coreslot ignores `pport` there unless it already knows the sender.
     let is_peer = |node: &Node| !node.is_in_handshake() && node.ip == peer.ip && node.bus_port == peer.bus_port;
     let is_known_coreslot = || view.nodes.iter().any(|(_, node)| is_peer(node) && !node.is_foreign());

@@ -24,23 +24,23 @@ const MIN_GOSSIP_ENTRIES: usize = 3;
 impl View {
     /// Builds a packet. A replica advertises its primary's epoch and claimed slots.
     pub fn packet(&self, body: Body) -> Packet {
-        let (myself, options) = (self.myself(), &self.options);
-        let owner = myself.replicaof.unwrap_or(self.me);
+        let (myself, options) = (self.myself(), self.options());
+        let owner = myself.replicaof().unwrap_or(self.me());
         // Voters must check every slot that the winner would take, including released ones.
-        let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me;
+        let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me();
         let paused = myself.is_primary() && self.own.in_manual_failover && self.replication.writes_paused;
         let header = Header {
             sender: myself.id,
-            flags: myself.flags,
+            flags: myself.flags(),
             port: myself.port,
             secondary_port: self.portable_secondary_port(myself),
             bus_port: myself.bus_port,
             ip: options.announce_ip.clone().unwrap_or_default(),
-            current_epoch: self.epochs.current,
-            config_epoch: self.nodes[owner].config_epoch,
+            current_epoch: self.epochs().current(),
+            config_epoch: self.nodes[owner].config_epoch(),
             offset: self.replication.offset,
             slots: if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) },
-            replicaof: myself.replicaof.map(|primary| self.nodes[primary].id),
+            replicaof: myself.replicaof().map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, batches: true, paused, force_ack: self.own.force_ack },
             extras: Some(Extras {
@@ -56,7 +56,7 @@ impl View {
 
     fn terms(&self) -> Terms {
         Terms {
-            lease_ms: self.options.lease_ms() as u32,
+            lease_ms: self.options().lease_ms() as u32,
             is_strict: self.own.is_strict,
             lapses: self.own.lapses,
             is_eligible: self.is_eligible(),
@@ -185,12 +185,12 @@ impl Bus {
 
     /// Forwards PUBLISH and SPUBLISH. Each packet has a 2256-byte header, so peers that support it get one per batch.
     pub fn publish(&mut self, view: &mut View, batch: &Publications) {
-        let primary = view.myself().replicaof.unwrap_or(view.me);
+        let primary = view.myself().replicaof().unwrap_or(view.me());
         let messages: Vec<Published<'_>> = batch.iter().collect();
         for run in messages.chunk_by(|one, next| one.sharded == next.sharded) {
             let mut links = [Vec::new(), Vec::new()];
             for (ix, node) in view.nodes.iter().filter(|(_, node)| !node.is_in_handshake()) {
-                if let Some(link) = node.link.filter(|_| !run[0].sharded || node.replicaof.unwrap_or(ix) == primary) {
+                if let Some(link) = node.link.filter(|_| !run[0].sharded || node.replicaof().unwrap_or(ix) == primary) {
                     links[usize::from(link.takes_batches && run.len() > 1)].push(link.id);
                 }
             }
@@ -236,7 +236,7 @@ fn entry_of(view: &View, node: &Node) -> GossipEntry {
         ip: Ip::from(&node.ip).unwrap_or_default(),
         port: node.port,
         bus_port: node.bus_port,
-        flags: node.flags.without(NodeFlags::MEET),
+        flags: node.flags().without(NodeFlags::MEET),
         secondary_port: view.portable_secondary_port(node),
     }
 }

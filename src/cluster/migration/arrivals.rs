@@ -57,8 +57,8 @@ pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
 
 /// Records that `source` released slots. Queries the next replica of its shard, or else makes them Owned.
 fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
-    let primary = view.nodes[source].replicaof.filter(|primary| *primary != view.me).unwrap_or(source);
-    let is_next = |ix: NodeIx| ix != view.me && (primary == source || ix > source);
+    let primary = view.nodes[source].replicaof().filter(|primary| *primary != view.me()).unwrap_or(source);
+    let is_next = |ix: NodeIx| ix != view.me() && (primary == source || ix > source);
     let next = view.nodes.replicas_of(primary).find(|(ix, _)| is_next(*ix) && view.may_be_elected(*ix, now));
     let next = next.map(|(ix, _)| ix);
     let all = view.slots.arrivals().filter(|(slot, its)| *its == source && is_released(*slot));
@@ -76,7 +76,7 @@ fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(
 
 /// Restarts the release sequence at `successor` after a failover in the source shard.
 pub fn redirect_arrivals(view: &mut View, old: NodeIx, successor: NodeIx) {
-    let of_siblings = view.slots.arrivals().filter(|(_, source)| view.nodes[*source].replicaof == Some(old));
+    let of_siblings = view.slots.arrivals().filter(|(_, source)| view.nodes[*source].replicaof() == Some(old));
     for slot in of_siblings.map(|(slot, _)| slot).collect::<Vec<_>>() {
         slot_arrived(view, slot, successor);
     }
@@ -108,7 +108,7 @@ pub fn settle_arrivals(view: &mut View, bus: &mut Bus, source: NodeIx, header: &
     if !view.slots.arrivals().any(|(slot, its)| its == source && is_released(slot)) {
         return;
     }
-    if header.config_epoch >= view.myself().config_epoch && !follows_me {
+    if header.config_epoch >= view.myself().config_epoch() && !follows_me {
         view.pending.contested = true;
         return;
     }
@@ -117,7 +117,7 @@ pub fn settle_arrivals(view: &mut View, bus: &mut Bus, source: NodeIx, header: &
 
 /// Takes the highest epoch to defend Arrived slots.
 pub fn defend_arrivals(view: &mut View, now: Now) {
-    let may_claim = view.myself().is_primary() && view.state.may_bump_epoch(&view.options, now);
+    let may_claim = view.myself().is_primary() && view.state.may_bump_epoch(view.options(), now);
     if may_claim && view.bump_epoch(now) == Ok(true) {
         log::warn!("Bumped configEpoch to supersede a stale claim to an imported slot.");
         view.pending.announce = true;

@@ -27,7 +27,7 @@ impl CatchUp {
 
     /// Removes the slots that are now replicated or have changed owner. Returns whether there were any.
     pub fn update(&mut self, view: &View) -> bool {
-        let (before, primary) = (self.0.len(), view.myself().replicaof);
+        let (before, primary) = (self.0.len(), view.myself().replicaof());
         let reached = view.replication.link_up.then_some(view.replication.offset);
         self.0
             .retain(|slot, offset| primary.is_some() && view.slots.owner(*slot) == primary && reached < Some(*offset));

@@ -121,7 +121,7 @@ impl Handover {
                 return true;
             }
             (Event::Replied(sender), Stage::Granted { query: Query::SentAt(_), .. }) if sender == *target => {
-                if let Some(successor) = view.nodes[sender].replicaof.filter(|primary| *primary != view.me) {
+                if let Some(successor) = view.nodes[sender].replicaof().filter(|primary| *primary != view.me()) {
                     return self.handle(view, Event::Replaced { old: sender, successor });
                 }
                 log::warn!("Node {} did not claim the granted slots", view.nodes[sender]);
@@ -173,11 +173,11 @@ impl Handover {
     pub fn supersede_old_target(&mut self, view: &mut View, now: Now) {
         if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
             &mut self.transfer
-            && view.state.may_bump_epoch(&view.options, now)
+            && view.state.may_bump_epoch(view.options(), now)
             && view.check_next_epoch(now).is_ok()
         {
             *query = Query::Unsent;
-            view.epochs.bump(&mut view.nodes, view.me);
+            view.take_next_epoch();
             view.pending.config_changed();
         }
     }
@@ -217,7 +217,7 @@ impl Handover {
     /// Returns whether a packet claims slots that were granted to its sender, but may be older than the grant.
     pub fn may_predate_grant(&self, view: &View, sender: NodeIx, header: &Header) -> bool {
         self.granted().is_some()
-            && header.config_epoch <= view.myself().config_epoch
+            && header.config_epoch <= view.myself().config_epoch()
             && slots_in(&header.slots).any(|slot| self.is_granted(slot, sender))
     }
 
@@ -230,7 +230,7 @@ impl Handover {
     pub fn check_invariants(&self, view: &View) {
         let Some(Transfer { target, .. }) = self.transfer else { return };
         assert!(view.myself().is_primary(), "a replica offers slots");
-        assert!(target != view.me && view.nodes.get(target).is_some(), "invalid handover target");
+        assert!(target != view.me() && view.nodes.get(target).is_some(), "invalid handover target");
     }
 }
 

@@ -37,7 +37,7 @@ impl Inherited {
         let published = (self.per_key_imports(), self.exports());
         let may_have_left = self.open.leaving().chain(std::mem::take(&mut self.departed));
         let is_left_behind = |(slot, _): &(Slot, NodeId)| {
-            !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof
+            !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof()
         };
         *self = Inherited { departed: may_have_left.filter(is_left_behind).collect(), open };
         view.pending.publish |= published != (self.per_key_imports(), self.exports());

@@ -51,7 +51,7 @@ impl Migration {
             assert!(view.nodes.get(peer).is_some(), "the peer of {slot:?} was removed");
         }
         for (slot, source) in view.slots.arrivals() {
-            assert_eq!(view.slots.phase(slot, view.me), Phase::Arrived(source), "inconsistent arrival of {slot:?}");
+            assert_eq!(view.slots.phase(slot, view.me()), Phase::Arrived(source), "inconsistent arrival of {slot:?}");
         }
     }
 
@@ -84,7 +84,7 @@ impl Migration {
     }
 
     pub fn grant(&mut self, view: &mut View, target: NodeId, now: Now) -> Result<(), String> {
-        if view.saves_fail || view.own.in_manual_failover {
+        if view.saves_fail() || view.own.in_manual_failover {
             return Err("This node can't hand over slots now".to_owned());
         }
         let is_granted = self.handover.granted_at().is_some();
@@ -99,7 +99,7 @@ impl Migration {
     /// Resumes an offer after a restart or promotion, assuming that it was granted.
     pub fn resume_handover(&mut self, view: &mut View, target: NodeId, slots: SlotSet, now: Now) {
         let is_due = view.myself().is_primary() && !slots.is_empty();
-        let Some(target) = view.nodes.find(target).filter(|target| is_due && *target != view.me) else {
+        let Some(target) = view.nodes.find(target).filter(|target| is_due && *target != view.me()) else {
             return;
         };
         log::warn!("Slots {slots} may be granted to {}: rejecting writes until it replies", view.nodes[target]);
@@ -123,11 +123,11 @@ impl Migration {
             return Err(Error::new("The target node has just started or rejoined. Try again in a few seconds"));
         }
         view.check_next_epoch(now)?;
-        slots.iter().for_each(|slot| view.assign(slot, view.me));
+        slots.iter().for_each(|slot| view.assign(slot, view.me()));
         view.slots.arrive_atomic(slots.iter(), source);
         view.nodes[source].mark_pings_stale();
         // Always take a new epoch, so that voters deny a replica that missed this claim.
-        view.epochs.bump(&mut view.nodes, view.me);
+        view.take_next_epoch();
         view.pending.config_changed();
         view.pending.announce = true;
         query_sources(view, bus, now);
@@ -186,7 +186,7 @@ impl Migration {
 
     /// Prepares to claim an imported slot once replicas have confirmed. Returns whether the epoch was bumped.
     pub fn prepare_arrival(&mut self, view: &mut View, slot: Slot, now: Now) -> Result<bool, Error> {
-        self.sync.check_intent(view, slot, Direction::Importing, view.me, now)?;
+        self.sync.check_intent(view, slot, Direction::Importing, view.me(), now)?;
         let is_bumped = view.bump_epoch(now)?;
         self.sync.complete(slot, Direction::Importing);
         Ok(is_bumped)
@@ -222,20 +222,20 @@ impl Migration {
     /// Takes over the slots of the former primary `old`, and resumes its unfinished migrations.
     pub fn inherit_slots(&mut self, view: &mut View, old: NodeIx, now: Now) {
         let (slots, inherited) = self.inherited.take(view, old);
-        slots.into_iter().for_each(|slot| view.assign(slot, view.me));
+        slots.into_iter().for_each(|slot| view.assign(slot, view.me()));
         let (arriving, open): (Vec<_>, Vec<_>) =
             inherited.per_key.into_iter().partition(|open| open.other == view.nodes[old].id);
         for OpenSlot { slot, direction, other } in open {
             let Some(other) = view.nodes.find(other) else { continue };
-            let other = view.nodes[other].replicaof.unwrap_or(other);
+            let other = view.nodes[other].replicaof().unwrap_or(other);
             let arrives = direction == Direction::Importing && arriving.iter().any(|open| open.slot == slot);
             if arrives && view.slots.claimed_owner(slot).is_none_or(|owner| owner == other) {
-                view.assign(slot, view.me);
+                view.assign(slot, view.me());
             }
             let is_mine = view.owns(slot);
-            if other != view.me && is_mine && direction == Direction::Importing {
+            if other != view.me() && is_mine && direction == Direction::Importing {
                 slot_arrived(view, slot, other);
-            } else if other != view.me && is_mine == (direction == Direction::Migrating) {
+            } else if other != view.me() && is_mine == (direction == Direction::Migrating) {
                 log::warn!("Resuming the former primary's migration of slot {}.", slot.number());
                 view.slots.open(slot, direction, other);
             }
@@ -260,8 +260,8 @@ impl Migration {
     /// Announces an arrival and queries its source. Rate-limited unless `is_urgent`.
     pub fn announce_arrival(&mut self, view: &mut View, bus: &mut Bus, is_urgent: bool, now: Now) {
         // Replicas without sync support come first: if promoted, they claim only the slots that they know of.
-        let me = Some(view.me);
-        bus.gossip_with(view, GossipKind::Pong, |node| node.replicaof == me && !replica_sync::may_confirm(node));
+        let me = Some(view.me());
+        bus.gossip_with(view, GossipKind::Pong, |node| node.replicaof() == me && !replica_sync::may_confirm(node));
         self.announcements.request(is_urgent);
         self.announce_if_due(view, bus, now);
     }
@@ -278,13 +278,13 @@ impl View {
     pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
         let found = self.nodes.find(target).filter(|node| !self.nodes[*node].is_in_handshake());
         let node = found.ok_or_else(|| format!("Unknown node {target}"))?;
-        if node == self.me {
+        if node == self.me() {
             return Err("Target node can not be this node itself".to_owned());
         }
         if !self.myself().is_primary() || self.nodes[node].is_replica() {
             return Err("Slots can only move from one master to another".to_owned());
         }
-        if let Some(slot) = slots.iter().find(|slot| self.slots.phase(*slot, self.me) != Phase::Owned) {
+        if let Some(slot) = slots.iter().find(|slot| self.slots.phase(*slot, self.me()) != Phase::Owned) {
             return Err(match self.owns(slot) {
                 true => format!("Slot {} is already migrating", slot.number()),
                 false => "Slots are not served by this node.".to_owned(),

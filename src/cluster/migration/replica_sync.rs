@@ -99,7 +99,7 @@ impl ReplicaSync {
 
     /// Returns a number that increases whenever the replicated state changes.
     pub fn version(&self, view: &View) -> u64 {
-        (self.changes + view.slots.version()).saturating_add(view.epochs.current)
+        (self.changes + view.slots.version()).saturating_add(view.epochs().current())
     }
 
     pub fn has_unsent_changes(&self, view: &View) -> bool {
@@ -109,7 +109,7 @@ impl ReplicaSync {
     /// Returns the links to the replicas that lack the current version, and marks it as sent on them.
     pub fn take_unsent(&mut self, view: &mut View) -> Vec<LinkId> {
         self.sent = self.version(view);
-        let links = view.nodes.replicas_mut(view.me).filter_map(|node| node.link.as_mut());
+        let links = view.my_replicas_mut().filter_map(|node| node.link.as_mut());
         links
             .filter_map(|link| (link.synced_version.replace(self.sent) != Some(self.sent)).then_some(link.id))
             .collect()
@@ -124,7 +124,7 @@ impl ReplicaSync {
         self.resent_at = now.mono_ms;
         let version = self.version(view);
         let is_late = |node: &Node| node.confirmed.version < version && may_confirm(node) && !node.has_failed();
-        for replica in view.nodes.replicas_mut(view.me).filter(|node| is_late(node)) {
+        for replica in view.my_replicas_mut().filter(|node| is_late(node)) {
             replica.link.iter_mut().for_each(|link| link.synced_version = None);
         }
         true
@@ -134,7 +134,7 @@ impl ReplicaSync {
 impl View {
     /// Checks that the latest confirmation of each eligible replica satisfies `is_enough`.
     fn check_replicas(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Result<(), Error> {
-        let replicas = self.nodes.replicas_of(self.me).filter(|_| self.is_voter(self.me));
+        let replicas = self.nodes.replicas_of(self.me()).filter(|_| self.is_voter(self.me()));
         let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_be_elected(*ix, now));
         let unconfirmed = successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed));
         unconfirmed.map_or(Ok(()), |node| Err(Error::ReplicaUnconfirmed(node.to_string().into())))
@@ -147,7 +147,7 @@ impl View {
 
     /// Checks that this node may take the next epoch without votes.
     pub fn check_next_epoch(&self, now: Now) -> Result<(), Error> {
-        self.check_replicas(|confirmed| confirmed.epoch >= self.epochs.current, now)
+        self.check_replicas(|confirmed| confirmed.epoch >= self.epochs().current(), now)
     }
 
     pub fn sync_confirmed(&mut self, replica: NodeIx, header: &Header) {
@@ -160,11 +160,11 @@ impl View {
 
     /// Bumps this node's config epoch, unless it is already the highest. Returns whether it changed.
     pub fn bump_epoch(&mut self, now: Now) -> Result<bool, Error> {
-        if self.epochs.is_greatest(&self.nodes, self.me) {
+        if self.epochs().is_greatest(&self.nodes, self.me()) {
             return Ok(false);
         }
         self.check_next_epoch(now)?;
-        self.epochs.bump(&mut self.nodes, self.me);
+        self.take_next_epoch();
         self.pending.config_changed();
         Ok(true)
     }

@@ -44,7 +44,7 @@ impl Strays {
 
     /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
     pub fn owner_replied(&mut self, view: &mut View, sender: NodeIx) {
-        if view.saves_fail {
+        if view.saves_fail() {
             return; // The data cores may not know the new owner yet.
         }
         let claimed = self.slots.extract_if(.., |slot| view.slots.claimed_owner(*slot) == Some(sender));

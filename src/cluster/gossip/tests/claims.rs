@@ -22,9 +22,9 @@ fn take_over(network: &mut Network, member: usize, from: usize) {
     let cluster: &mut Cluster = &mut network.members[member].cluster;
     let old = cluster.view.nodes.find(id).unwrap();
     let owned: Vec<Slot> = Slot::all().filter(|slot| cluster.view.slots.owner(*slot) == Some(old)).collect();
-    cluster.view.set_primary(cluster.view.me);
-    owned.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me));
-    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.set_primary(cluster.view.me());
+    owned.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me()));
+    cluster.view.take_next_epoch();
     cluster.view.pending.config_changed();
     cluster.view.pending.announce = true;
     let actions = cluster.settle(now);
@@ -52,13 +52,13 @@ fn epoch_collisions_are_resolved() {
     });
     (1..5).for_each(|other| network.meet(0, other));
     network.run(20_000);
-    let mut epochs: Vec<u64> = (0..5).map(|member| network.view(member, member).unwrap().config_epoch).collect();
+    let mut epochs: Vec<u64> = (0..5).map(|member| network.view(member, member).unwrap().config_epoch()).collect();
     epochs.sort();
     epochs.dedup();
     assert_eq!(epochs.len(), 5);
     let most = (0..5).map(|member| network.id(member)).max().unwrap();
     let greatest = (0..5).find(|member| network.id(*member) == most).unwrap();
-    assert_eq!(network.view(greatest, greatest).unwrap().config_epoch, 0, "the highest ID keeps its epoch");
+    assert_eq!(network.view(greatest, greatest).unwrap().config_epoch(), 0, "the highest ID keeps its epoch");
 }
 
 #[test]
@@ -89,8 +89,8 @@ fn replicas_follow_the_winner_of_their_primarys_slots() {
 fn a_primary_that_keeps_some_slots_drops_the_keys_of_those_it_lost() {
     let mut network = Network::cluster(2, 0, quick());
     let cluster = &mut network.members[1].cluster;
-    cluster.view.assign(slot(7), cluster.view.me);
-    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.assign(slot(7), cluster.view.me());
+    cluster.view.take_next_epoch();
     network.run(3000);
     assert_eq!(owner(&network, 0, 7), Some(network.id(1).to_string()));
     assert_eq!(dropped(&network, 0), [7]);
@@ -120,8 +120,8 @@ fn emptied_primary_keeps_role_without_replica_migration() {
     let mut network = Network::cluster(2, 0, Options { allow_replica_migration: false, ..quick() });
     let cluster = &mut network.members[1].cluster;
     let all: Vec<Slot> = Slot::all().collect();
-    all.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me));
-    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
+    all.into_iter().for_each(|slot| cluster.view.assign(slot, cluster.view.me()));
+    cluster.view.take_next_epoch();
     network.run(3000);
     assert!(line(&mut network, 0, 0).contains(" myself,master - "));
     assert_eq!(dropped(&network, 0).len(), 8192);
@@ -134,12 +134,12 @@ fn importing_slot_ignores_third_party_claim() {
     network.reply_to(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     network.set(1, Machine::Stopped);
     let cluster = &mut network.members[2].cluster;
-    cluster.view.assign(slot(6000), cluster.view.me);
-    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.assign(slot(6000), cluster.view.me());
+    cluster.view.take_next_epoch();
     cluster.view.pending.config_changed();
     cluster.view.pending.announce = true;
     network.run(200);
-    assert_eq!(network.view(0, 2).unwrap().config_epoch, network.view(2, 2).unwrap().config_epoch);
+    assert_eq!(network.view(0, 2).unwrap().config_epoch(), network.view(2, 2).unwrap().config_epoch());
     assert_eq!(owner(&network, 0, 6000), Some(source.to_string()));
 }
 
@@ -149,8 +149,8 @@ fn importer_learns_owner_after_source_releases_slot() {
     let source = network.id(1);
     network.reply_to(0, &format!("CLUSTER SETSLOT 6000 IMPORTING {source}"));
     let cluster = &mut network.members[2].cluster;
-    cluster.view.assign(slot(6000), cluster.view.me);
-    cluster.view.epochs.bump(&mut cluster.view.nodes, cluster.view.me);
+    cluster.view.assign(slot(6000), cluster.view.me());
+    cluster.view.take_next_epoch();
     cluster.view.pending.config_changed();
     network.run(5000);
     for member in 0..3 {
@@ -181,7 +181,7 @@ fn a_slot_its_owner_disclaims_stays_until_another_claims_it() {
     network.reply_to(0, "CLUSTER BUMPEPOCH");
     network.run(3000);
     let cluster = &mut network.members[2].cluster;
-    cluster.view.assign(slot(3), cluster.view.me);
+    cluster.view.assign(slot(3), cluster.view.me());
     cluster.view.pending.config_changed();
     network.run(3000);
     assert!((0..3).all(|member| owner(&network, member, 3) == Some(network.id(2).to_string())));
@@ -257,11 +257,9 @@ fn imported_slot_survives_epoch_collision() {
             assert_eq!(network.reply_to(source, &format!("CLUSTER SETSLOT {number} MIGRATING {to}")), "+OK|");
         }
         assert_eq!(network.reply_to(target, &format!("CLUSTER SETSLOT 5 NODE {to}")), "+OK|");
-        let epoch = network.view(target, target).unwrap().config_epoch;
+        let epoch = network.view(target, target).unwrap().config_epoch();
         let cluster = &mut network.members[source].cluster;
-        cluster.view.epochs.current = epoch;
-        let me = cluster.view.me;
-        cluster.view.nodes[me].config_epoch = epoch;
+        cluster.view.raise_config_epoch(epoch);
         network.run(5000);
         for member in [source, target] {
             assert_eq!(owner(&network, member, 5), Some(to.to_string()));
@@ -282,10 +280,9 @@ fn arrived_at_an_older_epoch() -> Network {
     assert_eq!(network.reply_to(1, &format!("CLUSTER SETSLOT 5 IMPORTING {from}")), "+OK|");
     assert_eq!(network.reply_to(0, &format!("CLUSTER SETSLOT 5 MIGRATING {to}")), "+OK|");
     let cluster = &mut network.members[0].cluster;
-    let me = cluster.view.me;
-    (cluster.view.epochs.current, cluster.view.nodes[me].config_epoch) = (9, 9);
+    cluster.view.raise_config_epoch(9);
     assert_eq!(network.reply_to(1, &format!("CLUSTER SETSLOT 5 NODE {to}")), "+OK|");
-    assert!(network.view(1, 1).unwrap().config_epoch < 9);
+    assert!(network.view(1, 1).unwrap().config_epoch() < 9);
     network
 }
 
@@ -294,7 +291,7 @@ fn a_deletion_after_a_failed_save_is_repeated_once_saves_succeed() {
     let mut network = Network::cluster(3, 0, quick());
     let cluster = &mut network.members[1].cluster;
     assert!(!cluster.survives_failed_save(&Action::DropSlots(vec![slot(5)])));
-    cluster.view.saves_fail = true;
+    cluster.view.save_failed();
     let owner = cluster.view.slots.owner(slot(5)).unwrap();
     cluster.migration.strays.owner_replied(&mut cluster.view, owner);
     assert!(cluster.view.pending.outgoing.is_empty());
@@ -312,7 +309,7 @@ fn imported_slot_survives_higher_source_epoch() {
         assert_eq!(owner(&network, member, 5), Some(to.clone()));
     }
     assert!(network.view(1, 1).unwrap().is_primary());
-    assert!(network.view(0, 1).unwrap().config_epoch > 9, "the new epoch supersedes all earlier claims");
+    assert!(network.view(0, 1).unwrap().config_epoch() > 9, "the new epoch supersedes all earlier claims");
     assert!(!network.members[1].data.iter().any(|action| matches!(action, Action::DropSlots(_))));
 }
 
@@ -393,7 +390,7 @@ fn loaded_replica_does_not_inherit_primary_epoch() {
     let (former, elected) = (network.id(0), network.id(3));
     let cluster = &mut network.members[1].cluster;
     let primary = cluster.view.nodes.find(former).unwrap();
-    cluster.view.nodes[primary].config_epoch = 100;
+    cluster.view.nodes[primary].learn_epoch(100);
     let (text, random) = (cluster.nodes_conf(), Xoshiro256PlusPlus::seed_from_u64(1));
     let mut cluster = Cluster::load(quick(), random, &text, network.now).unwrap();
     let elected = cluster.view.nodes.find(elected).unwrap();

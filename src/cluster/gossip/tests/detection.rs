@@ -9,7 +9,7 @@ use crate::cluster::wire::Body;
 use crate::contract::topology::{DownReason, NodeFlags};
 
 fn has(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool {
-    network.view(member, other).unwrap().flags.any(flag)
+    network.view(member, other).unwrap().flags().any(flag)
 }
 
 fn all_flagged(network: &Network, of: usize, flag: NodeFlags) -> bool {

@@ -179,7 +179,7 @@ fn invalid_addresses_are_ignored() {
     let peer = header(network.id(1));
     let peer = Header {
         config_epoch: 2,
-        slots: Box::new(*network.members[1].cluster.view.slots.bits(network.members[1].cluster.view.me)),
+        slots: Box::new(*network.members[1].cluster.view.slots.bits(network.members[1].cluster.view.me())),
         ..peer
     };
     let body = Body::Gossip {
@@ -270,7 +270,7 @@ proptest! {
                 Now::default(),
             );
             prop_assert!(again.is_ok(), "{:?}\n{}", again.err(), text);
-            prop_assert!(cluster.view.myself().is_primary() || cluster.view.slots.count(cluster.view.me) == 0);
+            prop_assert!(cluster.view.myself().is_primary() || cluster.view.slots.count(cluster.view.me()) == 0);
         }
     }
 }

@@ -292,7 +292,7 @@ fn published_messages_reach_cluster_or_shard() {
 #[test]
 fn migrate_to_flag_tracks_replicas() {
     let mut network = Network::cluster(2, 1, quick());
-    let may = |network: &Network, of: usize| network.view(1, of).unwrap().flags.any(NodeFlags::MIGRATE_TO);
+    let may = |network: &Network, of: usize| network.view(1, of).unwrap().flags().any(NodeFlags::MIGRATE_TO);
     assert!(may(&network, 0));
     assert!(!may(&network, 2));
     let other = network.id(1);

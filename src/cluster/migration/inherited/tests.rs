@@ -178,7 +178,7 @@ fn target_successor_completes_pending_import() {
         network.set(1, Machine::Up);
         network.run(3000);
         assert!(all_agree(&network, 4));
-        assert_eq!(network.view(1, 1).unwrap().replicaof, network.members[1].cluster.view.nodes.find(network.id(4)));
+        assert_eq!(network.view(1, 1).unwrap().replicaof(), network.members[1].cluster.view.nodes.find(network.id(4)));
         assert!((0..6).all(|member| open(&mut network, member).is_empty()));
         assert!((0..6).all(|member| network.reply_to(member, "CLUSTER INFO").contains("cluster_state:ok|")));
     }
@@ -198,7 +198,7 @@ fn unreachable_eligible_replica_blocks_import() {
 #[test]
 fn target_loses_epoch_tie_to_failed_successor() {
     let mut network = claimed_before_crash(Options::default());
-    assert_eq!(network.view(1, 1).unwrap().config_epoch, network.view(4, 4).unwrap().config_epoch);
+    assert_eq!(network.view(1, 1).unwrap().config_epoch(), network.view(4, 4).unwrap().config_epoch());
     network.set(4, Machine::Dead);
     network.run(2000);
     network.set(1, Machine::Up);
@@ -228,7 +228,7 @@ fn a_replaced_source_follows_its_successor_whoever_takes_its_last_slot() {
         );
         network.set(1, Machine::Up);
         network.run(3000);
-        assert_eq!(network.view(0, 0).unwrap().replicaof, network.members[0].cluster.view.nodes.find(network.id(3)));
+        assert_eq!(network.view(0, 0).unwrap().replicaof(), network.members[0].cluster.view.nodes.find(network.id(3)));
     }
 }
 

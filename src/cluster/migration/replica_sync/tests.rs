@@ -117,7 +117,8 @@ fn target_defends_slot_until_source_replicas_release_it() {
     network.run(500);
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     // The uninformed replica replaces the source, with all its slots and the highest epoch.
-    network.members[CANDIDATE].cluster.view.epochs.current += 5;
+    let view = &mut network.members[CANDIDATE].cluster.view;
+    view.raise_current_epoch(view.epochs().current() + 5);
     assert_eq!(network.reply_to(CANDIDATE, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
     network.set(CANDIDATE, Machine::Up);
     network.run(10_000);
@@ -135,7 +136,7 @@ fn third_party_update_deletes_no_keys() {
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
     network.run(2000);
     assert!(!has_dropped(&network, SOURCE), "the new owner has not claimed the slot");
-    network.members[TARGET].cluster.view.epochs.current = 99;
+    network.members[TARGET].cluster.view.raise_current_epoch(99);
     set_slot(&mut network, TARGET, "IMPORTING", SOURCE);
     set_slot(&mut network, TARGET, "NODE", TARGET);
     network.run_until(2000, |network| has_dropped(network, SOURCE));
@@ -145,7 +146,7 @@ fn third_party_update_deletes_no_keys() {
 fn direct_claim_overrides_update_with_same_epoch() {
     let mut network = five_shards();
     let mut reported = network.members[TARGET].cluster.view.packet(Body::AuthAck).header;
-    assert!(reported.config_epoch > network.members[SOURCE].cluster.view.myself().config_epoch);
+    assert!(reported.config_epoch > network.members[SOURCE].cluster.view.myself().config_epoch());
     reported.slots[0] = 1;
     let update = Body::Update { config_epoch: reported.config_epoch, node: network.id(TARGET), slots: reported.slots };
     network.inject(SOURCE, network.members[2].cluster.view.packet(update), "10.0.0.3");
