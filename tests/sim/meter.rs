@@ -30,7 +30,7 @@ fn thread_time() -> Duration {
 /// Only one in this many packets is encoded.
 const SAMPLED: u64 = 16;
 
-/// Returns the encoded size of a packet.
+/// Returns the encoded size of a packet, without gossip extensions.
 fn length(packet: &Packet) -> u64 {
     2256 + match &packet.body {
         Body::Gossip { entries, .. } => 104 * entries.len() as u64,
@@ -84,7 +84,7 @@ impl Meter {
         self.planes + self.codec
     }
 
-    /// Counts a packet. Estimates the codec's time by encoding and decoding one packet in `SAMPLED`.
+    /// Counts a packet. Estimates the codec's time and the size of extensions from one packet in `SAMPLED`.
     pub fn sent(&mut self, packet: &Packet) {
         self.packets += 1;
         self.bytes += length(packet);
@@ -97,6 +97,7 @@ impl Meter {
         let read = codec::decode(&self.scratch);
         self.codec += began.elapsed() * SAMPLED as u32;
         assert!(read.is_ok(), "an encoded packet must decode");
-        assert_eq!(self.scratch.len() as u64, length(packet));
+        let extensions = (self.scratch.len() as u64).checked_sub(length(packet)).expect("the length is a lower bound");
+        self.bytes += extensions * SAMPLED;
     }
 }
