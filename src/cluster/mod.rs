@@ -26,6 +26,7 @@ pub mod options;
 mod pending;
 mod receive;
 mod route;
+mod shortcuts;
 mod slots;
 mod snapshot;
 mod state;
@@ -155,6 +156,7 @@ pub struct Cluster {
     migration: migration::Migration,
     /// Packets of this kind are dropped on receipt, for tests.
     dropped_kind: Option<MessageKind>,
+    topology_filter: Option<shortcuts::TopologyFilter>,
 }
 
 impl Cluster {
@@ -171,7 +173,15 @@ impl Cluster {
         view.announce();
         view.pending.config_changed();
         let (lease, failover, migration) = Default::default();
-        Ok(Cluster { bus: Bus::new(&view, random), view, lease, failover, migration, dropped_kind: None })
+        Ok(Cluster {
+            bus: Bus::new(&view, random),
+            view,
+            lease,
+            failover,
+            migration,
+            dropped_kind: None,
+            topology_filter: None,
+        })
     }
 
     /// Panics if the state is inconsistent. Valid between any two calls; debug builds run it on every tick.
@@ -386,7 +396,9 @@ impl Cluster {
             self.bus.gossip_with(&mut self.view, GossipKind::Pong, |_| true);
         }
         self.migration.sync_if_changed(&mut self.view, &mut self.bus);
-        let topology = self.view.pending.publish.then(|| self.view.topology(&self.migration));
+        let publishes =
+            self.view.pending.publish && self.topology_filter.as_mut().is_none_or(|filter| filter.admits(&self.view));
+        let topology = publishes.then(|| self.view.topology(&self.migration));
         self.view.pending.drain(topology)
     }
 }

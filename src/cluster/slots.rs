@@ -8,6 +8,7 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Consecutive slots of one owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +54,8 @@ pub(super) enum Phase {
 #[derive(Clone, Debug)]
 struct Owned {
     count: usize,
-    bits: Box<SlotBits>,
+    /// Copied on write, so that simulated nodes can share it.
+    bits: Arc<SlotBits>,
 }
 
 const NO_SLOTS: &SlotBits = &[0; 2048];
@@ -124,10 +126,10 @@ impl SlotMap {
         if self.owned.len() <= owner.index() {
             self.owned.resize(owner.index() + 1, None);
         }
-        let none = || Owned { count: 0, bits: Box::new(*NO_SLOTS) };
+        let none = || Owned { count: 0, bits: Arc::new(*NO_SLOTS) };
         let owned = self.owned[owner.index()].get_or_insert_with(none);
         owned.count += 1;
-        owned.bits[slot.index() / 8] |= bit_of(slot);
+        Arc::make_mut(&mut owned.bits)[slot.index() / 8] |= bit_of(slot);
     }
 
     pub fn unassign(&mut self, slot: Slot) {
@@ -139,9 +141,18 @@ impl SlotMap {
         let entry = &mut self.owned[owner.index()];
         let owned = entry.as_mut().expect("every slot owner has an entry");
         owned.count -= 1;
-        owned.bits[slot.index() / 8] &= !bit_of(slot);
+        Arc::make_mut(&mut owned.bits)[slot.index() / 8] &= !bit_of(slot);
         if owned.count == 0 {
             *entry = None;
+        }
+    }
+
+    /// Shares the memory of the bitmaps that are equal in `other`.
+    pub fn share_bitmaps(&mut self, other: &SlotMap) {
+        for (own, other) in self.owned.iter_mut().flatten().zip(other.owned.iter().flatten()) {
+            if own.bits == other.bits {
+                own.bits = Arc::clone(&other.bits);
+            }
         }
     }
 

@@ -125,7 +125,7 @@ impl World {
     /// Queues a node's actions and executes those that are ready.
     pub fn perform(&mut self, host: HostIx, actions: Vec<Action>) {
         // The check is linear in the number of nodes, so measurements of large clusters skip it.
-        if let (Some(cluster), None) = (&self.hosts[host].cluster, &self.meter) {
+        if let (Some(cluster), None, false) = (&self.hosts[host].cluster, &self.meter, self.is_lean) {
             cluster.check_invariants();
         }
         if !actions.is_empty() {
@@ -155,6 +155,7 @@ impl World {
         let Some(durability) = driver.unsaved.take() else { return };
         let cluster = self.hosts[host].cluster.as_ref().expect("a running host has a node");
         let text = match &mut self.meter {
+            _ if self.is_lean => String::new(),
             Some(meter) => meter.save(|| cluster.nodes_conf()),
             None => cluster.nodes_conf(),
         };

@@ -14,7 +14,7 @@ use coreslot::cluster::options::Options;
 use coreslot::contract::topology::{NO_NODE, NodeId, Topology};
 
 /// A data centre's network and disks.
-const DELAYS: Delays = Delays { usual: 1, jitter: 1, long_once_in: 1000, long: 20, disk: 10, slow_disk_once_in: 0 };
+pub const DELAYS: Delays = Delays { usual: 1, jitter: 1, long_once_in: 1000, long: 20, disk: 10, slow_disk_once_in: 0 };
 /// The resolution of the reported times.
 const STEP_MS: u64 = 10;
 /// The time from startup to steady state, by which every node has been pinged again.

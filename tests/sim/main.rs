@@ -14,6 +14,8 @@ mod faults;
 mod host;
 mod kernel;
 mod large;
+mod layout;
+mod mass_crash;
 mod meter;
 mod moves;
 mod net;

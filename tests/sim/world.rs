@@ -4,7 +4,9 @@ use crate::chance::Chance;
 use crate::checker::Checker;
 use crate::clients::Ledger;
 use crate::data::Data;
+use crate::driver::Driver;
 use crate::host::{Condition, Host, PORT, address, host_at};
+use crate::layout::nodes_confs;
 use crate::meter::Meter;
 use crate::net::{ConnIx, Delays, HostIx, InTransit, Item, Net, Verdict};
 use coreslot::cluster::command::Facts;
@@ -12,7 +14,6 @@ use coreslot::cluster::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_rep
 use coreslot::cluster::now::Now;
 use coreslot::cluster::options::Options;
 use coreslot::cluster::{Action, Cluster, LinkEnd, LinkId, Replication};
-use coreslot::contract::topology::NodeId;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -108,11 +109,23 @@ pub struct World {
     order: u64,
     /// Measures the nodes' resource usage, if set.
     pub meter: Option<Meter>,
+    /// See [`World::lean`].
+    pub is_lean: bool,
 }
 
 impl World {
     /// Creates and starts a cluster whose nodes already know each other.
     pub fn new(shape: &Shape, seed: u64) -> World {
+        World::create(shape, seed, false)
+    }
+
+    /// Creates a cluster that omits the costliest bookkeeping. Saves take time but store nothing, so nodes cannot restart. A host's
+    /// topology is current only for its own role and the cluster state.
+    pub fn lean(shape: &Shape, seed: u64) -> World {
+        World::create(shape, seed, true)
+    }
+
+    fn create(shape: &Shape, seed: u64, is_lean: bool) -> World {
         let mut chance = Chance::new(seed);
         let texts = nodes_confs(shape, &mut chance);
         let hosts: Vec<Host> = texts
@@ -142,9 +155,19 @@ impl World {
             queue,
             order: 0,
             meter: None,
+            is_lean,
         };
         for host in 0..world.hosts.len() {
             world.start(host);
+            if is_lean {
+                let (new, earlier) = world.hosts[..=host].split_last_mut().expect("the range is not empty");
+                new.driver = Driver::new(String::new());
+                let cluster = new.cluster.as_mut().expect("a running host has a node");
+                cluster.filter_topologies();
+                if let Some(first) = earlier.first().and_then(|first| first.cluster.as_ref()) {
+                    cluster.share_slot_bitmaps(first);
+                }
+            }
         }
         world
     }
@@ -369,6 +392,9 @@ impl World {
 
     fn host_at(&self, ip: &str) -> HostIx {
         let wanted = host_at(ip);
+        if self.addresses[wanted] == wanted {
+            return wanted;
+        }
         self.addresses.iter().position(|address| *address == wanted).expect("every address has a host")
     }
 
@@ -574,32 +600,6 @@ impl World {
             Err(_) => Some(false),
         }
     }
-}
-
-/// Returns each node's ID and nodes.conf: first the primaries, with equal slot ranges, then the replicas and spares.
-fn nodes_confs(shape: &Shape, chance: &mut Chance) -> Vec<(NodeId, String)> {
-    let members = shape.primaries * (1 + shape.replicas);
-    let count = members + shape.spares;
-    let mut random = chance.fork();
-    let ids: Vec<NodeId> = (0..count).map(|_| coreslot::cluster::random_id(&mut random)).collect();
-    let line = |ix: usize, me: bool| {
-        let (address, myself) = (address(ix), if me { "myself," } else { "" });
-        let primary = ix % shape.primaries;
-        let head = format!("{} {address}:{PORT}@{}", ids[ix], PORT + 10000);
-        if ix < shape.primaries {
-            let (start, end) = share(primary, shape.primaries);
-            format!("{head} {myself}master - 0 1 {} connected {start}-{end}\n", primary + 1)
-        } else if ix >= members {
-            format!("{head} {myself}master - 0 1 0 connected\n")
-        } else {
-            format!("{head} {myself}slave {} 0 1 {} connected\n", ids[primary], primary + 1)
-        }
-    };
-    let text = |me: usize| {
-        let lines: String = (0..count).map(|ix| line(ix, ix == me)).collect();
-        format!("{lines}vars currentEpoch {} lastVoteEpoch 0\n", shape.primaries)
-    };
-    (0..count).map(|me| (ids[me], text(me))).collect()
 }
 
 /// Returns the first and last slot initially assigned to a primary.

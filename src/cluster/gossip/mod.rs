@@ -51,6 +51,8 @@ pub(super) struct Bus {
     last_random_ping: Option<Now>,
     /// Shuffled nodes for upcoming gossip sections. May include removed nodes.
     deck: Vec<NodeIx>,
+    /// Whether gossip omits the random sample. Only simulations set this.
+    pub omits_sample: bool,
     /// Whether a known node has pinged this one since the process started.
     has_confirmed_address: bool,
 }
@@ -68,6 +70,7 @@ impl Bus {
             lag,
             bans,
             deck,
+            omits_sample: false,
             last_random_ping: None,
             has_confirmed_address: false,
         }

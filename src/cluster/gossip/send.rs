@@ -163,6 +163,7 @@ impl Bus {
     pub fn send_gossip(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, to: Option<NodeIx>) {
         let known = view.nodes.len();
         let wanted = (known / GOSSIP_DIVISOR).max(MIN_GOSSIP_ENTRIES).min(known.saturating_sub(2));
+        let wanted = if self.omits_sample { 0 } else { wanted };
         let mut suspects = self.detector.suspects(view);
         suspects.extend(self.inquiry.overdue(view));
         let mut entries = Vec::with_capacity(wanted + suspects.len());
