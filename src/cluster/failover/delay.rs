@@ -12,7 +12,6 @@ use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
-use std::collections::BTreeSet;
 
 /// Enough time to persist and broadcast a vote request, and more than the jitter. Valkey 9 uses 500 ms.
 const TURN_MS: u64 = 50;
@@ -170,11 +169,10 @@ impl Ranking<'_> {
         let goes_first = |ix: &NodeIx| {
             let node = &self.view.nodes[*ix];
             let waits = node.has_failed() && node.failed_at.is_some_and(|at| recent.contains(&now.since(at)));
-            waits && self.view.slots.count(*ix) > 0 && position(*ix) < position(primary)
+            waits && position(*ix) < position(primary)
         };
-        let candidates = self.view.nodes.iter().map(|(_, node)| node).filter(|node| node.is_electable());
-        let primaries: BTreeSet<NodeIx> = candidates.filter_map(|node| node.replicaof()).filter(goes_first).collect();
-        primaries.len() as u64
+        let has_candidate = |ix: &NodeIx| self.view.nodes.replicas_of(*ix).any(|(_, node)| node.is_electable());
+        self.view.slots.owners().filter(goes_first).filter(has_candidate).count() as u64
     }
 }
 
