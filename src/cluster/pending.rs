@@ -42,6 +42,12 @@ impl Pending {
         self.routing_changed();
     }
 
+    /// Records the epoch of a vote request without fsync. After a power loss the candidate may reuse the epoch, as any other candidate
+    /// may. It still has one winner at most: voters fsync their votes, and the winner its promotion.
+    pub fn votes_requested(&mut self) {
+        self.write = true;
+    }
+
     /// Records a slot change that is safe to lose in a crash.
     pub fn slots_observed(&mut self) {
         self.write_later = true;

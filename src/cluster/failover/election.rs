@@ -160,6 +160,12 @@ impl Election {
         self.last_request.is_some_and(|request| request.primary == primary)
     }
 
+    /// Returns whether a replica of another primary has recently requested votes.
+    pub fn follows_other_shard(&self, view: &View, primary: NodeIx, now: Now) -> bool {
+        self.last_request
+            .is_some_and(|last| last.primary != view.nodes[primary].id && now.since(last.at) < view.vote_timeout_ms())
+    }
+
     pub fn is_requesting(&self) -> bool {
         matches!(self.attempt, Some(Attempt { stage: Stage::Requesting { .. }, .. }))
     }

@@ -101,7 +101,7 @@ impl Failover {
                 }
                 return self.elect(view, bus, now);
             }
-            Ok(Step::RequestVotes(epoch)) => Self::request_votes(view, bus, primary, epoch, now),
+            Ok(Step::RequestVotes(epoch)) => self.request_votes(view, bus, primary, epoch, now),
             Ok(Step::Promote(epoch)) => {
                 Self::report_promotion(view, primary, now);
                 log::warn!("Failover election won: I'm the new master.");
@@ -128,7 +128,7 @@ impl Failover {
         }
     }
 
-    fn request_votes(view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {
+    fn request_votes(&self, view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {
         view.raise_current_epoch(epoch);
         log::warn!("Starting a failover election for epoch {epoch}.");
         let failed = &view.nodes[primary];
@@ -138,8 +138,14 @@ impl Failover {
         if is_new && view.options().fast_failover {
             bus.broadcast(view, view.packet(Body::Fail(failed.id)));
         }
-        bus.broadcast(view, view.packet(Body::AuthRequest));
-        view.pending.config_changed();
+        // The next shard starts on receiving this request, and voters deny a request that a later epoch has overtaken.
+        bus.broadcast_primaries_first(view, view.packet(Body::AuthRequest));
+        // Shards take turns, so an fsync here would delay all later ones.
+        let takes_turns = view.options().fast_failover && !view.own.force_ack;
+        match takes_turns && self.election.follows_other_shard(view, primary, now) {
+            true => view.pending.votes_requested(),
+            false => view.pending.config_changed(),
+        }
     }
 
     /// Ends the election and the manual failover, if any.

@@ -55,7 +55,7 @@ impl Bus {
         view.pending.publish |= (node.core_ports, node.zone) != (core_ports, zone);
         (node.core_ports, node.zone) = (core_ports, zone);
         if view.raise_current_epoch(header.current_epoch) {
-            // No fsync is needed: votes and candidacies are persisted separately.
+            // No fsync is needed: votes and promotions are persisted separately.
             view.pending.write_later = true;
         }
         if is_newer && header.replicaof.is_none() {

@@ -103,6 +103,11 @@ impl Bus {
         self.send(view, &view.links_to(|_| true), packet);
     }
 
+    pub fn broadcast_primaries_first(&mut self, view: &mut View, packet: Packet) {
+        let links = [view.links_to(Node::is_primary), view.links_to(|node| !node.is_primary())].concat();
+        self.send(view, &links, packet);
+    }
+
     /// Pings a connected node and starts its timeout.
     pub fn ping(&mut self, view: &mut View, node: NodeIx, now: Now) {
         if let Some(link) = view.nodes[node].link {
