@@ -28,7 +28,7 @@ struct Floor {
     clients: usize,
     /// The number of SETs received, which DBSIZE reports.
     sets: u64,
-    /// For each socket, whether its bytes so far end with an asterisk.
+    /// For each socket, whether its input so far ends with an asterisk, so that the next read starts with an argument count.
     begun: Vec<bool>,
 }
 

@@ -204,7 +204,7 @@ fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump
         there.take_messages(bump);
         there.flush_messages();
         here.take_messages(bump);
-        // The replies for a core's own keys can also pass through a queue.
+        // The replies for a core's own keys can also pass through the mesh, so flush and receive once more if any are missing.
         if here.has_pending_replies() {
             here.flush_messages();
             here.take_messages(bump);
@@ -230,7 +230,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         .collect();
     let (mut random, mut bump) = (Xoshiro256PlusPlus::seed_from_u64(7), Bump::new());
     let client = ClientRef { index: ClientSlot(0), generation: 1 };
-    // Half of scripts/bench's clients, which is what each of two saturated cores has.
+    // The `busy` scenarios use half as many clients as `scripts/bench`, which is the share of each of two saturated cores.
     let clients = match depth {
         _ if !name.contains("busy") => 1,
         1 => 25,
@@ -293,7 +293,7 @@ fn run_scaling(name: &str, count: usize) {
         "publish" => ("PUBLISH news V", 16),
         _ => panic!("choose get, set, script or publish"),
     };
-    // With a limit, stores reserve address space on demand. Valgrind has too little for 64 full reservations.
+    // Limit the address space, so that stores reserve it on demand. Valgrind has too little for 64 full reservations.
     let limit = rlimit::Resource::AS.get_soft().expect("the limit is readable").min(1 << 40);
     rlimit::Resource::AS.set(limit, limit).expect("a limit can be lowered");
     let endpoints = Mesh::new(128, clock).begin(count + 1).into_iter().skip(1);

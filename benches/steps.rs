@@ -34,7 +34,7 @@ const ROUND: &str = "STEPS_ROUND_OF";
 
 fn main() {
     if let Ok(kind) = std::env::var(ROUND) {
-        // Like a data core, run off the main thread, for which the allocator uses a different arena.
+        // Run on a spawned thread, as a data core does, because the allocator uses a different arena for the main thread.
         return std::thread::spawn(move || round(&kind)).join().expect("the round does not panic");
     }
     // cargo bench passes --bench, cargo test does not.
@@ -195,7 +195,7 @@ impl Big {
         }
     }
 
-    /// Takes a snapshot, with a change after each part.
+    /// Takes a snapshot, and modifies the value before each snapshot step.
     fn save(&mut self, elements: usize, times: &mut Times) {
         self.store.snapshot_begin(1, Style { compressed: true, ..Style::default() }, NOW);
         let mut number = 0;

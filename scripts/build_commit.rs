@@ -9,7 +9,7 @@ const SOURCES: &[&str] = &["src", "Cargo.toml", "Cargo.lock", "scripts/build.rs"
 /// Runs git in `directory`. Returns its output if it succeeds.
 pub fn git(directory: &Path, args: &[&str]) -> Option<String> {
     let mut command = Command::new("git");
-    // Inside a hook, these can point to another repository.
+    // Clear these variables, because inside a git hook they can point to another repository.
     for name in ["GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE"] {
         command.env_remove(name);
     }
@@ -22,7 +22,8 @@ pub fn abbreviate(hash: &str) -> Option<String> {
     hash.get(..8).filter(|_| hash.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_ascii_lowercase)
 }
 
-/// Returns the commit of the checkout at `root`, and the paths that it depends on. An enclosing repository does not count.
+/// Returns the commit of the checkout at `root`, and the paths that Cargo must watch for changes. Returns `None` if `root` is
+/// only a subdirectory of a repository.
 pub fn find(root: &Path) -> Option<(String, Vec<PathBuf>)> {
     git(root, &["rev-parse", "--show-prefix"]).filter(String::is_empty)?;
     git(root, &["cat-file", "-e", "HEAD:Cargo.toml"])?;
@@ -33,10 +34,10 @@ pub fn find(root: &Path) -> Option<(String, Vec<PathBuf>)> {
     let mut inputs = Vec::from_iter(SOURCES.iter().map(|source| root.join(source)));
     inputs.extend(["HEAD", "reftable"].into_iter().filter_map(git_path));
     if let Some(branch) = git(root, &["symbolic-ref", "HEAD"]).and_then(|name| git_path(&name)) {
-        // A packed branch has no file until its next commit.
+        // A branch in `packed-refs` has no file until its next commit, so watch the nearest path that exists.
         inputs.extend(branch.ancestors().find(|path| path.exists()).map(Path::to_owned));
     }
-    // Cargo treats a missing path as always changed.
+    // Drop missing paths. Cargo treats them as always changed, and would rerun the build script on every build.
     inputs.retain(|path| path.exists());
     Some((if changes.is_empty() { commit } else { commit + "-dirty" }, inputs))
 }

@@ -11,7 +11,7 @@ pub fn link() {
     println!("cargo:rerun-if-changed={HEADER}");
     println!("cargo:rerun-if-env-changed=CC");
     println!("cargo:rerun-if-env-changed=CFLAGS");
-    // The stamp holds the inputs, followed by the library's directory.
+    // The stamp file records the inputs of the last compilation, followed by the directory of the compiled library.
     let (stamp, inputs) = (Path::new(&env::var_os("OUT_DIR").expect("Cargo sets it")).join("lua.stamp"), inputs());
     let cached = fs::read_to_string(&stamp).unwrap_or_default().strip_prefix(&inputs).map(PathBuf::from);
     let directory = cached.filter(|directory| directory.join("liblua5.1.a").exists()).unwrap_or_else(|| {
@@ -25,7 +25,8 @@ pub fn link() {
     println!("cargo:rustc-link-lib=static:+whole-archive=lua5.1");
 }
 
-/// Describes what the library depends on. This program's modification time stands for the version of `lua-src`.
+/// Returns the cache key of the compiled library. The modification time of this build script's executable stands in for the
+/// version of `lua-src`, which is linked into it.
 fn inputs() -> String {
     let is_relevant = |name: &str| {
         ["OUT_DIR", "OPT_LEVEL", "DEBUG", "CARGO_ENCODED_RUSTFLAGS"].contains(&name)

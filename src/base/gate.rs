@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-/// Marks work as in flight. Work that continues it holds a clone.
+/// Marks work as in flight until it is dropped. Follow-up work holds a clone, so that waiters wait for that work too.
 #[derive(Clone, Debug, Default)]
 pub struct Pass(Arc<()>);
 
 /// A gate with waiters of type `W`.
 pub struct Gate<W> {
     current: Pass,
-    /// The previous generation and its waiters.
+    /// The previous generation's pass, and the waiters to release once all its clones have been dropped.
     draining: Option<(Pass, Vec<W>)>,
     /// Waiters that arrived while the previous generation was draining.
     waiting: Vec<W>,

@@ -24,7 +24,8 @@ pub struct HeapStats {
     pub dirty: u64,
 }
 
-/// Returns whether a hash table is worth shrinking. The ratio keeps the rehash short, and rare under churn.
+/// Returns whether a hash table is worth shrinking. Only a nearly empty table qualifies, so that the rehash is quick, and a table
+/// whose size fluctuates is rarely shrunk.
 pub const fn is_sparse(len: usize, capacity: usize) -> bool {
     capacity > 256 && len < capacity / 64
 }

@@ -1,6 +1,6 @@
 //! All limits in one place, with assertions between those that depend on each other.
 //!
-//! The simulator shrinks those that have a [`Threshold`](super::simulation::Threshold), so code must read them through it.
+//! The simulator shrinks the limits that have a [`Threshold`](super::simulation::Threshold), so code must read them through it.
 
 use std::time::Duration;
 
@@ -51,19 +51,22 @@ pub const PROXY_LINK_OUTPUT: usize = 64 << 20;
 /// Maximum number of commands awaiting replies per proxy link.
 pub const PROXY_LINK_CALLS: usize = 1 << 20;
 
-/// Bytes of replies that the proxy requests at once for a client, and that the client may leave unread before it gets no more.
+/// Approximate bytes of replies that the proxy requests at once for one client. The proxy also pauses a client whose unread
+/// replies exceed this size.
 pub const PROXY_WINDOW: usize = 4 << 20;
 
 /// Maximum size in bytes of a reply that the proxy forwards.
 pub const PROXY_REPLY: usize = 2 << 30;
 
-/// Bytes of replies at which a core returns another core's batch partially executed. Small in tests, to exercise that path.
+/// When the replies to a batch from another core reach this many bytes, the batch is sent back with its remaining commands
+/// unexecuted. Small in tests, to exercise that path.
 pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };
 
 /// Maximum number of commands in a short batch, which a running core answers within a few microseconds.
 pub const SHORT_BATCH: usize = 16;
 
-/// Maximum bytes of replies held while other cores execute the rest of the pipeline. One send costs more than ten commands.
+/// Maximum bytes of a client's replies that are held back while other cores execute the rest of its pipeline. Holding them saves
+/// a send, which costs more than executing ten commands.
 pub const HELD_REPLIES: usize = 8 * 1024;
 
 /// Maximum size in bytes of a script whose source is analyzed to determine whether it accesses only declared keys.
@@ -78,7 +81,7 @@ pub const LONG_ARGUMENT: usize = 32 * 1024;
 /// If at least this many bytes of a long argument remain after the first buffer, they are received directly into its allocation.
 pub const LANDED_FROM: usize = 32 * 1024;
 
-/// Maximum bytes per direct receive.
+/// Maximum bytes per direct receive, which reads from the socket straight into a long argument's allocation.
 pub const LANDED_AT_ONCE: usize = 512 * 1024;
 
 /// Approximate limit on the total bytes of a core's pending direct receives, which may all complete in one turn.
@@ -119,7 +122,7 @@ pub const MESSAGES_PER_TURN: usize = 64;
 /// Capacity in messages of a queue between two threads.
 pub const MESH_CAPACITY: usize = 1024;
 
-/// How long the bus core waits at shutdown for room in those queues to stop the data cores.
+/// How long the bus core waits at shutdown for room in the mesh queues, so that it can tell the data cores to stop.
 pub const STOP_DELIVERY: Duration = Duration::from_secs(30);
 
 /// Maximum number of replication stream windows in flight to a replica's data cores.
@@ -192,7 +195,7 @@ pub const DIRECT_BLOCK: usize = 2 << 20;
 /// Pieces of a primary's snapshot that may wait for the loader thread.
 pub const LOAD_QUEUE: usize = 32;
 
-/// Bytes read at once from a busy replication connection. An eighth of it is read from others.
+/// Bytes read at once from a busy replication connection. Other connections read an eighth of this amount.
 pub const STREAM_READ: usize = 512 * 1024;
 
 /// Messages waiting for space in another thread's queue at which a core stops accepting writes.
@@ -201,14 +204,14 @@ pub const MAX_UNSENT: usize = 256;
 /// Bytes of unwritten AOF data at which write commands are held.
 pub const LOG_UNWRITTEN: usize = 64 * 1024 * 1024;
 
-/// Milliseconds that the log waits for a core's share of a pipeline. A script can delay that share indefinitely, and clients must
-/// still receive BUSY errors.
+/// Milliseconds that the commit log's sequencer waits for a core to finish its part of a round. The wait is bounded because a
+/// script can delay that part indefinitely, and clients must still receive BUSY errors.
 pub const SEQUENCER_WAIT_MS: u64 = 5000;
 
-/// Maximum bytes of log data held while waiting for such a share.
+/// Maximum bytes of log data that the sequencer holds while it waits for a core to finish its part of a round.
 pub const SEQUENCER_BYTES: usize = 1 << 30;
 
-/// Nanoseconds per halt of the node after which no more slots are moved between cores.
+/// Time budget in nanoseconds for moving slots between cores during one halt (a short pause of all data cores).
 pub const HALT_WORK_NS: u64 = 250_000;
 
 /// Nanoseconds that a halt waits for in-flight commands before it aborts. Each consecutive abort extends the wait by this amount.
@@ -248,7 +251,7 @@ pub const RECLAIM_PER_TURN: usize = 1;
 /// errors. At startup it also lasts until `loading-process-events-interval-bytes` have been loaded, as in Redis.
 pub const LOAD_UNSEEN_NS: u64 = 500_000_000;
 
-/// Upper bound on that grace period, for a load that does not reach the byte count.
+/// Upper bound on the `LOAD_UNSEEN_NS` grace period, for a load that does not reach `loading-process-events-interval-bytes`.
 pub const STUCK_LOAD_UNSEEN_NS: u64 = 10_000_000_000;
 
 /// Maximum extra bytes that a core evicts, beyond the shortfall, when asked to free memory.
@@ -281,13 +284,14 @@ pub const NEXT_STEP_NS: u64 = 1_500_000;
 /// Approximate bytes that MIGRATE serializes per turn and sends within one timeout. Source: Redis 7.0 `migrateCommand`.
 pub const MIGRATE_PIECE: usize = 64 * 1024;
 
-/// A core's snapshot may keep this fraction of the store's size in old data, before writers wait.
+/// The store's size divided by this is a snapshot's default memory budget for preserved old values. Above the budget, writes
+/// wait.
 pub const SNAPSHOT_SHARE: usize = 16;
 
-/// The minimum of that budget, in bytes.
+/// The minimum of a snapshot's default memory budget, in bytes.
 pub const SNAPSHOT_BUDGET: usize = 4 << 20;
 
-/// Bytes by which a core may exceed that budget while its snapshot frees nothing.
+/// Bytes by which a core may exceed its snapshot memory budget while its snapshot frees nothing.
 pub const SNAPSHOT_WAITING: usize = 256 * 1024 * 1024;
 
 /// Approximate limit in bytes on a store's schemas, the field names that its hashes share.
@@ -314,7 +318,8 @@ pub const MAX_LINK_OUTPUT: usize = 2 * MAX_BUS_PACKET;
 /// Maximum number of cluster bus links, inbound and outbound combined.
 pub const MAX_LINKS: usize = 8192;
 
-/// TCP retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s. Replacing a connection that has stalled for this long avoids the long gaps.
+/// Milliseconds after which a stalled connection is replaced. TCP retransmits after 0.2, 0.6, 1.4, 3 and 6.2 s, so reconnecting
+/// at this point avoids the long gaps between the later retransmissions.
 pub const STALL_TIMEOUT_MS: u64 = 1500;
 
 /// Connect timeout of a cluster bus link. The control plane may abort the attempt earlier.
@@ -344,16 +349,16 @@ pub const SCRIPT_REPLY: usize = if cfg!(test) { 1 << 20 } else { 512 << 20 };
 /// Maximum nesting depth for JSON encoding and decoding.
 pub const SCRIPT_NESTING: usize = 1000;
 
-/// An interpreter with no scripts left is closed immediately if it uses at most this many bytes, which takes tens of
-/// milliseconds.
+/// An interpreter with no scripts left is closed immediately if it uses at most this many bytes. Closing one of that size takes
+/// tens of milliseconds.
 pub const SCRIPT_MEMORY_TO_CLOSE: usize = 64 << 20;
 
 /// Bytes of native stack for the Lua interpreter. A script runs on a stack of this size. Everything else (compiling, loading
 /// libraries, finalizers, closing) runs on the data core's thread, whose stack is as large. Untouched pages cost no memory.
 pub const SCRIPT_STACK: usize = 16 << 20;
 
-/// Bytes of that stack in use above which a deeply recursive native function does not start. The rest must hold one such
-/// function and the 225 nested C calls that Lua allows.
+/// A deeply recursive native function does not start if more than this many bytes of `SCRIPT_STACK` are in use. The rest of the
+/// stack must hold one such function and the 225 nested C calls that Lua allows.
 pub const SCRIPT_STACK_FOR_RECURSION: usize = SCRIPT_STACK / 4;
 
 /// Capacity in bytes that the argument and reply buffers of scripts retain for reuse.
@@ -371,10 +376,10 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 /// Time slice in nanoseconds after which a script yields.
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
 
-/// Nanoseconds that the clients of one lock request share to continue their pipelines under its locks.
+/// Total nanoseconds for which the clients that share a lock request may continue their pipelines while its shard locks are held.
 pub const LOCKED_PIPELINE_NS: u64 = 2_000_000;
 
-/// Turns for which a script waits for the write permit before it locks all shards instead.
+/// Turns for which a script waits for the node's single write permit (see `late_lock.rs`) before it locks all shards instead.
 pub const PERMIT_TURNS: u32 = 200;
 
 /// Maximum number of scripts remembered as accessing undeclared keys on several cores.

@@ -93,7 +93,7 @@ impl Pages {
     #[cfg(not(miri))]
     pub fn release(&mut self, range: Range<usize>) {
         assert!(range.start <= range.end && range.end <= self.0.len());
-        // The kernel would round outward, and erase the neighbours.
+        // Release only the whole pages inside the range. The kernel would round outward, and erase neighbouring data.
         let page = page_size();
         let start = range.start.next_multiple_of(page).min(range.end);
         let end = (range.end / page * page).max(start);

@@ -42,7 +42,8 @@ fn locate<T>(children: &[SharedVec<T>], len: usize, mut index: usize) -> (usize,
     (child, index)
 }
 
-/// Inserts an entry. If `entries` is full, returns the upper part. Appending leaves full nodes behind.
+/// Inserts an entry. If `entries` is full, splits it and returns the upper part. An append splits at the end instead of the
+/// middle, so that repeated appends produce full nodes.
 fn insert_or_split<E>(entries: &mut Vec<E>, index: usize, entry: E) -> Option<Vec<E>> {
     if entries.len() < FANOUT {
         entries.insert(index, entry);
@@ -99,7 +100,7 @@ impl<T> SharedVec<T> {
         }
     }
 
-    /// Relocates the nodes that start at `index`. Returns that element, unless a clone shares it.
+    /// Relocates the tree nodes whose first element is the one at `index`. Returns that element, unless a clone shares it.
     pub fn defrag_path(&mut self, index: usize, relocator: &mut Relocator) -> Option<&mut T> {
         if index == 0 {
             match relocator.arc(&mut self.node)? {

@@ -58,19 +58,19 @@ macro_rules! thresholds {
 }
 
 thresholds! {
-    /// A slice runs at least until the next clock check.
+    /// Even at the minimum, a script makes progress, because it runs until the next clock check.
     ScriptSliceNs: SCRIPT_SLICE_NS >= 1,
     ScriptInstructions: SCRIPT_INSTRUCTIONS >= 1,
     JudgedScript: JUDGED_SCRIPT >= 1,
     PermitTurns: PERMIT_TURNS >= 1,
     LockedPipelineNs: LOCKED_PIPELINE_NS >= 1,
     PauseInput: PAUSE_INPUT >= 1,
-    /// A client resumes below half of it.
+    /// At least 2, because a paused client resumes only below half of this limit.
     MaxOwedReplies: MAX_OWED_REPLIES >= 2,
     FlushOutput: FLUSH_OUTPUT >= 1,
     GatedReplies: GATED_REPLIES >= 1,
     HeldReplies: HELD_REPLIES >= 1,
-    /// Backpressure ends at half of it.
+    /// At least 2, because backpressure ends at half of this limit.
     LogUnwritten: LOG_UNWRITTEN >= 2,
     LinkInput: LINK_INPUT >= 1,
     /// Also the size of a send, so it bounds throughput.
@@ -84,22 +84,22 @@ thresholds! {
     SentAtOnce: SENT_AT_ONCE >= 16,
     /// `ATTACHED_AT_ONCE` and `ATTACHMENT_PIECE` scale with it.
     AttachedFrom: ATTACHED_FROM >= 64,
-    /// Such a value is too large for an arena cell.
+    /// The minimum ensures that a long argument is always too large for an arena cell.
     LongArgument: LONG_ARGUMENT >= 2048,
     LandedFrom: LANDED_FROM >= 1,
     /// A turn must be able to drain the mesh before it reads input.
     MessagesPerTurn: MESSAGES_PER_TURN >= 2,
     MeshCapacity: MESH_CAPACITY >= 1,
-    /// `SMALL_SNAPSHOT_PART` scales with it. A store takes no smaller steps.
+    /// `SMALL_SNAPSHOT_PART` scales with it. The minimum is the smallest snapshot step that a store takes.
     SnapshotPart: SNAPSHOT_PART >= 1024,
     WrittenAtOnce: WRITTEN_AT_ONCE >= 64,
     PartsAhead: PARTS_AHEAD >= 1,
     SnapshotChunk: SNAPSHOT_CHUNK >= 64,
-    /// The whole budget and `SNAPSHOT_WAITING` scale with it.
+    /// A store's default snapshot budget and `SNAPSHOT_WAITING` scale with this limit.
     SnapshotBudget: SNAPSHOT_BUDGET >= 16,
-    /// `replication` asserts more than one.
+    /// At least 2, because the `replication` module asserts that the limit is greater than 1.
     PiecesUnderWay: PIECES_UNDER_WAY >= 2,
-    /// A turn applies at least one window.
+    /// Even at the minimum, a replica makes progress, because a turn applies at least one window.
     ApplyNs: APPLY_NS >= 1,
     /// At the minimum, a window has about one command.
     ApplyWindow: APPLY_WINDOW >= 128,
@@ -121,7 +121,7 @@ thresholds! {
     AofReadBatch: AOF_READ_BATCH >= 1,
     /// A lower value would limit throughput too much.
     LoadPiece: LOAD_PIECE >= 16,
-    /// The loader wakes the bus core after each half.
+    /// At least 2, because the loader wakes the bus core each time it has consumed half this many pieces.
     LoadQueue: LOAD_QUEUE >= 2,
     /// A lower value would limit throughput too much.
     DirectBlock: DIRECT_BLOCK >= 512,
@@ -170,7 +170,7 @@ rare_paths! {
     ChangeDeferred,
     /// A running script requested more shards.
     LateLock,
-    /// A lock request gave up its shards for a late lock.
+    /// A lock request gave up its shards to a running script that needed them.
     LockPreempted,
     /// A pipeline continued under the shard locks of an earlier command.
     PipelineUnderLocks,
@@ -184,7 +184,7 @@ rare_paths! {
     InputPaused,
     /// A client waits because other cores owe it too many replies.
     OwedRepliesFull,
-    /// A core finished interleaving a round before an earlier one was finished.
+    /// A core finished interleaving a round before an earlier round was finished.
     CommitOutOfOrder,
     /// A commit was too large for a data core to write.
     CommitDelegated,

@@ -1,7 +1,7 @@
 //! Reads text files as editors save them: with a byte-order mark, and with LF, CRLF, CR or mixed line endings.
 //!
-//! Every reader of redis.conf, the ACL file, nodes.conf and the AOF manifest uses this module, so parsers only see LF.
-//! All functions reject UTF-16 with an error that names it.
+//! Every reader of redis.conf, the ACL file, nodes.conf and the AOF manifest uses this module, so parsers only see LF. All
+//! functions reject UTF-16 with an error that names the encoding.
 
 use std::io::{Error, ErrorKind, Result};
 use std::path::Path;
@@ -37,7 +37,7 @@ fn normalize(mut text: &[u8], find_end: fn(&[u8]) -> Option<usize>) -> Result<Ve
     reject_utf16(text)?;
     let mut out = Vec::with_capacity(text.len());
     loop {
-        // Concatenated files have a mark at the start of each part.
+        // Strip a byte-order mark from every line, because concatenated files have one at the start of each part.
         text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         let Some(end) = find_end(text) else {
             out.extend_from_slice(text);
@@ -67,7 +67,7 @@ fn config_line_end(text: &[u8]) -> Option<usize> {
         match (quote, &text[index..]) {
             (None, []) => return None,
             (None, [b'\r' | b'\n', ..]) => return Some(index),
-            // The quote is never closed. The parser reports that for the line on which it opens.
+            // The quote is never closed. Stop at the first line break, so that the parser reports the line on which it opens.
             (Some(_), [] | [b'\n', ..]) => return Some(end),
             (None, [byte @ (b'"' | b'\''), ..]) => quote = Some(*byte),
             (Some(b'"'), [b'\\', b'"' | b'\\', ..]) | (Some(b'\''), [b'\\', b'\'', ..]) => index += 1,

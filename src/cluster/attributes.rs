@@ -22,7 +22,8 @@ pub struct Attributes {
     pub ports: [u16; 2],
 }
 
-/// The hash of a machine's name. Peers only compare machines, and a [`Label`] could make different names equal.
+/// The hash of a machine's name. A hash suffices because peers only test machines for equality, whereas sanitizing the names as a
+/// [`Label`] could make different names equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineId(pub(super) u64);
 

@@ -30,8 +30,9 @@ impl Claim {
     /// Returns the claim in an UPDATE whose epoch is already known. It matters only for newly imported slots, which this node
     /// kept despite the earlier claim (see `migration/arrivals.rs`).
     pub fn from_repeated_update(view: &View, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<Claim> {
-        // Ignore it if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate the arrival, or if
-        // the owner itself has contradicted it.
+        // Ignore the UPDATE if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate this
+        // node's import of the slots, or if `node` itself has announced under that epoch that it claims none of this node's
+        // slots.
         let is_denied = view.nodes[node].disjoint_in == Some(epoch);
         let is_new = epoch > view.myself().config_epoch() && view.foreign_nodes() == 0 && !is_denied;
         (view.nodes[node].config_epoch() == epoch && view.is_voter(node) && is_new).then(|| {
@@ -40,7 +41,7 @@ impl Claim {
         })
     }
 
-    /// Returns whether a header agrees with the slot map, and its claim if that may change anything.
+    /// Returns whether a header agrees with the slot map, and the sender's claim if applying it could change the map.
     pub fn from_header(view: &View, sender: NodeIx, header: &Header) -> (bool, Option<Claim>) {
         let owner = if view.nodes[sender].is_primary() { Some(sender) } else { view.nodes[sender].replicaof() };
         let agrees = owner.is_none_or(|owner| *view.slots.bits(owner) == *header.slots);
@@ -48,7 +49,7 @@ impl Claim {
         (agrees, is_new.then(|| Claim::new(sender, header.config_epoch, &accepted_slots(view, sender, header))))
     }
 
-    /// Demotes `sender` and claims its slots for its new primary. If left unassigned, a stale claim could take them.
+    /// Demotes `sender` and claims its slots for its new primary. If the slots stayed unassigned, a stale claim could take them.
     pub fn demote(view: &mut View, migration: &mut Migration, sender: NodeIx, header: &Header) -> Option<Claim> {
         if view.nodes[sender].is_replica() {
             return None;
@@ -179,13 +180,13 @@ impl Claim {
     }
 }
 
-/// Bumps the config epoch if this node has the lower ID in a collision. A node that just started or rejoined does not: it may
-/// have been replaced, and would win back its old slots.
+/// Resolves a config epoch collision: the primary with the lower ID bumps its epoch. A node that has just started or rejoined
+/// does not bump, because it may have been replaced and would win back its old slots.
 pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
     let (other, myself) = (&view.nodes[sender], view.myself());
     let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
     let may_take_epoch = || view.state.may_bump_epoch(view.options(), now) && view.check_next_epoch(now).is_ok();
-    // A peer that is denied a lease because of this conflict can never resolve it.
+    // A peer that is denied a lease because of this conflict cannot bump its epoch, so this node bumps even if its ID is higher.
     let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me()), &header.slots);
     if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
         return;
@@ -210,8 +211,9 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
     }
 }
 
-/// Notifies Redis nodes of the new owner of this primary's slots. If they saw its demotion first, they would reply CLUSTERDOWN
-/// until the claim arrived. Both links carry the UPDATE, because either may carry the next header.
+/// Notifies Redis nodes of the new owner of this primary's slots. If they saw this node's demotion first, they would reply
+/// CLUSTERDOWN until the new owner's claim arrived. The UPDATE is sent on both the inbound and the outbound link, because either
+/// may carry this node's next header.
 ///
 /// Call this before the demotion: a replica's header has its primary's epoch, and the UPDATE would lose the tie.
 pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {
@@ -225,19 +227,22 @@ fn update_about(view: &View, owner: NodeIx) -> Body {
     Body::Update { config_epoch: node.config_epoch(), node: node.id, slots: view.slots.claimed_bits(owner) }
 }
 
-/// Returns whether a header may be out of date, because two links can reorder packets.
+/// Returns whether a header may be out of date, because packets on a peer's inbound and outbound links can overtake each other.
 pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, header: &Header) -> bool {
     let node = &view.nodes[sender];
     let predates_role = match header.replicaof {
-        // Only a fresh reply distinguishes a packet from before the promotion from CLUSTER RESET followed by REPLICATE.
+        // A known primary reports being a replica. Either the packet predates its promotion, or it ran CLUSTER RESET and
+        // REPLICATE. Only a fresh reply (see `Link::stale_pings`) can tell which.
         Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch(),
-        // A packet from before the demotion would hide a sibling from elections.
+        // A known replica reports being a primary. If the packet predates its demotion, applying it would make elections overlook
+        // that replica.
         None => node.is_replica() && header.config_epoch <= node.demoted_in,
     };
     predates_role || migration.handover.may_predate_grant(view, sender, header)
 }
 
-/// Filters a delayed claim so that it takes no slots, which would otherwise be advertised under the newer epoch.
+/// Returns the slots to accept from a header. A delayed header, whose epoch is outdated, must not take slots from other nodes,
+/// because they would then be advertised under the sender's newer epoch.
 fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
     if header.config_epoch >= view.nodes[sender].config_epoch() {
         return *header.slots;

@@ -2,7 +2,7 @@
 
 use super::nodes::{NodeIx, NodeTable};
 
-/// Both values are monotonic, except across CLUSTER RESET HARD.
+/// The current epoch and the epoch of the last vote. Neither decreases, except on CLUSTER RESET HARD.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     current: u64,

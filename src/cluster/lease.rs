@@ -4,7 +4,8 @@
 //! promises not to elect a successor for one lease time. With a quorum, the lease lasts 90% of that time from the timestamp.
 //!
 //! Any election quorum includes one of these voters, so the lease expires first. Only clock rates must agree. A forward jump of
-//! the wall clock, as after a machine suspension, voids the lease. A new or restarted voter assumes that it has just promised.
+//! the wall clock, as after a machine suspension, voids the lease. A new or restarted voter does not know of earlier promises, so
+//! it acts as if it had just made one.
 //!
 //! Voters are contacted only for these uses:
 //!
@@ -134,7 +135,7 @@ impl Lease {
         let lapses = is_voter && view.options().has_short_lease() && view.foreign_nodes() == 0 && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
-        // Peers apply the previous timeout until they are notified.
+        // Announce a switch to or from a short lease, because peers apply the previous failure timeout until they learn of it.
         view.pending.announce |= view.own.lapses != lapses && is_voter;
         if !std::mem::replace(&mut view.own.lapses, lapses) {
             self.safe_at = now.mono_ms;
@@ -144,7 +145,8 @@ impl Lease {
         now.mono_ms >= self.requested_at + period
     }
 
-    /// Returns the primary if it must be notified that this replica is eligible. It uses no short lease until then.
+    /// Returns the primary if it must be notified that this replica is eligible. A primary uses a short lease only once it knows
+    /// of an eligible replica.
     pub fn primary_to_notify(&mut self, view: &View) -> Option<NodeId> {
         let primary = view.myself().replicaof().map(|primary| &view.nodes[primary]).filter(|_| view.is_eligible());
         let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
@@ -182,7 +184,8 @@ impl Lease {
             view.state.lease_granted(stamp);
             view.pending.evaluate |= view.state.down().is_some();
         }
-        // A primary that waits for replicas confirms no write without a quorum, so its replicas must be free to replace it.
+        // Under `ack-policy replicas`, grants from the replicas alone do not keep this primary serving. It can confirm no write
+        // without a quorum, so its replicas must be free to replace it.
         let needs_quorum = view.options().ack_replicas > 0 && now.mono_ms < self.wanted_until;
         let by_replicas = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
         if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_replicas()) {

@@ -161,7 +161,8 @@ fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     node.ping_sent = line.pinged.then_some(now);
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
-    // A replica's line holds its presumed primary's epoch, but it may have been elected under a lower one.
+    // Ignore the epoch on another replica's line. It belongs to that replica's presumed primary, and the replica may since have
+    // been elected under a lower epoch.
     if !node.is_replica() || node.is_myself() {
         node.learn_epoch(line.config_epoch);
     }

@@ -210,7 +210,7 @@ impl Cluster {
         #[cfg(debug_assertions)]
         self.check_invariants();
         self.check_suspension(now);
-        // Precedes the other pings of this tick, which would look unanswered.
+        // Report offsets before this tick sends other pings, which would be unanswered and make the replicas look unresponsive.
         self.failover.reports.tick(&mut self.view, &mut self.bus, now);
         self.gossip_tick(now);
         self.lease_tick(now);
@@ -233,7 +233,8 @@ impl Cluster {
         self.view.save_failed();
     }
 
-    /// Returns whether an action must be performed although the save before it has failed. A deletion is repeated later.
+    /// Returns whether an action must be performed although the save before it has failed. A skipped `DropSlots` is recorded, so
+    /// that its keys are deleted later.
     pub fn survives_failed_save(&mut self, action: &Action) -> bool {
         if let Action::DropSlots(slots) = action {
             self.migration.strays.add(&mut self.view, slots.clone());
@@ -382,7 +383,7 @@ impl Cluster {
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
         if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me()) {
-            // This primary was replaced, so its remaining slots may have been reassigned too.
+            // This primary was replaced, so its remaining slots may have been reassigned too. Stop serving for the rejoin delay.
             self.view.pending.publish |= self.view.state.rejoin(now);
             self.view.pending.announce = true;
         }

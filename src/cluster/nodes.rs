@@ -72,12 +72,12 @@ pub struct Node {
     config_epoch: u64,
     /// Its current epoch when it last became a replica. Any election that it wins afterwards has a higher epoch.
     pub demoted_in: u64,
-    /// The epoch of its last direct claim, if that included none of this node's slots.
+    /// The config epoch in this peer's last header, if the peer is a primary and the header claimed none of our slots.
     pub disjoint_in: Option<u64>,
     pub replication_offset: u64,
     /// When the node was added; `None` if it was loaded from nodes.conf.
     pub created: Option<Now>,
-    /// While set, PFAIL and FAIL do not affect the cluster state.
+    /// Whether it has been silent for at most the node timeout. If so, its PFAIL and FAIL flags do not affect `cluster_state`.
     pub is_within_timeout: bool,
     /// Whether its last packet had `cluster_state:fail`.
     pub reports_down: bool,
@@ -289,7 +289,7 @@ impl Node {
         self.lease.terms.unwrap_or_default()
     }
 
-    /// Returns whether it is known to lack lease support.
+    /// Returns whether it is known to be *foreign*: Redis, Valkey or an older coreslot release, none of which supports leases.
     pub fn is_foreign(&self) -> bool {
         self.data_received.is_some() && self.lease.terms.is_none()
     }

@@ -23,7 +23,8 @@ pub const ARRIVED: &str = "arrived";
 /// The variable for slots that their owners no longer claim.
 pub const DISCLAIMED: &str = "disclaimed";
 
-/// The variable for this node's shard ID. Redis 7.0 would take Redis 7.2's `shard-id` field for part of the host name.
+/// The variable for this node's shard ID. Redis 7.2's `shard-id` address field is not used for it, because Redis 7.0 would read
+/// that field as part of the host name.
 pub const SHARD: &str = "shard";
 
 /// The variable that is set once this node's shard has confirmed a reply under `ack-policy` or `read-policy`.
@@ -91,7 +92,8 @@ pub struct Address {
 }
 
 impl Address {
-    /// Returns the main and the secondary client port. If a field names one kind of port, `port` is the other kind.
+    /// Returns the main and the secondary client port. With only a `tls-port` field, `port` is the plaintext port. With only a
+    /// `tcp-port` field, `port` is the TLS port.
     pub fn client_ports(&self, tls_cluster: bool) -> (u16, u16) {
         if self.tcp_port.is_none() && self.tls_port.is_none() {
             return (self.port, 0);

@@ -17,7 +17,7 @@ pub const MAX_HOSTNAME_LENGTH: usize = 255;
 const DEFAULT_TIMEOUT_MS: u64 = 15_000;
 const DEFAULT_LEASE_MS: u64 = 3000;
 
-/// A lease must span several ticks.
+/// The minimum lease time. Leases are renewed on ticks, so a lease must span several of them.
 const SHORTEST_LEASE_MS: u64 = 500;
 
 /// `cluster-preferred-endpoint-type`.
@@ -203,8 +203,8 @@ impl Options {
         self.fast_failure_detection && self.lease_ms() < self.node_timeout_ms
     }
 
-    /// Returns the timeout for reconnecting a bus link with unacknowledged data. Returns `None` if no client depends on the bus
-    /// before the node timeout, because reconnecting would lose the link's buffered pub/sub messages.
+    /// Returns the timeout for reconnecting a bus link with unacknowledged data. Returns `None` unless a short lease or
+    /// `ack-policy` makes clients depend on a responsive bus, because reconnecting loses the link's buffered pub/sub messages.
     pub fn stall_timeout_ms(&self) -> Option<u64> {
         (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }

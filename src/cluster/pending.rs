@@ -16,7 +16,7 @@ pub struct Pending {
     pub save: bool,
     pub write: bool,
     pub publish: bool,
-    /// Deferred to the next tick, which batches the work when many nodes fail at once.
+    /// Like `write` and `publish`, but deferred to the next tick, which batches the work when many nodes fail at once.
     pub write_later: bool,
     pub publish_later: bool,
     /// Recompute `cluster_state`.
@@ -36,14 +36,16 @@ impl Pending {
         self.routing_changed();
     }
 
-    /// Records a migration step within known epochs. Gossip or `redis-cli --cluster fix` repairs it after a power loss.
+    /// Records a migration step that changes no epoch, and is written without fsync. If a power loss undoes the step, gossip or
+    /// `redis-cli --cluster fix` repairs the slot.
     pub fn slots_moved(&mut self) {
         self.write = true;
         self.routing_changed();
     }
 
-    /// Records the epoch of a vote request without fsync. After a power loss the candidate may reuse the epoch, as any other candidate
-    /// may. It still has one winner at most: voters fsync their votes, and the winner its promotion.
+    /// Records the epoch of a vote request without fsync. After a power loss the candidate may reuse the epoch, as any other
+    /// candidate may. The epoch still has at most one winner, because voters fsync their votes and the winner fsyncs its
+    /// promotion.
     pub fn votes_requested(&mut self) {
         self.write = true;
     }
@@ -71,7 +73,7 @@ impl Pending {
         self.evaluate = true;
     }
 
-    /// Returns the actions in execution order. Only deferred work remains.
+    /// Returns the actions in execution order. Afterwards, only the work deferred to the next tick is still pending.
     pub fn drain(&mut self, topology: Option<Topology>) -> Vec<Action> {
         let write_later = self.write_later && !self.save && !self.write;
         let publish_later = self.publish_later && !self.publish;

@@ -99,7 +99,7 @@ impl Cluster {
             Body::ContactReply(node, contact) => {
                 bus.contact_replied(view, sender, view.nodes.find(node)?, contact, now)
             }
-            // The sender has the wrong role.
+            // Ignore these packets if the sender is not this node's primary or replica, as the arms above require.
             Body::ManualFailoverStart | Body::OpenSlots(_) | Body::OpenSlotsKnown | Body::TakeOver | Body::StepDown => {
                 return None;
             }
@@ -178,7 +178,7 @@ impl Cluster {
                 self.migration.replied(&mut self.view, &mut self.bus, sender, header, now);
             }
         } else {
-            // Request a fresh reply now.
+            // The header may be stale, so ignore its role and slots, and ping the sender for a current one.
             self.bus.ping_if_idle(&mut self.view, sender, now);
         }
         self.bus.apply_gossip(&mut self.view, sender, entries, now);

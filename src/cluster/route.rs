@@ -22,7 +22,7 @@ impl Cluster {
         if self.bus.begin_tick(&mut self.view, &peers, now) {
             self.failover.election.reset_backoff();
         }
-        // Visit each node once, because a large table exceeds the L1 cache.
+        // Do all per-node work in a single pass, because a large node table exceeds the L1 cache.
         for node in peers {
             match self.view.handshake_is_stale(node, now) {
                 true => self.forget(node),
@@ -174,7 +174,7 @@ impl Cluster {
         self.view.is_in_strict_shard()
     }
 
-    /// Runs the timers. Must follow failure detection.
+    /// Runs the failover timers. Must be called after `gossip_tick`, which detects failures.
     pub(super) fn failover_tick(&mut self, now: Now) {
         if self.failover.manual_tick(&mut self.view, &mut self.bus, now) {
             self.run_election(now);
@@ -184,7 +184,8 @@ impl Cluster {
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);
         self.failover.advance(&mut self.view, &mut self.bus, now);
         if self.view.myself().is_replica() {
-            // The primary may have been demoted without a visible change of slot ownership.
+            // If our primary has become a replica, follow its primary. That can happen without a visible change of slot
+            // ownership.
             self.follow(self.view.grand_primary());
             self.run_election(now);
             self.failover.poll_siblings(&mut self.view, &mut self.bus, now);

@@ -1,4 +1,5 @@
-//! Lets a simulator run thousands of nodes in one process, by omitting work that grows with the cluster. A server never does.
+//! Lets a simulator run thousands of nodes in one process, by omitting work that grows with the cluster. A real server never uses
+//! these shortcuts.
 
 use super::Cluster;
 use super::nodes::NodeIx;

@@ -18,7 +18,7 @@ pub struct Run {
     pub owner: NodeIx,
 }
 
-/// Keeps a bitmap per owner in wire format, so that comparing claims is cheap.
+/// The owner and migration state of every slot. Also keeps a bitmap per owner in wire format, so that comparing claims is cheap.
 #[derive(Clone, Debug)]
 pub struct SlotMap {
     owners: Box<[u16; SLOTS]>,
@@ -64,7 +64,7 @@ pub fn has_slot(bits: &SlotBits, slot: Slot) -> bool {
     bits[slot.index() / 8] & bit_of(slot) != 0
 }
 
-/// Returns whether the bitmaps intersect. That is rare, so there is no early exit.
+/// Returns whether the bitmaps intersect. They rarely do, so an early exit from the loop would not help.
 pub fn overlap(one: &SlotBits, other: &SlotBits) -> bool {
     one.iter().zip(other).fold(0, |both, (one, other)| both | (one & other)) != 0
 }

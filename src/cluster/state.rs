@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Only primaries wait, so that they learn of lost slots before accepting writes. The rejoin delay follows a loss of quorum, a
-//! partial replacement, or a long suspension (SIGSTOP, VM migration). After a suspension, a quorum must reply first.
+//! failover in which the successor took only some of this primary's slots, or a long suspension (SIGSTOP, VM migration). After a
+//! suspension, a quorum must reply first.
 //!
 //! A failed or suspected node counts only after the full node timeout, so an early failover does not stop other shards.
 
@@ -80,14 +81,15 @@ impl State {
         self.leased_at = requested_at;
     }
 
-    /// Returns whether this node knows that it was not replaced. Otherwise it and its successor could both vote.
+    /// Returns whether this node knows that it was not replaced. Until then it must not vote, because its successor could vote
+    /// too.
     pub fn is_role_confirmed(&self, options: &Options, now: Now) -> bool {
         let has_started = self.started.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
         has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
     /// Returns whether the role is confirmed and the full rejoin delay has passed, which gives nodes outside the quorum time to
-    /// report.
+    /// report newer slot claims.
     pub fn may_bump_epoch(&self, options: &Options, now: Now) -> bool {
         self.is_role_confirmed(options, now) && !self.was_recently_in_minority(options, now)
     }
@@ -146,7 +148,8 @@ impl State {
     }
 }
 
-/// Returns whether `node` is this one, or has replied on a link opened after `moment`, which cannot hold older packets.
+/// Returns whether `node` is this one, or has replied on a link opened after `moment`. Only a new link counts, because an older
+/// one could still deliver buffered pongs.
 fn has_replied_since(node: &Node, moment: Now) -> bool {
     let link_is_new = node.link.is_some_and(|link| link.created.mono_ms >= moment.mono_ms);
     node.is_myself() || link_is_new && node.pong_received.is_some_and(|pong| pong.mono_ms >= moment.mono_ms)

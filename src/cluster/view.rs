@@ -251,18 +251,18 @@ impl View {
     /// Makes this node, which is not a voter, a replica of `primary`.
     pub fn replicate(&mut self, primary: NodeIx) {
         assert!(!self.is_voter(self.me), "a primary gives up its slots before it is demoted");
-        // As in Redis, a replica accepts ADDSLOTS, but it never advertises those slots.
+        // Drop any slots that this node got from ADDSLOTS as a replica. As in Redis, a replica accepts but never advertises them.
         self.slots.unassign_all_of(self.me);
         if self.myself().is_primary() {
             self.slots.close_all(); // Only primaries have open slots.
         }
         if self.myself().replicaof() != Some(primary) {
-            // Strict mode is adopted again if the new primary is strict.
+            // Strict mode belongs to the shard, so keep it only if the new primary is strict too.
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
             self.replication = self.replication.without_link();
-            // Voters and siblings must learn the new role before the next failure. Redis, however, leaves the slots unassigned
-            // if it learns of the demotion before the promotion.
+            // Announce the new role, which voters and siblings must know before the next failure. Skip that in a mixed cluster:
+            // Redis leaves the slots unassigned if it learns of this demotion before the successor's promotion.
             self.pending.announce |= self.foreign_nodes == 0;
         }
         self.set_replica_of(self.me, primary);
@@ -337,18 +337,18 @@ impl View {
 
     pub fn primary_address(&self) -> Option<(String, u16)> {
         let primary = &self.nodes[self.myself().replicaof()?];
-        // Another node may have taken over its IP address.
+        // Fall back to the hostname if the primary's IP address was cleared because another node now answers there.
         let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
         self.replication_address(host, primary)
     }
 
-    /// Reconciles replication with the node table, unless the primary's address is unknown.
+    /// Starts, redirects or stops replication to match the node table. Does nothing while the primary's address is unknown.
     pub fn follow_primary(&mut self) {
         let wanted = self.primary_address();
         if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
             return;
         }
-        // Order these around the topology change so that clients get MOVED, never READONLY.
+        // Start replicating after the new topology is published, but stop before it, so that clients get MOVED, never READONLY.
         match wanted.clone() {
             Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
             None => self.pending.actions.insert(0, Action::StopReplication),
@@ -371,7 +371,7 @@ impl View {
 
     pub fn save_failed(&mut self) {
         self.saves_fail = true;
-        // The dropped actions may have included `Replicate`.
+        // A failed save drops later actions, possibly `Replicate`. Clear the address, so that `follow_primary` issues it again.
         self.following.iter_mut().for_each(|(ip, _)| ip.clear());
         self.pending.config_changed();
     }

@@ -74,7 +74,7 @@ pub enum LogPart {
 /// A position in the node-wide order. It never decreases within a core's log, or from a cause to its effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// A stamp of the mesh.
+    /// The sequence number that the mesh assigned, which orders work across all cores.
     pub stamp: u64,
     /// The command's index within the round that has this stamp.
     pub order: u64,

@@ -169,7 +169,7 @@ pub struct Settings {
     pub encodings: EncodingLimits,
     /// The most members of a set that SSCAN returns in one reply, whatever its COUNT.
     pub small_set_entries: usize,
-    /// The longest member of such a set, in bytes.
+    /// The maximum member length in bytes of a set that SSCAN returns in one reply (see `small_set_entries`).
     pub small_set_value: usize,
     /// The enabled classes of keyspace notifications.
     pub notify: Class,
@@ -219,7 +219,7 @@ pub struct Settings {
     pub key_load_delay: i64,
     /// Whether writes are logged to disk.
     pub appendonly: bool,
-    /// When they are synced.
+    /// When the AOF is fsynced.
     pub appendfsync: Fsync,
     /// Refuse clients' writes on a replica.
     pub replica_read_only: bool,
@@ -309,7 +309,7 @@ pub struct DefragSettings {
     pub thresholds: [u64; 2],
     /// The minimum and maximum effort, as CPU percentages.
     pub efforts: [u64; 2],
-    /// The longest step.
+    /// The maximum duration of one defragmentation step, in microseconds.
     pub step_us: u64,
 }
 

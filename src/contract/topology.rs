@@ -179,7 +179,8 @@ impl NodeView {
         }
     }
 
-    /// Returns whether a peer's `redirection` points to this node. Redis peers know only its internal address.
+    /// Returns whether a peer's `redirection` points to this node. The internal address also matches, because Redis peers know no
+    /// other.
     pub fn is_target_of(&self, redirection: &str, slot: Slot, tls: bool) -> bool {
         [false, true].into_iter().any(|ipv6| self.redirection(slot, Transport { tls, ipv6 }) == redirection)
             || redirection == format!("{} {}:{}", slot.number(), self.ip, self.port)

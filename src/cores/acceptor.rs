@@ -12,8 +12,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-/// Maximum consecutive accepts per listener. Turns are long during a connection storm, and an overflow of the listen
-/// backlog costs a client a second.
+/// Maximum consecutive accepts per listener. The limit is high because turns are long during a connection storm, and a client
+/// that overflows the listen backlog retries only after a second.
 pub(crate) const AT_ONCE: usize = 512;
 
 /// Descriptors that data cores leave free for snapshots, the AOF, nodes.conf and the server log.
@@ -48,7 +48,7 @@ impl Acceptor {
 
     fn try_replace(&mut self, listeners: Vec<ClientListener>) -> io::Result<()> {
         for (listener, _) in self.listeners.drain(..) {
-            // Closing does not deregister a socket that has other descriptors.
+            // Remove the socket from epoll explicitly: closing this descriptor does not do so while a duplicate is open.
             let _ = epoll::delete(&self.epoll, &listener);
         }
         for ClientListener { listener, kind } in listeners {

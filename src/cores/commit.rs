@@ -1,4 +1,4 @@
-//! Group commit: locks the [commit log](crate::replication::commit), and does the work that it leaves.
+//! Group commit: locks the [commit log](crate::replication::commit), changes it, and does the resulting work outside the lock.
 //!
 //! At the end of its turn, a data core submits its batch and interleaves the rounds that this completes. The AOF and each replica
 //! have a writer with its own thread, which writes all that has accumulated. If a writer is idle and little is pending, the core
@@ -12,7 +12,7 @@ use crate::replication::commit::{CommitLog, Effort, Progress, SharedLog, Work};
 use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 
-/// The most that the bus core sends itself: a PING or a GETACK.
+/// The maximum bytes of the log that the bus core sends on its own thread: enough for a PING or a REPLCONF GETACK.
 const CONTROL_BYTES: usize = 64;
 
 /// Shared by all threads of a node.
@@ -47,7 +47,8 @@ impl GroupCommit {
         self.bus.ring();
     }
 
-    /// Changes the log, then runs its jobs and drives its sinks with at most this `effort`.
+    /// Applies `change` to the log, interleaves any completed rounds, and starts the writes to the sinks (the AOF and the
+    /// replicas). `effort` limits how much of that I/O this thread does itself.
     pub fn commit<T>(&self, effort: Effort, change: impl FnOnce(&mut CommitLog) -> T) -> T {
         let (result, mut work) = self.update(|log| (change(log), log.take_work()));
         let mut sinks = std::mem::take(&mut work.sinks);
@@ -68,7 +69,8 @@ impl GroupCommit {
         result
     }
 
-    /// Changes the log, then wakes the threads that wait for that. Sinks report their progress with it.
+    /// Applies `change` to the log, then wakes the threads that were waiting for the resulting progress. The AOF and replica
+    /// writers call this to report what they have written.
     pub fn update<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> T {
         let (result, Progress { committed, wakes_bus }) = self.serial_step(change);
         if let Some(position) = committed {
@@ -82,14 +84,16 @@ impl GroupCommit {
         result
     }
 
-    /// Holds the log's lock. `scripts/bench` finds the time under it by this function's name.
+    /// Runs `change` under the log's lock. `scripts/bench` looks for this function's name to measure the time spent under the
+    /// lock.
     #[inline(never)]
     fn serial_step<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> (T, Progress) {
         let mut log = lock(&self.log);
         (change(&mut log), log.take_progress())
     }
 
-    /// Rings `waker` once `position` is committed, instead of at any earlier request. Returns false if it already is.
+    /// Arranges to ring `waker` once `position` is committed, replacing any earlier request for that waker. Returns false if
+    /// `position` is already committed.
     pub fn wake_at(&self, position: u64, waker: &Arc<Waker>) -> bool {
         let mut sleepers = lock(&self.sleepers);
         sleepers.retain(|(_, other)| !Arc::ptr_eq(other, waker));

@@ -208,7 +208,7 @@ impl DataCore {
         }
         self.plane.measure_changed_clients();
         if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
-            // These clients have already waited for one step of background work.
+            // Send the replies before the next long step of background work, because their clients have already waited for one.
             self.send_in_mid_turn()?;
             self.plane.continue_turn(started);
         }
@@ -323,7 +323,7 @@ impl DataCore {
         }
     }
 
-    /// Handles a bounded number of messages. Returns whether client input may follow, which it must not while older
+    /// Handles a bounded number of messages. Returns whether this turn may go on to client input, which must wait while older
     /// messages remain.
     fn take_messages(&mut self, started: u64) -> io::Result<bool> {
         self.port.look();
@@ -361,7 +361,8 @@ impl DataCore {
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
-                        // A replica's clients need not wait for the rest of the replication stream.
+                        // The turn's time for applying is used up. Serve clients now: they need not wait for the rest of the
+                        // stream.
                         return Ok(true);
                     }
                 }
@@ -452,7 +453,7 @@ impl DataCore {
                 None => waker.ring(),
             }
         });
-        // Also wake it if a queue is full, because none of the queued messages may have triggered a wakeup.
+        // Also wake the bus core if a queue is full, because the queued messages may all have been sent without a wakeup.
         let is_due = groups
             .into_iter()
             .fold(!fits, |is_due, group| is_due | group.is_none_or(|it| Arc::into_inner(it).is_some()));

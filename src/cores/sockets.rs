@@ -60,8 +60,8 @@ impl Sockets {
         self.receive_or_land(ring, socket, || None);
     }
 
-    /// Like `receive`, but into the buffer and length from `lend`, if any. After a long argument, receives only one
-    /// buffer, because another is likely to follow.
+    /// Like `receive`, but into the buffer and length from `lend`, if any. After a long argument, receives only one buffer,
+    /// because another long argument is likely to follow.
     pub fn receive_or_land(
         &mut self,
         ring: &mut Ring,
@@ -189,7 +189,7 @@ pub fn socket_of(client: ClientRef) -> Socket {
 pub fn shrink_buffers(socket: &impl std::os::fd::AsFd) -> std::io::Result<()> {
     const BYTES: usize = 8 * 1024;
     let socket = socket2::SockRef::from(socket);
-    // A buffer that holds fewer than two segments would stall on every delayed ACK.
+    // Shrink the segments too, because a buffer that holds fewer than two segments would stall on every delayed ACK.
     socket.set_tcp_mss(1024)?;
     socket.set_send_buffer_size(BYTES)?;
     socket.set_recv_buffer_size(BYTES)

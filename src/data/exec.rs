@@ -24,7 +24,8 @@ pub struct Exec<'t> {
     pub stores: &'t mut Stores,
     /// The selected database.
     pub db: Db,
-    /// The Unix time of this event loop turn, in milliseconds. Constant during a command.
+    /// The Unix time of this event loop turn, in milliseconds. Constant during a command. It is 0 for a command from the primary
+    /// or the AOF: see `is_applying`.
     pub now: u64,
     /// The reply writer.
     pub reply: Reply<'t>,
@@ -73,19 +74,19 @@ impl<'t> Exec<'t> {
         self.stores.of(slot)
     }
 
-    /// Looks `key` up in the selected database; marks it used.
+    /// Looks up `key` in the selected database, and updates its access clock.
     pub fn find(&mut self, key: &Key<'_>) -> Option<Handle> {
         let (db, now) = (self.db, self.now);
         self.store(key.slot).find(db, key, now)
     }
 
-    /// Returns whether the command comes from the primary or the append-only file. It has succeeded once, perhaps under other
-    /// settings, so rules for clients do not hold for it.
+    /// Returns whether the command comes from the primary or the append-only file. It has then already succeeded once, possibly
+    /// under different settings, so the restrictions on client commands must not reject it.
     pub fn is_applying(&self) -> bool {
         self.now == 0
     }
 
-    /// Returns the Unix time in milliseconds. Unlike `now`, it is also valid while applying.
+    /// Returns the Unix time in milliseconds, even for a command from the primary or the AOF, for which `now` is 0.
     pub fn wall_clock(&mut self, key: &Key<'_>) -> u64 {
         if self.is_applying() { self.store(key.slot).clock.at_zero } else { self.now }
     }
@@ -123,7 +124,7 @@ impl<'t> Exec<'t> {
         }
     }
 
-    /// Reports an event of these hash fields.
+    /// Queues a keyspace notification for a change to the given hash fields, if hash events are enabled.
     #[inline(always)]
     pub fn notify_fields<'a, 'f: 'a>(
         &mut self,
@@ -144,7 +145,7 @@ impl<'t> Exec<'t> {
         }
     }
 
-    /// Returns the type of `key`, without marking it used.
+    /// Returns the type of `key`, without updating its access clock.
     pub fn kind_of(&mut self, db: Db, key: &Key<'_>) -> Option<Kind> {
         let store = self.stores.of(key.slot);
         store.peek(db, key, self.now).map(|handle| store.kind(handle))
@@ -165,7 +166,7 @@ impl<'t> Exec<'t> {
         }
     }
 
-    /// Reports that `key` has been overwritten, if it had an `old` type.
+    /// Emits the events for overwriting `key`. `old` is its previous type, or `None` if it did not exist, which emits nothing.
     pub fn notify_replaced(&mut self, db: Db, key: &Key<'_>, old: Option<Kind>) {
         if old.is_some() && self.settings.notify.contains(Class::REPLACEMENT) {
             let changes_type = self.kind_of(db, key) != old;
@@ -224,8 +225,8 @@ pub struct Effects {
     pub events: Vec<Event>,
     /// Set if the command has blocked instead of replying.
     pub block: Option<Block>,
-    /// The body of a long string reply, of which only the header was written. Used only if the command may block, because its
-    /// reply is then not parsed locally.
+    /// The body of a long string reply, shared instead of copied. The reply buffer holds only its header. Used only if
+    /// `may_block` is set, because the reply then goes directly to a client, and no script has to parse it.
     pub attachment: Option<Arc<Vec<u8>>>,
     /// An argument that a store may keep without copying it.
     pub long_argument: Option<Arc<Vec<u8>>>,
@@ -244,12 +245,13 @@ pub struct Block {
     pub timeout_reply: TimeoutReply,
     /// The arguments for a retry, if they differ from the original: XREAD resolves `$` when it blocks.
     pub again: Option<Vec<Box<[u8]>>>,
-    /// Whether deleting a key also triggers a retry, which XREADGROUP needs in order to fail.
+    /// Whether deleting one of the keys also triggers a retry. XREADGROUP uses this to reply with an error.
     pub on_deletion: bool,
     /// Unix time in milliseconds at which to run again even if no key has changed: CLAIM waits for pending entries to become
     /// idle. `u64::MAX` while there is no such entry.
     pub retry_at: Option<u64>,
-    /// Identifies commands that wait for the same thing. If one blocks again on a key, the others are not rerun.
+    /// Identifies blocked commands that wait for the same condition. If one is retried for a key and blocks again, the others
+    /// with the same value are not retried for that key.
     pub cohort: Option<Box<[u8]>>,
 }
 

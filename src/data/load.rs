@@ -1,4 +1,4 @@
-//! Builds new stores from an RDB stream, at startup and in a full sync. The stores that serve are not touched.
+//! Builds new stores from an RDB stream, at startup and in a full sync. The stores that clients are using are not modified.
 //!
 //! ```text
 //! blocks -> Splitter: record boundaries, slots, checksum -> a ShardLoader per data core -> Loaded
@@ -102,7 +102,7 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Starts a stream.
+    /// Creates a loader for a new RDB stream.
     pub fn new(plan: Plan, settings: &Settings) -> Loader {
         let shards = (0..plan.cores).map(|core| ShardLoader::new(core, plan.clone(), settings)).collect();
         Loader { splitter: Splitter::new(&plan, settings), shards, received: 0, rest: Vec::new() }

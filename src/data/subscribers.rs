@@ -1,8 +1,8 @@
-//! How many subscribers each core has for each channel and pattern, shared by all cores. A publisher reads its reply here instead
-//! of asking the other cores, and sends the message only where it is needed.
+//! How many subscribers each core has for each channel and pattern, shared by all cores. A publisher looks up its receiver count
+//! here instead of asking the other cores, and sends the message only where it is needed.
 //!
-//! A subscription is entered before it is confirmed, so whatever is published after the confirmation finds it. A channel without
-//! subscribers usually takes no lock; any other takes a read lock.
+//! A subscription is counted here before the client gets its confirmation, so every later publisher finds it. Looking up a
+//! channel without subscribers usually takes no lock; any other takes a read lock.
 
 use crate::base::glob::{self, Case};
 use crate::base::hash::HashMap;

@@ -32,7 +32,7 @@ pub struct Grant {
 pub struct Waiter {
     /// Its ID.
     pub id: WaiterId,
-    /// Orders it in the wait queues of its keys. Later commands have higher values, node-wide.
+    /// The command's position in the wait queues of its keys. Later commands have higher values, node-wide.
     pub place: u64,
     /// Dense id of the command.
     pub command: u16,

@@ -167,7 +167,8 @@ impl Log {
         self.given = place;
     }
 
-    /// Records the next part's position in the node-wide order. A part that is too late for its round follows the latest round.
+    /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the log is already past the
+    /// assigned position, the command is placed after the latest round instead.
     #[inline]
     fn name_place(&mut self) {
         if self.seen.len() == 1 {
@@ -181,7 +182,7 @@ impl Log {
         }
     }
 
-    /// Logs that a share of the round with this stamp is being executed.
+    /// Logs that this core starts executing `share`, its batch of the cross-core round that has this stamp.
     pub fn begin_share(&mut self, share: Share, stamp: u64) {
         self.text.parts.push(LogPart::Begin(share, stamp));
     }
@@ -277,7 +278,8 @@ impl Log {
         }
     }
 
-    /// Returns whether there is nothing to send. Dependencies alone need a batch, so that ordering stays transitive.
+    /// Returns whether there is nothing to send. A batch that only has dependencies on other cores' batches must still be sent,
+    /// so that anything ordered after this core is also ordered after those batches.
     pub(crate) fn is_empty(&self) -> bool {
         self.text.parts.is_empty() && self.after.is_empty()
     }
@@ -292,7 +294,7 @@ impl Log {
         if !self.text.parts.is_empty() {
             self.seen[self.core.index()] = self.sent;
         }
-        // The next batch is likely to be as large as a recent one.
+        // Preallocate the next batch, which is likely to be about as large as the recent ones.
         self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).min(RESERVED_BYTES);
         let bytes = Vec::with_capacity(self.reserved);
         let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).min(RESERVED_BYTES / size_of::<LogPart>()));

@@ -81,12 +81,12 @@ struct Progress<S> {
 }
 
 impl Cut {
-    /// Returns whether a message of `node` with this stamp is part of it.
+    /// Returns whether the message that `node` sent with this stamp is part of the cut.
     pub fn has(&self, node: usize, stamp: u64) -> bool {
         self.0.get(node).is_some_and(|last| stamp <= last.any)
     }
 
-    /// Returns false if it adds only [passive](Endpoint::set_passive) flushes to an `earlier` cut.
+    /// Returns whether this cut may contain a flush that `earlier` lacks, ignoring [passive](Endpoint::set_passive) flushes.
     pub fn is_ahead_of(&self, earlier: &Cut) -> bool {
         self.0.iter().enumerate().any(|(node, last)| !earlier.has(node, last.active))
     }
@@ -253,9 +253,10 @@ impl<T: Send> Endpoint<T> {
     }
 
     /// Stages all `messages`, or none if a queue lacks room: publishing only some would let an effect overtake its cause.
-    /// More messages than a queue can ever hold wait until it is empty and then share one slot.
+    /// If the messages for one peer exceed its queue's capacity, they wait until that queue is empty and then share one slot.
     ///
-    /// Returns false if a queue overflowed in either way.
+    /// Returns false if nothing was staged for lack of room, and also if messages had to share a slot. In the second case, they
+    /// were all staged and `messages` is empty.
     pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) -> bool {
         if messages.is_empty() {
             return true;
@@ -395,7 +396,7 @@ impl<T: Send> Endpoint<T> {
         self.refresh_dependencies();
         self.latest = self.latest.max(self.horizon);
         let nodes = self.seen.iter().map(|seen| self.horizon.min(*seen)).zip(&self.published);
-        // Relaxed: it is stored before the stamp that `refresh` has acquired.
+        // Relaxed: `active` is stored before `any`, which `refresh` has loaded with Acquire.
         Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
@@ -471,7 +472,8 @@ impl<T: Send> Endpoint<T> {
         idle
     }
 
-    /// Announces whether a timer is about to wake this node. After turning that off, check for messages.
+    /// Announces whether this node is *polling*: a short timer will wake it, so peers need not wake it for non-urgent messages.
+    /// After turning polling off, the caller must check for messages.
     pub fn set_polling(&mut self, is_polling: bool) {
         self.parker.set_polling(is_polling);
     }

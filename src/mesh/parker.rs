@@ -48,7 +48,7 @@ impl Parker {
 
     /// Announces that this node is about to sleep (S1, S2). It must recheck all its queues before sleeping.
     pub fn prepare_park(&mut self) {
-        // Relaxed: the fence orders it, and the flag publishes no data.
+        // Relaxed: the fence below orders this swap, and the flag publishes no data.
         self.asleep.0.swap(true, Ordering::Relaxed);
         // Pairs with the fence in `Published::now`.
         fence(Ordering::SeqCst);
@@ -69,7 +69,7 @@ pub struct Unparker {
 }
 
 impl Unparker {
-    /// Returns whether the node will soon find what was published without a wake-up.
+    /// Returns whether the node is polling, in which case it will soon find the published messages without being woken.
     pub fn is_polling(&self, _published: &Published) -> bool {
         self.polling.load(Ordering::Relaxed)
     }

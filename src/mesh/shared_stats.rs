@@ -36,7 +36,7 @@ impl Default for Permit {
 }
 
 impl Permit {
-    /// Takes it if it is free.
+    /// Takes the permit, or returns `None` if it is already held.
     pub fn try_take(&self) -> Option<HeldPermit> {
         let word = &self.0.0;
         (word.load(Ordering::Relaxed) == 0 && word.swap(1, Ordering::Relaxed) == 0).then(|| HeldPermit(self.clone()))
@@ -107,7 +107,7 @@ impl Quota {
             .is_ok()
     }
 
-    /// Changes the caller's part of the count.
+    /// Changes the caller's contribution to the count from `old` to `new`, without checking the limit.
     #[inline]
     pub fn replace(&self, old: usize, new: usize) {
         if old != new {

@@ -249,7 +249,7 @@ fn control_plane(
     let options = cluster_options(config, owners);
     let seeded = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
     if !config.flag(key!("cluster-enabled")) {
-        // A standalone node never announces its address.
+        // Default options are enough, because a standalone node never announces its address.
         return Ok((None, Cluster::new(Options::default(), seeded)?.topology().into()));
     }
     let path = config.path(key!("cluster-config-file")).ok_or("cluster-config-file is empty")?;

@@ -16,7 +16,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// Bytes between incremental fsyncs. Source: Redis 7.0 `REDIS_AUTOSYNC_BYTES`.
 const SYNC_EVERY: usize = 4 << 20;
-/// The same with `O_DIRECT`, which some file systems accept and ignore.
+/// Bytes between incremental fsyncs with `O_DIRECT`. They are still needed, because some file systems accept the flag but ignore
+/// it.
 const SYNC_DIRECT_EVERY: usize = 64 << 20;
 
 /// How a file is written.
@@ -24,7 +25,8 @@ const SYNC_DIRECT_EVERY: usize = 64 << 20;
 pub struct Policy {
     /// Whether it is fsynced incrementally.
     pub syncs: bool,
-    /// Whether it is about to be loaded. Up to an eighth of the memory then caches it.
+    /// Whether the file is about to be loaded. If so, its start goes through the page cache, up to an eighth of the usable
+    /// memory.
     pub is_read_soon: bool,
 }
 
@@ -95,7 +97,7 @@ impl Output {
                 Err(error) if !matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => {
                     return Err(error);
                 }
-                // The device needs another alignment, or a short write has broken it.
+                // Fall back to the page cache: the device needs a different alignment, or a short write has misaligned the rest.
                 _ => self.set_direct(false),
             }
         }
@@ -129,7 +131,7 @@ impl Direct {
         Ok(Direct { buffer: allocate()?, filled: 0, full, free })
     }
 
-    /// Waits for the write in flight.
+    /// Waits for the write in flight to finish, and returns its buffer for reuse.
     fn free_buffer(&self) -> io::Result<Pages> {
         self.free.recv().map_err(io::Error::other)?
     }
@@ -140,7 +142,7 @@ impl Direct {
             (self.filled, bytes) = (self.filled + count, &bytes[count..]);
             if self.filled == self.buffer.len() {
                 let next = self.free_buffer()?;
-                // The next wait notices a thread that has died.
+                // Ignore a failed send: if the writer thread has died, the next `free_buffer` call reports that.
                 _ = self.full.send(std::mem::replace(&mut self.buffer, next));
                 self.filled = 0;
             }

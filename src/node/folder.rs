@@ -10,7 +10,7 @@ use std::path::Path;
 /// # Errors
 /// If the directory cannot be opened or fsynced.
 pub fn sync(path: &Path) -> io::Result<()> {
-    // The folder of a bare file name is the current one.
+    // The parent of a bare file name is an empty path, which stands for the current directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     match File::open(path)?.sync_all() {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),

@@ -11,12 +11,12 @@ pub(super) use pool::Pool;
 use std::fs::File;
 use std::time::{Duration, Instant};
 
-/// Each report of progress wakes the bus core.
+/// The minimum interval between progress reports, which are limited because each one wakes the bus core.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// The size of a read under `key-load-delay`.
 const SLOW_PIECE: usize = 1 << 10;
 
-/// Loads a file from its position, and also returns the size of its RDB data. Stops if `progress` fails.
+/// Loads a file from its current position, and also returns the size of its RDB data. Stops if `progress` fails.
 pub(super) fn load_file(
     file: &File,
     plan: &Plan,

@@ -190,8 +190,8 @@ impl Kept {
         Ok(Kept { file: file.into(), spool, wanted })
     }
 
-    /// Stores the snapshot and loads it. An empty block marks its end, and another that the old data is gone. Also returns whether
-    /// the file has replaced the node's RDB file.
+    /// Stores the snapshot and loads it. In `incoming`, the first empty block marks the end of the snapshot, and the second
+    /// signals that the old data has been deleted. Also returns whether the file has replaced the node's RDB file.
     fn load(
         mut self,
         incoming: &mut impl Iterator<Item = Bytes>,
@@ -199,7 +199,7 @@ impl Kept {
         settings: &Settings,
         notify: &impl Fn(Event),
     ) -> Result<(Loaded, bool), String> {
-        // The old data is deleted only for a snapshot that is intact.
+        // Always verify the checksum, because the old data may be deleted only if the snapshot is intact.
         let strict = Settings { rdb_checksum: true, ..settings.clone() };
         let (loaded, size) = if self.spool.is_node_empty && settings.key_load_delay == 0 {
             RarePath::LoadedWhileReceiving.reached();

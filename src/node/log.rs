@@ -87,7 +87,7 @@ pub fn last_words(text: &str) {
     write_now(SINK.get().and_then(|sink| sink.try_lock().ok()), text);
 }
 
-/// Runs on the crash reporter thread, which may block: the signal handler has a timeout.
+/// Logs a crash report. Runs on the crash reporter thread, which may block because the signal handler's wait has a timeout.
 fn report_crash(text: &str) {
     let sink = SINK.get().map(|sink| sink.lock().unwrap_or_else(PoisonError::into_inner));
     if sink.as_ref().is_none_or(|sink| sink.logs_crashes) {
@@ -117,7 +117,7 @@ pub fn recent() -> Vec<(i64, String)> {
 fn report_panic(panic: &PanicHookInfo<'_>) {
     let backtrace = Backtrace::force_capture();
     let thread = std::thread::current();
-    // A formatted message may quote data.
+    // A formatted panic message may contain user data, so it is subject to `hide-user-data-from-log`.
     let message = match panic.payload().downcast_ref::<String>().zip(panic.location()) {
         Some((text, location)) => format!("panicked at {location}:\n{}", user_data::show(text)),
         None => panic.to_string(),
@@ -250,7 +250,7 @@ impl Sink {
             }
         }
         if !text.is_empty() && self.write(text.as_bytes()).is_err() {
-            // `eprint!` would panic on a closed pipe.
+            // Avoid `eprint!`, which would panic on a closed pipe.
             let _ = io::stderr().write_all(text.as_bytes());
         }
     }

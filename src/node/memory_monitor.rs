@@ -8,9 +8,10 @@ use crate::data::plane::memory_limit::defragmenter::HeapGauge;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// The interval while nothing changes.
+/// The interval between heap measurements, unless memory usage is near the limit and changing.
 const IDLE: Duration = Duration::from_millis(500);
-/// The allocation rate, in bytes per millisecond, that moves 4% of the limit between two polls.
+/// The assumed allocation rate, in bytes per millisecond. Near the limit, the polling interval is the time that it takes to
+/// allocate 4% of the limit at this rate.
 const RATE: u64 = 500_000;
 
 /// Starts the thread, which runs until the process exits.

@@ -59,7 +59,7 @@ pub struct NodesFile {
     locked: File,
     /// nodes.conf.new, whose newer contents may not be fsynced yet.
     newer: Option<File>,
-    /// The latest contents. If their fsync fails, `lost` is set and they are rewritten before the next one, because the kernel
+    /// The latest contents. If their fsync fails, `lost` is set and they are rewritten before the next fsync, because the kernel
     /// reports a writeback error only once.
     text: String,
     lost: bool,
@@ -116,7 +116,7 @@ impl NodesFile {
         let temporary = self.sibling_path("tmp");
         let result = self.write_via(&temporary, text);
         if result.is_err() {
-            // The next attempt overwrites a leftover file anyway.
+            // Ignore a failed removal: the next attempt overwrites a leftover file anyway.
             let _ = fs::remove_file(&temporary);
         }
         result

@@ -16,15 +16,16 @@ pub const RESERVED: u64 = 64;
 const PER_CORE: u64 = 8;
 /// The HTTP endpoint's connections, and those of its workers to the node.
 const HTTP: u64 = 160;
-/// Requested in addition if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.
+/// Extra descriptors to request if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.
 const OUTGOING: u64 = 65_536;
 
-/// First read at startup, before the thread is pinned.
+/// The number of usable CPUs. It is first read at startup, before pinning restricts the thread to one CPU.
 static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
 
 /// Descriptors for cluster bus links: two per peer at the largest recommended cluster size.
 const BUS_LINKS: u64 = 2 * 1000;
-/// Under a low limit, links get at most one in this many descriptors. At the usual 1024, that is enough for 64 nodes.
+/// Under a low limit, the reserve for bus links is capped at the limit divided by this, as is the reserve for HTTP. At the usual
+/// limit of 1024, that is enough for 64 nodes.
 const BUS_SHARE: u64 = 8;
 
 /// Raises each limit that the node needs more of, as far as this process may.
@@ -76,7 +77,7 @@ fn needed(config: &Config) -> u64 {
 /// Raises the limit for the configuration as far as possible. Returns the limit, and the number of clients that it allows.
 pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
     let (needed, (soft, hard)) = (needed(config), rlimit::Resource::NOFILE.get()?);
-    // Exceeding the hard limit takes privilege.
+    // Raising the hard limit requires privileges, so fall back to a value within it.
     let targets = [(needed + OUTGOING).min(hard.max(needed)), needed.min(hard)];
     let is_set = |limit: &u64| *limit > soft && rlimit::Resource::NOFILE.set(*limit, hard.max(*limit)).is_ok();
     let allowed = targets.into_iter().find(is_set).unwrap_or(soft);

@@ -79,7 +79,7 @@ impl Pinning {
         self.data[core]
     }
 
-    /// Places the background threads that start from now on around the pinned cores.
+    /// Sets the CPUs of background threads that start from now on, based on where the cores are pinned.
     pub fn place_background_threads(&self) {
         let data = Vec::from_iter(self.data.iter().flatten().map(|cpu| cpu.id));
         unpinned::configure(self.topology.background(&data, self.bus));

@@ -40,8 +40,8 @@ impl fmt::Display for Risk {
     }
 }
 
-/// Returns the risks of `shards`, each of which lists its primary first. It judges zones if there are several, and otherwise
-/// machines if there are several.
+/// Returns the risks of `shards`, each of which lists its primary first. Assesses the loss of each zone if the nodes span several
+/// zones, and otherwise the loss of each machine if they span several machines.
 pub fn risks(shards: &[Vec<Place>]) -> Vec<Risk> {
     let assess = |kind: &str, name_of: fn(&Place) -> &str| {
         let names = BTreeSet::from_iter(shards.iter().flatten().map(name_of).filter(|name| !name.is_empty()));

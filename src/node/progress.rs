@@ -17,7 +17,7 @@ impl ProgressLog {
         ProgressLog { began, logged: began }
     }
 
-    /// Logs a line every few seconds. A `total` of 0 is unknown.
+    /// Logs a line every few seconds. A `total` of 0 means that the total is unknown.
     pub fn report(&mut self, operation: &str, done: u64, total: u64, unit: &str) {
         if let Some(line) = self.line(done, total, unit, clock::monotonic_ns() / 1_000_000) {
             log::info!("{operation}: {line}");

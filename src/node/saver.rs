@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 /// The delay between a non-durable save and its fsync.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
 
-/// The delay before a preallocated file is renamed after being filled. Clients are waiting for other work at that point.
+/// The delay between filling a preallocated file and renaming it. The save is already durable, so the rename is postponed in
+/// favor of the work that clients are waiting for.
 const RENAME_AFTER: Duration = Duration::from_millis(20);
 
 /// The kind of failure that a save must survive.
@@ -33,7 +34,7 @@ pub enum Outlives {
 /// A job for the saver thread.
 enum Job {
     Save(String, Outlives),
-    /// The sender is dropped when it is done.
+    /// Preallocate the file for the next save. Dropping the sender signals completion.
     Prepare(Sender<()>),
     Move(PathBuf),
 }

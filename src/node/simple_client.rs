@@ -230,7 +230,7 @@ impl SimpleClient {
         }
     }
 
-    /// Reads a line that need not be a reply.
+    /// Reads one raw line, without parsing it as RESP.
     pub(crate) fn receive_line(&mut self) -> io::Result<String> {
         self.end = Instant::now() + self.call_timeout;
         self.read_line()
@@ -295,7 +295,7 @@ mod tests {
         theirs.read_exact(&mut request_bytes).unwrap();
         assert_eq!(&request_bytes, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
         assert_eq!(client.ask(&[b"PING"]).unwrap(), Reply::Error("LOADING".into()));
-        // The rest of this one never comes.
+        // The last reply is truncated, so reading it times out.
         assert!(client.ask(&[b"PING"]).is_err());
     }
 

@@ -92,7 +92,7 @@ impl SnapshotWriter {
             };
             let result = file.and_then(|file| write_file(file, &destination, &incoming, notify));
             if result.is_err() {
-                // The file may not exist.
+                // Ignore a failed removal: the file may never have been created.
                 let _ = fs::remove_file(&destination.unfinished);
             }
             let _ = outgoing.send(result.map(|()| Written::All));
@@ -103,7 +103,7 @@ impl SnapshotWriter {
 
     /// Queues bytes for writing.
     pub fn push(&self, bytes: Vec<u8>) {
-        // A thread that has exited has already reported its error.
+        // Ignore a failed send: a thread that has exited has already reported its error.
         let _ = self.next.send(Next::Bytes(bytes));
     }
 

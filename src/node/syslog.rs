@@ -59,7 +59,7 @@ impl Syslog {
         };
         let (priority, time) = (self.facility * 8 + severity, time.strftime("%b %e %H:%M:%S"));
         let record = format!("<{priority}>{time} {}[{}]: {}", self.name, std::process::id(), escape::line(text));
-        // A dropped record is still in the node's own log.
+        // Ignore a failed send: the record is still in the node's own log.
         let _ = self.socket.send_to(record.as_bytes(), &self.path);
     }
 }

@@ -82,7 +82,7 @@ fn fill(template: &str, values: &[(&str, String)]) -> String {
 
 fn place() -> Option<(u64, usize)> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The name may have any characters, even parentheses.
+    // Split at the last parenthesis, because the process name may itself contain parentheses.
     let fields: Vec<u64> = stat
         .rsplit_once(") ")?
         .1

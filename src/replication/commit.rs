@@ -46,11 +46,11 @@ pub type SharedLog = Arc<Mutex<CommitLog>>;
 pub enum Effort {
     /// Leave all I/O to the sink's own thread.
     Delegate,
-    /// One send that cannot block.
+    /// The caller may do one socket send that cannot block.
     Send,
-    /// Also one write to a file.
+    /// Like `Send`, and the caller may also do one write to a file.
     Write,
-    /// Also an fsync.
+    /// Like `Write`, and the caller may also do an fsync.
     Sync,
 }
 
@@ -193,7 +193,7 @@ impl CommitLog {
         }
     }
 
-    /// Returns, once, the snapshot at whose cut the log has stopped.
+    /// Returns the number of the snapshot at whose cut the log has stopped. Each cut is returned only once.
     pub fn take_cut(&mut self) -> Option<u64> {
         let (number, is_known) = self.cut.as_mut()?;
         (!std::mem::replace(is_known, true)).then_some(*number)
@@ -354,7 +354,8 @@ impl CommitLog {
         self.trim();
     }
 
-    /// Keeps `size` bytes, and those from offset `reserved` on, in addition to what the replicas need.
+    /// Retains the last `size` bytes of the stream and everything from offset `reserved` on, in addition to
+    /// what the replicas need.
     pub fn set_backlog(&mut self, size: u64, reserved: Option<u64>) {
         (self.backlog_size, self.reserved) = (size, reserved);
         self.trim();
@@ -452,7 +453,8 @@ impl CommitLog {
         self.followers.interrupted_at(self.stream.end(), is_online)
     }
 
-    /// Returns whether replies wait for the bus core to report that a disconnected replica misses writes.
+    /// Returns whether a disconnected replica has missed writes that the bus core has not reported yet. The replies to those
+    /// writes wait for the report.
     pub fn has_unreported_miss(&self) -> bool {
         self.followers.has_unreported_miss(self.stream.end())
     }

@@ -12,7 +12,7 @@ const RESYNC_DELAYS: [u64; 3] = [0, 60_000, 600_000];
 /// The attempt counter is reset after this many ms without divergence.
 const STABLE_AFTER: u64 = 3_600_000;
 
-/// Why a replica diverged. If there are several causes, the greatest one determines the recovery.
+/// Why a replica diverged. If there are several causes, the one declared last here determines the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// `rdb-skip-unsupported-keys` dropped data. A resynchronization would drop it again.

@@ -135,7 +135,7 @@ impl Framer {
         let rest = self.bytes.split_off(count);
         let mut front = std::mem::replace(&mut self.bytes, rest);
         if front.capacity() > count + count / 4 {
-            // The backlog keeps the whole allocation.
+            // Release the spare capacity, because the backlog would keep the whole allocation alive.
             front.shrink_to_fit();
         }
         front

@@ -122,7 +122,7 @@ pub enum Action {
     Apply(u64, Window),
     /// Pause or resume client writes.
     HoldWrites(bool),
-    /// Replicate this node, or become a primary.
+    /// Become a replica of the node at this address, or a primary if it is `None`.
     Copy(Option<(String, u16)>),
     /// Reply to the WAIT with this ticket: the number of replicas that acknowledged.
     Waited(u64, usize),
@@ -139,7 +139,7 @@ pub struct Replication {
     /// The current configuration.
     options: Options,
     history: ReplicationIds,
-    /// Data cores append to a primary's stream at any time.
+    /// The commit log. On a primary, data cores append to it concurrently, so the offset can change whenever it is unlocked.
     log: SharedLog,
     /// Whether the cores' logging mode is changing, so that the log must be drained once they confirm.
     needs_drain: bool,
@@ -150,7 +150,7 @@ pub struct Replication {
     /// Whether a slot migration needs the log.
     logs_for_slots: bool,
     waiters: Waiters,
-    /// Whether this replica reports that its acknowledged offset would count in an election.
+    /// Whether this replica adds `HEIR 1` to its ACKs, which tells the primary that their offset would count in an election.
     pub is_heir: bool,
     upstream: Option<Upstream>,
     /// The primary to report during the initial load.
@@ -218,7 +218,8 @@ impl Counters {
 
 impl Replication {
     /// Creates a primary without replicas. It serves no clients until [`set_disk`](Self::set_disk), which must be called
-    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` encodes a snapshot's header; its flag selects Valkey's.
+    /// after [`follow`](Self::follow) and [`resume`](Self::resume). `header` encodes a snapshot's header, in Valkey's format if
+    /// its second argument is true.
     pub fn new(
         options: Options,
         log: SharedLog,
@@ -347,7 +348,7 @@ impl Replication {
         self.node_state.log && self.router.cores() > 1
     }
 
-    /// Sequences everything that the cores have logged, ignoring gaps.
+    /// Sequences everything that the cores have logged, without waiting for the missing batches of incomplete rounds.
     pub fn drain_log(&mut self) {
         self.log().drain();
         self.poll_log();

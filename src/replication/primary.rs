@@ -109,7 +109,7 @@ impl Replication {
         self.replicas.release_unused_snapshot(&mut self.actions);
         self.update_backlog();
         if came_online {
-            // A client that sees the replica online expects it to count for its next write.
+            // Tell the data cores now: a client that sees the replica online expects it to count toward `min-replicas-to-write`.
             self.publish_state();
         }
     }
@@ -272,7 +272,7 @@ impl Replication {
             Some(upstream) if !upstream.is_consistent() => return None,
             Some(upstream) => upstream.db(),
             None if !self.has_backlog() => return None,
-            // If no database is selected, the stream continues with a SELECT.
+            // If no database is selected, the default is safe, because the stream continues with a SELECT.
             None => self.log().selected().unwrap_or_default(),
         };
         Some(self.position(db.0.into()))
@@ -313,7 +313,8 @@ impl Replication {
             return;
         }
         if self.replicas.add_part(Part { core, bytes, sum, last }, self.now, &mut self.actions) {
-            // A client that sees the replicas online expects them to count for its next write.
+            // Tell the data cores now: a client that sees the replicas online expects them to count toward
+            // `min-replicas-to-write`.
             self.publish_state();
         }
         self.replicas.request_parts(&mut self.actions);
@@ -392,7 +393,8 @@ impl Replication {
         }
     }
 
-    /// Counts the replicas that have acknowledged `offset` as applied, and as fsynced.
+    /// Returns how many replicas have acknowledged `offset` as applied, and how many as fsynced. If `heirs_only` is set, only
+    /// replicas whose offset would count in an election are included.
     pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
         self.replicas.count_acks(offset, heirs_only)
     }
@@ -408,7 +410,7 @@ impl Replication {
         self.waiters.awaiting_local_fsync()
     }
 
-    /// CLIENT UNBLOCK: replies with the current count.
+    /// Implements CLIENT UNBLOCK: replies with the number of replicas that have acknowledged so far.
     pub fn end_wait(&mut self, ticket: u64) {
         self.waiters.unblock(ticket);
         self.poll_waiters();

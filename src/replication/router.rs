@@ -200,7 +200,7 @@ fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -
         for part in &mut parts[affected] {
             let new = || Part { spans: Vec::with_capacity(spans), commands: Vec::with_capacity(commands) };
             let part = part.get_or_insert_with(new);
-            // Element by element: most units are too short for a call to memcpy.
+            // Copy element by element: most units are too short for a call to memcpy to pay off.
             all.commands[first.0..unit.commands].iter().for_each(|command| part.commands.push(*command));
             all.spans[first.1..unit.spans].iter().for_each(|span| part.spans.push(*span));
         }

@@ -134,7 +134,7 @@ impl Sequencer {
         self.rounds.insert(share, Round::new(share, stamp));
     }
 
-    /// Counts a batch as released and returns true if no reordering is needed. Otherwise the caller must push it.
+    /// If the batch needs no reordering, counts it as released and returns true. Otherwise the caller must pass it to `push`.
     pub fn bypass(&mut self, batch: &Prepared) -> bool {
         let bypasses = self.batches.is_empty() && self.rounds.is_empty() && batch.is_plain();
         self.released += u64::from(bypasses);

@@ -59,7 +59,8 @@ impl Replication {
         self.upstream.as_ref().is_some_and(Upstream::is_flushed)
     }
 
-    /// Returns the offset up to which the data is complete. Incomplete data ranks above none, which has offset 0.
+    /// Returns the offset up to which the data is complete. A replica with incomplete data reports at least 1, so that it ranks
+    /// above a replica without data, which reports 0.
     pub fn offset_of_data(&self) -> u64 {
         if !self.is_replica() {
             return self.log().announced_offset(false);
@@ -112,7 +113,8 @@ impl Replication {
         self.advance();
     }
 
-    /// Deletes all keys. A replica is first promoted, after its windows in flight but without draining its link.
+    /// Deletes all keys. A replica is promoted first: it finishes the windows in flight, but drops the rest
+    /// of its primary's stream.
     pub fn discard_data(&mut self) {
         let Some(upstream) = &mut self.upstream else { return self.flush_all() };
         upstream.promote_and_discard(&mut self.actions);
@@ -121,7 +123,7 @@ impl Replication {
     }
 
     fn flush_all(&mut self) {
-        // Cores that still have the replica role omit the flush from the stream.
+        // Prevent partial resyncs from the former history: cores that still have the replica role omit the flush from the stream.
         self.history.forget_former();
         self.actions.push(Action::FlushAll);
     }
@@ -137,7 +139,8 @@ impl Replication {
     /// keys that the load skipped as expired, and that this node's replicas still have.
     pub fn resume(&mut self, position: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
         if replica && !expired.is_empty() {
-            // The load started in the primary role. The stream may extend these TTLs, but would not recreate the keys.
+            // The load started in the primary role, so it skipped expired keys. Do not resume: the new primary's stream may
+            // extend their TTLs, but would not recreate them.
             return log::info!(
                 "{} expired keys were not loaded, so a full resynchronization is required.",
                 expired.len()
@@ -167,8 +170,8 @@ impl Replication {
         self.publish_state();
     }
 
-    /// Starts a primary's new history above `offset`, which its AOF records. Replicas of the old history can be further ahead
-    /// than that, and must never outrank the new one.
+    /// Starts a primary's new replication history far above `offset`, the last offset in its AOF. Replicas of the old history can
+    /// be ahead of `offset`, and must never appear more up to date than nodes of the new history.
     pub fn continue_after(&mut self, offset: u64) {
         /// More bytes than an AOF can lose in a power failure.
         const GAP: u64 = 1 << 36;
@@ -185,7 +188,7 @@ impl Replication {
         let id = self.history.random_name();
         self.history.fork(id, self.offset());
         if !former.is_consistent() || self.divergence.is_diverged() {
-            // Other nodes with that replication ID have different data.
+            // Prevent partial resyncs with the former replication ID, because other nodes with that ID have different data.
             self.history.forget_former();
         }
         if self.divergence.is_diverged() {
@@ -254,7 +257,8 @@ impl Replication {
         }
     }
 
-    /// Advances a verification over the bus, given the numbers of the last ping and of the last that the primary answered.
+    /// Advances the verification of the primary's identity over the cluster bus. `last_ping` is the number of the latest ping,
+    /// and `answered` that of the latest ping that the primary has answered.
     pub fn verify_primary(&mut self, last_ping: u64, answered: u64) {
         if self.upstream.as_mut().is_some_and(|upstream| upstream.verify_over_bus(last_ping, answered)) {
             self.send_psync();
@@ -412,7 +416,7 @@ impl Replication {
         if let Some(reason) = upstream.timed_out(self.options.timeout, self.now) {
             return self.close_upstream(reason);
         }
-        // A writable replica would lose its clients' writes.
+        // Only a read-only replica resynchronizes automatically: a writable one would lose its clients' writes.
         let may_resync = upstream.is_up() && !upstream.is_promoting() && self.options.read_only;
         if may_resync && self.divergence.start_resync_if_due(self.now) {
             return self.close_upstream("this replica has diverged and requests a full resynchronization");
@@ -443,7 +447,7 @@ impl Replication {
         if self.standby.is_on() { self.options.standby_delay } else { self.options.read_delay }
     }
 
-    /// Records whether anything depends on how current this replica is.
+    /// Records whether a client or a downstream replica needs this replica to be up to date, which determines its read delay.
     pub fn record_use(&mut self, is_used: bool) {
         if self.standby.update(is_used, self.now) {
             self.reframe();

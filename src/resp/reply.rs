@@ -96,7 +96,8 @@ impl<'b> Reply<'b> {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         if bytes.len() >= 100 {
-            // Otherwise the buffer could grow to fit the string exactly, then double for the CRLF.
+            // Reserve the whole reply at once. Otherwise the buffer could grow to fit the string exactly,
+            // then double for the CRLF.
             self.out.reserve(bytes.len() + 32);
         }
         self.prefixed(b'$', bytes.len() as i64);

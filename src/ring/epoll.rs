@@ -23,8 +23,8 @@ const WAKE: u64 = u64::MAX;
 
 /// After these events, a short read does not prove that the socket is drained: EOF, an error or urgent data may follow.
 const EXCEPTIONS: EventFlags = EventFlags::RDHUP.union(EventFlags::HUP).union(EventFlags::ERR).union(EventFlags::PRI);
-/// After these, a send makes progress or fails. A half-close or urgent data is reported again whenever a blocked send rearms its
-/// socket, so retrying on those would spin.
+/// The events after which a blocked send is retried, because it will make progress or fail. A half-close and urgent data are
+/// excluded: they are reported again whenever a blocked send rearms its socket, so retrying on them would spin.
 const SENDABLE: EventFlags = EventFlags::OUT.union(EventFlags::HUP).union(EventFlags::ERR);
 const INTEREST: EventFlags = EventFlags::IN.union(EXCEPTIONS).union(EventFlags::ET);
 const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
@@ -45,7 +45,7 @@ struct Connection {
     fd: OwnedFd,
     socket: Socket,
     receive: Option<Receive>,
-    /// The owned send, and how much of it is sent.
+    /// The buffer of the pending `send_owned`, and the number of its bytes already sent.
     send: Option<(Parcel, usize)>,
     is_readable: bool,
     is_queued: bool,
@@ -55,7 +55,7 @@ struct Connection {
 
 pub(super) struct Epoll {
     epoll: OwnedFd,
-    /// Never closed: other threads may write to it after this one has exited.
+    /// The eventfd that wakes this ring. It is never closed, because other threads may write to it after this thread has exited.
     wake_fd: RawFd,
     events: Vec<Event>,
     /// Indexed by slot.
@@ -91,7 +91,7 @@ impl Connection {
         if std::mem::replace(&mut self.wants_writable, wanted) == wanted && !wanted {
             return Ok(());
         }
-        // This also reports the socket again if it is writable already.
+        // Modify the registration even if the interest is unchanged: that makes epoll report a socket that is already writable.
         let interest = if wanted { INTEREST | EventFlags::OUT } else { INTEREST };
         epoll::modify(epoll, &self.fd, EventData::new_u64(self.socket.slot.into()), interest)
     }
@@ -100,7 +100,7 @@ impl Connection {
 impl Epoll {
     pub fn new(options: RingOptions) -> io::Result<Epoll> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        // Every write is an edge, so the counter is never read.
+        // Every write to the eventfd triggers a new edge event, so its counter never has to be read.
         let wake_fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         epoll::add(&epoll, &wake_fd, EventData::new_u64(WAKE), EventFlags::IN | EventFlags::ET)?;
         Ok(Epoll {
@@ -203,7 +203,7 @@ impl Epoll {
     pub fn close(&mut self, socket: Socket) {
         if let Some(connection) = self.connections.get_mut(socket.slot as usize).and_then(Option::take) {
             debug_assert!(connection.socket == socket && connection.receive.is_none() && connection.send.is_none());
-            // Closing does not unregister a descriptor that has a duplicate.
+            // Unregister explicitly, because closing does not remove a descriptor from epoll while a duplicate is open.
             self.failure = self.failure.or(epoll::delete(&self.epoll, &connection.fd).err());
         }
     }

@@ -1,7 +1,8 @@
 //! Socket I/O for one data core: one completion-based interface, [`Ring`], over io_uring (`uring`) or epoll (`epoll`).
 //!
 //! The caller queues operations, calls [`Ring::turn`] once per event loop iteration, and then takes the [`Completion`]s. A
-//! socket has at most one receive and one owned send in flight. A ring never leaves the thread that created it.
+//! socket has at most one receive and one *owned send* (whose buffer the ring owns until it completes) in flight. A *planned
+//! send* instead borrows its bytes from the turn's `SendBuffer`. A ring never leaves the thread that created it.
 #![allow(unsafe_code)] // Submission entries contain raw addresses. Each has a safety argument where it is pushed.
 
 mod buffers;

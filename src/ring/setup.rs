@@ -140,7 +140,7 @@ fn allocate(options: &RingOptions) -> io::Result<IoUring> {
             .setup_cqsize(entries * COMPLETIONS)
             .build(entries);
         match made {
-            // Other nodes of the same user may have used up the limit.
+            // Retry with a smaller ring: other nodes of the same user may have used up the locked-memory limit.
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > MIN_ENTRIES => entries /= 2,
             made => return made,
         }

@@ -97,7 +97,7 @@ fn short_planned_send_reports_length(backend: Backend) {
     let first = turn(&mut ring, &one_send(socket, vec![1; size])).pop();
     let Some(Completion::SendShort(0, Ok(mut taken))) = first else { panic!("{first:?}") };
     assert!(taken > 0 && taken < size);
-    // A delayed ACK can free part of the send buffer again.
+    // Send repeatedly until the socket is full, because a delayed ACK can free part of the send buffer again.
     let is_full = (0..10).any(|_| {
         let next = turn(&mut ring, &one_send(socket, vec![1; size / 2])).pop();
         let Some(Completion::SendShort(0, Ok(more))) = next else { panic!("{next:?}") };

@@ -93,7 +93,8 @@ impl Uring {
     pub fn adopt(&mut self, socket: Socket, fd: OwnedFd) -> io::Result<()> {
         self.uring.submitter().register_files_update(socket.slot, &[fd.as_raw_fd()])?;
         if self.multishot {
-            // A multishot receive can miss a reset that follows unread data, and would then never end.
+            // Poll for a hangup separately: a multishot receive can miss a reset that follows unread data,
+            // and would then never end.
             self.connected.resize(self.connected.len().max(socket.slot as usize + 1), None);
             self.connected[socket.slot as usize] = Some(socket.generation);
             let poll = opcode::PollAdd::new(types::Fixed(socket.slot), libc::POLLRDHUP as u32);
@@ -150,7 +151,8 @@ impl Uring {
         self.push(entry);
     }
 
-    /// Cancels instead of calling shutdown, which a kernel worker would run later, possibly on the slot's next socket.
+    /// Cancels the socket's owned send. A shutdown is not used for this, because a kernel worker would run it later, possibly
+    /// after another socket has reused the file table slot.
     pub fn stop_sending(&mut self, socket: Socket) {
         let is_for_socket = |owned: &Option<(Socket, Parcel)>| owned.as_ref().is_some_and(|(to, _)| *to == socket);
         if let Some(index) = self.owned.iter().position(is_for_socket) {
@@ -328,7 +330,8 @@ impl Uring {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        // Owned sends and landings may be in flight: their buffers must outlive the kernel's use of them.
+        // Cancel all operations and wait for that: the kernel may still be using the buffers of owned sends and direct receives,
+        // which are about to be freed.
         let cancel = types::CancelBuilder::any();
         let _ = self.uring.submitter().register_sync_cancel(None, cancel);
     }

@@ -1,5 +1,5 @@
 //! CRC16 (XMODEM), computed eight bytes at a time. The `crc16` crate works bytewise, with each step depending on the previous
-//! one. It is used for the shortest keys, and as the reference in tests.
+//! one. That crate is still used for the shortest keys, and as the reference in tests.
 
 /// `TABLES[zeros][byte]` is the CRC of `byte` followed by `zeros` zero bytes.
 static TABLES: [[u16; 256]; 8] = tables();
@@ -14,7 +14,7 @@ pub fn crc16(bytes: &[u8]) -> u16 {
         let Some((front, back)) = bytes.first_chunk().zip(bytes.last_chunk()) else {
             return crc16::State::<crc16::XMODEM>::calculate(bytes);
         };
-        // The two halves overlap.
+        // The input has 4 to 7 bytes, so its first and last four bytes overlap. The shared bytes line up, so OR can merge them.
         let (front, back) = (u64::from(u32::from_be_bytes(*front)), u64::from(u32::from_be_bytes(*back)));
         return step(0, front << (8 * (bytes.len() - 4)) | back);
     };

@@ -10,7 +10,7 @@ impl NameField {
     pub(super) fn read(self, certificate: &X509Ref) -> Vec<Vec<u8>> {
         match self {
             NameField::CommonName => {
-                // The raw bytes: conversion to a C string would truncate a name at an embedded NUL.
+                // Use the raw bytes, because conversion to a C string would truncate a name at an embedded NUL.
                 let entries = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
                 entries.take(1).map(|entry| entry.data().as_slice().to_vec()).collect()
             }

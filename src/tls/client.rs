@@ -4,14 +4,14 @@ use openssl::ssl::{Ssl, SslContext, SslFiletype, SslMethod, SslMode, SslOptions,
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
-/// As in redis-cli, the server's certificate must have a trusted issuer, but may carry any name.
+/// The TLS options of a tool. As in redis-cli, the server's certificate must have a trusted issuer, but may carry any name.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOptions {
     /// The client certificate.
     pub cert: Option<PathBuf>,
     /// Its private key, if that is in another file.
     pub key: Option<PathBuf>,
-    /// Trusted CAs. Without this or `ca_dir`, those of the system.
+    /// A file of trusted CAs. If neither this nor `ca_dir` is set, the system's CAs are used.
     pub ca_file: Option<PathBuf>,
     /// A directory of trusted CAs.
     pub ca_dir: Option<PathBuf>,
@@ -35,7 +35,7 @@ impl ClientOptions {
         if self.ca_file.is_some() || self.ca_dir.is_some() {
             builder.load_verify_locations(self.ca_file.as_deref(), self.ca_dir.as_deref())?;
         } else if !self.insecure {
-            // This takes much longer than a handshake.
+            // Load the system's CAs only when they are needed, because that takes much longer than a handshake.
             builder.set_default_verify_paths()?;
         }
         if let Some(cert) = &self.cert {

@@ -177,7 +177,7 @@ fn accept(context: &SslContext, client_auth: ClientAuth) -> Result<Session, Erro
 impl Contexts {
     fn new(options: &Options) -> Result<Contexts, String> {
         options.check()?;
-        // Taken first, so that a file replaced during loading is loaded again.
+        // Record the file versions before reading the files, so that one replaced during loading is later seen as changed.
         let versions = options.file_versions();
         let server = incoming(options, options.session_caching)?;
         let has_client_pair = options.client.cert_file.is_some() && options.client.key_file.is_some();
@@ -202,7 +202,7 @@ fn incoming(options: &Options, session_caching: bool) -> Result<SslContext, Stri
         server.set_session_id_context(b"coreslot").map_err(|error| words(&error))?;
     } else {
         server.set_session_cache_mode(SslSessionCacheMode::OFF);
-        // Tickets would allow resumption without the server's cache.
+        // Also disable session tickets, which would allow resumption without the server's cache.
         server.set_options(SslOptions::NO_TICKET);
         server.set_num_tickets(0).map_err(|error| words(&error))?;
     }
@@ -279,7 +279,7 @@ fn context(options: &Options, pair: &Pair) -> Result<SslContextBuilder, String> 
             | SslOptions::DONT_INSERT_EMPTY_FRAGMENTS
             | SslOptions::SINGLE_DH_USE,
     );
-    // An idle connection keeps no buffers.
+    // Make OpenSSL free its buffers while a connection is idle.
     context.set_mode(SslMode::RELEASE_BUFFERS);
     context.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
     load_pair(&mut context, pair)?;

@@ -189,7 +189,7 @@ impl Read for Wire {
         let count = self.unread().read(room)?;
         self.read += count;
         if self.unread().is_empty() {
-            // An idle connection keeps no buffers.
+            // Free the input buffer, so that an idle connection does not keep it allocated.
             *self = Wire { sent: std::mem::take(&mut self.sent), ..Wire::default() };
         }
         Ok(count)

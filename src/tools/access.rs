@@ -81,7 +81,7 @@ impl Access {
         Access { timeout, ..self }
     }
 
-    /// Connects and authenticates. The connection may read from a replica.
+    /// Connects and authenticates. Also sends READONLY, so that the connection can read keys from a cluster replica.
     pub fn connect(&self, address: &str) -> Result<SimpleClient, String> {
         let mut client = SimpleClient::connect(address, self.timeout)
             .map_err(|error| format!("cannot connect to {address}: {error}"))?;

@@ -35,7 +35,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         if !inspection.is_whole {
             status = ExitCode::FAILURE;
         }
-        // The exit status has the result even if the pipe is closed.
+        // Ignore a closed pipe: the exit status still reports the result.
         _ = write!(std::io::stdout(), "{}", inspection.finish());
     }
     status

@@ -15,7 +15,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of files or nodes processed concurrently.
 const THREADS: usize = 16;
 
-/// Prints a line. A closed pipe must not interrupt a half-finished operation.
+/// Prints a line. Ignores write errors, because a closed pipe must not interrupt a half-finished operation.
 pub fn print(line: impl AsRef<str>) {
     let _ = writeln!(std::io::stdout(), "{}", escape::line(line.as_ref()));
 }

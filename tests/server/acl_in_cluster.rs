@@ -62,7 +62,7 @@ fn acl_denials_come_before_moved() {
     assert!(alice.run("SPUBLISH other x").starts_with(b"-NOPERM "));
     assert!(!alice.run("SPUBLISH news x").starts_with(b"-NOPERM "));
 
-    // Either error aborts a transaction.
+    // Both NOPERM and MOVED abort a transaction.
     for (line, word) in [(format!("GET {forbidden}"), "-NOPERM "), (format!("GET {there}"), "-MOVED ")] {
         assert_eq!(alice.run("MULTI"), "+OK\r\n");
         assert!(alice.run(&line).starts_with(word.as_bytes()), "{line}");

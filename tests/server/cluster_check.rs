@@ -57,7 +57,7 @@ fn a_cluster_in_three_zones_is_healthy_until_it_is_damaged() {
     assert_eq!(check(seed, "--timeout 30"), (0, "no problems found on 6 nodes\n".into()));
     writer.finish(seed);
 
-    // The printed commands repair these faults.
+    // Cause several faults, then check that the commands suggested in the findings repair them.
     let obstacle = nodes[1].folder().join("dump.rdb");
     std::fs::create_dir(&obstacle).unwrap();
     run(&nodes[1], "BGSAVE");

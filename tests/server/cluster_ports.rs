@@ -4,7 +4,8 @@ use crate::common::client::Client;
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually};
 
-/// Returns a node's arguments. Exactly one of the bus and replication uses TLS, so replication needs the secondary port.
+/// Returns a node's arguments. Either the bus or replication uses TLS, never both. A node's main port has the transport of the
+/// bus, so a replica must connect to its primary's other client port.
 fn args(files: &Certificates, tls_cluster: bool, tls_port: u16) -> Vec<String> {
     let (bus, replication) = if tls_cluster { ("yes", "no") } else { ("no", "yes") };
     let line = format!(
@@ -42,7 +43,8 @@ fn assert_redirects(client: &mut Client, (key, slot): (&str, u16), port: u16) {
     assert!(client.run("CLUSTER NODES").contains(&format!(":{port}@")));
 }
 
-/// Checks the ports used in a cluster with the peer. `announces_both` is true if it announces both its plaintext and TLS ports.
+/// Checks the ports used in a cluster of coreslot nodes and one peer, started by `start_peer`. `announces_both` is true if the
+/// peer announces both its plaintext and TLS ports.
 fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both: bool) {
     let (files, ports) = (Certificates::make(), Node::redis(&[]));
     let member = |number, start: &dyn Fn(&[&str]) -> Node| {
@@ -80,7 +82,7 @@ fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both
     eventually("the primary is known", || client.run(&format!("CLUSTER REPLICATE {id}")) == "+OK\r\n");
     eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
 
-    // With no other node running, the ports can only come from the peer's nodes.conf.
+    // Start coreslot from the peer's nodes.conf. With no other node running, it can learn their ports only from that file.
     let main_port = ours.port(tls_cluster);
     ok(&peer, "CLUSTER SAVECONFIG");
     drop((ours, replica));

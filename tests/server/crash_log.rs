@@ -73,7 +73,7 @@ fn stack_overflow_is_logged_after_queued_records() {
 #[test]
 fn a_blocked_logger_does_not_keep_the_process_alive() {
     let (signal, log) = crash_in_child("crash_log::a_blocked_logger_does_not_keep_the_process_alive", || {
-        // The reporter copies its record to standard error, so it blocks on this lock.
+        // The crash reporter thread also writes its report to standard error, so holding this lock blocks that thread.
         let _held = std::io::stderr().lock();
         std::process::abort();
     });

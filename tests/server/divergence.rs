@@ -43,7 +43,7 @@ fn follow(replica: &Node, primary: &Node) {
     catch_up(replica, primary);
 }
 
-/// Writes a key, and checks whether the replica counts for WAIT once it has processed the write.
+/// Writes a key and lets the replica process the write. Asserts that WAIT counts the replica if and only if `counts` is true.
 fn assert_counts(replica: &Node, primary: &Node, counts: bool) {
     let mut client = primary.connect();
     assert!(client.run("INCR {bar}probe").int() > 0);

@@ -17,7 +17,7 @@ fn cluster() -> [Node; 4] {
     join([(); 4].map(|()| Node::start(&CLUSTER)))
 }
 
-/// Runs `test` on 1 and 3 data cores in parallel. It gets the arguments for a node, which end with `extra`.
+/// Runs `test` on 1 and 3 data cores in parallel. `test` gets the arguments for starting a node, which end with `extra`.
 fn on_one_and_three_cores(extra: &[&str], test: impl Fn(&[&str]) + Sync) {
     std::thread::scope(|scope| {
         for cores in ["1", "3"] {
@@ -33,7 +33,7 @@ fn join(nodes: [Node; 4]) -> [Node; 4] {
     let primary = nodes[0].id();
     assert_eq!(nodes[3].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
     eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
-    // A primary votes only for a node that it knows as a replica.
+    // Wait until every node knows the replica's role, because a primary votes only for a node that it knows as a replica.
     let known = format!("slave {primary} ");
     for node in &nodes {
         eventually("every node knows the replica", || node.connect().run("CLUSTER NODES").contains(&known));

@@ -177,7 +177,7 @@ fn config_set_http_port_rebinds_or_keeps_old_port() {
     let other = node.spare_port(1);
     assert_eq!(client.run(&format!("CONFIG SET http-port {other}")), "+OK\r\n");
     assert!(get(other, "/page.js").contains("200 OK") && !listens(port));
-    // The node's client port is already in use.
+    // Moving the HTTP endpoint to the node's client port must fail, because that port is in use.
     let taken = client.run(&format!("CONFIG SET http-port {}", node.port()));
     assert!(taken.contains("-ERR CONFIG SET failed (possibly related to argument 'http-port')"), "{taken:?}");
     assert!(get(other, "/healthz").contains("200 OK"));
@@ -231,7 +231,7 @@ fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
         );
         assert_eq!(["/metrics", "/healthz"].map(|path| status(port, path, host)), ["200"; 2]);
     }
-    // The default user accepts any password here, so credentials prove nothing.
+    // The default user accepts any password here, so sending credentials must not bypass the host name check.
     assert_eq!(status(port, "/slowlog", "other.example\r\nAuthorization: Basic ZGVmYXVsdDp4"), "403");
     assert_eq!(status(port, "http://other.example/slowlog", "localhost"), "403");
     let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
@@ -265,7 +265,7 @@ fn idle_connections_do_not_block_a_probe() {
     let mut idle: Vec<_> = (0..150).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     assert_eq!(status(port, "/healthz", "localhost"), "200");
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest was closed");
-    // This one is still open, so the probe did not wait for earlier connections to time out.
+    // This idle connection is still open, which shows that the probe did not wait for earlier connections to time out.
     idle[100].write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
     assert!(std::io::read_to_string(&idle[100]).unwrap().ends_with("ok\n"));
 }

@@ -227,7 +227,8 @@ fn long_similar_strings_are_interned_correctly() {
         return #documents";
     let node = Node::start(&["--data-cores", "1"]);
     let mut client = node.connect();
-    // Stock Lua hashes every 18th of 550 bytes, counting from the end, which misses a number at the start.
+    // These strings would all collide in stock Lua: it hashes only every 18th of their 550 bytes, counting from the end, and so
+    // misses the number at the start.
     let documents = (0..20_000).map(|number| format!("{number:x<550}"));
     client.call(&["RPUSH".to_owned(), "key".to_owned()].into_iter().chain(documents).collect::<Vec<_>>());
     assert_eq!(client.call(&["EVAL", READ, "1", "key"]).int(), 20_000);

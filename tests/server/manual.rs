@@ -41,7 +41,7 @@ fn tutorial_output_matches_docs() {
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8_lossy(&output.stdout);
     let mut lines = printed.lines();
-    // Output that varies between runs is in `text` blocks instead.
+    // Check only the `output` blocks. The tutorial puts output that varies between runs in `text` blocks.
     for expected in blocks("output\n").lines() {
         assert!(lines.any(|line| line.trim_end() == expected), "no {expected:?} in {printed}");
     }

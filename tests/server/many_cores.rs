@@ -252,7 +252,7 @@ fn disconnect_releases_shard_locks() {
         ];
         for round in 0..100 {
             let mut dying = node.connect();
-            // CLIENT LIST does not show a connection that is still in the accept queue.
+            // Make sure that the connection was accepted. Otherwise the CLIENT LIST check below could miss it.
             assert_eq!(dying.run("PING"), "+PONG\r\n");
             if round % 2 == 0 {
                 dying.begin("MULTI");

@@ -60,11 +60,12 @@ fn redis_keeps_slots_assigned_if_demotion_arrives_first() {
     let (old_id, new_id, mut observer, mut replica) = (old.id(), new.id(), witness.connect(), new.connect());
     assert_eq!(replica.run(&format!("CLUSTER REPLICATE {old_id}")), "+OK\r\n");
     eventually("the replica is known", || observer.run("CLUSTER NODES").contains(&format!("slave {old_id}")));
-    // Bump the epoch so that the takeover creates a new one, as an election does. A replica with the highest epoch would keep it.
+    // Give the witness the highest epoch, so that the takeover creates a new epoch, as an election does. If the replica already
+    // had the highest epoch, it would keep that one.
     assert_eq!(observer.run("CLUSTER BUMPEPOCH"), "+BUMPED 4\r\n");
     eventually("the epoch spreads", || replica.run("CLUSTER INFO").contains("cluster_current_epoch:4"));
 
-    // The witness gets no pings from the new primary, and drops all pongs.
+    // Make the witness learn of the takeover only from the old primary: it gets no pings from the new one, and drops all pongs.
     assert_eq!(observer.run("DEBUG DROP-CLUSTER-PACKET-FILTER 1"), "+OK\r\n");
     assert_eq!(replica.run(&format!("CLUSTER FORGET {}", witness.id())), "+OK\r\n");
     assert_eq!(replica.run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");

@@ -184,7 +184,8 @@ fn listpack_entries_at_a_back_length_boundary_are_read_from_every_server() {
     let node = Node::start(&[]);
     for source in [Node::redis(&[]), Node::newer("redis-server", &[]), Node::newer("valkey-server", &[])] {
         let (mut theirs, mut ours) = (source.connect(), node.connect());
-        // With their 5-byte header, these entries take 2^14 - 1 and 2^21 - 1 bytes.
+        // With their 5-byte header, these entries take 2^14 - 1 and 2^21 - 1 bytes. At those sizes, the length that a listpack
+        // stores after each entry is at the boundary between two widths.
         let (short, long) = ("x".repeat(16_378), "y".repeat(2_097_146));
         theirs.call(&["XADD", "s", "1", "a", &short, "b", &long, "c", &short]);
         assert_eq!(transfer(&mut theirs, &mut ours, "s"), "+OK\r\n");

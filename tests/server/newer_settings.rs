@@ -135,7 +135,7 @@ fn a_corrupt_aof_tail_is_discarded_only_within_the_limit() {
 
 #[test]
 fn the_unix_socket_gets_its_group() {
-    // Only root may choose a group that it is not in.
+    // Use our own group unless we are root, because only root can assign a file to a group that it is not a member of.
     let own = fs::metadata("/proc/self").unwrap();
     let group = if own.uid() == 0 { 1 } else { own.gid() };
     let node = Node::start(&["--unixsocket", "socket", "--unixsocketgroup", &group.to_string()]);
@@ -159,7 +159,7 @@ fn evicting_a_client_with_a_command_in_flight_spares_the_others() {
     let mut others = [(); 3].map(|()| node.connect());
     others.iter_mut().for_each(|other| assert_eq!(other.run("PING"), "+PONG\r\n"));
     let mut watcher = node.connect();
-    // In a pipeline, the next WATCH is in flight whenever the client is measured.
+    // Pipeline the commands, so that a WATCH is in flight whenever the node measures this client's memory.
     let batch = |n| (0..10).map(|key| format!("WATCH {n:0500}:{key}\r\n")).collect::<String>();
     let mut watch = |n| watcher.try_send(batch(n).as_bytes()).is_ok() && (0..10).all(|_| watcher.try_reply().is_ok());
     assert!(!(0..1000).all(&mut watch));

@@ -15,7 +15,7 @@ fn a_pipeline_reaches_every_core_and_node_in_order_with_exact_counts() {
             subscribers.push(client);
         }
     }
-    // Send enough to cause backpressure. Every tenth message comes from a script, and is delayed until that is committed.
+    // Send enough to cause backpressure. Every tenth message comes from a script, and is delayed until that script is committed.
     let messages: Vec<String> = (0..500).map(|number| format!("{number:1000}")).collect();
     let commands = messages.iter().zip(0..).flat_map(|(message, number)| match number % 10 {
         0 => encode(&["EVAL", "return redis.call('publish', 'news', ARGV[1])", "0", message]),

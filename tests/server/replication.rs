@@ -445,7 +445,8 @@ fn promotion_drains_replication_socket() {
     for number in 0..1700 {
         assert_eq!(writer.run(&format!("SET key:{number} {value}")), "+OK\r\n");
     }
-    // Not SIGKILL: the replica's next ACK would reset the connection, and discard the primary's send buffer.
+    // Pause the primary. If it were killed, the replica's next ACK would reset the connection, and discard the writes that are
+    // still in the primary's send buffer.
     primary.signal("STOP");
     let mut promoting = replica.connect();
     promoting.begin("REPLICAOF NO ONE");

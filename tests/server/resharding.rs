@@ -177,7 +177,8 @@ fn setslot_migrating_waits_for_replicas() {
 
 #[test]
 fn setslot_node_notifies_redis_replica_before_replying() {
-    // The nodes inherit this CPU affinity. On a single CPU, a thread that the bus core wakes can preempt it.
+    // Run on one CPU; the nodes inherit this affinity. A thread that the bus core wakes can then preempt the bus core, which
+    // exposes a reply that is sent before the replica is notified.
     assert!(core_affinity::set_for_current(core_affinity::get_core_ids().expect("CPUs")[0]));
     let (target, source, replica) = (Node::start(&ARGS), Node::start(&ARGS), Node::redis(&ARGS[..2]));
     Node::form_cluster(&[&target, &source, &replica], 2);
@@ -207,7 +208,7 @@ fn slot_changes_in_transaction_are_atomic() {
     let [taker, owner, _replica] = cluster();
     let (mut operator, mut chatter) = (taker.connect(), owner.connect());
     for slot in 16_000..16_050 {
-        // Each hostname change makes the owner broadcast its slots.
+        // Each hostname change makes the owner broadcast its slots. Those claims must not take effect within the transaction.
         (0..8).for_each(|number| chatter.begin(&format!("CONFIG SET cluster-announce-hostname n{number}")));
         let replies = take_slot(slot).map(|line| operator.run(&line).text());
         assert!(replies[5].starts_with("*4\r\n+OK\r\n+OK\r\n+OK\r\n+"), "slot {slot}: {}", replies[5]);

@@ -140,7 +140,8 @@ fn primary_keeps_role_after_clean_restart() {
 fn writes_resume_immediately_after_short_stall() {
     let node = Node::start_cluster(&["--data-cores", "2", "--pin-cores", "no", "--enable-debug-command", "yes"]);
     let (mut sleeper, mut client) = (node.connect(), node.connect());
-    // A fixed write delay after each stall would total six seconds. Checking the total tolerates one slow reply.
+    // If the node delayed writes for a fixed time after each stall, the delays would total six seconds. Checking only the total
+    // tolerates one slow reply.
     let mut held = Duration::ZERO;
     for _ in 0..3 {
         assert_eq!(sleeper.run("DEBUG SLEEP 1.6"), "+OK\r\n");

@@ -5,7 +5,7 @@ use crate::common::{Node, eventually};
 
 #[test]
 fn a_responsive_replica_takes_over_with_every_write() {
-    // With one shard, no replica could be elected after the primary has exited.
+    // With one shard, no voter is left once the primary has exited, so only SHUTDOWN FAILOVER itself can promote a replica.
     let mut nodes = [(); 3].map(|()| Node::start(&ARGS));
     tool("create --replicas 2", &nodes).unwrap();
     nodes[2].signal("STOP");

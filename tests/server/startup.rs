@@ -19,7 +19,8 @@ fn a_port_in_use_is_refused() {
     let first = Node::start(&[]);
     let port = first.port().to_string();
     assert_refused(&["--port", &port], &["address already in use", &port]);
-    // Redis's test harness tries another port when it sees this message, and treats `PID:` in the log as a successful start.
+    // Redis's test harness depends on this log: it tries another port when it sees "Failed listening on port", and treats `PID:`
+    // as a successful start.
     let log = Node::refused(&["--port", &port]).1;
     assert!(log.contains("Failed listening on port") && !log.contains(" PID: "), "{log}");
     assert_eq!(first.connect().call(&["PING"]), "+PONG\r\n");
@@ -46,7 +47,7 @@ fn a_missing_configuration_is_refused() {
 
 #[test]
 fn an_unreadable_configuration_is_refused() {
-    // A folder in place of a file: root could read a file whatever its mode.
+    // Use a directory as the unreadable file, because root can read a file whatever its permissions are.
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().to_str().expect("a UTF-8 path");
     let (status, log) = Node::refused_with_file(path);

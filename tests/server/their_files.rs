@@ -115,7 +115,7 @@ fn rename_command_hides_the_old_names() {
     fs::write(&path, lines.concat()).expect("a file");
     let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &[]);
     for name in names {
-        // With 30 arguments, each command is invalid or harmless. Some change the connection's mode, so each gets a new one.
+        // With 30 arguments, each command is invalid or harmless. Some change the connection's mode, so reconnect for each.
         let words = "x ".repeat(30);
         let reply = node.connect().run(&format!("{name} {words}")).text();
         assert!(reply.starts_with("-ERR unknown command"), "{name}: {reply}");

@@ -23,13 +23,14 @@ fn define_users(node: &Node) {
 fn config_rewrite_preserves_special_characters() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
-    // Declaring the default user adds `sanitize-payload`, so both nodes must declare it.
+    // Declaring the default user adds `sanitize-payload` to its rules. The restarted node declares it in the rewritten file, so
+    // this node must declare it too for their ACL LIST replies to match.
     let node = Node::start_with_file(path, &["--user", "default", "on", "nopass", "+@all"]);
     let mut client = node.connect();
     define_users(&node);
     assert_eq!(client.call(&["ACL", "SETUSER", "root-argument", INJECTION]), "+OK\r\n");
     assert_eq!(client.call(&["CONFIG", "SET", "http-bind", "a\nrequirepass\t\"b"]), "+OK\r\n");
-    // The NUL byte makes the lookup fail without a DNS query.
+    // The NUL byte makes resolving this host name fail without a DNS query.
     assert_eq!(client.call(&["REPLICAOF", "a b\0", "6379"]), "+OK\r\n");
     assert_eq!(client.run("CONFIG REWRITE"), "+OK\r\n");
     let restarted = Node::start_with_file(path, &[]);

@@ -7,12 +7,12 @@ use crate::{Outcome, QUICK, Sum, failed, number, trials};
 use coreslot::cluster::lease::LeaseState;
 use coreslot::cluster::options::Options;
 
-/// Every shard accepts writes this soon after the network has healed.
+/// Every shard must accept writes within this time after the network has healed.
 const RECOVERY_MS: u64 = 2000;
-/// A fault can look this much longer than it is, until the next retransmission or connection attempt.
+/// The time for which a fault can still affect the nodes after it has ended, until the next retransmission or connection attempt.
 const RETRY_MS: u64 = 1100;
-/// A primary that the quorum cannot reach is replaced this soon after the node timeout. Most of it is the wait for the first
-/// ping, which gossip from nodes that do reach the primary postpones.
+/// A primary that the quorum cannot reach must be replaced within the node timeout plus this time. Most of the extra time passes
+/// before the voters first ping the primary, because gossip from nodes that still reach it postpones that ping.
 const REPLACEMENT_MS: u64 = 15_000;
 const STEP_MS: u64 = 50;
 
@@ -147,7 +147,8 @@ impl Scenario {
 
     /// Returns how long a fault must last to have any effect.
     fn tolerance_ms(self) -> u64 {
-        // A lease is renewed every 0.6 s at worst, and held for 2.7 s.
+        // The default mode tolerates the node timeout. A lease lasts 2.7 s and is renewed at least every 0.6 s, so at least 2.1 s
+        // of it remain when a fault begins.
         if self.mode == Mode::Default { 15_000 - RETRY_MS } else { 2100 - RETRY_MS }
     }
 
@@ -161,7 +162,7 @@ impl Scenario {
     fn may_be_down(self, shard: usize, elapsed_ms: u64) -> bool {
         match self.cut {
             Cut::Replica | Cut::PrimaryFromOneVoter => false,
-            // Past the node timeout, `cluster-require-full-coverage` applies.
+            // Past the node timeout, any shard may be down, because `cluster-require-full-coverage` can stop the whole cluster.
             _ if elapsed_ms + RETRY_MS > 15_000 => true,
             Cut::BusPort => false,
             Cut::Everything | Cut::BetweenShards => elapsed_ms > self.tolerance_ms(),
@@ -169,7 +170,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the hosts that accept writes for `shard`. With `confirmed`, a strict client also needs a replica's acknowledgement.
+    /// Returns the hosts that accept writes for `shard`. In `Mode::Strict`, a host must hold its lease and, if `confirmed` is
+    /// true, also have a replica whose acknowledgements count.
     fn writable(self, world: &mut World, shard: usize, confirmed: bool) -> Vec<HostIx> {
         let mut hosts = world.owners(share(shard, self.primaries).0 as u16);
         hosts.retain(|host| world.hosts[*host].accepts_writes());
@@ -225,7 +227,8 @@ impl Scenario {
                 break;
             }
         }
-        // The voters can reconnect to a replica up to a second before they reconnect to its primary.
+        // Tolerate a failover when these partitions heal: the voters can reconnect to a replica up to a second before they
+        // reconnect to its primary.
         let may_race = matches!(self.cut, Cut::Shard | Cut::PrimaryAndReplica);
         let is_justified = (self.calls_for_failover() || may_race) && self.lasts_ms > self.tolerance_ms();
         if world.checker.failovers > u64::from(is_justified) { Err("unjustified failover".into()) } else { Ok(()) }
@@ -279,7 +282,7 @@ fn killed_primary_is_replaced_while_other_shards_serve() {
         (world.net.delays.slow_disk_once_in, world.net.delays.long) = (0, 0);
         scenario.observe(&mut world, 9000, false, |_, _| true)?;
         world.kill(0);
-        // The first check of a strict primary requests its lease.
+        // Allow one more step in strict mode, where the new primary requests its lease only when `observe` first checks it.
         let limit = if scenario.mode == Mode::Strict { 500 + STEP_MS } else { 500 };
         scenario.observe(&mut world, 1000, false, |shard, elapsed| shard == 0 && elapsed < limit)?;
         Ok(Sum { time: world.time, ..Sum::default() })

@@ -21,7 +21,7 @@ pub struct Ledger {
     writes: Vec<Write>,
     /// Keys that may legitimately be missing, for example after a failover.
     excused: BTreeSet<u32>,
-    /// The highest number of lost replicas at any failover of the first shard.
+    /// The highest result of `World::lost_replicas` at any failover of the first shard.
     pub most_lost: usize,
 }
 

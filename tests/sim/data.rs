@@ -36,7 +36,7 @@ pub struct Data {
     pub last_contact: Option<u64>,
     pub link_up: bool,
     pub link_fault: Option<LinkFault>,
-    /// The primary's offset and keys as of the unread input in this replica's socket.
+    /// The offset and keys that this replica will have once it has read the input that is waiting in its socket.
     pub unread: Option<(u64, Keys)>,
     pub paused: bool,
     pub keys: Keys,

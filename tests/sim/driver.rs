@@ -73,12 +73,13 @@ impl Driver {
         self.lists.push_back((self.last, actions.into()));
     }
 
-    /// Returns the number of the last list.
+    /// Returns the sequence number of the most recently queued action list.
     pub fn last(&self) -> u64 {
         self.last
     }
 
-    /// Returns whether the list succeeded, or `None` while it is queued. The client receives its reply only after that.
+    /// Returns whether the action list `number` succeeded, or `None` while it is queued. A command's client receives its reply
+    /// only after the command's list has finished.
     pub fn has_done(&self, number: u64) -> Option<bool> {
         let waits = self.lists.front().is_some_and(|(first, _)| *first <= number);
         (!waits).then_some(self.dropped != number)

@@ -63,7 +63,7 @@ fn kill_ahead_of(world: &mut World, replica: HostIx) {
     world.resume(replica);
 }
 
-/// Starts the primary from its AOF, which has no offset.
+/// Restarts the primary as if from an AOF that does not record the replication offset.
 fn restart(world: &mut World) {
     world.hosts[0].data.offset = 0;
     world.start(0);

@@ -16,11 +16,12 @@ use coreslot::contract::topology::NodeId;
 use coreslot::slot::Slot;
 use std::time::Instant;
 
-/// Covers the primaries' startup delay and the slowest full sync.
+/// The time allowed for the cluster to form. It covers the primaries' startup delay and the slowest full sync.
 const STARTUP_MS: u64 = 3500;
-/// Every node queries witnesses about every crash. Without a spread, millions of those packets would be in flight at once.
+/// The period over which the crashes are spread. After each crash, every node asks several peers whether they still reach the
+/// crashed node. Simultaneous crashes would put millions of those packets in flight at once.
 const SPREAD_MS: u64 = 50;
-/// All links open at the same time, so the default interval would make all their pings due together.
+/// Keeps periodic pings rare. All links open at the same time, so the default interval would make all their pings due together.
 const PING_INTERVAL_MS: u64 = 60_000;
 const STEP_MS: u64 = 10;
 const PROGRESS_MS: u64 = 250;
@@ -83,7 +84,7 @@ fn recovery_ms(primaries: usize, percent: usize, seed: u64) -> u64 {
         step(&mut world, started);
         lagging.retain(|host| !has_recovered(&world.hosts[*host], &owners));
     }
-    // The checker counts a vote request once per recipient.
+    // The checker counts a vote request once per recipient, so divide by the number of surviving peers.
     let elections = world.checker.elections / (world.hosts.len() - crashed - 1) as u64;
     let ms = world.time - began;
     println!(r#"{{"primaries": {primaries}, "crashed": {crashed}, "elections": {elections}, "all_served_ms": {ms}}}"#);

@@ -6,7 +6,7 @@
 use coreslot::cluster::wire::{Body, Packet, codec};
 use std::time::{Duration, Instant};
 
-/// The sum over all nodes.
+/// Traffic and CPU time, summed over all nodes.
 #[derive(Debug)]
 pub struct Meter {
     pub packets: u64,

@@ -33,7 +33,8 @@ enum Step {
     Known,
 }
 
-/// A command awaiting its reply: the process that received it, and the action list that must complete first.
+/// A command awaiting its reply. `host` and `incarnation` identify the process that received it. `list` is the sequence number
+/// of the list of cluster actions that the process must finish before it replies.
 #[derive(Clone, Copy, Debug)]
 struct PendingCommand {
     host: HostIx,
@@ -58,7 +59,7 @@ struct Move {
 #[derive(Default)]
 pub struct Moves {
     in_progress: Vec<Move>,
-    /// Slots that `fix` assigned or closed based on possibly stale views. Their keys may be on any node until it runs again.
+    /// Slots that `fix` assigned or closed based on possibly stale views. Their keys may be on any node until `fix` runs again.
     overruled: BTreeSet<u16>,
 }
 

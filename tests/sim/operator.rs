@@ -86,13 +86,15 @@ impl World {
         self.command(host, &["CLUSTER", "MEET", &address(other), &PORT.to_string()]);
     }
 
-    /// Makes a removed node a replica again. Returns true until every node knows it.
+    /// Takes one step towards making a removed node a replica again. Returns whether the caller must retry, which is the case
+    /// until every node knows the removed one.
     pub fn rejoin(&mut self, host: HostIx) -> bool {
         let (Some(cluster), Some(seen)) = (&self.hosts[host].cluster, self.hosts[host].topology.clone()) else {
             return true;
         };
         if cluster.is_replica() || seen.owners.contains(&seen.me) {
-            // A peer that restarts, or learns of the ban only after the MEET, forgets the node again (docs/cluster.md).
+            // Repeat the MEET if no peer knows the node. A peer forgets it again if the peer restarts, or learns of the CLUSTER
+            // FORGET only after the MEET (docs/cluster.md).
             let views = self.hosts.iter().filter_map(|other| other.topology.as_ref());
             let known_by = views.filter(|view| view.nodes.iter().any(|node| node.id == self.hosts[host].id)).count();
             if known_by == 1 {

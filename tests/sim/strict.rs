@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The slot that these clients use.
 const SLOT: u16 = 0;
 
-/// Longer than the default, so that replies outlast failovers.
+/// The time that a reply may await confirmation. It exceeds the default `ack-timeout`, so that waiting replies outlast failovers.
 const TIMEOUT_MS: u64 = 20_000;
 
 /// A reply that awaits confirmation.
@@ -88,7 +88,8 @@ impl History {
 }
 
 impl World {
-    /// Returns how many replicas of the slot's failed primary are lost, as `cluster/failover/eligibility.rs` counts them.
+    /// Returns how many replicas of the slot's failed primary are lost: marked as failed, or not yet synced with their primary.
+    /// This follows the definition in `cluster/failover/eligibility.rs`.
     pub fn lost_replicas(&self) -> usize {
         let shard = || (0..self.hosts.len()).step_by(self.checker.primaries).map(|host| &self.hosts[host]);
         let has_failed = |id| shard().any(|host| host.cluster.as_ref().is_some_and(|cluster| cluster.has_failed(id)));

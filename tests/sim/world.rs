@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The interval between a node's ticks.
 const TICK_MS: u64 = 100;
 
-/// How often a SYN is repeated, as `cores/bus/socket.rs` arranges.
+/// The interval between SYNs. There is no backoff, because `dial` in `cores/bus/socket.rs` keeps retrying with new sockets.
 const SYN_INTERVAL_MS: u64 = 1000;
 
 /// An event on a host.
@@ -103,7 +103,7 @@ pub struct World {
     pub chance: Chance,
     pub checker: Checker,
     pub ledger: Ledger,
-    /// Whether background writes are continuous. They otherwise come in bursts, because each causes bus traffic.
+    /// Whether background writes are continuous. Otherwise they come in bursts, to limit the bus traffic that writes cause.
     pub is_busy: bool,
     queue: BinaryHeap<Reverse<Due>>,
     order: u64,

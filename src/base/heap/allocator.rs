@@ -78,7 +78,8 @@ pub fn init() {
     }
 }
 
-/// Starts or stops the thread that releases free pages. Without it an idle node keeps them. It inherits the caller's CPUs.
+/// Starts or stops jemalloc's background thread, which returns free pages to the OS. Without that thread, an idle node keeps its
+/// free pages. The thread inherits the caller's CPU affinity.
 pub fn give_back_in_background(on: bool) {
     if let Err(error) = tikv_jemalloc_ctl::max_background_threads::write(1)
         .and_then(|()| tikv_jemalloc_ctl::background_thread::write(on))
@@ -93,7 +94,7 @@ pub fn purge() {
     unsafe { sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
-/// Measures the heap. It locks each arena in turn, so data cores do not call it.
+/// Measures the heap. This locks each jemalloc arena in turn and so can block, which is why data cores do not call it.
 pub fn stats() -> HeapStats {
     /// Regions and bytes per slab of each size class.
     static BINS: LazyLock<Vec<(u64, u64)>> = LazyLock::new(|| {
@@ -141,7 +142,8 @@ struct Utilization {
     class_regions: usize,
 }
 
-/// Returns whether the slab of `pointer` is emptier than the average of its size class, and the others can take its contents.
+/// Returns whether the slab of `pointer` is emptier than the average of its size class, and the other slabs of that class have
+/// room for its contents.
 ///
 /// # Safety
 /// `pointer` must lie in the first 4 KiB of a live heap allocation.

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 /// A value that owns heap allocations.
 pub trait Defrag {
-    /// Relocates a bounded part of the value, and returns whether there is a next one. Parts count from 0. The value may
-    /// change between calls. Contents and capacities stay the same, and whatever a snapshot shares is skipped.
+    /// Relocates the bounded part of the value that has the number `part`, counted from 0. Returns whether more parts follow. The
+    /// value may change between calls. Relocation preserves contents and capacities, and skips allocations shared with a
+    /// snapshot.
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool;
 }
 
@@ -35,7 +36,7 @@ impl Relocator {
 
     /// Relocates a vector's buffer.
     pub fn vec<T>(&mut self, vec: &mut Vec<T>) {
-        // SAFETY: a buffer with a size is a heap allocation.
+        // SAFETY: a buffer of nonzero size is a heap allocation.
         if unsafe { self.should_move(vec.as_ptr(), vec.capacity() * size_of::<T>()) } {
             without_cache(|| {
                 let mut old = std::mem::replace(vec, Vec::with_capacity(vec.capacity()));
@@ -53,7 +54,7 @@ impl Relocator {
 
     /// Relocates a box.
     pub fn boxed<T>(&mut self, boxed: &mut Box<T>) {
-        // SAFETY: a box with a size is a heap allocation.
+        // SAFETY: a box of nonzero size is a heap allocation.
         if unsafe { self.should_move(&raw const **boxed, size_of::<T>()) } {
             without_cache(|| {
                 let new = Box::new_uninit();
@@ -65,7 +66,7 @@ impl Relocator {
 
     /// Relocates an `Arc` and returns its value, unless it is shared.
     pub fn arc<'a, T>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
-        // SAFETY: the value follows the two counters of a heap allocation.
+        // SAFETY: the value lies near the start of the `Arc`'s heap allocation, after the two reference counts.
         if unsafe { self.should_move(Arc::get_mut(arc)?, size_of::<T>()) } {
             // SAFETY: the `Arc` is read once and overwritten. Nothing in between unwinds: a failed allocation aborts.
             without_cache(|| unsafe {
@@ -75,9 +76,9 @@ impl Relocator {
         Arc::get_mut(arc)
     }
 
-    /// Does the same for a slice.
+    /// Relocates an `Arc` of a slice and returns the slice, unless it is shared.
     pub fn arc_slice<'a, T: Default>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
-        // SAFETY: a slice with a size follows the two counters of a heap allocation.
+        // SAFETY: a slice of nonzero size lies near the start of the `Arc`'s heap allocation, after the two reference counts.
         if unsafe { self.should_move(Arc::get_mut(arc)?.as_ptr(), size_of_val::<[T]>(arc)) } {
             without_cache(|| {
                 *arc = Arc::get_mut(arc).expect("the Arc is not shared").iter_mut().map(std::mem::take).collect()
@@ -95,10 +96,10 @@ impl Relocator {
         }
     }
 
-    /// Relocates a map and all that it owns, if its first node needs that.
+    /// Relocates a map and all that it owns, if its first B-tree node lies in a sparse slab.
     pub fn map<K: Clone, V: Clone>(&mut self, map: &mut BTreeMap<K, V>) {
         const { assert!(size_of::<(K, V)>() <= 320) };
-        // SAFETY: a key with a size lies in a heap node, whose 11 entries take less than 4 KiB.
+        // SAFETY: a key of nonzero size lies in a heap node, whose 11 entries take less than 4 KiB.
         if map.keys().next().is_some_and(|key| unsafe { self.should_move(key, size_of::<K>()) }) {
             without_cache(|| *map = map.clone());
         }

@@ -11,7 +11,7 @@ pub fn stats() -> super::HeapStats {
     super::HeapStats::default()
 }
 
-/// Moves everything, so that the checkers see every relocation.
+/// Reports every slab as sparse, so that Miri and the fuzzers exercise every relocation.
 pub(super) unsafe fn is_in_sparse_slab(_: *const u8) -> bool {
     true
 }

@@ -33,7 +33,7 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> 
 pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let id = call.parameters()[0];
     let node = match find_node(&cluster.view, id) {
-        // Tools send the command to every node, and gossip may arrive first.
+        // Succeed if the node is already banned: tools send FORGET to every node, and gossip about the ban may arrive first.
         Err(_) if NodeId::parse(id).is_some_and(|id| cluster.bus.bans.holds(id, call.now)) => return Ok(()),
         found => found?,
     };
@@ -76,7 +76,7 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
     }
     cluster.become_replica_of(primary);
     cluster.view.set_shard(cluster.view.nodes[primary].shard_id());
-    // Voters deny a candidate that they still consider a primary.
+    // Announce the new role now, because voters deny a candidate that they still consider a primary.
     cluster.view.pending.announce = true;
     Ok(())
 }

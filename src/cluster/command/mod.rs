@@ -27,7 +27,7 @@ use std::borrow::Cow;
 /// Inputs from the data plane. The caller collects those that [`Query::of`] requires.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// The local address of the client connection, or empty. Reported until the node learns its own address.
+    /// The local address of the client connection, or empty. It is reported as this node's address until the real one is known.
     pub reached: String,
     /// Whether the client uses TLS, which selects the ports to report.
     pub tls: bool,
@@ -177,7 +177,8 @@ impl Cluster {
     }
 
     fn conclude(&mut self, now: Now) -> Vec<Action> {
-        // The next tick retries a failed save, so that read-only commands do not wait for it.
+        // While saves fail, return no actions and leave the retry to the next tick, so that read-only commands do not wait for
+        // it.
         if self.view.saves_fail() { Vec::new() } else { self.settle(now) }
     }
 }

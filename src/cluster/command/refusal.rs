@@ -29,7 +29,7 @@ pub(super) enum Refusal {
     SetSlotGrammar,
     #[error("ERR I'm not the owner of hash slot {0}")]
     NotOwner(u16),
-    /// Valkey also rejects commands that interfere with a migration.
+    /// The slot was granted to another node in an atomic migration. Valkey also rejects commands that interfere with a migration.
     #[error("ERR Hash slot {0} is being handed over to another node. Try again.")]
     SlotHandedOver(u16),
     #[error("ERR I'm already the owner of hash slot {0}")]

@@ -20,7 +20,8 @@ use crate::contract::topology::Direction;
 use crate::resp::Error;
 use crate::slot::Slot;
 
-/// The longest TIMEOUT. A waiting command outlives its client, and in a transaction it holds every shard lock.
+/// The maximum TIMEOUT. The wait must be bounded, because it continues after the client disconnects, and in a transaction it
+/// holds every shard lock.
 const MAX_TIMEOUT_MS: u64 = 60_000;
 
 /// Returns how long the CLUSTER command `args` may wait for confirmations.
@@ -85,7 +86,7 @@ fn stable(view: &mut View, slot: Slot) {
     view.slots.close(slot, Direction::Importing);
     view.slots.close(slot, Direction::Migrating);
     if view.slots.arrived_from(slot).is_some_and(|source| view.nodes[source].link.is_none()) {
-        view.slots.settle(slot); // The source is unreachable.
+        view.slots.settle(slot); // The source is unreachable, so stop waiting for it to release the slot.
     }
     view.pending.slots_observed();
 }

@@ -1,7 +1,8 @@
 //! CLUSTER SLOTS and CLUSTER SHARDS.
 //!
 //! If a primary has core ports, its ranges are split by data core so that clients can connect to the owning core. CLUSTER NODES,
-//! which redis-cli uses, reports canonical ports. So do all replica entries, because some clients look them up there.
+//! which redis-cli uses, reports each node's canonical (node-wide) port. Replicas are always listed with their canonical ports,
+//! because some clients look them up in CLUSTER NODES.
 
 use super::{Call, Facts, int_field, text_field};
 use crate::cluster::nodes::{Node, NodeIx};
@@ -67,8 +68,8 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
     Ok(())
 }
 
-/// Returns the node that has replaced a failed primary. One that is not marked FAIL stays in a shard of its own, because
-/// clients could not distinguish it from its successor.
+/// Returns the node that has replaced a failed primary. A replaced primary that is not marked FAIL stays in a shard of its own,
+/// because clients could not distinguish it from its successor.
 fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
     let shard = primary.has_failed().then(|| primary.shard_id())?;
     view.slots.owners().find(|owner| view.is_voter(*owner) && view.nodes[*owner].shard_id() == shard)
@@ -159,7 +160,7 @@ impl NodeWriter<'_> {
         let ip = (preferred != EndpointType::Ip).then_some(("ip", &*ip));
         let has_other_name = preferred != EndpointType::Hostname && !node.hostname.is_empty();
         let hostname = has_other_name.then_some(("hostname", node.hostname.as_str()));
-        // Only in CLUSTER SLOTS: go-redis rejects unknown fields in CLUSTER SHARDS.
+        // The zone is reported only in CLUSTER SLOTS, because go-redis rejects unknown fields in CLUSTER SHARDS.
         let zone = node.attributes.zone.as_ref().map(|zone| ("availability-zone", zone.as_str()));
         let rest = ip.into_iter().chain(hostname).chain(zone);
         reply.map(rest.clone().count());

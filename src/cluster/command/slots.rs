@@ -73,7 +73,7 @@ impl Change {
 
     fn apply(self, view: &mut View, chosen: &SlotSet) {
         for slot in chosen.iter() {
-            // Neither an owned nor an unassigned slot can be importing.
+            // End any import: the slot becomes either ours or unassigned, and cannot be importing in either state.
             view.slots.close(slot, Direction::Importing);
             match self {
                 Change::Add => view.assign(slot, view.me()),

@@ -84,7 +84,7 @@ fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {
     let (Dataset::Snapshot(offset) | Dataset::Log(offset)) = dataset;
     let may_replace = |node: &Node| match dataset {
         Dataset::Snapshot(_) => true,
-        // Earlier releases do not report `has_stream`.
+        // Earlier releases do not report `has_stream`, so also accept `is_eligible`, which implies it.
         Dataset::Log(_) => node.terms().has_stream || node.terms().is_eligible,
     };
     let ahead = candidates(view)

@@ -13,7 +13,8 @@ use crate::cluster::now::Now;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 
-/// Enough time to persist and broadcast a vote request, and more than the jitter. Valkey 9 uses 500 ms.
+/// The length of one shard's turn when several shards hold elections. It is enough to persist and broadcast a vote request, and
+/// exceeds the jitter. Valkey 9 uses 500 ms.
 const TURN_MS: u64 = 50;
 const FIRST_RETRY_MS: u64 = 250;
 
@@ -100,11 +101,11 @@ impl Ranking<'_> {
         let own = began.mono_ms.saturating_add(delays.fixed + jitter % delays.random + silence);
         let turn = match self.last_request(now).filter(|_| delays.turn > 0) {
             None => 0,
-            // Another replica of this primary is about to be elected.
+            // A sibling has requested votes and is about to be elected, so give it one rank delay to finish.
             Some(last) if last.primary == self.view.nodes[primary].id => last.at.mono_ms + delays.rank,
             Some(last) => last.at.mono_ms,
         };
-        // Sibling order also applies within the shard's turn.
+        // Add the rank delays last, so that siblings keep their order even after waiting for their shard's turn.
         own.max(turn).max(promised_until(self.view, primary))
             + if self.yields_retry(primary, retries) { 2 * retry_ms(self.view, retries) } else { 0 }
             + delays.turn * self.turns_before(primary, delays.fixed, now)

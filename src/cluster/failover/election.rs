@@ -185,7 +185,7 @@ impl Election {
 
     /// Ends the election because there is no primary to replace.
     pub fn withdraw(&mut self, view: &mut View) {
-        // Voters grant the primary no lease until they learn that their votes are void.
+        // Announce the withdrawal, because voters grant the primary no lease until they learn that their votes are void.
         view.pending.announce |= self.is_requesting();
         self.cancel(view);
         self.last_logged = None;

@@ -52,7 +52,8 @@ impl Evidence {
         Evidence { is_enabled: !view.options().replica_no_failover, has_data: !data_missing, is_fresh }
     }
 
-    /// Errs towards eligibility, because an unreachable peer may be on the majority side of a partition.
+    /// Collects what this node has observed of a peer. In doubt the peer counts as eligible, because an unreachable peer may be
+    /// on the majority side of a partition.
     fn of_peer(view: &View, node: NodeIx, now: Now) -> Evidence {
         let replica = &view.nodes[node];
         let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
@@ -77,7 +78,7 @@ impl Evidence {
 pub fn max_data_age_ms(view: &View) -> Option<u64> {
     let (factor, timeout) = (view.options().replica_validity_factor, view.options().node_timeout_ms);
     let oldest = view.options().repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
-    // Failure detection itself takes one node timeout.
+    // Add one node timeout, because detecting the primary's failure takes that long.
     (factor > 0).then_some(oldest.saturating_add(timeout))
 }
 
@@ -186,7 +187,8 @@ pub fn may_be_freshest(view: &View, candidate: NodeIx, primary: NodeIx) -> bool 
     terms.is_freshest && !view.siblings(candidate, primary).any(is_better)
 }
 
-/// Compares a sibling with a candidate. Only eligible replicas have comparable offsets.
+/// Returns whether a sibling is ahead of a candidate. Offsets are compared only if both are eligible: an ineligible sibling is
+/// never ahead, and an eligible one is always ahead of an ineligible candidate.
 fn is_ahead((terms, its_offset): (Terms, u64), is_eligible: bool, offset: u64) -> bool {
     terms.is_eligible && (!is_eligible || its_offset > offset)
 }

@@ -4,8 +4,9 @@
 //! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. Stream data is
 //! sent before any header that counts it, so a healthy replica always reaches that offset.
 //!
-//! Offsets are not comparable across a restart of the primary. A replica that is running notices that the primary outlived
-//! the replication link. Voters distrust one that may have been paused or partitioned, until it sends a packet.
+//! Offsets are not comparable across a restart of the primary. A running replica stops trusting its own offset if the primary
+//! answers a ping after the replication link went down. A paused or partitioned replica may not notice the restart, so voters
+//! distrust a replica's offset until it has sent another packet.
 
 use crate::cluster::LinkId;
 use crate::cluster::gossip::Bus;
@@ -48,7 +49,8 @@ fn has_live_primary(view: &View, replica: NodeIx) -> bool {
 }
 
 impl View {
-    /// Returns whether `primary` is down, and all its replicas appear to be waiting for it. They then request no votes.
+    /// Returns whether `primary` is down, and all its electable replicas appear to be behind its last reported offset. Those
+    /// replicas request no votes before the node timeout.
     pub fn has_only_stale_replicas(&self, primary: NodeIx) -> bool {
         let node = &self.nodes[primary];
         let is_stale =
@@ -87,7 +89,8 @@ pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
     down_ms <= view.options().node_timeout_ms
 }
 
-/// Returns whether a candidate must wait for the node timeout, and records that.
+/// Returns whether a candidate at `offset` must wait for the node timeout. If it must, and `primary` is disconnected, also sets
+/// the primary's `is_awaited` flag.
 fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) -> bool {
     let is_in_sync = required_offset(view, primary).zip(offset).is_some_and(|(required, offset)| offset >= required);
     let must_wait = !is_in_sync && is_before_timeout(view, primary, now);
@@ -121,7 +124,8 @@ impl LinkWatch {
         (view.replication.primary_silent_ms.is_some() && !was_outlived).then_some(view.replication.offset)
     }
 
-    /// Pings the primary while this replica is disconnected or behind. That also starts the node timeout promptly.
+    /// Pings the primary while this replica is disconnected or behind. If the primary is down, the unanswered ping also starts
+    /// the node timeout promptly.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let Some(primary) = view.myself().replicaof() else { return };
         if self.lost_after.is_some() || view.nodes[primary].sync.last_offset() > Some(view.replication.offset) {
@@ -135,7 +139,8 @@ impl LinkWatch {
     }
 }
 
-/// The primary's side: reports new offsets to the replicas, and to the voters if a replica may not enforce them.
+/// The primary's side: reports new offsets to the replicas, and also to the voters if a replica is unresponsive or lagging, and
+/// so may not know that it is behind.
 #[derive(Debug, Default)]
 pub struct OffsetReports {
     /// The offsets at the last two ticks, oldest first.
@@ -174,7 +179,7 @@ impl OffsetReports {
     }
 }
 
-/// Returns the replicas that could be elected early. One that has crashed must synchronize first.
+/// Returns the replicas that could be elected early. Crashed replicas are excluded, because they must resynchronize first.
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
     let replicas = view.nodes.replicas_of(view.me());
     replicas.filter(|(ix, node)| !node.flags().any(NodeFlags::NO_FAILOVER) && !view.looks_crashed(*ix))
@@ -192,7 +197,7 @@ fn report_to_replicas(view: &mut View, bus: &mut Bus, now: Now) {
     bus.send_header(view, &links, GossipKind::Ping);
 }
 
-/// Reports to the voters with the oldest information.
+/// Reports the current offset to up to `FANOUT` voters, choosing those whose last report is the most outdated.
 fn report_to_voters(view: &mut View, bus: &mut Bus) {
     let offset = view.replication.offset;
     let voters = view.slots.owners().map(|ix| (ix, &view.nodes[ix]));

@@ -16,7 +16,7 @@ use crate::cluster::now::Now;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 
-/// The maximum write pause, in timeouts. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
+/// The maximum write pause, as a multiple of the manual failover timeout. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
 const PAUSE_TIMEOUTS: u64 = 2;
 
 /// The manual failover in progress and its monotonic deadline.
@@ -58,7 +58,7 @@ impl ManualFailover {
 
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, replica: NodeIx, now: Now) {
-        // The pause of an earlier attempt may have expired.
+        // Wait for the new pause to be confirmed, because the pause of an earlier attempt may have expired.
         view.replication.writes_paused = false;
         let timeout_ms = view.options().manual_failover_timeout_ms;
         self.set(view, Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms)));
@@ -105,7 +105,8 @@ impl ManualFailover {
         matches!(self.0, Some((Side::Replica { primary_offset: None }, _)))
     }
 
-    /// Ends the manual failover. Writes resume after the new topology is published, or they would be lost.
+    /// Ends the manual failover. Writes resume only after the new topology is published. Otherwise a demoted primary would
+    /// execute the paused writes instead of redirecting them, and they would be lost.
     pub fn reset(&mut self, view: &mut View) {
         if self.requester().is_some() {
             view.replication.writes_paused = false;

@@ -91,7 +91,8 @@ impl Failover {
         match step {
             Ok(Step::Schedule) => {
                 let (jitter, last_ping) = (bus.random.next_u64(), bus.links.last_ping());
-                // On a retry, a pong releases earlier votes and corrects voters that have the wrong role for this node.
+                // On a retry, broadcast a pong. It releases the earlier votes, and corrects voters that have the wrong role for
+                // this node.
                 view.pending.announce |= election.schedule(view, primary, jitter, last_ping, now);
                 if !view.own.force_ack {
                     // Exchange offsets with the siblings to determine the rank.
@@ -132,15 +133,17 @@ impl Failover {
         view.raise_current_epoch(epoch);
         log::warn!("Starting a failover election for epoch {epoch}.");
         let failed = &view.nodes[primary];
-        // Voters must see FAIL first. After a node timeout they may have cleared it legitimately, so do not resend it.
+        // Send FAIL before the request, because voters deny a candidate whose primary they consider up. Do not resend a FAIL that
+        // is older than the node timeout: voters may have cleared it legitimately.
         let is_new =
             failed.has_failed() && failed.failed_at.is_some_and(|at| now.since(at) <= view.options().node_timeout_ms);
         if is_new && view.options().fast_failover {
             bus.broadcast(view, view.packet(Body::Fail(failed.id)));
         }
-        // The next shard starts on receiving this request, and voters deny a request that a later epoch has overtaken.
+        // Send to the voters first. The next failed shard starts its election on receiving this request, and voters would deny
+        // this request if that shard's higher epoch reached them earlier.
         bus.broadcast_primaries_first(view, view.packet(Body::AuthRequest));
-        // Shards take turns, so an fsync here would delay all later ones.
+        // Skip the fsync if several failed shards are taking turns, because it would delay the elections of all later shards.
         let takes_turns = view.options().fast_failover && !view.own.force_ack;
         match takes_turns && self.election.follows_other_shard(view, primary, now) {
             true => view.pending.votes_requested(),
@@ -210,7 +213,8 @@ impl Failover {
         bus.gossip_with(view, GossipKind::Ping, |node| siblings.contains(&node.id));
     }
 
-    /// Sends MFSTART if a manual failover waits for `node` to pause. Runs for each new link too, because the request needs one.
+    /// Sends MFSTART if a manual failover waits for `node` to pause. Also called whenever an outbound link opens, because the
+    /// request could not be sent while there was no link.
     pub fn request_pause(&self, view: &mut View, bus: &mut Bus, node: NodeIx) {
         if self.manual.awaits_pause() && view.myself().replicaof() == Some(node) {
             bus.send_to(view, node, Body::ManualFailoverStart);

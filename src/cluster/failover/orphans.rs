@@ -1,8 +1,8 @@
 //! Replica migration to orphaned primaries, which have lost all their replicas.
 //!
 //! Each replica applies the same rule. Where zones or machines make a difference, candidates take turns in the order of
-//! [`spread::rank`], so one that does not migrate only delays the next. Otherwise Redis's rule applies: among the shards with
-//! the most healthy replicas, the lowest ID migrates. If views differ, two may migrate, which is harmless.
+//! [`spread::rank`], so a candidate that fails to migrate only delays the next candidate. Otherwise Redis's rule applies: among
+//! the shards with the most healthy replicas, the lowest ID migrates. If views differ, two may migrate, which is harmless.
 
 use super::spread;
 use crate::cluster::nodes::{Node, NodeIx};

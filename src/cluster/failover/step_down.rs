@@ -1,6 +1,7 @@
 //! SHUTDOWN FAILOVER: a primary asks its replicas, one at a time, to start a manual failover, which loses no write.
 //!
-//! The primary keeps serving until one does. Replicas that run Redis, Valkey or an older release ignore the request.
+//! The primary keeps serving until a replica starts the failover. Replicas that run Redis, Valkey or an older release ignore the
+//! request.
 
 use crate::cluster::now::Now;
 use crate::cluster::wire::Body;

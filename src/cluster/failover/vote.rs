@@ -20,7 +20,8 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub struct Voter {
     ballots: Vec<Ballot>,
-    /// The last request from a candidate that was not in sync. Redis would repeat it only after four node timeouts.
+    /// The last vote request that was deferred because its candidate was not in sync. It is kept to be answered later, because
+    /// a Redis candidate would ask again only after four node timeouts.
     deferred: Option<Header>,
 }
 
@@ -104,7 +105,7 @@ impl Voter {
                 return Err(Denial::NotFreshest);
             }
         }
-        // Valkey's best ranked replica also sets `force_ack` in an automatic election.
+        // `force_ack` alone does not prove a manual failover: Valkey's best-ranked replica also sets it in an automatic election.
         let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
         if may_be_automatic && must_defer_vote(view, sender, primary, now) {
             self.deferred = Some(header.clone());
@@ -146,7 +147,8 @@ impl Voter {
         self.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
     }
 
-    /// Releases votes for a candidate that has withdrawn. The epoch proves that the packet follows its request.
+    /// Releases votes for a candidate that has withdrawn. A vote is kept if the packet's epoch is older than the vote's, because
+    /// such a packet was sent before the candidate asked for that vote.
     pub fn release_ballots(&mut self, header: &Header) {
         if header.extras.is_some_and(|extras| !extras.terms.is_candidate) {
             let is_its =
@@ -173,7 +175,8 @@ impl Voter {
     /// Grants or denies a lease request. Returns the stamp to echo, which is 0 for a denial.
     pub fn grant_lease(&self, view: &mut View, primary: NodeIx, header: &Header, now: Now) -> u64 {
         let extras = header.extras.unwrap_or_default();
-        // A partitioned primary may have lost only some of its slots.
+        // A primary that was partitioned may still own some slots while others have a new owner. So if it reports the cluster
+        // as down, also check that none of the slots it claims has a newer owner.
         let is_current = view.is_voter(primary) && (!header.down || view.newer_owners(primary, header).is_empty());
         let is_granted = is_current && !view.nodes[primary].has_failed() && !self.has_voted_against(view, primary, now);
         if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none()) {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const SAME_BAN_MS: u64 = 5000;
 /// How long an expired ban is kept to recognize late reports. TCP can deliver them minutes later, when a partition heals.
 const RETENTION_MS: u64 = 300_000;
-/// Bounds the size of a ping.
+/// The maximum number of bans in one gossip packet, which bounds the packet's size.
 const MAX_ANNOUNCED: usize = 256;
 
 #[derive(Debug, Default)]
@@ -21,8 +21,9 @@ pub struct Bans {
 }
 
 impl Bans {
-    /// Bans `id`, evicting the oldest ban if the table is full. Returns whether this is the first report. A later one
-    /// must not undo a CLUSTER MEET: it carries a relative TTL, so any delay makes it look like a new FORGET.
+    /// Bans `id`, evicting the oldest ban if the table is full. Returns whether this is the first report of the ban. Only then
+    /// may the caller forget the node: reports carry a relative TTL, so a delayed one looks like a new FORGET and could undo a
+    /// later CLUSTER MEET.
     pub fn add(&mut self, id: NodeId, seconds: u64, now: Now) -> bool {
         let until = now.mono_ms.saturating_add(seconds.min(u32::MAX.into()) * 1000);
         let known = self.until.get(&id).copied();

@@ -17,7 +17,7 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Body, Contact};
 use crate::contract::topology::NodeId;
 
-/// The minimum count and duration of consecutive refusals. Witnesses reply in the meantime.
+/// The minimum count and duration of consecutive refused connections before a crash is assumed. The wait lets witnesses reply.
 const REFUSALS: u32 = 3;
 const REFUSED_MS: u64 = 200;
 
@@ -27,7 +27,7 @@ impl View {
     /// Returns whether all evidence so far indicates that `node` has crashed.
     pub fn looks_crashed(&self, node: NodeIx) -> bool {
         let entry = &self.nodes[node];
-        // A peer that was down before this process started had no connection to close.
+        // Require no FIN from a peer that was already down when this process started, because it had no connection to close.
         let has_closed = entry.crash.has_closed || entry.data_received.is_none();
         entry.dialing.refused.is_some()
             && has_closed
@@ -62,7 +62,8 @@ impl View {
 }
 
 impl Bus {
-    /// Asks all witnesses after the first refusal, and later those that were still connected.
+    /// Handles a refused connection by asking witnesses whether they are connected to `node`: all of them on the first refusal,
+    /// and on later refusals only those that last reported a connection.
     pub fn connection_refused(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         let witnesses: Vec<NodeIx> = match entry.dialing.refused {
@@ -84,7 +85,8 @@ impl Bus {
         self.suspect_if_crashed(view, node, now);
     }
 
-    /// Counts a tick without an address as a refused connection: another node listens where this one did.
+    /// Called on each tick while `node` has no address, because a different node answered at its old one. Each call counts as
+    /// a refused connection.
     pub fn address_missing(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let dialing = &mut view.nodes[node].dialing;
         dialing.since.get_or_insert(now);

@@ -63,7 +63,7 @@ impl Bus {
         }
         let interval = Some(view.options().ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
         let pong_is_old = view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
-        // Only a direct pong clears FAIL.
+        // Keep pinging a failed node, because only its own pong clears FAIL, not gossip about it.
         let may_be_back = view.nodes[node].has_failed() && !holds_failure(view, node, now);
         if view.is_idle(node) && (pong_is_old || may_be_back || view.must_confirm_restart(node)) {
             self.ping(view, node, now);
@@ -151,7 +151,8 @@ impl Bus {
         is_fresh
     }
 
-    /// Resets links and timeouts after a process suspension, which is no evidence that peers have failed.
+    /// Resets links and timeouts after this process was suspended, because silence during that time does not mean that peers
+    /// failed.
     pub fn reset_links(&mut self, view: &mut View, now: Now) {
         for ix in view.nodes.iter().map(|(ix, _)| ix).collect::<Vec<_>>() {
             self.links.disconnect(view, ix);
@@ -161,7 +162,8 @@ impl Bus {
         }
     }
 
-    /// Sends the cluster state to this primary's replicas, which do not replace it while it serves.
+    /// Sends `cluster_state` to this primary's replicas. They need it because they replace a reachable primary only if it has
+    /// stopped serving.
     pub fn report_state_to_replicas(&mut self, view: &mut View) {
         let me = Some(view.me());
         self.gossip_with(view, GossipKind::Pong, |node| node.replicaof() == me && !node.is_foreign());

@@ -66,7 +66,8 @@ impl View {
 /// Removes the extensions that `peer` would misread or log warnings about.
 pub fn restrict_extensions(view: &View, peer: Option<&Node>, packet: &mut Arc<Packet>) {
     let dialect = peer.map(|peer| peer.dialect).unwrap_or_default();
-    // Redis and Valkey invent a shard ID for a primary that announces none, and expect its replicas to match.
+    // Redis and Valkey invent a shard ID for a primary that announces none, and expect its replicas to have the same ID. A
+    // replica of such a primary therefore omits its own shard ID from packets to them.
     let is_invented = |primary: NodeIx| view.nodes[primary].shard == ShardId::Unsupported;
     let omits_shard = peer.is_some_and(|peer| peer.is_foreign()) && view.myself().replicaof().is_some_and(is_invented);
     if (dialect != Dialect::Coreslot || omits_shard)

@@ -7,7 +7,8 @@
 //!   that reports the cluster as down: it may be cut off from the voters only, and has to be replaced.
 //! - A node that could not reach a quorum gives its peers time to reconnect before it marks any of them FAIL.
 //!
-//! Redis's rules apply in a cluster with Redis or Valkey nodes, which keep the flag: there only a failover ends the outage soon.
+//! Redis's rules apply in a cluster with Redis or Valkey nodes. Those nodes keep the FAIL flag even if the primary answers again,
+//! so only a failover ends the outage quickly.
 
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{FailureReport, Link, Node, NodeIx, Reply};
@@ -125,7 +126,8 @@ pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> 
     let silence = view.nodes[node].silence_ms(now);
     let is_late = silence > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
-    // Flags from nodes.conf or from gossip about a new node are of unknown age.
+    // PFAIL and FAIL flags from nodes.conf or from gossip about a new node are of unknown age, so the node counts as timed out
+    // until it sends a packet.
     let had_timed_out = entry.has_timed_out();
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
     view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
@@ -187,7 +189,8 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
     {
         entry.reply = Reply { ping, terms: entry.terms(), offset: header.offset };
     }
-    // This replica's primary may be about to notice that it has lost the quorum.
+    // A pong refutes an unverified FAIL message. Keep the message if it is about this replica's primary, which may be about to
+    // notice that it has lost the quorum.
     entry.fail_received.take_if(|_| !is_my_primary);
     if entry.is_suspected() {
         entry.clear_suspicion();

@@ -33,7 +33,7 @@ impl Bus {
 
     /// Learns this node's address from a PING or MEET, and answers a new node's MEET with a handshake.
     pub fn ping_received(&mut self, view: &mut View, is_known: bool, is_meet: bool, incoming: &Incoming<'_>) {
-        // The address in nodes.conf may be that of a previous container.
+        // Relearn our address from the first known peer's ping, because the one in nodes.conf may belong to a previous container.
         let is_first_peer = is_known && !std::mem::replace(&mut self.has_confirmed_address, true);
         self.links.learn_own_address(view, incoming.link, is_meet || is_first_peer);
         let Incoming { header, ip, now, .. } = *incoming;
@@ -61,8 +61,8 @@ impl Links {
         true
     }
 
-    /// Adopts the local address of an inbound link, unless an address is announced. A known one is replaced only if the link
-    /// `overrides` it.
+    /// Adopts the local address of an inbound link as this node's address, unless `cluster-announce-ip` is set. An address that
+    /// is already known is replaced only if `overrides` is true.
     fn learn_own_address(&self, view: &mut View, link: LinkId, overrides: bool) {
         let Some(Peer::Inbound { local_ip: Some(ip), .. }) = self.peer(link) else { return };
         let myself = &view.nodes[view.me()];

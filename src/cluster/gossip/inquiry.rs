@@ -58,7 +58,7 @@ impl Inquiry {
         pings
     }
 
-    /// Starts an inquiry about this replica's primary, and returns it, if its lease renewal is late.
+    /// If the lease renewal of this replica's primary is late, starts an inquiry about the primary and returns that node.
     pub fn watch_primary(&mut self, view: &View, now: Now) -> Option<NodeIx> {
         let primary = view.myself().replicaof()?;
         let (node, terms) = (&view.nodes[primary], view.nodes[primary].terms());

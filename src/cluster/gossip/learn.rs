@@ -92,7 +92,8 @@ impl Bus {
                 self.fail_if_agreed(view, node, now);
             }
             if entry.flags.any(NodeFlags::FAIL) && view.myself().replicaof() == Some(node) {
-                // This replica may have missed the FAIL message, or still reached its primary then.
+                // Treat the gossip as a FAIL message: this replica may have missed the original, or ignored it because the
+                // primary was still reachable then.
                 view.nodes[node].fail_received = Some(now);
             }
         }
@@ -111,7 +112,8 @@ impl Bus {
         }
     }
 
-    /// Adds a node by ID, without a handshake: its address may now belong to a node of another cluster.
+    /// Adds a gossiped node under its reported ID. No handshake is used, because it would add whichever node has that address
+    /// now, possibly one from another cluster.
     fn learn(&mut self, view: &mut View, entry: &GossipEntry, now: Now) {
         if !has_address(entry) || self.bans.holds(entry.id, now) {
             return;

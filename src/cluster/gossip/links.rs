@@ -134,8 +134,8 @@ impl Links {
         }
     }
 
-    /// Pings an unreachable node at its announced hostname. It learns this node's address from the ping, and reveals its own by
-    /// connecting back. This re-forms a cluster in which every IP address has changed.
+    /// Pings an unreachable node at its announced hostname. The peer learns this node's address from the ping, and reveals its
+    /// own address by connecting back. This re-forms a cluster in which every IP address has changed.
     ///
     /// A hostname may lead to a load balancer or be out of date, so the outcome of a probe is ignored.
     pub fn probe_hostname(&mut self, view: &mut View, node: NodeIx, now: Now) {
@@ -199,7 +199,7 @@ impl Links {
         // The node is up, so reset the backoff.
         view.nodes[node].dialing.failures = 0;
         self.connect_if_due(view, node, now);
-        // The peer may have dropped the outbound link too, which only sending reveals.
+        // Repeat a stalled ping: the peer may have dropped our outbound link too, and only sending on that link reveals it.
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 

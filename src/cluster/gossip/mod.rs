@@ -85,7 +85,7 @@ impl Bus {
                 let kind = if entry.flags().any(NodeFlags::MEET) { GossipKind::Meet } else { GossipKind::Ping };
                 entry.set_flag(NodeFlags::MEET, false);
                 self.send_gossip(view, &[link], kind, Some(node));
-                // An outstanding ping keeps its timestamp.
+                // Keep the timestamp of an outstanding ping, so that reconnecting does not restart the node timeout.
                 view.nodes[node].ping_sent.get_or_insert(now);
                 return Some(node);
             }

@@ -26,7 +26,8 @@ impl View {
 /// Adds the TLS ports to a gossip packet if `peer` may need them.
 pub fn add_tls_ports(view: &View, peer: Option<&Node>, kind: GossipKind, packet: &mut Arc<Packet>) {
     let Some(peer) = peer.filter(|_| !view.options().tls_cluster) else { return };
-    // Redis takes a new node's ports from its MEET. coreslot ignores `pport` there unless it already knows the sender.
+    // A MEET also needs the TLS port, because Redis takes a new node's ports from it. That is safe unless the receiver is a known
+    // coreslot node: coreslot ignores `pport` in a MEET from an unknown sender.
     let is_peer = |node: &Node| !node.is_in_handshake() && node.ip == peer.ip && node.bus_port == peer.bus_port;
     let is_known_coreslot = || view.nodes.iter().any(|(_, node)| is_peer(node) && !node.is_foreign());
     let needs_ports = peer.is_foreign() || kind == GossipKind::Meet && !is_known_coreslot();

@@ -26,7 +26,8 @@ impl View {
     pub fn packet(&self, body: Body) -> Packet {
         let (myself, options) = (self.myself(), self.options());
         let owner = myself.replicaof().unwrap_or(self.me());
-        // Voters must check every slot that the winner would take, including released ones.
+        // A vote request also lists the slots that the primary has released, because voters must check every slot that the winner
+        // would take.
         let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me();
         let paused = myself.is_primary() && self.own.in_manual_failover && self.replication.writes_paused;
         let header = Header {
@@ -180,7 +181,7 @@ impl Bus {
             && let Some(ix) = self.deck.pop()
         {
             if Some(ix) != to && should_gossip(view, ix) {
-                // Only overdue pings are reported.
+                // Clear `ping_sent`, because receivers treat a nonzero value as a report that the node is overdue.
                 entries.push(GossipEntry { ping_sent: 0, ..entry_of(view, &view.nodes[ix]) });
             }
         }
@@ -189,7 +190,8 @@ impl Bus {
         self.send(view, links, self.gossip(view, kind, entries));
     }
 
-    /// Forwards PUBLISH and SPUBLISH. Each packet has a 2256-byte header, so peers that support it get one per batch.
+    /// Forwards PUBLISH and SPUBLISH. Each packet has a 2256-byte header, so peers that support batches get many messages in one
+    /// packet.
     pub fn publish(&mut self, view: &mut View, batch: &Publications) {
         let primary = view.myself().replicaof().unwrap_or(view.me());
         let messages: Vec<Published<'_>> = batch.iter().collect();

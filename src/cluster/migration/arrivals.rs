@@ -55,7 +55,8 @@ pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
     view.nodes[source].mark_pings_stale();
 }
 
-/// Records that `source` released slots. Queries the next replica of its shard, or else makes them Owned.
+/// Records that `source` released slots. Asks the next eligible replica of its shard to release them too. If there is none, the
+/// slots become Owned.
 fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
     let primary = view.nodes[source].replicaof().filter(|primary| *primary != view.me()).unwrap_or(source);
     let is_next = |ix: NodeIx| ix != view.me() && (primary == source || ix > source);
@@ -95,7 +96,7 @@ pub fn query_sources(view: &mut View, bus: &mut Bus, now: Now) {
 
 fn query_source(view: &mut View, bus: &mut Bus, source: NodeIx, now: Now) {
     if view.is_idle(source) {
-        // Redis replies before it applies a ping, so only the second pong reflects the claim.
+        // Ping twice: Redis replies before it applies a ping, so only the second pong reflects this node's claim.
         bus.ping(view, source, now);
         bus.ping(view, source, now);
     }

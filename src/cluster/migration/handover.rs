@@ -42,7 +42,8 @@ pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
 const HOLD_MS: u64 = LEASE_MS;
 const QUERY_INTERVAL_MS: u64 = 500;
 
-/// The interval for repeating an unacknowledged outcome. A failed save drops the actions that follow it.
+/// The interval for repeating `Action::HandedOver` until the driver acknowledges it. The action can be lost, because a failed
+/// save drops the actions that follow it.
 const ACK_TIMEOUT_MS: u64 = 500;
 
 #[derive(Debug, Default)]

@@ -259,7 +259,8 @@ impl Migration {
 
     /// Announces an arrival and queries its source. Rate-limited unless `is_urgent`.
     pub fn announce_arrival(&mut self, view: &mut View, bus: &mut Bus, is_urgent: bool, now: Now) {
-        // Replicas without sync support come first: if promoted, they claim only the slots that they know of.
+        // Immediately tell the replicas that do not support `replica_sync`: if promoted, they claim only the slots that they know
+        // of.
         let me = Some(view.me());
         bus.gossip_with(view, GossipKind::Pong, |node| node.replicaof() == me && !replica_sync::may_confirm(node));
         self.announcements.request(is_urgent);

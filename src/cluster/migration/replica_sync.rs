@@ -9,8 +9,8 @@
 //! 3. Before it bumps its epoch without votes, so that an election at least ties, and the elected node wins ties. A replica
 //!    confirms nothing while it requests votes.
 //!
-//! Redis, Valkey and older releases do not confirm and are not waited for. With `cluster-replica-validity-factor 0`, neither is a
-//! replica marked FAIL.
+//! Redis, Valkey and older releases do not confirm and are not waited for. With `cluster-replica-validity-factor 0`, a replica
+//! that is marked FAIL is not waited for either.
 //!
 //! If a confirmation is lost, a promoted replica may complete an import that was rejected. Finish such a migration with
 //! `redis-cli --cluster fix`; do not revert it manually.
@@ -32,7 +32,7 @@ const RESEND_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct ReplicaSync {
-    /// Pending SETSLOT transitions. An import from this node itself denotes SETSLOT NODE.
+    /// Pending SETSLOT transitions. SETSLOT NODE is encoded as an import whose source is this node itself.
     intents: BTreeMap<(Slot, Direction), Intent>,
     /// Counts changes to the intents and the handover offer.
     changes: u64,
@@ -68,7 +68,8 @@ impl ReplicaSync {
         let version = match self.intents.get(&(slot, direction)).copied() {
             Some(intent) if intent.other == other => intent.version,
             rival => {
-                // Serialize conflicting intents, which would otherwise livelock.
+                // Replace a conflicting intent only once it is confirmed. Otherwise two retried commands could keep replacing
+                // each other's intent, and neither would finish.
                 rival.map_or(Ok(()), |rival| view.check_confirmed(rival.version, now))?;
                 self.changed(view)
             }

@@ -1,7 +1,7 @@
 //! Deferred deletion of keys in slots that another node reportedly owns.
 //!
-//! They may be the only copy: a former primary may have claimed the slots just before failing, or this node may have lost them to
-//! a stale claim. They are deleted once the owner confirms its claim, and otherwise kept for `redis-cli --cluster fix`.
+//! These keys may be the only copy: a former primary may have claimed the slots just before failing, or this node may have lost
+//! them to a stale claim. They are deleted once the owner confirms its claim, and otherwise kept for `redis-cli --cluster fix`.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -45,7 +45,7 @@ impl Strays {
     /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
     pub fn owner_replied(&mut self, view: &mut View, sender: NodeIx) {
         if view.saves_fail() {
-            return; // The data cores may not know the new owner yet.
+            return; // Keep the keys: while saves fail, the data cores may not have been told of the new owner.
         }
         let claimed = self.slots.extract_if(.., |slot| view.slots.claimed_owner(*slot) == Some(sender));
         let dropped: Vec<_> = claimed.filter(|slot| view.slots.opened(*slot, Direction::Importing).is_none()).collect();

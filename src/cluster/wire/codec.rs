@@ -54,7 +54,7 @@ const EXTRAS: &[u8; 2] = b"cs";
 /// The encoded size of an open slot: slot number (2 bytes), direction (1), reserved (1) and the peer's ID.
 const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 
-/// Other flags, which newer peers may set, are ignored.
+/// The node flags that the decoder keeps. Other flags, which newer peers may set, are ignored.
 const KNOWN_FLAGS: u16 = 0x3ff | NodeFlags::LIGHT_HEADERS.0 | NodeFlags::PRIMARY_FAILED.0;
 
 /// The bits of `mflags[0]`.

@@ -96,7 +96,7 @@ pub struct Terms {
     pub lease_ms: u32,
     /// Its shard has confirmed replies under `ack-policy` or `read-policy`.
     pub is_strict: bool,
-    /// It stops serving when its lease lapses, so it may be suspected then.
+    /// It stops serving when its lease expires, so peers may suspect it after the lease time instead of the node timeout.
     pub lapses: bool,
     /// It has its primary's data and is eligible for election.
     pub is_eligible: bool,
@@ -104,7 +104,7 @@ pub struct Terms {
     pub is_fenced: bool,
     /// No sibling has a higher offset.
     pub is_freshest: bool,
-    /// It has asked for votes, and still counts them.
+    /// It has requested votes, and has not abandoned that election attempt.
     pub is_candidate: bool,
     /// It is defending newly imported slots.
     pub has_arrivals: bool,

@@ -89,7 +89,7 @@ pub trait ControlPlane {
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing);
     /// Returns the next deadline that cannot wait for a tick, in monotonic ms.
     fn alarm_at(&self) -> Option<u64>;
-    /// Handles the expiry of that deadline.
+    /// Handles the expiry of the deadline that `alarm_at` returned.
     fn alarm(&mut self, outgoing: &mut Outgoing);
     /// Polls the helper threads after a wakeup.
     fn woken(&mut self, outgoing: &mut Outgoing);
@@ -249,7 +249,7 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             runtime::yield_if_needed().await;
             continue;
         }
-        // If wakeups are infrequent, a short wait would only time out.
+        // Try a short wait before parking only while wakeups are frequent. Otherwise the short wait would just time out.
         let (waits_briefly, idle_since) = (runtime::prefers_short_waits() && is_busy, Instant::now());
         if waits_briefly {
             // Let tasks with pending output run before blocking.
@@ -329,7 +329,8 @@ impl Bus {
         }
         self.controller.woken(&mut self.outgoing);
         self.send();
-        // A reader that delays its next read wakes this thread afterwards, so the data cores need not.
+        // A stream reader that is delaying its next read will wake this thread afterwards, so the data cores can skip their
+        // wakeups for applied batches.
         self.port.set_polling(self.streams.is_delaying() && !self.controller.awaits_applies());
         self.backlog.is_empty() && !self.streams.has_input() && self.port.prepare_park()
     }
@@ -363,7 +364,7 @@ impl Bus {
     }
 
     fn tick(&mut self) {
-        // Timeouts must not overlook input that has arrived.
+        // Process pending stream input first, so that a peer whose data has already arrived does not time out.
         self.poll_streams();
         for link in self.links.close_overfull() {
             self.controller.overfull(link, &mut self.outgoing);
@@ -389,7 +390,7 @@ impl Bus {
             self.group_commit.update(|log| log.mark_reported());
         }
         if !self.backlog.is_empty() {
-            // A full queue does not signal free capacity, so the mesh task must poll.
+            // Wake our own mesh task to retry the backlog, because nothing signals when a full queue has room again.
             self.own_waker.ring();
             std::thread::yield_now();
         }
@@ -421,7 +422,8 @@ impl Bus {
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
         self.backlog.extend(messages);
         if self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_))) {
-            // Every core must see these writes and a client's round of reads in the same order.
+            // Use an ordered flush, so that every core sees these replicated writes and a client's round of reads in the same
+            // order.
             self.port.order_next_flush();
         }
         self.port.push_all(&mut self.backlog);

@@ -3,9 +3,9 @@
 //! Each link is one task on the bus core, which connects, reads and writes until an error or a close. Events go to the
 //! [event loop](crate::cores::bus::driver), and the control plane sends [`LinkCommand`]s.
 //!
-//! Invariants: a link closed by command produces no more events; any other close is reported exactly once. Output is bounded
-//! per link, and input by the largest packet. A packet is written immediately if the socket has capacity; a pub/sub message
-//! waits for the link's task or the next other packet.
+//! Invariants: a link closed by command produces no more events; any other close is reported exactly once. Output is bounded per
+//! link, and input by the largest packet. A packet is written immediately if the socket has capacity; a pub/sub message waits for
+//! the link's task or for the next packet of another type.
 
 use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
@@ -153,7 +153,7 @@ impl Links {
     /// Queues a packet, unless the link is far over its limit and about to be closed.
     fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         let Some(link) = self.links.get(&link).cloned() else { return };
-        // Batching per link doubles pub/sub throughput, and those messages need not survive a crash.
+        // Pub/sub messages may wait for the link's task: batching doubles their throughput, and they need not survive a crash.
         let may_wait = matches!(packet.body, Body::Publish { .. });
         if link.queue.bytes() <= limits::MAX_LINK_OUTPUT {
             link.queue.push(link.tls.seal(self.encode(packet)));
@@ -225,7 +225,7 @@ async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: 
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
     };
     let write = async {
-        // The stream records a write error.
+        // The result can be ignored, because the stream records a write error for `was_closed_by_peer` below.
         let _ = link.write(&stream, drop).await;
         false
     };

@@ -191,7 +191,8 @@ impl Streams {
             StreamCommand::Follow(link) => {
                 let stream = self.all.get(&link)?;
                 let writer = stream.ends.get()?.writer.clone();
-                // With an empty queue, the replication stream can be sent without waking the writer thread.
+                // Flush first: once the writer's queue is empty, the replication stream can be sent without waking the writer
+                // thread.
                 writer.flush();
                 self.commit.commit(Effort::Send, |log| log.attach(link, writer));
             }

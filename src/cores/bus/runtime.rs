@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// glommio's minimum of locked buffers for file I/O, which the bus core does not use.
+/// Bytes of locked memory for glommio's file I/O buffers. The bus core does not use them, so this is glommio's minimum.
 const FILE_BUFFERS: usize = 64 * 1024;
 
 thread_local! {
@@ -52,7 +52,7 @@ impl Runtime {
 pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
     if IS_GLOMMIO.get() {
         let deferred = async {
-            // glommio polls a new task immediately.
+            // glommio polls a new task immediately, so yield first to let the caller continue.
             yield_now().await;
             task.await;
         };

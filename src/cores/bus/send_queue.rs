@@ -81,7 +81,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
 }
 
 impl SendQueue {
-    /// Passes frames to `send` until a short write. Never overtakes the task's frame.
+    /// Passes frames to `send` until a short write. Sends nothing while the connection's task is writing a frame.
     pub fn flush(&self, mut send: impl FnMut(&[u8]) -> usize) {
         let mut frames = self.frames.borrow_mut();
         while let Some(frame) = frames.pop_front_if(|_| !self.is_writing.get()) {

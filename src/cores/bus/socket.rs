@@ -21,11 +21,12 @@ fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
-/// A connection that one task owns, and that other code on this thread may write to directly. Duplicating the descriptor
-/// instead would cost two thousand of them in a large cluster.
+/// A connection that one task owns, and that other code on this thread may write to directly. Duplicating the descriptor instead
+/// would cost two thousand extra descriptors in a large cluster.
 pub(super) struct SharedStream {
     stream: RefCell<Connection>,
-    /// How the connection ended. The kernel reports an error once, to a read or a write, and then end of file.
+    /// How the connection ended. The first error is kept, because the kernel reports it only once, to a read or a write, and
+    /// reports end of file afterwards.
     end: OnceCell<io::ErrorKind>,
 }
 
@@ -79,7 +80,7 @@ impl SharedStream {
 
 /// Connects to an address or host name. As in Redis, a source address that cannot be bound is ignored.
 pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<Connection> {
-    // The kernel repeats a SYN after a second and then backs off. New sockets keep the attempts a second apart.
+    // The kernel repeats a SYN after a second and then backs off. A new socket every two seconds keeps the SYNs a second apart.
     const ATTEMPT: Duration = Duration::from_secs(2);
     const ATTEMPTS: usize = 60;
     for _ in 0..ATTEMPTS {

@@ -61,7 +61,7 @@ async fn negotiate(session: &RefCell<Session>, stream: &mut Connection) -> io::R
     loop {
         session.borrow_mut().take_output(&mut wire);
         let written = stream.write_all(&wire).await;
-        // The handshake error is more useful than a failure to send the alert.
+        // Report a handshake error first, because it is more useful than a failure to send the resulting TLS alert.
         outcome.map_err(io::Error::other)?;
         written?;
         wire.clear();

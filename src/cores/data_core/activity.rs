@@ -14,7 +14,7 @@ const WINDOW_NS: u64 = 1_000_000;
 /// How much longer a write takes with fsync. Scales both the load and the timeout.
 const SYNC_FACTOR: u32 = 4;
 
-/// Divides the active clients to give the batch size.
+/// The batch size is the number of active clients divided by this.
 const SHARE: usize = 2;
 
 /// The minimum batch size. Smaller batches were measured to cost more than they save.
@@ -23,7 +23,7 @@ const MIN_BATCH: usize = 4;
 /// The maximum number of completions to wait for.
 const MAX_BATCH: usize = 32;
 
-/// Divides the timeout after recent lock requests or queries, because a core that waits for a shard stalls all its
+/// The timeout is divided by this after recent lock requests or queries, because a core that waits for a shard stalls all its
 /// clients.
 const CORE_REQUEST_DIVISOR: u32 = 4;
 

@@ -30,7 +30,8 @@ impl DataCore {
     pub(super) fn accept_pending(&mut self) {
         let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
         let result = self.acceptor.for_each_listener(|listener, kind| {
-            // Each queued `Message::Accept` holds a reference, so this bounds their number.
+            // Each queued `Message::Accept` holds a reference to the listener, so its reference count bounds the requests for
+            // help.
             let may_ask = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
             let most = if may_ask { Threshold::AcceptBurst.get() } else { AT_ONCE };
             if accept(listener, most, |fd| new.extend(screen(&mut self.plane, fd, kind)))? && may_ask {
@@ -53,7 +54,7 @@ impl DataCore {
     /// Accepts a share of a burst on one of core 0's listeners.
     pub(super) fn help_accept(&mut self, listener: &OwnedFd, kind: ListenerKind) {
         RarePath::AcceptShared.reached();
-        // Core 0 gets the same error, and handles it.
+        // Ignore an accept error here: core 0 gets the same error, and handles it.
         _ = accept(listener, (AT_ONCE / self.plane.options.owners.active()).max(Threshold::AcceptBurst.get()), |fd| {
             screen(&mut self.plane, fd, kind).into_iter().for_each(|(fd, kind)| self.accepted(kind, fd))
         });
@@ -88,7 +89,7 @@ impl DataCore {
     }
 
     pub(super) fn adopt(&mut self, new: NewClient) {
-        // A TLS client can only get the error after the handshake.
+        // TLS clients are checked later, because they can receive the protected mode error only after the handshake.
         if !new.ends.tls && is_protected(&self.plane, new.ends.local) {
             refuse(new, PROTECTED);
             return;
@@ -128,7 +129,8 @@ impl DataCore {
     }
 }
 
-/// Rejects a connection that has taken a spare descriptor. This must precede the next accept, or a burst would take them all.
+/// Rejects a connection that uses one of the reserved `SPARE_DESCRIPTORS`. Call this before the next accept, or a burst of
+/// connections would use them all.
 fn screen(plane: &mut Plane, fd: OwnedFd, kind: ListenerKind) -> Option<(OwnedFd, ListenerKind)> {
     if !is_spare(&fd) {
         return Some((fd, kind));

@@ -1,7 +1,7 @@
 //! Receives long arguments of non-TLS clients in place ([`Ring::receive_into`](crate::ring::Ring)).
 //!
-//! A multishot receive drains the socket before its data is parsed. It is therefore cancelled when a long argument
-//! starts, and rearmed after the first buffer without one.
+//! A multishot receive drains the socket before its data is parsed. It is therefore cancelled when a long argument starts, and
+//! rearmed after the first received buffer that is not part of a long argument.
 
 use super::DataCore;
 use crate::base::limits;

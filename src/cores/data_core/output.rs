@@ -44,7 +44,7 @@ impl DataCore {
     fn send(&mut self, wait: Wait) -> io::Result<()> {
         self.plan_sends();
         debug_assert!(self.send_buffer.has_distinct_sockets(), "a second send could overtake the rest of a short one");
-        // An earlier send in this turn may have reaped the completion that would end the sleep.
+        // Do not sleep if completions are queued: an earlier send in this turn may have reaped the one that would wake this core.
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
         self.ring.completions(&mut self.fresh)?;

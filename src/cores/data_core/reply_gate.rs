@@ -1,8 +1,8 @@
 //! Withholds replies until their writes have reached the AOF and the replicas' sockets, and preceding server log lines
 //! are written ([`log_barrier`](crate::cores::log_barrier)).
 //!
-//! Messages to other data cores wait only for the log lines. Their receivers are notified of the batches to wait for.
-//! Both watermarks are monotonic, so output is released in FIFO order.
+//! Messages to other data cores wait only for the log lines. The receiving cores are told which log batches their own replies
+//! must wait for. The numbers of committed batches and completed barriers only increase, so output is released in FIFO order.
 
 use crate::base::ids::ClientRef;
 use crate::base::simulation::{RarePath, Threshold};

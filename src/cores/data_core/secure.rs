@@ -83,7 +83,7 @@ impl TlsSessions {
     /// Encrypts `parcels` and appends them to `wire`.
     pub(super) fn seal_parcels(&mut self, socket: Socket, parcels: &[Parcel], wire: &mut Vec<u8>) {
         let Some(Some(session)) = self.sessions.get_mut(socket.slot as usize) else { return };
-        // After a failure, receiving fails too and closes the connection.
+        // An error can be ignored here: the session's next receive fails too, and closes the connection.
         let _ = parcels.iter().try_for_each(|parcel| session.send_into(parcel, wire));
     }
 }
@@ -93,7 +93,7 @@ fn encrypt(session: &mut Session, bytes: &mut Vec<u8>, part: Range<usize>) -> Ra
     let start = bytes.len();
     for piece in part.clone().step_by(PIECE) {
         if session.send(&bytes[piece..part.end.min(piece + PIECE)]).is_err() {
-            // Receiving fails too and closes the connection.
+            // No error handling is needed here: the session's next receive fails too, and closes the connection.
             break;
         }
         session.take_output(bytes);
@@ -166,7 +166,7 @@ impl DataCore {
             if self.handoffs.has(socket) {
                 continue;
             }
-            // A client can trigger unbounded TLS output without reading it.
+            // Enforce the output limit here too, because a client can trigger unbounded TLS output without reading it.
             if self.plane.clients.get(client_of(socket)).is_some()
                 && self.plane.enforce_output_limit(client_of(socket).index, 0)
             {

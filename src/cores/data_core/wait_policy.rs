@@ -35,7 +35,7 @@ pub(super) struct Outstanding {
     pub replies: bool,
     /// Confirmation requests are postponed.
     pub postponed: bool,
-    /// How many more clients are expected to share a sync, and how long such a sync takes, if known.
+    /// How many more clients are expected to share the next fsync, and how long an fsync takes, if known.
     pub sync: Option<(usize, Option<Duration>)>,
 }
 

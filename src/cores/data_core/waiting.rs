@@ -30,7 +30,7 @@ impl DataCore {
                 return Wait::AtMost(delay);
             }
 
-            // The thread whose queue is full may share this CPU.
+            // Yield, because the thread that must drain the full queue may share this CPU.
             std::thread::yield_now();
             return Wait::Poll;
         }

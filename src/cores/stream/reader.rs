@@ -165,7 +165,7 @@ impl Reader {
             let has_work = |it: &State| it.is_closed || it.has_room() && (it.end.is_none() || it.unframed().is_some());
             let mut state = wait_until(&self.changed, lock(&self.state), None, has_work);
             if state.is_closed {
-                // The bus core may be relying on the wakeup that follows a read delay.
+                // Wake the bus core before exiting, because it may be relying on the wakeup that follows a read delay.
                 return commit.wake_bus();
             }
             framer = state.start.take().map(Framer::new).or(framer);

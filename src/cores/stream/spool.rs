@@ -46,7 +46,8 @@ pub(super) struct Spool(Mutex<VecDeque<Segment>>);
 impl Spool {
     /// Spools for the replica on `link` until it has caught up or is gone.
     ///
-    /// After an error the connection must be closed, which frees the disk. If nothing is spooled, memory is used instead.
+    /// If this returns an error, the caller must close the connection, which frees the disk space. A failure while the spool is
+    /// empty is only logged, and the stream is buffered in memory instead.
     pub fn run(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
         match self.follow(link, options, commit) {
             Err(error) if self.delete_before(0) == 0 => log::warn!(

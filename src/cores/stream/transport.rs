@@ -40,7 +40,7 @@ impl Transport {
 
     /// Shuts down both directions, which interrupts any wait. Input that has arrived can still be read.
     pub fn shut_down(&self) {
-        // It fails if the connection is already gone.
+        // Ignore the result: the call fails if the connection is already gone, which is harmless.
         let _ = self.socket.shutdown(std::net::Shutdown::Both);
     }
 
@@ -51,13 +51,13 @@ impl Transport {
         let (mut wire, mut plain) = (Vec::from(std::mem::take(&mut *lock(&self.sealed))), Vec::new());
         wire.clear();
         wire.reserve(size + size / 32 + 128);
-        // The lock is per record, because the bus core needs it to read acknowledgements.
+        // Lock the session for one record at a time, because the bus core also needs it to decrypt acknowledgements.
         let mut encrypt = |plain: &[u8]| lock(session).send_into(plain, &mut wire).map_err(io::Error::other);
         while let Some(mut chunk) = chunks.pop_front() {
             while !chunk.is_empty() {
                 let part =
                     chunk.split_to(chunk.len().min(if plain.is_empty() { RECORD } else { RECORD / 4 - plain.len() }));
-                // A short record costs less than copying a large part.
+                // End a record at a quarter of the maximum size, because a short record costs less than copying data to fill it.
                 let is_full = plain.len() + part.len() >= RECORD / 4 || chunk.is_empty() && chunks.is_empty();
                 if is_full && plain.is_empty() {
                     encrypt(&part)?;
@@ -127,7 +127,7 @@ impl Transport {
 
     /// Waits until the socket is writable or has failed.
     pub(super) fn wait_for_room(&self) {
-        // After an interruption the caller tries again.
+        // The result can be ignored, because the caller retries its send after an interrupted wait.
         let _ = poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], None);
     }
 

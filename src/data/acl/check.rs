@@ -9,7 +9,7 @@ use crate::resp::Error;
 /// The reason for a denial. If selectors deny a command for different reasons, the last in this order is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
-    /// The database that this argument names, or for 0, one that the command uses implicitly.
+    /// The database named by the argument at this index. Index 0 means a database that the command uses implicitly.
     Database(usize),
     /// The command.
     Command,

@@ -18,7 +18,7 @@ impl Databases {
     /// Returns the position of the first argument that names a forbidden database, or 0 if the command uses one implicitly.
     pub(super) fn violation(&self, spec: &Spec, args: &[&[u8]], context: DbContext) -> Option<usize> {
         let Databases::Only(allowed) = self else { return None };
-        // The command itself rejects an invalid number.
+        // An invalid database number is not an ACL violation, because the command itself rejects it.
         let is_forbidden = |at: &usize| {
             let db = args.get(*at).and_then(|arg| Db::named(parse_i64(arg)?, context.count));
             db.is_some_and(|db| !allowed.contains(&db.index()))

@@ -295,7 +295,7 @@ impl Selector {
         self.channels.iter().map(|channel| [b"&", &**channel].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The `databases` field of ACL GETUSER. Without a database rule there is none, as in Redis.
+    /// The `databases` field of ACL GETUSER. Without a database rule the field is omitted, so the reply matches Redis's.
     pub fn database_rules(&self) -> Option<Vec<u8>> {
         match &self.databases {
             Databases::Unspecified => None,

@@ -41,20 +41,21 @@ impl User {
 fn rules(selector: &Selector) -> Vec<Vec<u8>> {
     let mut rules = split(&selector.key_rules());
     if !selector.allows_all_keys() {
-        // `~*` would be read as `allkeys`, after which further patterns are an error.
+        // Write `~*` as `%RW~*`, because `~*` would be read as `allkeys`, after which further patterns are an error.
         rules.iter_mut().filter(|rule| *rule == b"~*").for_each(|rule| *rule = b"%RW~*".to_vec());
     }
     rules.extend((!selector.allows_all_channels()).then(|| b"resetchannels".to_vec()));
     rules.extend(split(&selector.channel_rules()));
     rules.extend(selector.databases.rule());
-    // First arguments may contain spaces, so they must not be split.
+    // Add the `+command|argument` rules separately: their arguments may contain spaces, so they must not go through `split`.
     let (commands, first_args) = selector.commands.split_first_args();
     rules.extend(split(&commands.describe()));
     rules.extend(first_args);
     rules
 }
 
-/// Quotes a rule that would otherwise be unquoted, be split, or close its selector. The result contains no space.
+/// Quotes a rule if the parser would otherwise strip its quote characters, split it at whitespace, or take its final `)` for the
+/// end of the selector. The result contains no space.
 fn quote_in_selector(rule: Vec<u8>) -> Vec<u8> {
     if has_blanks(&rule) || rule.ends_with(b")") || rule.iter().any(|byte| matches!(byte, b'"' | b'\'')) {
         return quote(&rule).split(|byte| *byte == b' ').collect::<Vec<_>>().join(&b"\\x20"[..]);

@@ -58,7 +58,7 @@ impl<'a> Batch<'a> {
         command(self.output(), args);
     }
 
-    /// Queues a command to follow the one that gets the next element.
+    /// Queues a command to be written after the command that will contain the next pushed element.
     pub fn follow_with(&mut self, args: &[&[u8]]) {
         command(&mut self.followers, args);
     }

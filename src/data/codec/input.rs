@@ -4,8 +4,8 @@ use super::Error;
 use super::encode::{BITS_6, BITS_14, BITS_32, BITS_64, ENCODED, INT_8, INT_16, INT_32, LZF};
 use std::borrow::Cow;
 
-/// A longer string is corrupt, because Redis could not have stored it. Source: the limit of `proto-max-bulk-len`, and the range
-/// of LZF's offsets.
+/// The maximum string length in bytes. A longer string is corrupt, because Redis could not have stored it. Source: the limit of
+/// `proto-max-bulk-len`, and the range of LZF's offsets.
 const LONGEST: u64 = 1 << 32;
 /// The maximum expansion ratio of LZF: a 3-byte back reference yields up to 264 bytes.
 const MOST_EXPANDED: u64 = 88;
@@ -155,7 +155,7 @@ impl<'b> Input<'b> {
         lzf_rust::decompress_into_vec(bytes, checked(length)?).map_err(|_| INVALID.into())
     }
 
-    /// Reads an expiry time in milliseconds. -1 means none, and other negative times have passed.
+    /// Reads an expiry time in milliseconds. -1 means no expiry. Other negative times become 0, which is already expired.
     #[inline(always)]
     pub fn expiry(&mut self) -> Result<Option<u64>, Fault> {
         let time = i64::from_le_bytes(self.array()?);

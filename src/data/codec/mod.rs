@@ -16,7 +16,7 @@ use version::Version;
 pub mod opcode {
     /// The field names that compact hashes share (Redis 8.10).
     pub const HASH_TEMPLATE: u8 = 242;
-    /// Lower bytes are value types.
+    /// The lowest opcode. Byte values below it are value types.
     pub const FIRST: u8 = HASH_TEMPLATE;
     /// Module metadata for the next key.
     pub const KEY_META: u8 = 243;

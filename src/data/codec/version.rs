@@ -16,13 +16,13 @@ const VALKEY: u16 = 80;
 const NEWEST: [u16; 2] = [15, 80];
 
 impl Version {
-    /// Redis 7.0's.
+    /// The version that Redis 7.0 writes.
     pub const REDIS_7_0: Version = Version(10);
-    /// Redis 7.4's, the first with field TTLs.
+    /// The version that Redis 7.4 writes, the first with field TTLs.
     pub const REDIS_7_4: Version = Version(12);
-    /// Redis 8.6's, the first with idempotent IDs in streams.
+    /// The version that Redis 8.6 writes, the first with idempotent IDs in streams.
     pub const REDIS_8_6: Version = Version(13);
-    /// Valkey 9.0's, its own first one with field TTLs.
+    /// The version that Valkey 9.0 writes, the first in which Valkey stores field TTLs.
     pub const VALKEY_9_0: Version = Version(VALKEY);
 
     /// Returns whether this version is specific to Valkey.
@@ -35,7 +35,7 @@ impl Version {
         self.0 > 0 && self.0 <= NEWEST[usize::from(self.is_valkey())]
     }
 
-    /// Returns whether a checksum follows the end.
+    /// Returns whether files of this version have a checksum after the `END` opcode.
     pub(crate) fn ends_with_checksum(self) -> bool {
         self.0 >= 5
     }

@@ -7,7 +7,7 @@ use crate::data::store::{Handle, Store};
 /// Returns the digest of one store's part of a database, unless it is empty. The digests of all stores combine by XOR.
 pub fn database(store: &Store, db: Db) -> Option<Digest> {
     let mut sum = Digest::default();
-    // At time 0, no key has expired.
+    // Pass time 0 so that expired keys are included.
     store.keys(db, 0, |key, handle| {
         let mut digest = Digest::default();
         mix(&mut digest, key);
@@ -28,7 +28,7 @@ pub fn all(databases: &[Option<Digest>]) -> Digest {
     sum
 }
 
-/// Adds a value, and whether it has a TTL.
+/// Adds a key's value to `digest`, followed by a marker if the key has a TTL.
 pub fn value(store: &Store, handle: Handle, digest: &mut Digest) {
     store.value(handle).add_to_digest(digest);
     if store.deadline(handle).is_some() {

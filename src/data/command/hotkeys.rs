@@ -215,7 +215,7 @@ impl Tracker {
             ("net-bytes-all-commands-all-slots", all[1], true),
             ("collection-start-time-unix-ms", plan.began, true),
             ("collection-duration-ms", self.until.saturating_sub(plan.began), true),
-            // The per-core CPU clock does not distinguish user time from system time.
+            // The per-core CPU clock does not distinguish user time from system time, so report all of it as user time.
             ("total-cpu-time-user-ms", self.cpu_ns.1 / 1_000_000, cpu),
             ("total-cpu-time-sys-ms", 0, cpu),
             ("total-net-bytes", sampled[1], net),

@@ -86,7 +86,7 @@ pub fn keys(store: &Store, db: Db, pattern: &[u8], now: u64) -> KeyBatch {
     batch
 }
 
-/// Returns the slot of all keys that match, if a hash tag precedes the first special character.
+/// Returns the only slot whose keys can match `pattern`, if the pattern has a complete hash tag before its first glob character.
 pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let tag = &literal[memchr::memchr(b'{', literal)? + 1..];
@@ -278,7 +278,8 @@ impl KeyspaceCounts {
         if self.keys > 0 {
             let average = self.ttl_sum.checked_div(self.expires).unwrap_or(0);
             text.push_str(&format!("db{db}:keys={},expires={},avg_ttl={average}", self.keys, self.expires));
-            // Valkey's and Redis's names for the same count. Without field TTLs, the line is that of Redis 7.0.
+            // Report the count under both Valkey's and Redis's field name. Omit it if it is 0, so that the line matches Redis
+            // 7.0.
             if self.expiring_hashes > 0 {
                 text.push_str(&format!(",keys_with_volatile_items={0},subexpiry={0}", self.expiring_hashes));
             }

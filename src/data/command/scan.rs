@@ -13,8 +13,8 @@ const STEPS_PER_ELEMENT: usize = 10;
 /// A callback that receives an element and its value or score, if any.
 pub type Visit<'v> = dyn FnMut(&[u8], Option<&[u8]>) + 'v;
 
-/// `?SCAN key cursor [MATCH pattern] [COUNT count]`. `walk` visits some elements starting at a cursor, and returns the
-/// next cursor, or 0 at the end.
+/// Executes HSCAN, SSCAN or ZSCAN: `key cursor [MATCH pattern] [COUNT count]`. `walk` visits some elements starting at a cursor,
+/// and returns the next cursor, or 0 at the end.
 pub fn scan<C: Collection>(
     exec: &mut Exec<'_>,
     args: &[&[u8]],
@@ -59,7 +59,7 @@ pub fn scan<C: Collection>(
 /// Returns the arguments of a scan command without the flag `option`, such as NOVALUES.
 pub fn without<'a>(args: &[&'a [u8]], option: &[u8]) -> Vec<&'a [u8]> {
     let (mut words, mut rest) = (args[..3].to_vec(), &args[3..]);
-    // All other options have a value.
+    // Every other option has a value. Copy both together, so that a value is never mistaken for `option`.
     while let [word, ..] = rest {
         let taken = if word.eq_ignore_ascii_case(option) { 0 } else { rest.len().min(2) };
         words.extend(&rest[..taken]);

@@ -171,7 +171,7 @@ impl ErrorStats {
             *known += count;
             return;
         }
-        // Codes invented by scripts must not crowd out the most common one.
+        // Always track ERR, the most common code, even if codes invented by scripts have filled the table.
         let room = self.by_code.len() - usize::from(self.by_code.contains_key(&b"ERR"[..])) < Self::MAX_CODES
             || code == b"ERR";
         let code = if room { code } else { b"ERRORSTATS_OVERFLOW" };

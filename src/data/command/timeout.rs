@@ -19,7 +19,7 @@ fn deadline(milliseconds: i64, now: u64) -> Result<Option<u64>, Error> {
     match u64::try_from(milliseconds) {
         Err(_) => Err(Error::new("ERR timeout is negative")),
         Ok(0) => Ok(None),
-        // As Redis 7.2 does; 7.0 waits for ever.
+        // Reject a deadline that overflows, as Redis 7.2 does. Redis 7.0 blocks forever instead.
         Ok(time) if now.saturating_add(time) > i64::MAX as u64 => Err(Error::new("ERR timeout is out of range")),
         Ok(time) => Ok(Some(now + time)),
     }

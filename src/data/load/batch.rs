@@ -1,4 +1,4 @@
-//! A core's records, as ranges of blocks that all cores share.
+//! The RDB records destined for one data core, as byte ranges of input blocks that all cores share.
 
 use bytes::Bytes;
 use std::ops::Range;

@@ -7,7 +7,7 @@ use crate::data::rdb::input::{Fault, Input};
 #[derive(Default)]
 pub(super) struct Carry {
     bytes: Vec<u8>,
-    /// The length that is needed for the next attempt.
+    /// The length that `bytes` must reach before parsing is retried.
     wanted: usize,
 }
 
@@ -25,7 +25,7 @@ impl Carry {
         loop {
             let (carried, block) = (self.bytes.len(), *rest);
             if carried > 0 {
-                // At least doubling keeps an item with many parts from being parsed a quadratic number of times.
+                // At least double the carried bytes. Each attempt reparses them, so small steps would take quadratic time.
                 let count = self.wanted.saturating_sub(carried).max(carried).min(block.len());
                 self.bytes.extend_from_slice(&block[..count]);
                 *rest = &block[count..];

@@ -18,7 +18,7 @@ use arrayvec::ArrayVec;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// String keys whose cache misses overlap.
+/// The number of string keys that are prefetched and inserted together, so that their cache misses overlap.
 const GROUP: usize = 16;
 
 /// Parsed string keys that wait to be inserted.
@@ -143,7 +143,7 @@ impl ShardLoader {
             self.expired.push((db, key.bytes.to_vec()));
             return Ok(());
         }
-        // At time 0 no key has expired.
+        // Look up with time 0, so that an expired key also counts as a duplicate.
         if !self.plan.replace && store.peek(db, key, 0).is_some() {
             return Err(Error::Duplicate { db, key: key.bytes.to_vec() });
         }

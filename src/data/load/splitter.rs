@@ -20,7 +20,8 @@ use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use bytes::Bytes;
 
-/// How many bytes ahead a block is prefetched. Another CPU has read it, and each record's address depends on the last.
+/// The prefetch distance within a block, in bytes. Prefetching is needed because another CPU read the block, so it is not in this
+/// CPU's cache, and a record's address is known only after the previous record has been parsed.
 const PREFETCH: usize = 1024;
 
 /// Splits a stream by data core.
@@ -29,12 +30,12 @@ pub struct Splitter {
     owners: OwnerMap,
     parser: Parser,
     carry: Carry,
-    /// The scope of what is being parsed.
+    /// What the current item applies to (the file, later keys or one key), which determines the cores that receive its bytes.
     scope: Scope,
-    /// The attributes of a key that has not come yet.
+    /// The encoded attributes, such as the expiry time, that precede a key. They are buffered until the key's slot is known.
     attributes: Vec<u8>,
     checksum: Option<Checksum>,
-    /// Bytes that were pushed, that were parsed, and that the checksum covers.
+    /// Byte counts: `received` have been pushed, `position` have been parsed, and the checksum applies to the first `covered`.
     received: u64,
     position: u64,
     covered: u64,
@@ -44,7 +45,7 @@ pub struct Splitter {
 }
 
 impl Splitter {
-    /// Starts a stream.
+    /// Creates a splitter for a new RDB stream.
     pub fn new(plan: &Plan, settings: &Settings) -> Splitter {
         Splitter {
             cores: plan.cores,
@@ -62,7 +63,8 @@ impl Splitter {
         }
     }
 
-    /// Returns each core's part of the next block, and whether the stream has ended. The parts precede an error.
+    /// Returns each core's part of the next block, and whether the stream has ended. On an error, the parts still contain the
+    /// records that came before it.
     pub fn push(&mut self, block: &Bytes) -> (Vec<Batch>, Result<bool, Error>) {
         let mut batches = Vec::from_iter((0..self.cores).map(|_| Batch::default()));
         let result = self.split(block, &mut batches).and_then(|()| self.verify(block));
@@ -112,7 +114,8 @@ impl Splitter {
         Ok(())
     }
 
-    /// Routes the records from `start` on that need no parser. Returns their end.
+    /// Fast path: routes records from offset `start` for as long as `Head` can find their size without the full parser. Returns
+    /// the offset at which it stopped.
     #[inline(never)]
     fn split_ordinary(&mut self, block: &Bytes, start: usize, batches: &mut [Batch]) -> usize {
         // The owner and the start of the current run of records.

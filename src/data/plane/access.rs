@@ -91,7 +91,8 @@ impl Access {
     /// Authenticates a new TLS client as the first enabled user among the `names` in its verified certificate.
     pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>], now: Now) {
         if let Some(user) = names.iter().filter_map(|name| self.users.get(name)).find(|user| user.is_enabled()) {
-            // The proxy's links must authenticate as this user or fail, and never run as the default user.
+            // Store an empty password rather than none, so that the proxy's connections to other nodes authenticate as this user
+            // or fail, and never run as the default user.
             client.log_in(user.clone(), Some(Arc::default()));
         } else if let Some(name) = names.last() {
             self.record(subject(name, client, now), (Reason::Certificate, b""), now);
@@ -195,13 +196,13 @@ impl Access {
         if self.settings.cluster_enabled { Ok(()) } else { sort_refusal(user, spec, args, self.in_db(db)) }
     }
 
-    /// Records that the session's current command has passed the permission check.
+    /// Returns a record of the ACL check that the session's current command has passed, for `recheck` to use if it blocks.
     pub fn grant(&self, session: &Session) -> Grant {
         Grant { user: session.login.user.born, users_number: self.version, db: self.in_db(session.db) }
     }
 
-    /// Checks a woken command again if users have changed since `grant`. Every core has the new table before ACL SETUSER
-    /// replies, so a later write never serves a revoked command.
+    /// Checks a woken command again if users have changed since `grant`. Every core has the new table before ACL SETUSER replies,
+    /// so a later write never serves a blocked command whose permission was revoked.
     pub fn recheck(&self, grant: Grant, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
         if self.version <= grant.users_number {
             return Ok(());

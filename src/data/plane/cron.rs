@@ -71,8 +71,9 @@ impl Cron {
 }
 
 impl Plane {
-    /// Handles a thread suspension. In cluster mode, holds writes until the bus core acknowledges it: if the whole
-    /// process was suspended, another node may have taken over, which the bus core reports first.
+    /// Called when this thread appears to have been suspended. In cluster mode, holds writes until the bus core acknowledges the
+    /// suspension. If the whole process was suspended, another node may have taken over, and the bus core reports that before it
+    /// sends the acknowledgement.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
             self.cron.stops += 1;
@@ -91,8 +92,8 @@ impl Plane {
         }
     }
 
-    /// Polls briefly for the next slot migration step. Steps cross three or more threads, and each is faster than a CPU
-    /// wakeup.
+    /// Makes this core poll briefly for the next slot migration step instead of sleeping. A step passes through three or more
+    /// threads, and the work on each takes less time than waking a CPU.
     pub(crate) fn expect_next_step(&mut self) {
         self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
     }
@@ -179,8 +180,8 @@ impl Plane {
         self.maintain_store()
     }
 
-    /// Runs skipped background work before the next grant. Otherwise a contended shard lock would starve snapshots and
-    /// lazy freeing.
+    /// Runs the background work that was skipped while the shard was locked, before the lock is granted again. Otherwise a
+    /// contended shard lock would starve snapshots and lazy freeing.
     pub(crate) fn maintain_before_grant(&mut self) {
         if std::mem::take(&mut self.cron.maintenance_skipped) {
             self.maintain_store();

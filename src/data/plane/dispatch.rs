@@ -128,7 +128,7 @@ impl Plane {
             && !self.is_oom(flag::DENYOOM, &[self.core()])
     }
 
-    /// Dispatches on the checked path.
+    /// Dispatches a command with all session and admission checks. This is the slow path.
     #[inline(never)]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
@@ -216,7 +216,7 @@ impl Plane {
         let guard = match self.role.guard(policy, (command, flags), slot, &self.topology) {
             Ok(_) if session.reply_mode.is_silent() => return self.dispatch_admitted(at, request, command),
             Ok(None) => return self.dispatch_admitted(at, request, command),
-            // Another node may own the slot when the pause ends.
+            // Delay a command that needs confirmation until the pause ends, because another node may own the slot by then.
             Ok(Some(_)) if self.holds.has(Reason::Failover) || self.holds.pauses_slot(only_slot(request, command)) => {
                 return Flow::Retry(StallReason::Pause);
             }
@@ -298,11 +298,11 @@ impl Plane {
             && self.settings.cluster_enabled
             && self.cores_needed(at, request.bump).is_err()
         {
-            return Ok(()); // EXEC sends the redirect.
+            return Ok(()); // Admit EXEC, so that its handler replies with the routing error.
         }
         if self.role.is_restricted() {
             if self.is_redirected(at, request, command) {
-                return self.role.redirection().map_or(Ok(()), Err); // Otherwise it is paused.
+                return self.role.redirection().map_or(Ok(()), Err); // Without a redirect yet, `paused` delays it.
             }
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
             if self.role.state().replica && reads_keys(command) {
@@ -512,7 +512,7 @@ impl Plane {
         }
         self.clients[at].session.require_login(command.spec)?;
         if self.role.state().restricts() {
-            // A full resync may have discarded the data.
+            // Check the node state again: for example, a full resync may have discarded the data while the command waited.
             self.role.admit_again(
                 &self.clients[at].session,
                 command,

@@ -129,7 +129,8 @@ impl Plane {
                 self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
-            // The first group needs the sender and is handled earlier. The rest are for the driver or the bus core.
+            // `message` handles the notices in the next arm, and `WasStopped`. The other ignored ones are for the driver or the
+            // bus core.
             Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::Evict | Notice::BusyScript(_) => {}
             Notice::Load(_)
             | Notice::Confirm(..)

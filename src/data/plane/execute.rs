@@ -52,7 +52,7 @@ pub(crate) struct HandlerContext<'p> {
     pub effects: &'p mut Effects,
     /// The settings of this turn.
     pub settings: &'p Settings,
-    /// The process's key hash.
+    /// The process-wide key hasher.
     pub hasher: KeyHasher,
 }
 
@@ -108,8 +108,9 @@ fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -
 impl Plane {
     /// Returns whether this is a write on a primary that may reach a store which retains expired keys.
     ///
-    /// Cores enter and leave a pause at different times, so writes can reach paused stores. Without a deletion,
-    /// replicas would apply them to keys that the primary treats as absent.
+    /// Cores enter and leave a pause at different times, so a write can reach a paused store, which retains expired keys. The
+    /// write must then delete the expired keys that it finds. Otherwise replicas would apply it to keys that the primary treats
+    /// as absent.
     #[inline(always)]
     pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
         (!self.holds.is_empty() || self.stores.has_lent())

@@ -60,7 +60,8 @@ pub enum Scope {
     SlotWrites(Arc<SlotSet>),
     /// Commands with any of these flags, and all commands from other cores.
     Backpressure(u32),
-    /// Commands with any of these flags. Those that another core has admitted still run, so that reads never queue behind them.
+    /// Commands with any of these flags, from this core's clients only. Commands forwarded by another core still run, so that
+    /// forwarded reads never queue behind delayed writes.
     Admission(u32),
     /// Delays no command, but disables the fast path.
     Check,

@@ -98,7 +98,7 @@ pub struct Input {
     pub stalled_clients: Vec<ClientRef>,
     /// Scratch memory for a batch.
     batch: Option<Box<Batch>>,
-    /// The serial number of the last client.
+    /// The serial number of the most recently connected client.
     pub last_serial: u64,
     /// Unix time in milliseconds of the last warning about an HTTP request.
     warned_of_http: u64,
@@ -385,7 +385,8 @@ impl Plane {
         })
     }
 
-    /// Prefetches for the leading local commands and returns their count. All later commands are forwarded.
+    /// Prefetches the keys of the leading commands that run on this core, and returns how many such commands there are. The
+    /// commands after them are forwarded.
     #[inline(always)]
     fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         let hops =

@@ -90,7 +90,8 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 use std::sync::Arc;
 
-/// The time of the next command. It is read at the start of a turn, and again after work that may have been slow.
+/// The current time as the next command sees it. The clocks are read at the start of a turn, and again after work that may have
+/// been slow.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
     /// Unix time in milliseconds.
@@ -144,7 +145,7 @@ pub struct Plane {
     pub clients: Clients,
     /// Input processing state.
     input: input::Input,
-    /// Why commands are delayed or checked.
+    /// The active holds: conditions that delay commands, or that require extra checks and so disable the fast path.
     holds: Holds,
     random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.

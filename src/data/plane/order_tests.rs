@@ -91,7 +91,7 @@ impl Chance {
         }
     }
 
-    /// Returns a random pipeline. A `patient` client gets a single step.
+    /// Returns a random pipeline. It has only one step for a `patient` client, which waits for its replies before sending more.
     fn pipeline(&mut self, leaves: bool, patient: bool) -> Vec<Op> {
         let mut ops = Vec::new();
         for _ in 0..1 + if patient { 0 } else { self.below(4) } {
@@ -142,7 +142,7 @@ fn play(seed: u64) -> Result<(), String> {
             node.reassign(&keys);
         }
         if seed % 4 == 2 {
-            // Backpressure reaches the cores at different times.
+            // Set backpressure on a random subset of cores, because it reaches real cores at different times.
             node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(chance.below(2) == 0));
         }
         if patient && clients[place].is_pending() {

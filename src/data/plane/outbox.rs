@@ -79,7 +79,8 @@ impl Outbox {
         self.messages.is_empty() && self.first.is_empty() && !self.has_batches
     }
 
-    /// Returns the open batch for `core`. A new one records the ACL version, and enters `gate`.
+    /// Returns the open batch for `core`, creating it if needed. A new batch records the ACL version `allowed_by`, and is counted
+    /// by `gate` as work in flight.
     #[inline(always)]
     pub fn batch_for<W>(&mut self, core: CoreId, allowed_by: u64, gate: &Gate<W>) -> &mut HopBatch {
         self.batches[core.index()].get_or_insert_with(|| {

@@ -172,8 +172,8 @@ impl Out {
         Reply::new(client.tail(), proto)
     }
 
-    /// Appends a published message. Deliveries alternate between subscribers, so a spill buffer avoids moving the
-    /// segment each time.
+    /// Appends a published message. Deliveries alternate between subscribers, so the message may go to a separate *spill* buffer,
+    /// which avoids moving the client's segment to the end of `bytes` for each message.
     pub fn push_message(&mut self, client: &mut Client, message: &[u8]) {
         if let Some(transaction) = client.session.multi.as_mut().filter(|transaction| transaction.running.is_some()) {
             transaction.bytes += message.len();
@@ -277,7 +277,8 @@ impl Out {
 
     /// Clears the buffer, retaining bounded capacity.
     pub fn clear(&mut self) {
-        // The length exceeds `FLUSH_OUTPUT` before a flush, and a `Vec`'s capacity can be twice its length.
+        // Keep four times `FLUSH_OUTPUT` to avoid reallocating: the length exceeds that limit before a flush, and a `Vec`'s
+        // capacity can be twice its length.
         const KEEP: usize = 4 * limits::FLUSH_OUTPUT;
         self.bytes.clear();
         self.bytes.shrink_to(KEEP);

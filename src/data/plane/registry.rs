@@ -139,8 +139,8 @@ impl Registry {
         self.commands[spec::lookup(&names[..args.len().min(2)])?.id()].as_ref()
     }
 
-    /// Looks up a command from the AOF or the primary, also accepting original names. Generated commands (MULTI, DEL)
-    /// use those, and the AOF may predate a rename.
+    /// Looks up a command from the AOF or the primary, by its current name or its name before `rename-command`. Generated
+    /// commands (MULTI, DEL) are logged under their original names, and the AOF may predate a rename.
     pub fn find_logged(&self, args: &[&[u8]]) -> Option<&Command> {
         self.find(args).or_else(|| self.find_original(args))
     }

@@ -15,8 +15,8 @@ use crate::resp::Error;
 use crate::slot::Slot;
 use std::sync::Arc;
 
-/// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects
-/// these, but rarely reads commands while loading.
+/// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects these
+/// commands while loading, but it rarely reads client input during that time.
 fn is_cluster_introspection(command: &Command) -> bool {
     command.spec.group() == "cluster" && command.spec.is(flag::STALE) && !command.spec.is(flag::ADMIN)
 }
@@ -192,7 +192,8 @@ impl Role {
         if node_state.loading_beside && command.spec.is(flag::NO_ASYNC_LOADING) {
             return Err(Error::Loading);
         }
-        // A busy script blocks installing the loaded data. Reply BUSY instead, so that it can be killed.
+        // A busy script prevents the loaded data from being installed. Skip the LOADING error in that case, so that clients get
+        // BUSY and can kill the script.
         let loading = node_state.loading && !is_busy;
         if loading && flags & flag::LOADING == 0 && !is_cluster_introspection(command) {
             return Err(Error::Loading);

@@ -25,7 +25,7 @@ pub(crate) struct Shard<'a> {
     pub slot_costs: &'a [[u64; 3]],
     /// Unix time in milliseconds.
     pub now: u64,
-    /// Whether the client is an import source.
+    /// Whether the client sees expired keys, because it has enabled CLIENT IMPORT-SOURCE in import mode.
     pub sees_expired: bool,
 }
 

@@ -47,8 +47,8 @@ impl Plane {
         }
     }
 
-    /// Resumes reading from a client that stays blocked, up to `client-query-buffer-limit`. Its EOF is queued behind
-    /// its input, so it would otherwise outlive its connection, and consume the element that it waits for.
+    /// Resumes reading from a client that stays blocked, up to `client-query-buffer-limit`. A disconnect is seen only after all
+    /// earlier input has been read. Without this, a disconnected client would stay blocked and consume the element it waits for.
     pub(crate) fn read_while_blocked(&mut self, at: ClientSlot) {
         if self.clients[at].reading.is_paused && self.may_wait_forever(at) {
             self.clients[at].reading.blocked_ticks += 1;

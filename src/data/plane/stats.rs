@@ -254,7 +254,7 @@ impl Stats {
 
     /// Records a keyed command's cost since `began_ns`, if profiling is on.
     pub(crate) fn note_cost(&mut self, command: &Command, args: &[&[u8]], began_ns: u64, replied: usize) {
-        // A blocked command is counted when it is served.
+        // An empty reply means that the command has blocked. It is counted later, when it is served.
         if !self.is_profiling || replied == 0 {
             return;
         }

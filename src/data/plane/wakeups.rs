@@ -29,7 +29,7 @@ pub struct Wakeups {
     parked: Vec<ParkedKey>,
     /// Counts commands that ran on several shards, to order their ready keys.
     commands: u64,
-    /// The next queue position when the node last became a replica.
+    /// The queue position that was next when the node last became a replica. Waiters with a lower position blocked before that.
     demoted_at: u64,
 }
 

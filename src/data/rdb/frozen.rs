@@ -48,13 +48,13 @@ impl Frozen {
         (bytes.capacity() > Threshold::WrittenAtOnce.get()).then(|| Frozen::of_edited(bytes, Undo::new(bytes)))
     }
 
-    /// Freezes the former content of a string.
+    /// Freezes the content that a string had before the edits recorded in `undo`.
     pub(in crate::data) fn of_edited(bytes: &Arc<Vec<u8>>, undo: Undo) -> Frozen {
         Frozen { content: Content::String(bytes.clone(), undo), written: 0, begun: false }
     }
 
-    /// If this shares `string`, releases it so that its `ranges` can be edited in place. Returns the memory that this has cost so
-    /// far, and [`end_edit`](Self::end_edit) must follow.
+    /// If this snapshot shares `string`, saves its `ranges` and drops the reference, so that they can be edited in place. It then
+    /// returns the size of the undo data, and the caller must call [`end_edit`](Self::end_edit).
     pub(in crate::data) fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> Option<usize> {
         let Content::String(bytes, undo) = &mut self.content else { return None };
         (Arc::ptr_eq(bytes, string) && undo.save(string, ranges)).then(|| {
@@ -91,7 +91,7 @@ impl Frozen {
     pub fn write_commands(&mut self, out: &mut Vec<u8>, key: &[u8], budget: usize) -> bool {
         match &mut self.content {
             Content::String(bytes, undo) => {
-                // Backwards, so that the receiver allocates the string once.
+                // Write the last chunk first, so that the receiver allocates the whole string at once.
                 let (end, mut chunk) = (undo.length() - self.written, Vec::new());
                 let start = end.saturating_sub(string_chunk());
                 undo.restore(bytes, start..end, &mut chunk);
@@ -117,7 +117,7 @@ impl Frozen {
     /// Writes the header: the length or element count.
     fn begin(&self, out: &mut Vec<u8>, style: Style) {
         match &self.content {
-            // Not compressed, because compression is not incremental.
+            // The string is written uncompressed, because compression cannot be done incrementally.
             Content::String(_, undo) => put_length(out, undo.length() as u64),
             Content::Pieces(pieces) => pieces.put_head(out, style),
         }

@@ -48,7 +48,7 @@ impl<'b> Head<'b> {
     /// Returns the size of the record, if its value is one RDB string that is complete.
     #[inline(always)]
     pub fn record_size(&self) -> Option<usize> {
-        // Higher types depend on the file's version.
+        // Leave types above `SET_LISTPACK` to the full parser, because their meaning depends on the file's version.
         let is_packed = || self.kind <= kind::SET_LISTPACK && matches!(shape::of(self.kind), Some([Part::Text]));
         let mut input = (self.kind == kind::STRING || is_packed()).then(|| self.value.clone())?;
         let length = input.text_length().ok()?;
@@ -70,7 +70,7 @@ impl<'b> Head<'b> {
     }
 }
 
-/// Reads a string. The common forms avoid a call, which would keep the input out of registers.
+/// Reads a string. The common length encodings are decoded inline, because a function call would force `input` out of registers.
 #[inline(always)]
 fn string<'b>(input: &mut Input<'b>) -> Option<Cow<'b, [u8]>> {
     let mut general = input.clone();

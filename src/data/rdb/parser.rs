@@ -53,13 +53,13 @@ enum State {
 /// Which keys an opcode and its operands apply to.
 #[derive(Clone, Copy)]
 pub(in crate::data) enum Scope {
-    /// None: it describes the file.
+    /// No key: the opcode describes the file.
     File,
-    /// All that follow.
+    /// All keys that follow.
     LaterKeys,
-    /// The next one.
+    /// Only the next key.
     NextKey,
-    /// It is a key of this slot.
+    /// The opcode starts the record of a key in this slot.
     Key(Slot),
 }
 
@@ -87,7 +87,7 @@ impl Parser {
         Parser { leniency, ..self }
     }
 
-    /// Makes it skip values, and return no records.
+    /// Makes the parser skip values instead of building them, so that it returns no records.
     pub fn looking(self) -> Parser {
         Parser { looks: true, ..self }
     }
@@ -101,12 +101,12 @@ impl Parser {
         matches!(self.state, State::Opcode)
     }
 
-    /// Returns whether it has read attributes of the next key.
+    /// Returns whether the parser has read attributes of the next key, such as its expiry time.
     pub fn has_attributes(&self) -> bool {
         self.deadline.is_some() || self.idle.is_some() || self.frequency.is_some() || self.supplement.is_some()
     }
 
-    /// Returns whether it has read all that the checksum covers.
+    /// Returns whether the parser has read all bytes that the checksum covers.
     pub fn is_past_data(&self) -> bool {
         matches!(self.state, State::Checksum | State::Ended)
     }
@@ -121,7 +121,7 @@ impl Parser {
         if got == 0 || got == expected { Ok(()) } else { Err(Error::Checksum { expected, got }) }
     }
 
-    /// Returns whether `opcode` starts what modules have attached to the next key.
+    /// Returns whether `opcode` introduces module metadata for the next key.
     pub fn is_key_metadata(&self, opcode: u8) -> bool {
         opcode == opcode::KEY_META && !self.version.is_valkey()
     }
@@ -216,7 +216,8 @@ impl Parser {
         Ok(None)
     }
 
-    /// Reads a job name and its slot ranges. Returns the auxiliary field in which coreslot records the same.
+    /// Reads a Valkey slot import record: a job name and its slot ranges. Returns all importing slots so far as coreslot's
+    /// equivalent auxiliary field, `slot-imports`.
     fn slot_import(&mut self, input: &mut Input<'_>) -> Result<Item, Fault> {
         input.string()?;
         let mut total = 0;

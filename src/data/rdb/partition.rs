@@ -12,13 +12,13 @@ use crate::slot::Slot;
 /// A stream that is being divided.
 pub struct Partition {
     parser: Parser,
-    /// The part of each slot that is kept.
+    /// For each slot, the index of the output file (*part*) that gets its keys, or `None` if they are dropped.
     part_of: Vec<Option<usize>>,
     unparsed: Vec<u8>,
     /// The length of `unparsed` that the next step needs.
     wanted: usize,
     scope: Scope,
-    /// The attributes of a key that has not come yet.
+    /// The encoded attributes of the next key, buffered until its slot is known.
     attributes: Vec<u8>,
     input_checksum: Checksum,
     checksums: Vec<Checksum>,
@@ -78,7 +78,7 @@ impl Partition {
         }
         let (result, bytes) = (self.parser.step(input), input.consumed());
         match (self.scope, &result) {
-            // A part cannot continue the node's replication stream or its migrations.
+            // Drop these fields, because a file with only some slots cannot resume the node's replication stream or migrations.
             (_, Ok(Some(Item::Aux(name, _)))) if name.starts_with(b"repl-") || name == b"slot-imports" => {}
             (Scope::File | Scope::LaterKeys, _) => parts.iter_mut().for_each(|part| part.extend_from_slice(bytes)),
             (Scope::NextKey, _) => self.attributes.extend_from_slice(bytes),

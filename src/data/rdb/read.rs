@@ -74,8 +74,8 @@ impl Reader {
         (self.buffer, self.wanted, self.read) = (bytes, self.wanted.saturating_sub(self.read), 0);
     }
 
-    /// Visits the ordinary string keys that come next, without allocating: database, key, value and expiry time. If it `trusts` the
-    /// file, it also visits packed collections without decoding them, and passes their type.
+    /// Calls `visit` with the database, key, value and expiry time of each ordinary string key that comes next, without
+    /// allocating. If `trusts` is set, also visits packed collections without decoding them, and passes their RDB type.
     pub(crate) fn flat_records<E>(
         &mut self,
         trusts: bool,
@@ -109,7 +109,7 @@ impl Reader {
             let mut input = Input::new(&buffer[self.read..]);
             let result = self.parser.step(&mut input);
             let end = self.read + input.position();
-            // The checksum covers all but itself.
+            // The checksum covers every byte of the file except the checksum itself.
             if self.check && !self.is_ended() {
                 self.checksum.update(&buffer[self.read..end]);
             }

@@ -57,7 +57,7 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
         kind::ZSET => &[Each(&[Text, Float])],
         kind::ZSET_2 => &[Each(&[Text, Bytes(8)])],
         kind::QUICKLIST_2 => &[Each(&[Lengths(1), Text])],
-        // An expiry time, or 0, precedes each field. The final formats also start with the earliest expiry time.
+        // An expiry time, or 0, precedes each field. The types without `_EARLY` also start with the earliest expiry time.
         kind::HASH_EXPIRING_EARLY => &[Each(&[Lengths(1), Text, Text])],
         kind::HASH_LISTPACK_EXPIRING_EARLY => &[Text],
         kind::HASH_EXPIRING => &[TIME, Each(&[Lengths(1), Text, Text])],

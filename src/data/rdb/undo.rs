@@ -21,12 +21,13 @@ impl Undo {
         self.length
     }
 
-    /// Estimates its memory. The nodes of a B-tree are at least half full.
+    /// Estimates the memory of the saved blocks, assuming the worst case of half-full B-tree nodes.
     pub fn heap_bytes(&self) -> usize {
         self.blocks.len().next_multiple_of(6) * 2 * size_of::<(usize, [u8; BLOCK])>()
     }
 
-    /// Saves the `ranges` of `string`, which are about to change. Returns false instead if a copy would be about as small.
+    /// Saves the `ranges` of `string`, which are about to change. Returns false without saving them if copying the whole string
+    /// would not take much more memory.
     pub fn save(&mut self, string: &[u8], ranges: &[Range<usize>]) -> bool {
         let old = ranges.iter().map(|range| range.start..range.end.min(self.length)).filter(|range| !range.is_empty());
         if self.heap_bytes() + 2 * old.clone().map(|range| range.len()).sum::<usize>() > self.length / 2 {

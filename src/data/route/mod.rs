@@ -29,7 +29,7 @@ const ELSEWHERE: u8 = u8::MAX;
 pub enum Route {
     /// Execute the command on this core.
     Local(SlotService),
-    /// Send it to this core.
+    /// Forward the command to the given core.
     Hop(CoreId),
     /// Execute it here after locking the shards of these cores, which are in ascending order.
     MultiCore(Vec<CoreId>),
@@ -43,12 +43,13 @@ pub enum SlotService {
     /// The slot is served unconditionally.
     #[default]
     Full,
-    /// Only if all keys exist here, because missing keys may already have migrated.
+    /// The slot is served only if all the command's keys exist here, because missing keys may already have migrated.
     Migrating {
         /// See [`SlotAccess::transport`].
         transport: Transport,
     },
-    /// Only if the command has one key or all its keys exist here, because missing keys may still be on the source node.
+    /// The slot is served only if the command has one key or all its keys exist here, because missing keys may still be on the
+    /// source node.
     Importing,
 }
 
@@ -238,7 +239,7 @@ impl Routes {
         self.service(slot, slot_access, topology)
     }
 
-    /// Returns how this node serves `slot`. Source of the order: Redis 7.0 `getNodeByQuery`.
+    /// Returns how this node serves `slot`. The checks are in the same order as in Redis 7.0 `getNodeByQuery`.
     #[cold]
     pub fn service(&self, slot: Slot, slot_access: SlotAccess, topology: &Topology) -> Result<SlotService, Error> {
         if !self.cluster {

@@ -131,13 +131,14 @@ fn returned(lua: &Lua, text: &str) -> Result<Value> {
     one_field(lua, "err", format!("ERR {text}")).map(Value::Table)
 }
 
-/// Normalizes the text of an error reply: strips a leading dash, and adds the code ERR to a single word.
+/// Normalizes the text of an error reply: strips a leading dash, and prepends `ERR ` if the text contains no space.
 fn error_text(text: &[u8]) -> Vec<u8> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
     if memchr::memchr(b' ', text).is_some() { text.to_vec() } else { [b"ERR ", text].concat() }
 }
 
-/// `os.clock`, the only function of `os`. It is monotonic time, because the process's CPU time includes other cores.
+/// Creates the `os` table, whose only function is `os.clock`. It returns monotonic time instead of the process's CPU time, which
+/// would include other cores.
 fn os(lua: &Lua, clock: fn() -> u64) -> Result<Table> {
     let table = lua.create_table()?;
     add(lua, &table, "clock", move |_, _: MultiValue| Ok(Value::Number(clock() as f64 / 1e9)))?;

@@ -190,7 +190,7 @@ impl Bridge {
         self.lent.borrow_mut().clear();
     }
 
-    /// Checks that the native stack has room for a deeply recursive function. Their own depth limits are not enough: error
+    /// Checks that the native stack has room for a deeply recursive function. The function's own depth limit is not enough: error
     /// handlers and finalizers run on top of the deepest frame and can start the next recursion there.
     ///
     /// # Errors

@@ -124,7 +124,7 @@ pub fn write(stack: &Stack, resp3: bool, reply: &mut Reply<'_>) {
 
 fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
     match stack.kind(-1) {
-        // Tables that reference each other repeatedly can expand to an exponentially large reply.
+        // Limit the size, because tables that reference each other repeatedly can expand to an exponentially large reply.
         _ if reply.position() > limits::SCRIPT_REPLY => {
             stack.push(b"the reply of the script is too long");
             stack.raise();

@@ -80,7 +80,7 @@ pub struct Invocation<'a> {
 /// The state needed to run a script. The field order matters: the bridge must be dropped after the interpreter.
 struct Runner {
     entrance: Entrance,
-    /// The globals that scripts see, behind their proxy.
+    /// The real table of globals, which scripts see only through a proxy table.
     globals: RegistryKey,
     /// The error handler that adds the script's source and line.
     located: RegistryKey,
@@ -102,14 +102,14 @@ pub struct Engine {
     running: Option<Running>,
     /// A stack for the next script.
     stack: Option<DefaultStack>,
-    /// Memory for its reply.
+    /// A reusable buffer for the next script's reply.
     spare: Vec<u8>,
     runs: u32,
     /// The lowest heap size since the last background collection.
     settled_bytes: usize,
-    /// The cycles that the current one still needs.
+    /// The number of GC cycles that the current background collection still needs.
     idle_cycles: u8,
-    /// The heap size after its last cycle.
+    /// The heap size after the last GC cycle of a background collection.
     cycle_bytes: usize,
     deprecated: bool,
 }
@@ -122,7 +122,8 @@ impl Engine {
     /// When there is not enough memory.
     pub fn new(clock: fn() -> u64, deprecated: bool) -> mlua::Result<Engine> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-        // A panic aborts the process, so Lua's own `xpcall` is sufficient. mlua's allocates a closure for each script run.
+        // Keep Lua's own `xpcall`, which is sufficient because a panic aborts the process. mlua's replacement would allocate a
+        // closure for each script run.
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
         lua.set_memory_limit(limits::SCRIPT_MEMORY)?;
         let bridge = Rc::new(Bridge::new(clock));
@@ -131,8 +132,8 @@ impl Engine {
         let sandbox: Table = lua.load(include_str!("prelude.lua")).set_name("=sandbox").call(native)?;
         // Free the garbage from compiling the prelude.
         lua.gc_collect()?;
-        // Every core has an interpreter, so collect before the heap doubles. With a pause of 110, a short script spent 10% of its
-        // time traversing the shared globals.
+        // Start a GC cycle at 150% of the live size instead of 200%, because every core has its own heap. A much lower value is
+        // too slow: at 110%, a short script spent 10% of its time traversing the shared globals.
         lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(150)));
         let register = |name: &str| lua.create_registry_value(sandbox.get::<Value>(name)?);
         let (entrance, globals, located) = (Entrance::new(&lua)?, register("globals")?, register("located")?);
@@ -344,7 +345,7 @@ impl Engine {
     pub(crate) fn collect_idle(&mut self) {
         self.settled_bytes = self.settled_bytes.min(self.memory());
         if self.idle_cycles == 0 && self.memory() > self.settled_bytes + IDLE_GC_BYTES {
-            // The cycle in progress keeps what it has already marked.
+            // Run two cycles, because the one in progress does not free objects that it has already marked.
             self.idle_cycles = 2;
         }
         if self.idle_cycles > 0 && (0..IDLE_GC_CALLS).any(|_| self.collect_some()) {
@@ -356,7 +357,8 @@ impl Engine {
         }
     }
 
-    /// Collects recently dropped scripts with bounded work, because this core may never run another script to trigger that.
+    /// Frees recently dropped scripts with a bounded amount of garbage collection, because this core may never run another script
+    /// that would trigger a collection.
     pub fn collect_forgotten(&self) {
         // Objects that were marked before being dropped survive the current cycle, so try to finish two.
         (0..GC_STEPS).filter(|_| self.collect_some()).nth(1);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 pub use super::texts::{Script, Sha};
 
-/// The total [`weight`] that a core keeps.
+/// The maximum total [`weight`] of the scripts that one core caches.
 const MAX_WEIGHT: usize = 2 << 20;
 
 struct Compiled {
@@ -22,7 +22,7 @@ struct Compiled {
     function: Kept,
     /// `Known::uses` at its last use.
     used: u64,
-    /// The version of the texts at its last use.
+    /// The value of `Gauge::Version` when this script was last used. While it is unchanged, the script's text is still cached.
     version: Option<u64>,
 }
 
@@ -37,7 +37,8 @@ fn weight(script: &Script) -> usize {
     (script.body.len() + 512).min(MAX_WEIGHT / 16)
 }
 
-/// Scripts that this core routes to others without compiling them. Saves a lock or a SHA-1 per call.
+/// A cache of the flags and SHA-1s of scripts that this core forwards to other cores without compiling them. It avoids locking
+/// the shared texts or computing a SHA-1 on each call.
 #[derive(Default)]
 struct Routed {
     flags: HashMap<Sha, Flags>,
@@ -63,7 +64,7 @@ impl Routed {
 pub struct Known {
     texts: Texts,
     compiled: HashMap<Sha, Compiled>,
-    /// The keys of `compiled` by text. For EVAL, a lookup is much faster than SHA-1.
+    /// Maps the text of each compiled script to its SHA-1. For EVAL, this lookup is much faster than computing the SHA-1.
     names: HashMap<Arc<[u8]>, Sha>,
     weight: usize,
     routed: RefCell<Routed>,
@@ -99,12 +100,12 @@ impl Known {
         self.len() == 0
     }
 
-    /// Returns their texts.
+    /// Returns the texts of the cached scripts.
     pub fn bodies(&self) -> impl Iterator<Item = Arc<[u8]>> {
         self.texts.bodies().into_iter()
     }
 
-    /// Returns their approximate memory usage in bytes.
+    /// Returns the approximate memory usage of the cached scripts, in bytes.
     pub fn bytes(&self) -> usize {
         self.texts.gauge(Gauge::Bytes) as usize
     }
@@ -133,7 +134,7 @@ impl Known {
         })
     }
 
-    /// Returns the flags of the script with this SHA-1, which may have been evicted since.
+    /// Returns the flags of the script with this SHA-1. They may still be returned after the script has been evicted.
     pub(crate) fn flags_of(&self, sha: &[u8]) -> Option<Flags> {
         let (sha, mut routed) = (normalized(sha)?, self.routed.borrow_mut());
         let compiled = self.compiled.get(&sha).map(|compiled| compiled.script.flags);
@@ -219,12 +220,12 @@ impl Known {
         let version = self.texts.put(sha, &script, false, self.flushes);
         let compiled = Compiled { script, function: function.clone(), used: self.uses, version };
         self.weight += compiled.weight();
-        // Two texts can have the same SHA-1.
+        // Subtract the weight of any replaced entry, which can exist because two texts can have the same SHA-1.
         self.weight -= self.compiled.insert(sha, compiled).map_or(0, |replaced| replaced.weight());
         Ok((function, flags))
     }
 
-    /// Frees an eighth of the capacity, which amortizes the sorting.
+    /// Drops the least recently used compiled scripts until an eighth of the capacity is free, which amortizes the sorting.
     fn drop_least_used(&mut self) {
         let mut order = Vec::from_iter(self.compiled.iter().map(|(sha, compiled)| (compiled.used, *sha)));
         order.sort_unstable_by_key(|(used, _)| *used);

@@ -12,7 +12,8 @@ type Token<'a> = &'a [u8];
 /// For each variable, whether it is only ever assigned a declared key.
 type Variables<'a> = HashMap<Token<'a>, bool>;
 
-/// Stand-ins for arguments that are not literals. Literals with a backslash count as unknown, so none equals these.
+/// Placeholders for arguments that are not literals. No literal can be mistaken for one, because literals that contain a
+/// backslash are treated as unknown.
 const KEY: &[u8] = b"\\key";
 const UNKNOWN: &[u8] = b"\\";
 
@@ -32,7 +33,8 @@ pub fn keeps_to_keys(body: &[u8]) -> bool {
         ([.., before, b"unpack", b"("], _) => is_builtin(b"unpack") && !matches!(*before, b"." | b":"),
         _ => false,
     };
-    // `_VERSION` is the only global that is a valid key without being assigned.
+    // Reject scripts that assign to `KEYS` or `_VERSION`. The latter is the only predefined global that is a valid key name, so
+    // it could be used as an undeclared key before a declared key is assigned to it.
     is_builtin(b"KEYS")
         && is_builtin(b"_VERSION")
         && (0..tokens.len()).filter(|at| tokens[*at] == b"KEYS").all(only_reads_keys)
@@ -46,7 +48,7 @@ pub fn avoids_whole_keyspace(body: &[u8]) -> bool {
         && all_calls(&split(body), |call| command_name(call).is_some_and(is_narrow))
 }
 
-/// How many times longer a text may be for [`avoids_whole_keyspace`], which takes linear time.
+/// The factor by which [`avoids_whole_keyspace`] raises the size limit for analyzed code, because it takes only linear time.
 const LIBRARY_FACTOR: usize = 16;
 
 /// Returns whether a command without keys depends on all keys of the node.
@@ -117,7 +119,7 @@ fn arguments<'a>(tokens: &[Token<'a>], variables: &Variables<'_>) -> Option<Vec<
             _ => UNKNOWN,
         })
         .collect();
-    // A call or `...` in the last position yields any number of arguments.
+    // A call or `...` in the last position can yield any number of arguments, so model it by repeating the last argument.
     if matches!(inside, [.., b")" | b"}" | b"..."])
         || matches!(inside, [.., before, last] if is_string(last) && !matches!(*before, b"," | b".."))
     {
@@ -143,7 +145,7 @@ fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
         match &tokens[at..] {
             [b"=", values @ ..] => {
                 let (names, are_plain) = targets(&tokens[..at]);
-                // A numeric `for` variable has the assigned value only in the first iteration.
+                // Never treat a numeric `for` variable as a declared key: it has the assigned value only in the first iteration.
                 let mut values = (are_plain && !matches!(tokens[..at], [.., b"for", _])).then_some(values);
                 for name in names {
                     let rest = values.and_then(skip_key);
@@ -168,7 +170,7 @@ fn find_variables<'a>(tokens: &[Token<'a>]) -> Variables<'a> {
 }
 
 /// Returns the variables assigned by the `=` or `in` that follows these tokens; for `a[1]` and `a.b` that is `a`. Also returns
-/// whether all targets are plain names. Otherwise the list may have too many.
+/// whether all targets are plain names. If they are not, the list may include variables that are not assigned.
 fn targets<'a>(tokens: &[Token<'a>]) -> (Vec<Token<'a>>, bool) {
     let (mut names, mut depth, mut are_plain) = (Vec::new(), 0, true);
     for (at, token) in tokens.iter().enumerate().rev() {

@@ -40,13 +40,13 @@ pub(crate) enum Gauge {
     LibraryBytes,
     /// How often the set of scripts has changed.
     Version,
-    /// How often it was flushed.
+    /// The number of times that the script cache has been flushed.
     Flushes,
 }
 
 #[derive(Default)]
 struct Table {
-    /// Each with its key in `by_use`, unless it is pinned.
+    /// Each script with its key in `by_use`, or `None` if it is pinned (exempt from eviction).
     scripts: BTreeMap<Sha, (Script, Option<u64>)>,
     by_use: BTreeMap<u64, Sha>,
 }
@@ -101,7 +101,7 @@ impl Texts {
         self.lock().scripts.get(sha).map(|(script, _)| script.clone())
     }
 
-    /// Adds a script, or marks it as the most recently used. Returns a version in which it is present.
+    /// Adds a script, or marks it as the most recently used. Returns a value of `Gauge::Version` at which the script is cached.
     ///
     /// Does nothing if [`Gauge::Flushes`] is no longer `flushes`: the caller's command then precedes that flush.
     pub fn put(&self, sha: Sha, script: &Script, pin: bool, flushes: u64) -> Option<u64> {
@@ -131,8 +131,8 @@ impl Texts {
         self.add(Gauge::Version, 1);
     }
 
-    /// Drops the least recently used script if the unpinned ones exceed `allowance` bytes, but never the last of them.
-    /// Returns whether it did.
+    /// Drops the least recently used unpinned script if the unpinned scripts exceed `allowance` bytes, unless it is the only one.
+    /// Returns whether a script was dropped.
     pub fn evict_one(&self, allowance: u64) -> bool {
         if self.gauge(Gauge::EvictableBytes) <= allowance {
             return false;

@@ -71,7 +71,7 @@ pub enum Removal {
 pub enum Flush {
     All,
     Database(Db),
-    /// A slot that has keys, in all databases.
+    /// The keys of one non-empty slot, in all databases.
     Slot(Slot),
 }
 

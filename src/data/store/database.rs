@@ -49,7 +49,7 @@ impl Database {
         if table.lines() == 0 { self.part(table, hash) } else { Some(table) }
     }
 
-    /// Returns that table for modification.
+    /// Returns the table for `hash` in `slot`, mutably.
     pub fn table_mut(&mut self, slot: usize, hash: u64) -> Option<&mut SlotTable> {
         let table = self.tables.get_mut(slot)?;
         Some(table.parts().map_or(table, |number| self.divided.get_mut(number).part_mut(hash)))
@@ -71,7 +71,8 @@ impl Database {
         self.tables.get(slot).map_or(0, SlotTable::len)
     }
 
-    /// Iterates over a slot's tables, each with its first share, starting at the table that covers `share`. See
+    /// Iterates over a slot's tables, starting at the one that covers `share`. A *share* is the 16 bits of a key's hash that
+    /// select its table. Each table is returned with the first share that it covers. See
     /// [`split_table`](crate::data::store::split_table).
     pub fn slot_tables(&self, slot: usize, share: u16) -> impl Iterator<Item = (u16, SlotTable)> {
         let table = self.tables.get(slot);
@@ -242,13 +243,14 @@ impl Database {
         }
     }
 
-    /// Picks a random entry. Returns its slot, its table's first share, a line, and its offset in entries from that line.
+    /// Picks a random entry. Returns its slot, the first share of its table, a line of that table, and the number of entries to
+    /// skip from the start of that line.
     fn random_position(&self, memory: &[u8], random: &mut Random) -> Option<(usize, u16, usize, usize)> {
         if self.len == 0 {
             return None;
         }
         let mut rank = random.index(self.len);
-        // Sums of 16 groups take a few vector instructions each.
+        // Search blocks of 16 groups first, because summing a block takes only a few vector instructions.
         let (blocks, _) = self.groups.as_chunks::<16>();
         let block = blocks.iter().position(|groups| holds(&mut rank, groups.iter().sum::<u32>() as usize))?;
         let group = block * 16 + blocks[block].iter().position(|&keys| holds(&mut rank, keys as usize))?;
@@ -258,7 +260,7 @@ impl Database {
             return Some((slot, share, 0, rank));
         }
         loop {
-            // Tables are never nearly empty, so this ends soon.
+            // Try random positions until one is occupied. Tables are never nearly empty, so this takes few attempts.
             let (line, index) = (random.index(table.lines()), random.index(PLACES));
             if let Some(rank) = table.in_line(memory, line).position(|(at, _)| at == index) {
                 return Some((slot, share, line, rank));

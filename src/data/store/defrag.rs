@@ -46,7 +46,7 @@ impl Store {
         if !cells.is_empty() {
             let in_use: Vec<Db> = Db::all(self.databases()).filter(|db| self.databases[db.index()].len() > 0).collect();
             for cell in cells {
-                // Cells of flushed slots have no owner, and are freed soon.
+                // A cell of a flushed slot cannot be moved, because no database refers to it. It will be freed soon anyway.
                 match self.move_entry(&in_use, cell).or_else(|| self.move_table(&in_use, cell)) {
                     Some(()) => self.stats.defrag.hits += 1,
                     None => self.stats.defrag.misses += 1,
@@ -81,8 +81,8 @@ impl Store {
         })
     }
 
-    /// Reads arbitrary memory as an entry, and returns the slot and hash of its key. Entries and tables share runs, so only a
-    /// reference to the cell proves which it is.
+    /// Interprets a cell as an entry, and returns the slot and hash of its key. The cell may actually hold a table, because
+    /// entries and tables share runs. The caller must verify the result by finding a reference to the cell.
     fn presumed_key(&self, cell: u32) -> Option<(usize, u64)> {
         let bytes = self.arena.memory().get(offset(cell)..).filter(|bytes| bytes.len() >= entry::HEADER)?;
         let header = Header::read(bytes, 0);
@@ -115,7 +115,7 @@ impl Store {
         true
     }
 
-    /// Returns the entries of the cursor's line, after advancing it to one that exists.
+    /// Advances the cursor, if needed, to a table line that exists, and returns the entries of that line.
     fn line_at(&self, cursor: &mut HeapCursor) -> Option<ArrayVec<u32, PLACES>> {
         loop {
             let (db, start) = (cursor.db, HeapCursor::default());

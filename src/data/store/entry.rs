@@ -60,7 +60,7 @@ impl Header {
         Header(read_u64(memory, arena::offset(handle)))
     }
 
-    /// Writes it over the header of the entry `handle`.
+    /// Stores this header in the entry `handle`.
     #[inline(always)]
     pub fn write(self, memory: &mut [u8], handle: u32) {
         write_u64(memory, arena::offset(handle), self.0);

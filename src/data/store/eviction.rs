@@ -17,10 +17,11 @@ const POOL: usize = 16;
 
 /// The maximum number of adjacent entries in one draw.
 const RUN: usize = 5;
-/// Neighbours that share a hash tag tend to be equally warm, so this many draws after a tagged key take independent samples.
+/// After a key with a hash tag is drawn, this many draws sample independent keys instead of adjacent ones. Adjacent keys that
+/// share a tag tend to be equally warm, so they make poor samples.
 const AFTER_TAG: u8 = 16;
 
-/// The turnover of evicting as many keys as the store has.
+/// The fixed-point value of `Rank::turnover` that represents evicting 100% of a store's keys.
 const FULL_TURNOVER: u64 = 1 << 32;
 
 /// How cold a store's victims are. The lowest rank is evicted first.
@@ -33,7 +34,8 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// Returns whether this rank is lower by more than sampling noise. Under uniform load it is not, and cores evict locally.
+    /// Returns whether this rank is below `other` by more than sampling noise. Under uniform load this is false, so each core
+    /// evicts its own keys.
     pub fn is_clearly_below(self, other: Rank, policy: EvictionPolicy, now: u64) -> bool {
         let is_lfu = matches!(policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
         let noise = if is_lfu { 0 } else { now.abs_diff(self.warmth.min(other.warmth)) / 8 };
@@ -53,7 +55,7 @@ pub struct Victim {
     handle: u32,
 }
 
-/// The coldest keys so far, the coldest last.
+/// The coldest keys sampled so far, sorted with the coldest last.
 #[derive(Default)]
 pub struct Pool {
     policy: EvictionPolicy,
@@ -106,14 +108,16 @@ impl Store {
         debug_assert!(was_deleted);
     }
 
-    /// Returns the rank of a typical victim. An empty pool ranks lowest, so that the store is asked and takes samples.
+    /// Returns the rank of a typical victim. A store with an empty pool ranks lowest, so that other cores ask it to evict, which
+    /// makes it take samples.
     pub fn eviction_rank(&self, policy: EvictionPolicy) -> Option<Rank> {
         let Pool { candidates, turnover, .. } = &self.pool;
         let median = candidates.get(candidates.len() / 2).filter(|_| self.pool.policy == policy);
         self.has_victims(policy).then(|| Rank { warmth: median.map_or(0, |it| it.warmth), turnover: *turnover })
     }
 
-    /// Limits how many evictions this store owes to one that has evicted more, for example while this one was empty.
+    /// Raises this store's turnover so that it trails that of `other` by at most an eighth. Otherwise a store that has evicted
+    /// little, for example because it was empty, would take all evictions of equally cold keys until it caught up.
     pub fn limit_eviction_debt(&mut self, other: Rank) {
         self.pool.turnover = self.pool.turnover.max(other.turnover.saturating_sub(FULL_TURNOVER / 8));
     }
@@ -140,9 +144,9 @@ impl Store {
         None
     }
 
-    /// Returns the pool's last candidate, after sampling and after dropping those that are out of date.
+    /// Adds samples to the pool, and returns its coldest candidate that is still valid. Drops colder ones that are out of date.
     fn sampled_victim(&mut self, samples: usize, now: u64) -> Option<(Db, u32)> {
-        // If all were out of date, the second round has fresh ones.
+        // Try twice: if all candidates were out of date, the second attempt fills the emptied pool with fresh samples.
         for _ in 0..2 {
             Db::all(self.databases.len()).for_each(|db| self.sample(db, samples, now));
             while let Some(&Candidate { warmth, db, slot, hash }) = self.pool.candidates.last() {
@@ -169,7 +173,8 @@ impl Store {
         }
     }
 
-    /// Returns up to `count` samples, and prefetches them. Neighbours in a table are much cheaper than independent keys.
+    /// Returns up to `count` sampled entries, and prefetches them. Takes adjacent entries where possible, because that is much
+    /// cheaper than drawing each one independently.
     fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, RUN> {
         let (is_volatile, mut handles) = (needs_ttl(self.pool.policy), ArrayVec::new());
         if is_volatile || self.observers.hidden.is_some() || self.pool.independent_draws > 0 {
@@ -197,12 +202,12 @@ impl Store {
         }
     }
 
-    /// A random entry that is in a table.
+    /// Returns a random entry that is neither flushed nor hidden. With `volatile`, only entries with a TTL are drawn.
     fn draw(&mut self, db: Db, volatile: bool) -> Option<u32> {
         if !volatile {
             return self.random_visible(db);
         }
-        // Entries of flushed slots may still be listed: try some others.
+        // Try several times, because the expiry index may still list entries of flushed slots.
         (0..PLACES).find_map(|_| {
             let list = &self.databases[db.index()].volatile;
             let handle = list.get(self.random.index(list.len()))?;

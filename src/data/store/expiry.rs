@@ -40,7 +40,7 @@ impl Store {
     fn expire_at(&mut self, db: Db, positions: Range<usize>, now: u64) {
         let handles = positions.clone().filter_map(|position| self.databases[db.index()].volatile.get(position));
         handles.for_each(|handle| prefetch(&self.arena.memory()[offset(handle)]));
-        // Backwards, because a deletion moves the last entry into the gap and schedules it.
+        // Iterate backwards, so that no entry is skipped: a deletion moves the last entry into the gap, and schedules it there.
         for position in positions.rev() {
             let handle = self.databases[db.index()].volatile.get(position).expect("only later entries were removed");
             let next_check = match entry::deadline(self.arena.memory(), handle) {

@@ -13,7 +13,7 @@ const FANOUT: usize = 8;
 #[derive(Default)]
 pub struct ExpiryIndex {
     handles: Chunks<u32>,
-    /// From the leaves to the root.
+    /// The levels of the tree, from the leaves to the root.
     levels: Vec<Chunks<u64>>,
     bytes: usize,
 }
@@ -44,7 +44,7 @@ impl ExpiryIndex {
         self.handles[position] = handle;
     }
 
-    /// Appends an entry, which then has to be scheduled.
+    /// Appends an entry. The caller must then call `schedule` for it.
     pub fn push(&mut self, handle: u32) {
         self.handles.push(handle);
         if self.len() % FANOUT == 1 {
@@ -61,7 +61,7 @@ impl ExpiryIndex {
         self.get(position)
     }
 
-    /// Makes the entry at `position` due after `time` at the latest.
+    /// Lowers the tree's bounds so that `take_due` returns `position` once `time` has passed, or earlier.
     pub fn schedule(&mut self, mut position: usize, time: u64) {
         for level in &mut self.levels {
             position /= FANOUT;
@@ -72,7 +72,7 @@ impl ExpiryIndex {
         }
     }
 
-    /// Returns whether the entry at `position` has a time, and all bounds above it respect that.
+    /// Returns whether the leaf that covers `position` has a bound, and no node on the path to the root exceeds the one below it.
     #[cfg(debug_assertions)]
     pub fn is_scheduled(&self, mut position: usize) -> bool {
         let mut below = u64::MAX - 1;

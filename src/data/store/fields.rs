@@ -1,6 +1,7 @@
 //! Active expiry of hash fields.
 //!
-//! `part_expiry` schedules the hashes. Its sweep for flushed keys continues while they are more than a tenth of what it sees.
+//! The index in `part_expiry` records when each hash is due. A sweep removes flushed keys from that index, and continues as long
+//! as more than a tenth of the keys that it checks are stale.
 
 use super::change::Location;
 use super::{Handle, Removed, Store};
@@ -9,7 +10,7 @@ use crate::data::key::Key;
 use crate::data::types::hash::{Hash, expiring::Expiring};
 use crate::data::types::value::Value;
 
-/// Approximate number of fields that a command checks.
+/// The approximate number of fields that lazy expiry checks for a command that names no fields.
 const STRETCH: usize = 64;
 /// The sweep stops when at most one in this many names is stale.
 const ACCEPTED: usize = 10;
@@ -38,7 +39,7 @@ impl Store {
                     _ => 1,
                 };
                 budget = budget.saturating_sub(work);
-                // An unfinished hash queues up after those that are overdue.
+                // Schedule no earlier than `now`, so that a hash with expired fields left does not starve other overdue hashes.
                 let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
                 self.observers.fields.schedule(db, &name, next_check);
             }
@@ -47,7 +48,8 @@ impl Store {
         has_stale_names
     }
 
-    /// Drops some names of deleted hashes. Returns whether there were many.
+    /// Checks a batch of keys in the index of field TTLs, and removes the stale ones. Returns whether enough were stale to
+    /// continue the sweep.
     fn sweep_names(&mut self, db: Db) -> bool {
         let mut names = self.observers.fields.sweep(db);
         let seen = names.len();

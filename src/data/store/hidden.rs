@@ -14,7 +14,7 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use std::sync::Arc;
 
-/// Attempts to draw a visible key at random before falling back to the first visible one.
+/// The number of attempts to draw a visible key at random before falling back to the first visible one.
 const TRIES: usize = 50;
 
 /// The slots whose keys are hidden.

@@ -38,7 +38,8 @@ impl Store {
         self.collection::<Stream>(handle).is_ok().then_some(handle)
     }
 
-    /// Frees a batch without counting as an access. Returns when the next IID expires.
+    /// Frees a batch of a stream's expired IIDs, without updating its access clock. Returns the time at which the next IID
+    /// expires.
     fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
         let at = Location::new(db, &self.hasher.key(name), self.find_stream(db, name)?.0);
         let expire = |stream: &mut Stream| {

@@ -15,7 +15,8 @@ const SCANNED_PER_CALL: usize = 16;
 /// Limits the cost of [`Store::check_invariants`].
 #[derive(Default)]
 pub struct Schedule {
-    /// The free log's epoch and the used bytes at the last check. Only an update in place changes neither.
+    /// The free log's epoch and the used bytes at the last check. Every write except an in-place update changes one of them, so
+    /// the check is skipped while both are unchanged.
     checked: (Epoch, usize),
     /// Calls to skip, to amortize the last scan.
     skips: usize,
@@ -34,7 +35,7 @@ impl Store {
         if std::mem::replace(&mut self.checks.checked, state) == state {
             return;
         }
-        // The entries of a flushed slot stay in the expiry index until they are freed.
+        // The expiry index can be larger than the database, because it keeps the entries of a flushed slot until they are freed.
         let keys: usize = self.databases.iter().map(|database| database.len().max(database.volatile.len())).sum();
         if keys > MAX_SCANNED {
             return self.check_bookkeeping();
@@ -51,7 +52,7 @@ impl Store {
     /// Checks every entry, whatever that costs.
     pub(crate) fn check_all(&self) {
         self.check_bookkeeping();
-        // Flushed entries are in no database, but count until they are freed.
+        // Flushed entries are in no database but are counted until they are freed, so the totals match only if there are none.
         let is_settled = self.observers.snapshot.is_none() && !self.lazy_free.has_flushed();
         let heap: usize = Db::all(self.databases()).map(|db| self.check_database(db, is_settled)).sum();
         let counted = self.used.heap;

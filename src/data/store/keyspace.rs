@@ -8,7 +8,7 @@ use crate::data::store::values::lazy_free::FlushedTables;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-/// Attempts to draw a live key at random when expired keys cannot be deleted.
+/// The maximum number of attempts to draw a live key at random when expired keys cannot be deleted.
 const RANDOM_TRIES: usize = 100;
 
 impl Store {
@@ -29,7 +29,8 @@ impl Store {
 
     /// Returns the number of keys with a TTL in a database.
     pub fn volatile_len(&self, db: Db) -> usize {
-        // This may include hidden keys. An exact count would need a scan.
+        // The expiry index also lists hidden keys, so cap its size at the number of visible keys. An exact count would need a
+        // scan.
         self.databases[db.index()].volatile.len().min(self.len(db))
     }
 
@@ -54,7 +55,7 @@ impl Store {
                 sizes.extend(sample.map(|handle| self.memory_usage(self.handle(handle))));
             }
         }
-        // The largest 1% are not extrapolated.
+        // Estimate the unsampled keys without the largest 1% of the samples, so that outliers do not inflate the result.
         sizes.sort_unstable();
         let typical = &sizes[..sizes.len() * 99 / 100];
         let unsampled = typical.iter().sum::<usize>() / typical.len().max(1) * (keys - sizes.len());
@@ -79,7 +80,7 @@ impl Store {
             if self.policy.keep_expired {
                 tries += 1;
                 if tries == RANDOM_TRIES {
-                    // All keys may be expired. Redis also returns an expired key in this case.
+                    // Give up and return an expired key, as Redis does, because all keys may be expired.
                     return Some(self.handle(handle));
                 }
             } else {
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn random_key_is_uniform() {
         let (mut store, hasher) = store(1);
-        // Most in one slot, the others each in its own.
+        // Put 30 keys in one slot, and each of the other 10 in a slot of its own.
         for number in 0..40 {
             let key = if number < 30 { format!("{{tag}}{number}") } else { format!("{number}") };
             store.set_string(Db(0), &hasher.key(key.as_bytes()), b"", Deadline::Clear, 1);

@@ -231,7 +231,7 @@ struct Used {
 pub struct StorePolicy {
     /// Expired keys are treated as absent but not deleted. Set on replicas and while clients are paused.
     pub keep_expired: bool,
-    /// Expired keys count as live. Set during a command of an import source.
+    /// Expired keys count as live. Set while a command of a CLIENT IMPORT-SOURCE connection runs.
     pub ignore_expiry: bool,
     /// No key is evicted, whatever `maxmemory-policy` says.
     pub forbid_eviction: bool,

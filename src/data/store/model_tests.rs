@@ -57,7 +57,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..if cfg!(miri) { 40 } else { 300 })
 }
 
-/// Some keys share a slot, some are very long.
+/// Returns the name of test key number `key`. Some of the names share a slot, and some are very long.
 fn name(key: u8) -> Vec<u8> {
     match key % 10 {
         0..=5 => format!("{{tag}}{key}").into_bytes(),

@@ -6,7 +6,7 @@ use crate::data::types::dict::Dict;
 use crate::data::types::hash::expiring::Moment;
 use std::collections::BTreeSet;
 
-/// Approximate number of names in one step of a sweep.
+/// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
 
 /// Bytes of an entry of the queue, without its name.
@@ -14,11 +14,11 @@ const QUEUE_ENTRY: usize = 48;
 
 /// Key names, each with the time of its next check.
 pub struct Names {
-    /// The time of each one's next check. `queue` has the same pairs.
+    /// Maps each name to the time of its next check. `queue` has the same pairs, ordered by time.
     names: Dict<Moment>,
     queue: BTreeSet<(u64, Box<[u8]>)>,
     queue_bytes: usize,
-    /// The position of the sweep.
+    /// The position of the *sweep*: a repeating scan of all names, which lets the caller find those of deleted keys.
     cursor: u64,
 }
 
@@ -27,7 +27,7 @@ impl Names {
         Names { names: Dict::new(hasher), queue: BTreeSet::new(), queue_bytes: 0, cursor: 0 }
     }
 
-    /// Returns the time of a name.
+    /// Returns the time of a name's next check.
     pub fn time_of(&self, name: &[u8]) -> Option<u64> {
         self.names.get(name)
     }
@@ -47,7 +47,7 @@ impl Names {
         self.names.release(budget) | (0..budget).all(|_| self.queue.pop_last().is_some())
     }
 
-    /// Sets the time of a name, or removes the name.
+    /// Sets the time of a name's next check, or removes the name if `time` is `None`.
     pub fn set(&mut self, name: &[u8], time: Option<u64>) {
         let (old, bytes) = (self.names.get(name), QUEUE_ENTRY + rounded(name.len()));
         if old == time {

@@ -35,7 +35,7 @@ impl<'s> Target<'s> {
 
 /// Receives the changes to a store. A rename is a removal followed by a write.
 pub trait Observer {
-    /// Returns what it currently needs. Call `Observers::refresh` after an operation that raises it.
+    /// Returns which changes this observer currently needs. Call `Observers::refresh` after any operation that raises this level.
     fn interest(&self) -> Interest {
         Interest::default()
     }
@@ -64,6 +64,6 @@ pub trait Observer {
     /// Called after a loaded store has replaced the flushed data. `loaded` is the observer that saw the loading.
     fn after_load(&mut self, _loaded: &mut Self) {}
 
-    /// Called after a slot has moved to the store with the observer `to` and these `contents`.
+    /// Called after `slot` has moved to another store. `contents` are that store's entries, and `to` is its observer.
     fn after_slot_move(&mut self, _slot: Slot, _contents: Contents<'_>, _to: &mut Self) {}
 }

@@ -1,4 +1,4 @@
-//! An index of the values of one type that have parts with an expiry time, for active expiry.
+//! An index for active expiry. It lists the keys of one type whose values have expiring parts, such as hash fields with a TTL.
 //!
 //! Each such key is scheduled no later than its first part expires. Flushing a slot leaves its keys in the index until a sweep
 //! finds them.
@@ -20,7 +20,7 @@ const FREED: usize = 256;
 pub struct PartExpiry {
     kind: Kind,
     hasher: KeyHasher,
-    /// Has no empty index.
+    /// The index of each database. An index is removed from the map when it becomes empty.
     databases: BTreeMap<Db, Names>,
     bytes: usize,
     /// The indexes of flushed databases, which are freed in steps.
@@ -55,7 +55,8 @@ impl PartExpiry {
         self.databases.get(&db)?.due(now)
     }
 
-    /// Returns the next keys of the sweep.
+    /// Returns the next batch of a repeating scan over the indexed keys, so that the caller can remove those that no longer
+    /// exist.
     pub fn sweep(&mut self, db: Db) -> Vec<Box<[u8]>> {
         self.databases.get_mut(&db).map(Names::sweep).unwrap_or_default()
     }
@@ -80,7 +81,8 @@ impl PartExpiry {
         self.discarded.pop_if(|names| !names.release(FREED)).is_some() || !self.discarded.is_empty()
     }
 
-    /// Indexes the entry in `cell`. An earlier check stays, because moving it on every write would cost more than the check.
+    /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on
+    /// every write would cost more than one premature check.
     fn update(&mut self, contents: Contents<'_>, db: Db, cell: u32) {
         let (key, time) = (contents.key(cell), contents.value(cell).next_expiry());
         if time.is_none_or(|time| self.time_of(db, key).is_none_or(|scheduled| time < scheduled)) {

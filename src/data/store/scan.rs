@@ -6,9 +6,10 @@
 //!
 //! Cursors stay below 2^53, because some clients store them as floats. Entries do not move within a table generation; if the
 //! generation has changed, the scan restarts that table. A very large slot has several tables, each covering a hash range that
-//! begins at its first share ([`split_table`](crate::data::store::split_table)). If a different table now covers the cursor's
-//! share, the scan restarts that table; all lower ranges have been visited. This gives Redis's guarantee: every key that exists
-//! throughout the iteration is returned at least once.
+//! begins at its *first share*. A share is the 16 bits of a hash that select the table
+//! ([`split_table`](crate::data::store::split_table)). If a different table now covers the cursor's share, the scan restarts that
+//! table; all lower ranges have been visited. This gives Redis's guarantee: every key that exists throughout the iteration is
+//! returned at least once.
 
 use super::lookup::key_at;
 use super::table::{PLACES, TAGGED};
@@ -137,7 +138,7 @@ mod tests {
     #[test]
     fn scan_visits_stable_keys_during_resizes() {
         let (mut store, hasher) = store(1);
-        // One slot's table, so that it is rebuilt in both directions during the iteration.
+        // Put all keys in one slot, so that its table is rebuilt during the iteration, both when growing and when shrinking.
         let name = |number: usize| format!("{{tag}}{number}").into_bytes();
         (0..300).for_each(|number| {
             _ = store.set_string(Db(0), &hasher.key(&name(number)), b"", Deadline::Clear, 1);

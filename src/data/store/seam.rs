@@ -1,7 +1,7 @@
 //! The seam through which every change to a store passes: writes, deletion, expiry, eviction, flush, swap, load and slot moves.
 //!
-//! Code that changes entries calls the methods below, and knows no [`Observer`]. To add one, give it a field in [`Observers`] and
-//! list it in `notify!`. While no observer is interested, a notification costs one comparison.
+//! Code that changes entries calls the methods below, and never calls an [`Observer`] directly. To add an observer, give it a
+//! field in [`Observers`] and list it in `notify!`. While no observer is interested, a notification costs one comparison.
 
 use super::Store;
 use super::change::{Extent, Flush, Location, Outcome, Removal};
@@ -21,7 +21,7 @@ use crate::slot::Slot;
 
 /// The observers of one store.
 pub struct Observers {
-    /// At least the highest interest of any observer.
+    /// A cached upper bound on the interest of all observers. `refresh` recomputes it.
     interest: Interest,
     pub watches: Watches,
     pub tracking: Tracking,

@@ -31,7 +31,7 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// Starts to follow an empty store.
+    /// Enables the shadow copy of `store`, which must be empty.
     pub fn enable(store: &mut Store) {
         store.observers.shadow.is_enabled = true;
         store.observers.refresh();
@@ -172,7 +172,7 @@ fn apply([store, other]: [&mut Store; 2], (operation, db, name, size): (u8, u32,
     }
 }
 
-/// Asserts that each hash with field TTLs is checked on time.
+/// Asserts that each hash with field TTLs has a check that is already due, or scheduled no later than its earliest expiry.
 fn check_field_index(store: &Store, now: u64) {
     for db in Db::all(2) {
         store.keys(db, 0, |key, handle| {
@@ -186,7 +186,7 @@ fn check_field_index(store: &Store, now: u64) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 100 }, ..Default::default() })]
 
-    /// Without the shadow, the seam skips the notifications that no observer needs.
+    /// Some cases run without the shadow, because only then does the seam skip the notifications that no observer needs.
     #[test]
     fn observers_see_every_change(
         is_shadowed in prop::bool::weighted(0.7),

@@ -8,8 +8,8 @@
 //! | A new key | One bit, so that the walk skips it (`notes`) |
 //! | A TTL | The old expiry time |
 //! | A part of a long string | The overwritten blocks |
-//! | Any other, of a small value | Its serialized record (`queue`) |
-//! | Any other, of a large value | A [frozen](crate::data::rdb::frozen) copy, which shares the unchanged pieces |
+//! | Any other change to a small value | Its serialized record (`queue`) |
+//! | Any other change to a large value | A [frozen](crate::data::rdb::frozen) copy, which shares the unchanged pieces |
 //! | A flush of its database or slot | The old tables (`kept`). The snapshot is lost if that memory is needed for new data. |
 //!
 //! Invariant: each key that existed at the start is written once, as it was then, and no other key is.
@@ -39,19 +39,19 @@ use std::sync::Arc;
 
 /// The cost, in bytes of a step's budget, of skipping a slot or visiting a key.
 const VISIT: usize = 64;
-/// The minimum budget of a step: enough to pass a line of keys that are already captured.
+/// The minimum budget of a step. It is enough to skip a whole table line of already captured keys, so that every step advances.
 const LEAST: usize = 2 * PLACES * VISIT;
 
 /// A snapshot in progress.
 pub struct Snapshot {
     /// The ID assigned by the bus core.
     number: u64,
-    /// The bytes of old data that it may keep before writers have to wait.
+    /// The bytes of old data that the snapshot may keep before writers have to wait.
     budget: usize,
     /// The store's size at the start.
     initial_bytes: usize,
     queue: Queue,
-    /// The walk's position: database, slot, first share of the table, and line.
+    /// The walk's position: database, slot, table within the slot (the start of its hash range, see `split_table`), and line.
     db: Db,
     slot: usize,
     share: u16,
@@ -67,7 +67,8 @@ pub struct Snapshot {
     released: Vec<FlushedTables>,
     /// The slots to include, or `None` for all.
     only: Option<Arc<SlotSet>>,
-    /// Whether the queue has released a string for the edit that is in progress.
+    /// Whether the queue has dropped its reference to a long string so that the current write can edit it in place. If so,
+    /// `after_write` gives the edited string back to the queue.
     is_patching: bool,
 }
 
@@ -145,7 +146,8 @@ impl Store {
             .map_or(0, |it| it.queue.bytes() + it.notes.former_bytes() + it.notes.bitmap_bytes())
     }
 
-    /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of records selects its database.
+    /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of consecutive records begins by
+    /// selecting its database.
     pub fn snapshot_step(&mut self, budget: usize, out: &mut Vec<u8>) -> Step {
         let Some(mut snapshot) = self.observers.snapshot.take() else { return Progress::Lost.into() };
         let step = snapshot.step(self, budget.max(LEAST), out);
@@ -187,7 +189,8 @@ impl Store {
         self.observers.snapshot.is_some()
     }
 
-    /// Returns the bytes of old data that count toward the snapshot's budget. Memory that the store has freed since offsets them.
+    /// Returns the bytes of old data that count toward the snapshot's budget, minus the amount by which the store has shrunk
+    /// since the snapshot began.
     pub fn snapshot_waiting(&self) -> usize {
         let Some(snapshot) = &self.observers.snapshot else { return 0 };
         let freed = snapshot.initial_bytes.saturating_sub(self.used_bytes());
@@ -207,9 +210,9 @@ impl Snapshot {
         while spent < budget && !complete {
             match self.queue.deliver_records(out) {
                 0 if self.queue.has_large() => {
-                    // The step ends with the value, where another core's output can follow.
+                    // End the step even if this completes the value: a record boundary lets another core's output follow.
                     let mut finished = self.queue.deliver_large(out, budget - spent);
-                    // A string that is still in use is released at once, or its next edit would copy it.
+                    // Drop the reference to a string that the store still uses right away, or its next edit would copy it.
                     store.lazy_free.free_frozen_later(finished.take_if(|value| value.release(1)));
                     break;
                 }
@@ -317,7 +320,8 @@ impl Snapshot {
         self.visited.clear();
         for (share, table) in database.slot_tables(self.slot, self.share) {
             if (share, table.generation()) != (self.share, self.generation) {
-                // A different table, or its entries have moved. Entries that were already written are marked as done.
+                // Restart at line 0, because this is a different table or its entries have moved. Entries that were already
+                // written are marked as done, so they are not written again.
                 (self.share, self.line, self.generation) = (share, 0, table.generation());
             }
             for line in self.line..table.lines() {

@@ -15,7 +15,7 @@
 use crate::data::store::cells::arena::Arena;
 use crate::data::store::table::{FULL, Place, SlotTable};
 
-/// Sibling parts with fewer entries than this in total are merged. It is below the size at which any part splits.
+/// Two sibling parts are merged when they have fewer entries than this in total. No part splits at such a small size.
 const FEW: usize = FULL / 4;
 
 /// One more than the last share.
@@ -30,7 +30,7 @@ pub fn share(hash: u64) -> u16 {
 /// The tables of a split slot, ordered by share. Only the default value, used for vacant slab entries, is empty.
 #[derive(Default)]
 pub struct Parts {
-    /// The first share of each, ascending; the first is 0.
+    /// The first share that each part covers, in ascending order starting at 0.
     starts: Vec<u16>,
     tables: Vec<SlotTable>,
 }
@@ -46,7 +46,7 @@ impl Parts {
         &self.tables[self.index(share(hash))]
     }
 
-    /// Returns that part for modification.
+    /// Returns the part that covers `hash`, mutably.
     pub fn part_mut(&mut self, hash: u64) -> &mut SlotTable {
         let index = self.index(share(hash));
         &mut self.tables[index]
@@ -135,7 +135,7 @@ impl Parts {
         self.tables[part].drain(arena, rehash, &mut entries);
         entries.sort_unstable_by_key(|(hash, _)| share(*hash) >= middle);
         let (low, high) = entries.split_at(entries.partition_point(|(hash, _)| share(*hash) < middle));
-        // Both have the generation that comes after the old one.
+        // `drain` has emptied the table and advanced its generation. Copy it, so that both halves are newer than the old part.
         let mut second = self.tables[part];
         self.tables[part].fill(arena, low.iter().copied());
         second.fill(arena, high.iter().copied());

@@ -14,7 +14,7 @@
 //! ([`split_table`](crate::data::store::split_table)), unless hash collisions prevent it.
 //!
 //! Entries keep their positions until a resize rebuilds the table and changes its generation. SCAN cursors rely on this. An
-//! insertion may move all lines together, out of a sparse run. Owned by the data core.
+//! insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Owned by the data core.
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
@@ -55,7 +55,7 @@ const _: () = assert!(LINE.is_multiple_of(GRANULE));
 /// An open-addressing hash table of entry handles. An empty table uses no arena memory.
 #[derive(Clone, Copy, Default)]
 pub struct SlotTable {
-    /// The first line.
+    /// The arena handle of the table's first line.
     at: u32,
     lines: u32,
     len: u32,
@@ -65,7 +65,7 @@ pub struct SlotTable {
 /// Where a table keeps a handle. Valid until the table changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The line, counted from the start of the memory.
+    /// The line's index, counted from the start of the arena rather than of the table.
     line: u32,
     index: u32,
 }
@@ -78,7 +78,7 @@ pub struct Probe<'m> {
 }
 
 impl Probe<'_> {
-    /// Returns the entry that probably has the hash.
+    /// Returns the first entry in the home line with a matching tag. Keys are not compared, so it may be the wrong entry.
     #[inline(always)]
     pub fn guess(self) -> Option<u32> {
         let candidates = matching(self.line, self.tag) & meta(self.line);
@@ -98,7 +98,7 @@ impl SlotTable {
         self.lines as usize
     }
 
-    /// Changes whenever entries have moved.
+    /// Returns the generation, a counter that changes whenever entries move to other positions in the table.
     pub fn generation(&self) -> u32 {
         self.generation
     }
@@ -232,7 +232,7 @@ impl SlotTable {
     pub fn fill(&mut self, arena: &mut Arena, entries: impl ExactSizeIterator<Item = (u64, u32)>) {
         if entries.len() > 0 {
             self.len = entries.len() as u32;
-            // There is nothing to hash again.
+            // The table has no entries yet, so the rehash closure is never called.
             self.rebuild(arena, (2 * entries.len()).div_ceil(17), |_, _| 0);
             let lines = self.all_mut(arena.memory_mut());
             entries.for_each(|(hash, handle)| put(lines, hash, handle));
@@ -302,7 +302,7 @@ impl SlotTable {
         *self = SlotTable { at, lines: lines as u32, len: old.len, generation: old.generation.wrapping_add(1) };
         self.all_mut(arena.memory_mut()).fill([0; LINE]);
         for number in 0..old.lines() {
-            // A copy, because the new lines are in the same memory.
+            // Copy the line instead of borrowing it, because writing the new lines borrows the same arena mutably.
             let line = old.all(arena.memory())[number];
             if lines > TAGGED {
                 old.prefetch_entries(arena.memory(), number + AHEAD);
@@ -337,7 +337,7 @@ const fn capacity(lines: usize) -> usize {
 /// Allocates at least `lines` lines. Returns their handle and the actual count.
 fn reserve(arena: &mut Arena, lines: usize) -> (u32, usize) {
     if lines > TAGGED {
-        // Grow by a quarter in total, because rebuilding a table this large reads every entry.
+        // Add an eighth on top of the eighth that `insert` adds, because rebuilding a table this large reads every entry.
         let runs = (lines + lines / 8).div_ceil(TAGGED);
         return (arena.allocate_runs(runs), runs * TAGGED);
     }

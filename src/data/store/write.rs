@@ -195,7 +195,7 @@ impl Store {
         match (deadline, old.has(VOLATILE)) {
             (Deadline::Keep | Deadline::Clear, false) => {}
             (Deadline::Keep, true) if !self.is_past(handle, now) => {}
-            // An earlier time has to be scheduled.
+            // The expiry time can only be extended in place. An earlier time needs an update of the expiry index.
             (Deadline::At(at), true) if (now..=at).contains(&entry::deadline(self.arena.memory(), handle)) => {
                 entry::set_deadline(self.arena.memory_mut(), handle, at);
             }
@@ -221,8 +221,8 @@ impl Store {
     ) -> Handle {
         let found = match found {
             Some((_, handle)) if !self.is_live(handle, now) => {
-                // The new value must not build on an expired one. A retained key still exists on replicas, so record its expiry
-                // for them. This happens when a command is in flight as a pause begins.
+                // The new value must not build on an expired one. An expired key that `keep_expired` has retained still exists on
+                // replicas, so record its expiry for them. This happens when a command is in flight as a pause begins.
                 self.locate_live(db, key, now);
                 self.locate(db, key).inspect(|(_, cell)| self.record(db, *cell, false)).map(|found| (found, true))
             }
@@ -338,7 +338,7 @@ impl Store {
         self.discard(Some(at.db), at.cell);
     }
 
-    /// Takes an entry out of its table. Every removal of a single key does this.
+    /// Takes an entry out of its table. Every removal of a single key goes through this function.
     #[inline]
     fn unlink(&mut self, at: Location, place: Place, reason: Removal) {
         if let Removal::Expired | Removal::Evicted = reason {
@@ -409,7 +409,7 @@ impl Store {
         self.used.bookkeeping = self.used.bookkeeping + volatile.bytes() - before;
     }
 
-    /// Sets the expiry time of an entry that is in the index.
+    /// Sets the expiry time of an entry that is already in the expiry index.
     pub(super) fn write_expiry(&mut self, db: Db, handle: u32, time: u64) {
         entry::set_deadline(self.arena.memory_mut(), handle, time);
         self.databases[db.index()].volatile.schedule(entry::position(self.arena.memory(), handle), time);

@@ -19,8 +19,8 @@ const BRANCH: usize = 64;
 const COUNTS: usize = 2 * size_of::<usize>();
 
 /// A copy-on-write vector with `SEGMENT` elements per segment. Keep `SEGMENT` small if elements are expensive to clone, since a
-/// write may copy three segments. One less than a power of two leaves room for the reference counts in the allocator's size
-/// class.
+/// write may copy three segments. A `SEGMENT` of one less than a power of two leaves room for the reference counts in the
+/// allocator's size class.
 #[derive(Clone, Debug)]
 pub struct Segments<T, const SEGMENT: usize = 127> {
     segments: List<T>,

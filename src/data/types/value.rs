@@ -70,7 +70,7 @@ macro_rules! define_kind {
             }
         }
 
-        /// Returns a decoder from the type that reads this RDB type byte.
+        /// Returns the decoder for an RDB type byte, or `None` if no value type reads that encoding.
         pub(crate) fn decoder(rdb_type: u8) -> Option<Decoder> {
             None$(.or_else(|| <$type>::decoder(rdb_type)))*
         }

@@ -72,7 +72,8 @@ impl Names {
             wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
             log::warn!("AOF file {name} is not in the manifest and was not loaded. Renamed it to {kept}");
         }
-        // The name still exists if the file is empty, or if both names are hard links to it.
+        // Remove the original name. It still exists if the file was empty, or if both names were hard links to the same file, in
+        // which case `rename` does nothing.
         let _ = fs::remove_file(path);
         Ok(())
     }
@@ -155,7 +156,7 @@ impl Directory {
         let path = self.names.path(&name);
         self.names.set_aside(&name)?;
         let linked = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
-        // The snapshot may have been placed there without an fsync.
+        // Fsync the base, because whoever supplied the snapshot file may not have done so.
         let synced = linked.and_then(|()| File::open(&path)?.sync_all());
         wrong(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
         self.put(manifest)
@@ -220,7 +221,8 @@ impl Directory {
             wrong(written, "Write error writing append only file on disk")?;
             log::info!("Creating AOF base file {name} on server start");
         }
-        // A process that crashed may have left writes in the page cache only, and they are served from now on.
+        // Fsync the incremental files: a crashed process may have left writes only in the page cache, and clients are about to
+        // read that data.
         for part in &manifest.incr {
             let synced = File::open(self.names.path(&part.name)).and_then(|file| file.sync_data());
             wrong(synced, format_args!("Cannot fsync the AOF file {}", part.name))?;
@@ -281,11 +283,11 @@ impl Directory {
     pub fn delete_temporary(&self) {
         let name = self.names.temporary();
         log::info!("Removing the temp incr aof file {name} in the background");
-        // The file may not exist.
+        // Ignore errors, because the file may not exist.
         let _ = fs::remove_file(self.names.path(&name));
     }
 
-    /// Deletes the history files.
+    /// Deletes the history files: those that a rewrite has made obsolete.
     ///
     /// # Errors
     /// If the manifest cannot be written.
@@ -337,7 +339,8 @@ mod tests {
 
     #[test]
     fn startup_does_not_reuse_history_files() {
-        // Crashes after a rewrite with the AOF disabled: before the history is unlisted, and before its files are deleted.
+        // Simulate two crashes after a rewrite with the AOF disabled: one before the obsolete file is removed from the manifest,
+        // and one after that but before the file is deleted.
         for history in ["file a.aof.1.incr.aof seq 1 type h\n", ""] {
             let dir = tempfile::tempdir().unwrap();
             let names = names(dir.path());

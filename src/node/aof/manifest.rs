@@ -53,7 +53,7 @@ impl Manifest {
     /// If it is malformed. The caller must then leave all AOF files untouched.
     pub fn parse(text: &[u8]) -> Result<Manifest, Malformed> {
         let mut manifest = Manifest::default();
-        // Editors add blank lines at the end. Elsewhere a blank line is an error, as in Redis.
+        // Ignore blank lines at the end, which editors may add. Elsewhere a blank line is an error, as in Redis.
         let count = text.trim_ascii_end().split_inclusive(|byte| *byte == b'\n').count();
         let mut lines = text.split_inclusive(|byte| *byte == b'\n').take(count).enumerate().peekable();
         if lines.peek().is_none() {

@@ -105,7 +105,7 @@ struct Notifier {
 
 impl Notifier {
     fn event(&self, event: Event) {
-        // The receiver is gone during shutdown.
+        // A failed send is not an error: the receiver is dropped during shutdown.
         if self.events.send(event).is_ok() {
             self.waker.ring();
         }
@@ -257,7 +257,7 @@ impl LogFile<'_> {
         let (mut framer, mut bytes, mut unframed) = (Framer::new(Db(0)), Vec::new(), 0);
         loop {
             let more = scan.next(&mut bytes, is_known);
-            // Discard the partial unit after an error.
+            // After an error, `bytes` may hold an incomplete command or transaction, which must not be executed.
             if more.is_ok() {
                 framer.input().extend_from_slice(&bytes);
                 unframed += bytes.len();

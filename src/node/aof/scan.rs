@@ -119,7 +119,7 @@ impl<R: BufRead> Scan<R> {
         self.spans.clear();
         let parsed = parse(bytes, &mut ParseState::default(), &Limits::primary(), &mut self.spans);
         let Parsed::Command { consumed } = parsed else { return false };
-        // The parser does not fully validate line terminators.
+        // The parser does not fully validate line terminators, so check them here before copying the bytes verbatim.
         let is_delimited =
             |span: &Span| bytes[span.start - 1] == b'\n' && bytes[span.start + span.len..].starts_with(b"\r\n");
         let after_count = bytes.iter().skip_while(|byte| **byte != b'\r').nth(1);
@@ -195,7 +195,8 @@ enum Word {
     Other,
 }
 
-/// Offsets are signed in the replication protocol. Half of that range leaves room to continue.
+/// Parses an offset annotation. Offsets are signed 64-bit integers in the replication protocol, so values of 2^62 or more are
+/// rejected to leave the offset room to grow.
 fn annotated_offset(line: &[u8]) -> Option<u64> {
     number(line.strip_prefix(OFFSET_ANNOTATION.as_bytes())?).filter(|offset| *offset < 1 << 62)
 }

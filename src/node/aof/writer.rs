@@ -46,7 +46,7 @@ pub enum Task {
     Persist,
     /// Open the AOF at startup. A new AOF gets these bytes as its empty base; the flag is true for RDB format.
     Start(bool, Vec<u8>),
-    /// Write these bytes, which complete the commit log's appends up to this number.
+    /// Write these bytes. The commit log numbers its appends, and the number is that of the last append in these bytes.
     Append(Vec<Bytes>, u64),
     /// Fsync this file and its directory entry. A restart needs the file to interpret the appends that follow.
     Keep(PathBuf),
@@ -68,7 +68,7 @@ pub enum Task {
     Close,
     /// Sleep this long before each write, for tests.
     Sleep(Duration),
-    /// Report under this ticket whether everything so far is on the disk and, if not, when it is.
+    /// Report in an `Event::Synced` with this ticket whether all appends so far are on disk. If not, report again once they are.
     Sync(u64),
     /// The result of a background fsync, and the tickets that waited for it.
     Synced(io::Result<()>, Vec<u64>),
@@ -92,7 +92,7 @@ pub enum Incr {
 pub enum Event {
     /// The result of opening the AOF.
     Started(Outcome<Sizes>),
-    /// The appends up to this number could not be written. Their replies leave once the data cores refuse further writes.
+    /// The appends up to this number could not be written. Their replies are held until the data cores refuse further writes.
     Unwritten(u64),
     /// Writes are failing for this reason. `None` means that they have recovered.
     Failing(Option<String>),
@@ -164,12 +164,12 @@ impl LogWriter {
         self.shared.give(task);
     }
 
-    /// Returns the commit log that feeds it.
+    /// Returns the commit log whose appends this writer receives.
     pub fn log(&self) -> SharedLog {
         self.shared.log()
     }
 
-    /// Returns the handle for the commit log.
+    /// Returns the sink through which the commit log passes appends to this writer.
     pub fn sink(&self) -> Arc<dyn DiskSink> {
         self.shared.clone()
     }
@@ -179,7 +179,7 @@ impl LogWriter {
         self.shared.queued_bytes()
     }
 
-    /// Returns whether so much is unwritten that writes have to wait. The bus core is woken when that changes.
+    /// Returns whether so much AOF data is unwritten that client writes have to wait. The bus core is woken when that changes.
     pub fn is_behind(&self) -> bool {
         self.shared.is_behind()
     }

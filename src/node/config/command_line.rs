@@ -213,7 +213,7 @@ impl Gathered {
     }
 }
 
-/// clap's command: an argument for every row, grouped and documented as in the table.
+/// Builds the clap command, with one argument per directive, grouped and documented as in the directive table.
 fn command() -> Command {
     let mut command = Command::new("coreslot")
         .about("A Redis Cluster node: one process per machine, one pinned thread per CPU core.")
@@ -441,7 +441,7 @@ mod tests {
                 assert!(help.contains(part), "{part} in {help}");
             }
             assert!(!help.contains("watchdog-period"));
-            // One directive has a long list of values.
+            // Exempt the lines that name an option from the width check, because one directive has a long list of values.
             let mut texts = help.lines().filter(|line| !line.trim_start().starts_with("--"));
             assert!(texts.all(|line| line.chars().count() <= HELP_WIDTH), "{help}");
         }

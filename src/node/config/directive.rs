@@ -15,7 +15,7 @@ pub struct Directive {
     pub name: &'static str,
     /// An older name that means the same.
     pub alias: Option<&'static str>,
-    /// Its name in newer versions. It is accepted, but reported only when requested explicitly.
+    /// Its name in newer Redis or Valkey versions. CONFIG GET reports this name only for an exact request, not for a pattern.
     pub later_name: Option<&'static str>,
     /// The type of its value.
     pub kind: Kind,
@@ -23,7 +23,7 @@ pub struct Directive {
     pub default: &'static str,
     /// A one-sentence description.
     pub doc: &'static str,
-    /// Whether it does anything here.
+    /// Whether the directive has any effect in coreslot.
     pub meaning: Meaning,
     /// Whether CONFIG SET may change it.
     pub mutable: bool,
@@ -44,7 +44,7 @@ pub struct Directive {
 }
 
 impl Directive {
-    /// Returns its default. It must be a parameter.
+    /// Returns the default value. The directive must be a parameter (see `is_parameter`), because file-only ones have no value.
     ///
     /// # Panics
     /// If the default is invalid. The table's tests check every row.
@@ -73,7 +73,7 @@ fn default_words(row: &Directive) -> Vec<&'static str> {
     if row.kind.is_multi() && !row.default.is_empty() { row.default.split(' ').collect() } else { vec![row.default] }
 }
 
-/// Whether a directive does anything here.
+/// Whether a directive has any effect in coreslot.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Meaning {
     /// The directive works as documented.

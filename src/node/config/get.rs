@@ -59,7 +59,7 @@ impl Config {
 
     fn shown(&self, row: &Directive) -> Vec<u8> {
         match row.kind {
-            // Monitoring tools expect a number.
+            // Report bytes even if `maxmemory` was set as a percentage, because monitoring tools expect a number.
             Kind::MemoryLimit => self.maxmemory().to_string().into(),
             _ => self.value_of(row).show(),
         }

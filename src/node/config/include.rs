@@ -34,7 +34,7 @@ fn step(path: PathBuf, component: Component<'_>) -> io::Result<Vec<PathBuf>> {
     Ok(matching)
 }
 
-/// Hidden files match only a pattern that begins with a dot, as in a shell.
+/// Returns whether a file name matches `pattern`. As in a shell, hidden files match only a pattern that begins with a dot.
 fn matches(pattern: &[u8], name: &[u8]) -> bool {
     (name[0] != b'.' || pattern[0] == b'.') && glob::matches(pattern, name, glob::Case::Sensitive)
 }

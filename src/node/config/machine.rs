@@ -12,7 +12,7 @@ const CORE_CAPACITY: u64 = 30 << 30;
 
 const BACKLOG: &str = key!("repl-backlog-size").name();
 const SPOOL: &str = key!("repl-sync-spool-size").name();
-/// Only its replica class is derived.
+/// Of this directive's three client classes, only the limits for replicas are derived from the machine.
 const LIMITS: &str = key!("client-output-buffer-limit").name();
 
 /// The inputs of the derived settings.
@@ -34,7 +34,7 @@ impl Sizing {
         self.explicit.extend(overrides.then_some(name));
     }
 
-    /// Returns `None` for a setting that is never derived.
+    /// Returns whether the user gave this setting a value, or `None` if it is not one of the derived settings.
     pub fn is_explicit(&self, name: &str) -> Option<bool> {
         [BACKLOG, SPOOL, LIMITS, key!("batch-wait-us").name()].contains(&name).then(|| self.explicit.contains(&name))
     }
@@ -58,7 +58,8 @@ impl Config {
         Some((self.data_cores(cpus) as u64, if self.maxmemory() > 0 { self.maxmemory() } else { memory }))
     }
 
-    /// Gives each data core what one Valkey process has, as far as memory allows, and never less than Redis's defaults.
+    /// Derives the replication buffer sizes that the user has not set. The backlog and the replica output limit are Valkey's
+    /// defaults times the number of data cores, capped at a fraction of the memory, but never below Redis's defaults.
     pub(super) fn derive_sizes(&mut self) {
         let Some((cores, memory)) = self.node_size() else { return };
         let is_derived = |name| self.sizing.is_explicit(name) == Some(false);
@@ -72,7 +73,8 @@ impl Config {
             *replica = OutputLimit { hard, soft: hard / 4, ..*replica };
         }
         if is_derived(SPOOL) {
-            // A limit below Redis's default asks for early disconnections, and without a limit every sync converges.
+            // Spool only if the replica output limits are at least Redis's defaults. A lower limit means that the user wants slow
+            // replicas disconnected early. With no limit, the buffer cannot overflow, so no spool is needed.
             let [_, OutputLimit { hard, soft, .. }, _] = self.output_limits();
             let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB);
             self.values.insert(SPOOL, Value::Number(if spools { ((memory / MIB).max(4096) * MIB).into() } else { 0 }));

@@ -7,16 +7,16 @@ use crate::contract::settings::DefragSettings;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// A higher `maxmemory`, as a percentage of the cgroup limit, leaves too little for fragmentation and buffers.
+/// The highest safe `maxmemory`, as a percentage of the cgroup limit. More leaves too little for fragmentation and buffers.
 const SAFE_PERCENT: u64 = 80;
 
-/// The memberships to assume without /proc: the root of each cgroup version, where a container sees its own limit.
+/// The fallback for /proc/self/cgroup if it is unreadable: the root cgroups of v2 and v1, where a container sees its own limit.
 const ROOT_CGROUPS: &str = "0::/\n1:memory:/";
 
 /// Returns the machine's RAM in bytes, or 0 if it is unknown.
 pub fn physical_memory() -> u64 {
     static BYTES: LazyLock<u64> = LazyLock::new(|| {
-        // The file comes first, because LXC puts the container's limit there.
+        // Prefer /proc/meminfo to `total_ram`, because LXC reports the container's limit in that file.
         let kib = read(Path::new("/proc/meminfo")).split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok());
         kib.map(|kib| kib * 1024).or_else(pages::total_ram).unwrap_or(0)
     });
@@ -29,7 +29,7 @@ pub fn cgroup_limit() -> Option<u64> {
         let own = read(Path::new("/proc/self/cgroup"));
         lowest_limit(if own.is_empty() { ROOT_CGROUPS } else { &own }, Path::new("/sys/fs/cgroup"))
     });
-    // Version 1 reports "no limit" as almost 2^63.
+    // Cgroup v1 reports "no limit" as almost 2^63, so a ceiling is needed even if the size of RAM is unknown.
     let ceiling = if physical_memory() == 0 { 1 << 62 } else { physical_memory() };
     LIMIT.filter(|limit| *limit < ceiling)
 }
@@ -43,7 +43,8 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Checks the process's cgroups and their ancestors. A container may see its own cgroup at the root.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors. That includes the root, where a container may
+/// see its own cgroup.
 fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;

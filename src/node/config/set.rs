@@ -28,12 +28,12 @@ impl Changes {
         self.0.iter().map(|(name, _)| *name)
     }
 
-    /// Returns whether a parameter is among them.
+    /// Returns whether `key` is among the changed parameters.
     pub fn contains<const TYPE: char>(&self, key: key::Key<TYPE>) -> bool {
         self.has_name(key.name())
     }
 
-    /// Returns the name of the first of `keys` that is among them.
+    /// Returns the name of the first of `keys` that is among the changed parameters.
     pub fn first_of<const TYPE: char>(&self, keys: &[key::Key<TYPE>]) -> Option<&'static str> {
         keys.iter().map(|key| key.name()).find(|name| self.has_name(name))
     }

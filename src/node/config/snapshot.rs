@@ -146,7 +146,7 @@ impl Config {
         }
     }
 
-    /// Returns the policy of clients that have none of their own.
+    /// Returns the configured `ack-policy`, which applies to clients that have not set their own.
     pub fn ack_policy(&self) -> AckPolicy {
         if let Value::AckPolicy(policy) = self.value(key!("ack-policy")) { *policy } else { AckPolicy::default() }
     }
@@ -156,7 +156,8 @@ impl Config {
         [key!("core-port-base"), key!("tls-core-port-base")].into_iter().any(|key| self.number::<u16>(key) != 0)
     }
 
-    /// Returns whether slots and connections move between cores by load. With core ports, clients choose the core.
+    /// Returns whether slots and connections move between cores by load. Core ports disable this, because clients then choose the
+    /// core themselves.
     pub fn balances_cores(&self) -> bool {
         self.flag(key!("core-balancing")) && !self.has_core_ports()
     }
@@ -195,7 +196,7 @@ impl Config {
         }
     }
 
-    /// A percentage is relative to `maxmemory`.
+    /// Returns `maxmemory-clients` in bytes. A percentage is relative to `maxmemory`.
     fn maxmemory_clients(&self) -> u64 {
         match self.value(key!("maxmemory-clients")) {
             Value::Percent(percent) => self.maxmemory() / 100 * u64::from(*percent),

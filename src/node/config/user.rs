@@ -46,7 +46,7 @@ impl Config {
                     .to_owned(),
             );
         }
-        // As in Redis, `requirepass` does not apply. See `password_warning`.
+        // As in Redis, `requirepass` is ignored at startup if there is an ACL file. See `password_warning`.
         self.users_of_file(&Users::new(b""))
             .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
     }

@@ -16,8 +16,8 @@ use crate::node::config::key;
 use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
-    /// Records a primary's offset in the AOF, if its shard confirms writes. After a restart, that shows whether a replica has
-    /// confirmed writes that the AOF lacks.
+    /// Makes a primary record its replication offset in the AOF, if it or its replicas use `ack-policy` or `read-policy`. After a
+    /// restart, the offset shows whether a replica has confirmed writes that the AOF lacks.
     pub(crate) fn annotate_aof(&mut self) {
         let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
         let is_wanted = is_strict && !self.replication.is_replica() && !self.loading.is_loading();
@@ -88,7 +88,7 @@ impl Controller {
                 Event::Started(Err(error)) => self.fatal(&error),
                 Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
                 Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
-                // A new base was queued after the flush, and will delete the files to be read.
+                // Flush again before loading: a new base was queued after this flush, and installing it deletes the old files.
                 Event::Flushed if self.aof.facts().placing => self.aof.flush(),
                 Event::Flushed if self.loading.phase() == Phase::Committing => self.request_load(outgoing),
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
@@ -128,7 +128,7 @@ impl Controller {
     /// Starts a scheduled rewrite or a queued save, if possible.
     pub(crate) fn begin_scheduled(&mut self, outgoing: &mut Outgoing) {
         if self.shutdown.is_active() {
-            // No more rewrites, but the final save may still be queued.
+            // Start no rewrite during shutdown. The final save may still be queued, and must be allowed to start.
             return self.begin_queued_save(outgoing);
         }
         if !self.may_snapshot() || self.aof.facts().placing {

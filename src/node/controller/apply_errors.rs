@@ -39,7 +39,7 @@ impl ApplyErrors {
     pub fn record(&mut self, from_disk: bool, name: &str, error: &Error, config: &Config) -> Verdict {
         self.unexpected_errors += 1;
         if from_disk && *error == Error::NoSuchDatabase {
-            // The next rewrite would lose the keys of that database.
+            // Reject the AOF instead of skipping the command, or the next rewrite would lose the keys of that database.
             let directive = config.databases_key().name();
             let count: u64 = config.number(config.databases_key());
             return Verdict::RejectAof(format!(

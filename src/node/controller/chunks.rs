@@ -14,9 +14,9 @@ const SLACK_MS: u64 = 100;
 #[derive(Default)]
 pub struct ChunkQueue {
     chunks: VecDeque<(u64, SnapshotPart)>,
-    /// When the last chunk is due, in monotonic microseconds.
+    /// The time until which `rdb-key-save-delay` holds the last queued chunk, in monotonic microseconds.
     due: u64,
-    /// The snapshot and core with an incomplete record.
+    /// The snapshot number and core of the last released chunk, if it ended inside a record. Other cores' chunks must then wait.
     open_record: Option<(u64, CoreId)>,
 }
 

@@ -51,7 +51,7 @@ impl Controller {
 
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         if self.cluster().is_some_and(Cluster::has_replicas) {
-            // Without a backlog, the offset stops counting writes, and a stale replica would not appear to be behind.
+            // Keep the backlog: without one, the offset stops counting writes, and a stale replica would not appear to be behind.
             self.replication.keep_backlog();
         }
         self.with_cluster(outgoing, |cluster| {
@@ -67,7 +67,8 @@ impl Controller {
         }
     }
 
-    /// Reports the offset immediately if a replica is missing writes, or could be once this node exits.
+    /// Reports this primary's replication offset to the cluster at once if a replica is missing writes, or could be after this
+    /// node exits. That keeps the lagging replica from being elected before the node timeout.
     pub(super) fn report_lagging_replicas(&mut self, outgoing: &mut Outgoing) {
         let Some(cluster) = self.cluster() else { return };
         let interrupted_at = match self.shutdown.is_active() {
@@ -122,7 +123,7 @@ impl Controller {
         while let Some(step) = self.cluster.as_mut().and_then(ClusterDriver::next_step) {
             match step {
                 ClusterStep::Perform(action) => self.perform(action, outgoing),
-                // The queues are FIFO, so the requester's own core sees the changes before the reply.
+                // Wait only for the other cores: queues are FIFO, so the requester's core sees the changes before the reply.
                 ClusterStep::Complete(Then::Reply(requester, bytes)) => match self.cores.count() {
                     1 => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
                     _ => self.cores.sync_others(requester.core, Then::ReplyAfterChanges(requester, bytes), outgoing),
@@ -142,11 +143,12 @@ impl Controller {
         match action {
             Action::SaveConfig | Action::WriteConfig => debug_assert!(false, "the driver consumes these"),
             Action::StopReplication => self.set_primary(None, None, outgoing),
-            // At startup, replication begins before this action has been saved.
+            // Already replicating this primary: at startup, replication can begin while this action still waits for nodes.conf.
             Action::Replicate { ip, port } if current_primary(&self.replication) == Some((ip.clone(), port)) => {}
             Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),
             Action::FlushAll => {
-                // Flush now, before the reply. The replicated FLUSHALL locks all shards, which a transaction cannot wait for.
+                // Flush the stores directly, so that they are empty before the reply. The replicated FLUSHALL has to lock all
+                // shards, and a command inside a transaction cannot wait for that.
                 self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
                 self.with_replication(outgoing, |replication| replication.discard_data());
             }
@@ -163,7 +165,7 @@ impl Controller {
             }
             Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
-            // Unpause writes: the cores now reject those to the slots being handed over.
+            // The target has not claimed the slots in time. Unpause the writes to those slots, so that the cores reject them.
             Action::HandoverIsLate if self.migrations.has_granted() => {
                 self.cores.broadcast(&Query::PauseSlots(None), outgoing)
             }

@@ -44,7 +44,8 @@ impl Controller {
                 }
                 self.reconfigured(outgoing);
                 if changes.contains(key!("requirepass")) {
-                    // CONFIG REWRITE updates `user` lines, but not the ACL file.
+                    // Warn only if an ACL file would override the password at the next startup. CONFIG REWRITE updates `user`
+                    // lines, but not that file.
                     if let Some(warning) =
                         self.config.path(key!("aclfile")).and_then(|_| self.config.password_warning())
                     {
@@ -140,7 +141,8 @@ impl Controller {
         }
         if self.config.path(key!("aclfile")).is_some() {
             let mut users = load_users(&self.users, &self.config);
-            // The signal may be meant for the certificates, and the file may predate CONFIG SET requirepass.
+            // Never let the signal turn authentication off: it may have been sent only to reload the certificates, and the ACL
+            // file may predate a CONFIG SET requirepass.
             if users.as_mut().is_ok_and(|users| users.keep_authentication_of(&self.users)) {
                 log::warn!(
                     "SIGUSR1: the default user is unchanged, because the ACL file would remove authentication. Run ACL SAVE \

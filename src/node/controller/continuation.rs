@@ -15,7 +15,7 @@ use crate::replication::primary::DiskWait;
 use crate::slot::Slot;
 use std::sync::mpsc::Sender;
 
-/// A continuation. "The sum" is the total of the counts in the cores' answers.
+/// What to do once a wait is over. Below, "the sum" is the total of the counts in the data cores' answers.
 #[derive(Default)]
 pub(crate) enum Then {
     Reply(Requester, Vec<u8>),
@@ -37,7 +37,7 @@ pub(crate) enum Then {
     StopNoticed(ThreadId, u64),
     /// The cores have applied the new node state.
     StateApplied,
-    /// A deletion that blocks a full sync is done.
+    /// The data cores have flushed their stores, so the data loaded by a full sync can now be installed.
     Emptied,
     Wait(u64, DiskWait),
     WaitForDisks(u64, DiskWait),
@@ -81,7 +81,7 @@ impl Controller {
             Then::Reply(requester, bytes) => requester.reply(bytes, outgoing),
             Then::ReplyAfterChanges(requester, bytes) => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
             Then::Evicted(requester, Some(before)) if sum == before => requester.ok(outgoing),
-            // A core only evicts the node's largest client. The next largest may be on another core.
+            // Ask again: a core evicts a client only if it is the node's largest, and the next largest may be on another core.
             Then::Evicted(requester, _) => {
                 self.cores.ask_all(&Query::EvictClients, Then::Evicted(requester, Some(sum)), outgoing);
             }
@@ -171,8 +171,8 @@ impl Controller {
         }
     }
 
-    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is paused here, because snapshots, role changes
-    /// and shutdown wait for the data cores to apply everything sent to them.
+    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. It is paused on the bus core rather than on the data cores,
+    /// because snapshots, role changes and shutdown wait for the data cores to apply everything sent to them.
     pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.stream_paused_until = until;
         self.throttle_streams(outgoing);

@@ -106,7 +106,7 @@ impl Controller {
         }
     }
 
-    /// Collects the metrics that the user's ACL permissions allow. INFO is the minimum.
+    /// Collects the metrics that the user's ACL permissions allow. A user who may not run INFO gets none.
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
         let Some(user) = authenticate(&scrape, &self.users, &self.config) else { return };
         let may = |args: &[&[u8]]| {

@@ -33,7 +33,7 @@ fn parse(args: &[Vec<u8>]) -> Result<FailoverOptions, Error> {
             },
             b"to" if options.target.is_none() => {
                 let host = String::from_utf8_lossy(value()?).into_owned();
-                // Port 0 matches no replica.
+                // An out-of-range port becomes 0, which matches no replica.
                 options.target = Some((host, u16::try_from(parse_number::<i64>(value()?)?).unwrap_or(0)));
             }
             _ => return Err(Error::Syntax),

@@ -41,7 +41,8 @@ struct Barrier<T> {
 /// The result of recording an answer.
 pub enum BarrierStatus<T> {
     Waiting,
-    /// Only the sequencer remains, and it may have caught up already: poll [`FanOut::pop_sequenced`].
+    /// All cores have answered, so the barrier now waits only for the sequencer. That may have caught up already, so the caller
+    /// must poll [`FanOut::pop_sequenced`].
     Flushed,
     Complete(T, Answers),
 }
@@ -131,7 +132,8 @@ impl<T: Default> FanOut<T> {
 
     /// Runs `queries` in turn, then waits until all writes so far have reached the replication stream and the AOF's queue.
     ///
-    /// A transaction must not wait for this: the sequencer may be waiting for its shards.
+    /// A transaction must not wait for this barrier: the sequencer may be waiting for work on the shards that the transaction has
+    /// locked.
     pub fn drain(&mut self, queries: &[Query], then: T, outgoing: &mut Outgoing) {
         let first = queries.first().unwrap_or(&Query::Barrier);
         let queries = queries.iter().cloned().chain([Query::Barrier]).skip(1).collect();

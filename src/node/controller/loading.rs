@@ -85,7 +85,8 @@ impl Controller {
         }
     }
 
-    /// Suspends the deletion of lost slots during a load, and resumes it once the data cores log again.
+    /// Suspends the deletion of keys in slots that this node has lost while a load runs. Resumes it once the data cores log
+    /// writes again.
     pub(super) fn schedule_slot_deletions(&mut self, outgoing: &mut Outgoing) {
         if self.loading.is_loading() || self.loading.reload().is_some() {
             self.migrations.imports.lost.suspend();
@@ -102,7 +103,8 @@ impl Controller {
         match self.loading.reload() {
             // Let a snapshot of the old data finish.
             Some((Reload::Aof, _)) if self.is_snapshotting() => {}
-            // Logging has stopped, but the writer may still have queued writes, or a new base file even if the AOF is off.
+            // Flush the AOF writer before its files are read. The cores no longer log, but it may still have writes queued, or a
+            // new base file to install even if the AOF is off.
             Some((Reload::Aof, _)) => {
                 self.loading.wait_for(Phase::Flushing);
                 self.aof.flush();
@@ -172,7 +174,8 @@ impl Controller {
         self.end_reload(Some(Err(error)), outgoing);
     }
 
-    /// Asks which slots hold keys, because nodes.conf may disagree.
+    /// Asks the data cores which slots hold loaded keys, because those may differ from the slots that nodes.conf assigns to this
+    /// node.
     pub(crate) fn reconcile_slots(&mut self, outgoing: &mut Outgoing) {
         self.loading.enter(Startup::Slots);
         if self.cluster.is_some() {
@@ -193,7 +196,8 @@ impl Controller {
         slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // An AOF without an offset has either lost it, or was written before the shard required confirmed writes.
+        // An AOF without a replication offset has either lost it, or was written before the shard required confirmed writes.
+        // Treat it as offset 0, unless `appendfsync always` means that it is complete.
         let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
         let (has_log, log_offset) =
             (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));
@@ -202,13 +206,13 @@ impl Controller {
             false => cluster.compare_data(offset, now()),
         });
         if self.loading.stage() == Startup::Replicas {
-            // This can take seconds, so accept clients and reply LOADING.
+            // Comparing offsets with the replicas can take seconds, so accept clients meanwhile and reply LOADING.
             self.loading.mark_slow();
             self.publish_disk_state(outgoing);
         }
     }
 
-    /// Continues once no replica is ahead of this node, or one has replaced it.
+    /// Finishes startup once the offset comparison is over: no replica is ahead of this node, or a replica has replaced it.
     pub(crate) fn advance_startup(&mut self, outgoing: &mut Outgoing) {
         let compares = self.cluster().is_some_and(|cluster| cluster.compares_data());
         if self.loading.stage() == Startup::Replicas && !compares {

@@ -21,7 +21,7 @@ impl Controller {
             Message::Snapshot(chunk) => self.on_chunk(chunk, outgoing),
             Message::Depart(handoff) => self.accept_handoff(*handoff, outgoing),
             Message::Answer(number, Answer::Stores(old)) => {
-                // Freeing a large dataset would stall the bus core.
+                // Drop the old stores on another thread, because freeing a large dataset would stall the bus core.
                 if let Err(error) = unpinned::spawn("freeing", move || drop(old)) {
                     log::warn!("Failed to spawn a thread; freed the old dataset on the bus core: {error}");
                 }
@@ -67,7 +67,7 @@ impl Controller {
             Notice::FlushedAll => self.on_flushall(outgoing),
             Notice::ResetChangeCount(owed) => self.rdb.reset_changes(from, owed, outgoing),
             Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),
-            // The server log is flushed before this is sent.
+            // The answer can be queued at once, because `before_sending` flushes the server log before any message goes out.
             Notice::LogBarrier(number) => outgoing.notify(from, Notice::Written(number)),
             Notice::WasStopped(number) => self.was_stopped(from, number, outgoing),
             Notice::PauseCron(on) => self.shutdown.defer_signals(on),

@@ -183,7 +183,8 @@ impl Controller {
         Controller {
             broadcasts: Default::default(),
             replication: replication::create(&config, router, log.clone(), resources.registry, resources.random),
-            // A missing AOF is created by the same path that loads one. The loader also reports an inaccessible file.
+            // With `appendonly`, always start a load, because that also creates a missing AOF. Also start one if the RDB file is
+            // inaccessible, so that the loader reports the error.
             loading: LoadState::new(
                 config.flag(key!("appendonly")) || snapshot_path(&config).try_exists().unwrap_or(true),
             ),
@@ -258,7 +259,8 @@ impl Controller {
                 self.run_replication(outgoing);
                 requester.finish(result, outgoing);
             }
-            // Continue once the client's writes are sequenced. A transaction cannot wait for the sequencer.
+            // Start waiting once the client's writes have passed the sequencer. A transaction (`keys` is set) holds shard locks
+            // that the sequencer may be waiting for, so it waits only for the data cores to answer.
             b"wait" | b"waitaof" => match self.waits.begin(requester, &command, self.aof.is_off())? {
                 then if command.keys.is_some() => self.cores.ask_all(&Query::Barrier, then, outgoing),
                 then => self.cores.drain(&[], then, outgoing),
@@ -296,7 +298,8 @@ impl Controller {
                 requester.answer(Answer::Done, outgoing);
             }
             Query::Sleep(time) => {
-                // As in single-threaded Redis, the rest of a sleeping transaction precedes all input that arrives meanwhile.
+                // Hold the replication streams, so that the rest of a transaction with DEBUG SLEEP runs before any input that
+                // arrives during the sleep, as in single-threaded Redis.
                 outgoing.streams.push(StreamCommand::HoldAll(true));
                 self.cores.ask_all(&query, Then::Slept(requester), outgoing);
                 outgoing.sleep = Some(time);

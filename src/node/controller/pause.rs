@@ -8,7 +8,7 @@ pub const INDEFINITELY: Option<u64> = Some(u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// FAILOVER or CLUSTER FAILOVER. A node supports only one of them.
+    /// FAILOVER or CLUSTER FAILOVER. They can share a holder, because one needs standalone mode and the other cluster mode.
     Failover,
     /// DEBUG RELOAD or LOADAOF.
     Reload,
@@ -40,7 +40,8 @@ impl WritePause {
         self.deadlines[holder as usize].is_some()
     }
 
-    /// Sets or clears `holder`'s deadline. Any change restarts the drain, which ends in [`Then::WritesDrained`].
+    /// Sets or clears `holder`'s deadline. If writes are then paused, restarts the wait for the writes in flight, which ends in
+    /// [`Then::WritesDrained`].
     pub fn set(&mut self, holder: Holder, until: Option<u64>, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         self.deadlines[holder as usize] = until;
         self.is_drained = false;

@@ -69,7 +69,7 @@ impl Controller {
         }
     }
 
-    /// Cancels a save of obsolete data, and requeues it if it is awaited.
+    /// Cancels a save of obsolete data, and requeues it if SAVE, DEBUG RELOAD or a shutdown is waiting for it.
     pub(crate) fn cancel_stale_save(&mut self, reason: &str, outgoing: &mut Outgoing) {
         let Some(purpose) = self.rdb.purpose().filter(|purpose| *purpose != Purpose::Rewrite) else { return };
         log::info!("Background save cancelled: {reason}");
@@ -79,10 +79,12 @@ impl Controller {
         }
     }
 
-    /// Runs the final save first. Other awaited saves stay queued in case the shutdown is aborted.
+    /// Queues the shutdown's save ahead of all others. Saves that a client waits for stay queued, in case the shutdown is
+    /// aborted.
     pub(crate) fn begin_final_save(&mut self, outgoing: &mut Outgoing) {
         log::warn!("Saving the final RDB snapshot before exiting.");
-        // A running snapshot lacks the latest writes, and a syncing replica would not receive them.
+        // Cancel any running snapshot, which lacks the latest writes. Also disconnect the replicas that are still syncing, which
+        // would not receive those writes.
         self.postpone_rewrite("shutting down", outgoing);
         let interrupted = self.cancel_save(outgoing).map(|save| save.purpose).filter(|purpose| purpose.is_awaited());
         self.with_replication(outgoing, |replication| replication.close_replicas(|replica| !replica.is_online()));

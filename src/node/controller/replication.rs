@@ -153,7 +153,8 @@ impl Controller {
         if let Some(requester) = requester {
             self.role.await_change(requester, primary.is_none() && self.replication.is_replica(), outgoing);
         }
-        // Local data is loaded first, so that a partial resync can start from it.
+        // During startup, leave this to `begin_replication`: local data must be loaded first, so that a partial resync can use
+        // it.
         if self.role.has_begun() {
             self.with_replication(outgoing, |replication| replication.follow(primary));
         }
@@ -203,7 +204,8 @@ impl Controller {
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
-                // Accept only the expected primary. After a promotion that is not saved yet, our own ID rejects every peer.
+                // Accept only the expected primary. If this node was promoted but has not saved that yet, it has no primary.
+                // It then expects its own ID, which no peer can match.
                 if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
                     self.replication.expect_primary(id);
                 }
@@ -275,7 +277,7 @@ impl Controller {
         self.replication.resume_log();
     }
 
-    /// Continues every stream of commands after a data core has routed a frame.
+    /// Advances replication, slot imports and AOF loading, which may each be waiting for a data core to route a frame.
     pub(super) fn routed(&mut self, outgoing: &mut Outgoing) {
         self.with_replication(outgoing, Replication::routed);
         self.advance_imports(outgoing);
@@ -348,12 +350,12 @@ impl Controller {
             Ok(true) => {
                 self.set_primary(None, None, outgoing);
                 log::info!("MASTER MODE enabled (failover request from '{}')", handoff.addr);
-                // If the handoff is deferred, its retry must not repeat the failover.
+                // Drop the FAILOVER argument, so that the failover is not repeated if the handoff is deferred and retried.
                 handoff.command.truncate(3);
             }
         }
         if self.replication.is_leaving() {
-            // The former primary's stream is still being applied.
+            // Defer the new replica until the rest of the former primary's stream has been applied.
             return self.role.defer(handoff);
         }
         let link = self.replication.new_link();
@@ -429,7 +431,8 @@ impl Controller {
         }
     }
 
-    /// Deletes the old data, and cancels saves that would overwrite the new file or be empty.
+    /// Deletes the old data for a full sync. First cancels any running save or AOF rewrite, which could otherwise overwrite the
+    /// RDB file received from the primary, or save the emptied dataset.
     pub(super) fn flush_for_sync(&mut self, outgoing: &mut Outgoing) {
         const REPLACED: &str = "a full sync is replacing the dataset";
         self.cancel_stale_save(REPLACED, outgoing);
@@ -449,7 +452,7 @@ impl Controller {
     pub(super) fn on_installed(&mut self, id: QueryId, result: Result<(), String>, outgoing: &mut Outgoing) {
         if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(id) {
             if saved && result.is_ok() {
-                // Count before the stream resumes: its changes are not in the file.
+                // Record the change count as saved before the replication stream resumes: later writes are not in the RDB file.
                 self.cores.count_changes(Then::Loaded, outgoing);
             }
             if is_wanted {
@@ -535,7 +538,8 @@ fn spool_options(config: &Config) -> Option<SpoolOptions> {
     (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
 }
 
-/// Returns `repl-backlog-size`. The minimum value means one backlog block, whatever the block size in effect.
+/// Returns `repl-backlog-size`. Its minimum is one backlog block, so if it is at that minimum and a simulation overrides the
+/// block size, returns the overridden size.
 fn backlog_size(config: &Config) -> u64 {
     let size = config.number(key!("repl-backlog-size"));
     if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }

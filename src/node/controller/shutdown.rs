@@ -57,7 +57,7 @@ impl Controller {
 
     fn begin_shutdown(&mut self, options: ShutdownOptions, client: Option<Requester>, outgoing: &mut Outgoing) {
         if self.loading.is_loading() || self.replication.is_emptied() {
-            // Memory holds nothing that is not on disk.
+            // The dataset is still loading or was flushed for a full sync, so there is nothing to save.
             return self.exit_now();
         }
         let step = self.shutdown.request(options, client, now().mono_ms);
@@ -83,7 +83,7 @@ impl Controller {
                 self.run_shutdown(self.shutdown.check_role(is_voter, self.replication.is_emptied()), outgoing);
             }
             ShutdownStep::PauseWrites => {
-                // Later writes could not be saved.
+                // Pause writes until the exit, because later ones would be missing from the final snapshot and the AOF.
                 self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
                 if !self.shutdown.await_replicas(timeout, self.replication.is_all_there()) {
                     return self.run_shutdown(ShutdownStep::StopWaitingForReplicas, outgoing);
@@ -131,7 +131,7 @@ impl Controller {
         // This is the last chance to flush the server log.
         self.log_drain.drain();
         self.is_over = true;
-        // The event loop may be parked.
+        // Wake the event loop, which may be parked, so that it sees `is_over`.
         self.waker.ring();
     }
 }

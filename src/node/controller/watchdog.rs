@@ -7,7 +7,7 @@ use crate::node::config::{Config, key};
 const FIRST_MS: u64 = 2000;
 const REPEAT_MS: u64 = 60_000;
 
-/// Returns whether a hold that no operator asked for has reached `stuck-hold-threshold`.
+/// Returns whether a hold has reached `stuck-hold-threshold`. Holds that an operator requested never count as stuck.
 pub fn is_stuck(hold: &ActiveHold, config: &Config) -> bool {
     !hold.cause.is_requested() && (1..=hold.age_ms).contains(&config.number(key!("stuck-hold-threshold")))
 }

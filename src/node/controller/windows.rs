@@ -76,11 +76,11 @@ pub(crate) fn router(registry: &'static Registry, owners: OwnerMap) -> Router {
 fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Core(CoreId(0)) };
     if matches!(command.run, Run::Script) || command.spec.reaches_any_key(args) {
-        // It may access undeclared keys.
+        // The command may access undeclared keys, so it locks all shards.
         return Target::Several;
     }
     if command.spec.group() == "pubsub" {
-        // Any core may have subscribers, even for a shard channel.
+        // Run it on every core, because any core may have subscribers, even for a shard channel.
         return Target::All;
     }
     let fits = command.spec.arity_fits(args.len());

@@ -6,7 +6,8 @@ use super::{Finding, cli, list, shell_word};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// `maxmemory` can be a percentage of RAM, which varies a little between equal machines.
+/// A replica's `maxmemory` may be as low as this fraction of its primary's, because the setting can be a percentage of RAM, which
+/// varies a little between identical machines.
 const MAXMEMORY_TOLERANCE: f64 = 0.95;
 
 /// Nodes by value, with the most common value first.
@@ -73,7 +74,8 @@ fn masterauth(nodes: &[&Node]) -> Option<Finding> {
     Some(Finding::new(Warning, "settings", &missing, problem, cli(missing[0], "config set masterauth PASSWORD")))
 }
 
-/// Shards may differ in size, but a replica must have room for its primary's data.
+/// Reports a replica whose `maxmemory` is too low for its primary's data. Other nodes are not compared:
+/// shards may differ in size.
 fn maxmemory(nodes: &[&Node], replica: &Node) -> Option<Finding> {
     let primary = nodes.iter().find(|node| Some(&node.id) == replica.primary.as_ref())?;
     let (own, needed) = (replica.report()?.info.number("maxmemory"), primary.report()?.info.number("maxmemory"));

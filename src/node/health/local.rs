@@ -5,11 +5,12 @@ use super::report::{Contact, Node, Report};
 use super::{Finding, cli, list, shell_word};
 
 const MIB: f64 = 1024.0 * 1024.0;
-/// The share of a memory limit from which headroom is low.
+/// The fraction of a memory limit at which usage is reported as too high.
 const LOW_HEADROOM: f64 = 0.9;
-/// Client buffers count towards `maxmemory`, so a node that rejects writes can be just below it between commands.
+/// The fraction of `maxmemory` at which a node counts as full. Client buffers count towards the limit, so a node that rejects
+/// writes can be just below it between commands.
 const FULL: f64 = 0.99;
-/// Replicas acknowledge once per second, so a healthy one appears up to a second behind.
+/// The tolerated replica lag. Replicas acknowledge once per second, so even a healthy one appears up to a second behind.
 const MAX_LAG_SECONDS: f64 = 5.0;
 const MAX_LAG_BYTES: f64 = 16.0 * MIB;
 
@@ -54,7 +55,7 @@ fn maxmemory(node: &Node, report: &Report) -> Option<Finding> {
         Some("volatile") => info.sum("db", "expires"),
         _ => 0.0,
     };
-    // A cache is meant to be full.
+    // Do not report a node that can evict keys: it is a cache, which is meant to be full.
     if limit == 0.0 || used < LOW_HEADROOM * limit || evictable > 0.0 {
         return None;
     }
@@ -122,7 +123,7 @@ fn link(node: &Node, report: &Report) -> Option<Finding> {
     })
 }
 
-/// Uses only the primary's report, because the offsets in two reports are from different moments.
+/// Reports lagging replicas. Uses only the primary's report, because the offsets in two reports are from different moments.
 fn lag(node: &Node, Report { info, .. }: &Report) -> Vec<Finding> {
     let rate = 1024.0 * info.number("instantaneous_output_repl_kbps") / info.number("connected_slaves").max(1.0);
     let mut findings = Vec::new();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Settings that change what clients observe after a redirect or a failover.
+/// The settings that should be equal on all nodes, because clients would notice a difference after a redirect or a failover.
 const SHARED_SETTINGS: [&str; 20] = [
     "ack-policy",
     "appendfsync",
@@ -79,7 +79,7 @@ impl Node {
     fn parse(line: &str, source: &str) -> Option<Node> {
         let row = Row::parse(line, "")?;
         let address = match row.address.rsplit_once(':')? {
-            // A node learns its own address from its first peer.
+            // A node does not know its own host until it meets a peer, so use the host through which it was reached.
             ("", port) if row.is("myself") => format!("{}:{port}", source.rsplit_once(':')?.0),
             ("", _) => row.id.clone(),
             (host, port) if host.contains(':') => format!("[{host}]:{port}"),
@@ -105,7 +105,7 @@ impl Node {
         ["fail", "fail?", "noaddr"].iter().any(|flag| self.is(flag))
     }
 
-    /// Returns whether neither its peers nor the observer have contact. Only then may a fix give the node up.
+    /// Returns whether its peers cannot reach it and it has sent no report. Only then may a fix advise abandoning the node.
     pub(super) fn is_down(&self) -> bool {
         self.is_suspected() && self.report().is_none()
     }
@@ -126,7 +126,8 @@ impl Node {
             return Place { zone: self.announced_zone.clone(), machine: String::new() };
         };
         let machine = Some(info.text("machine")).filter(|name| !name.is_empty()).unwrap_or(self.host_and_port().0);
-        // Gossip replaces special characters, so a zone from INFO would not equal the same zone of a peer.
+        // Prefer the gossiped zone. Gossip replaces special characters, so the name from INFO might not equal the gossiped name
+        // of a peer in the same zone.
         let zone = if self.announced_zone.is_empty() { info.text("availability_zone") } else { &self.announced_zone };
         Place { zone: zone.into(), machine: machine.into() }
     }
@@ -231,10 +232,10 @@ impl Report {
 
     /// Adds one line of the reply to ACL LIST.
     pub(super) fn add_user(&mut self, line: &str) {
-        // Defaults that only some servers print.
+        // Default rules that are ignored, because only some servers print them.
         const IMPLIED: [&str; 3] = ["sanitize-payload", "resetchannels", "alldbs"];
         let Some((name, rules)) = line.strip_prefix("user ").and_then(|rest| rest.split_once(' ')) else { return };
-        // Sets, because Redis 7.0 lists commands in an order that differs between processes.
+        // Collect the rules in sets, because Redis 7.0 lists commands in an order that differs between processes.
         let (mut access, mut commands) = (BTreeSet::new(), BTreeSet::new());
         for (selector, rules) in rules.split(" (").enumerate() {
             let rules = rules.strip_suffix(')').filter(|_| selector > 0).unwrap_or(rules);

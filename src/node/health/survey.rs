@@ -10,7 +10,7 @@ use std::sync::Mutex;
 const WORKERS: usize = 64;
 /// The most connections that stay open between surveys.
 const MAX_IDLE: usize = 256;
-/// The most nodes that one survey asks for the list of nodes.
+/// The maximum number of nodes that one survey tries in order to obtain the cluster's node list.
 const MAX_SOURCES: usize = 4;
 const TIMED_OUT: &str = "timed out";
 
@@ -116,7 +116,7 @@ fn visit_peer(connect: &Connect, node: &mut Node, client: Option<SimpleClient>, 
     let (contact, client) = match visit(connect, &node.address, client, depth) {
         Ok(visit) if is_other(&visit.report) => (Contact::Failed("another node has this address".into()), None),
         Ok(visit) => (Contact::Answered(Box::new(visit.report)), Some(visit.client)),
-        // The connection options worked for the source, so advice about them would mislead.
+        // Strip the error's advice about connection options. It would mislead, because they worked for the first node.
         Err(error) if error.starts_with(TIMED_OUT) => (Contact::Failed(TIMED_OUT.into()), None),
         Err(error) => (Contact::Failed(error), None),
     };
@@ -144,7 +144,7 @@ fn collect(mut client: SimpleClient, depth: Depth) -> io::Result<Visit> {
         Reply::Error(error) => return Err(io::Error::other(error)),
         reply => report.add_info(&reply.text()),
     }
-    // An error reply reads as empty.
+    // A refused command is recorded in `refused`, and its error reply is then treated as an empty text or list.
     let mut ask = |command: &'static str, argument: Option<&'static str>| {
         let reply = client.ask(&Vec::from_iter(command.split(' ').chain(argument).map(str::as_bytes)))?;
         refused.extend(matches!(reply, Reply::Error(_)).then_some(command));

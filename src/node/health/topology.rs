@@ -11,7 +11,7 @@ struct Topology<'a> {
     nodes: &'a [&'a Node],
     /// Each primary with slots, followed by its replicas that are not down.
     shards: Vec<Vec<&'a Node>>,
-    /// The quoted address of a live node, for commands.
+    /// The shell-quoted address of a live node, for use in the suggested fixes.
     entry: &'a str,
 }
 
@@ -23,7 +23,7 @@ pub(super) fn assess(nodes: &[&Node], entry: &str) -> Vec<Finding> {
     let cluster = Topology { nodes, shards: shards.collect(), entry };
     let mut findings = Vec::from_iter(cluster.quorum().into_iter().chain(cluster.unassigned()));
     findings.extend(cluster.shards.iter().filter_map(|shard| cluster.redundancy(shard)));
-    // The findings so far include every cause of an outage that has its own remedy.
+    // The findings so far include every cause of an outage that has its own fix, so reuse that fix for the outage.
     let outage =
         cluster.outage(findings.iter().find(|finding| finding.severity == Critical && finding.rule != "no-replica"));
     findings.extend(outage);
@@ -105,7 +105,7 @@ impl<'a> Topology<'a> {
             .iter()
             .find(|replica| !replica.report().is_some_and(|it| is_empty(&it.info)))
         {
-            // This can be the minority side of a partition, so the shard may be alive.
+            // Do not report the data as lost: this may be the minority side of a partition, with the shard alive on the other.
             _ if !self.has_quorum() => {
                 ("cannot fail over", format!("restart or reconnect {primary}, or if that is impossible: {recover}"))
             }
@@ -162,7 +162,7 @@ impl<'a> Topology<'a> {
 
     fn missing_zones(&self) -> Option<Finding> {
         self.nodes.iter().find(|node| !node.place().zone.is_empty())?;
-        // Redis has no such setting.
+        // Skip Redis nodes, which have no `availability-zone` setting.
         let supports_zones = |node: &Node| node.report().is_some_and(|report| !report.version().starts_with("redis"));
         let missing = self.select(|node| supports_zones(node) && node.place().zone.is_empty());
         let fix = cli(missing.first()?, "config set availability-zone ZONE");
@@ -190,7 +190,8 @@ impl<'a> Topology<'a> {
         risks(&places).iter().map(finding).collect()
     }
 
-    /// Finds a replica whose promotion moves a vote out of the risky domain without making its own domain a risk.
+    /// Finds a replica whose promotion would move a voting primary out of the zone or machine at risk, while leaving fewer than
+    /// half of the primaries in the replica's own zone or machine.
     fn better_primary(&self, places: &[Vec<Place>], risk: &Risk) -> Option<&'a Node> {
         let (kind, risky) = risk.domain.split_once(' ')?;
         let domain: fn(&Place) -> &str = if kind == "zone" { |place| &place.zone } else { |place| &place.machine };

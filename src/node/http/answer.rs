@@ -60,7 +60,8 @@ pub(super) fn page(
 ) -> Result<Page, Refusal> {
     let user =
         request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
-    // Scrapers and probes use arbitrary service names, and these routes expose no keys or values.
+    // Skip the `Host` check on monitoring routes: scrapers and probes use arbitrary service names, and these
+    // routes expose no keys or values.
     let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz");
     let host = if is_monitoring { Host::default() } else { request.host.clone() };
     let scrape = || connector.scrape(peer, host.clone(), user.clone(), request.path == "/findings");
@@ -74,7 +75,7 @@ pub(super) fn page(
             // Access was denied. Retry as a client, to get the reason and record it in ACL LOG.
             Err(RecvTimeoutError::Disconnected) => {}
         },
-        // A stuck node is still live: killing it would lose the acknowledged writes that wait for the disk.
+        // Report a stuck node as live: killing it would lose the acknowledged writes that wait for the disk.
         "/livez" => return connector.health().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
         "/healthz" | "/readyz" => match connector.health().map_err(unanswered)? {
             Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
@@ -136,7 +137,8 @@ impl Node {
         }
     }
 
-    /// Checks that a data core answers. QUIT needs no authentication, so a probe does not count as a NOAUTH error.
+    /// Checks that a data core answers. If a login is required, sends QUIT instead of PING: QUIT needs no authentication, so the
+    /// probe does not count as a NOAUTH error.
     fn health(&mut self, needs_login: bool) -> Result<Page, Refusal> {
         match self.ask(&[if needs_login { "QUIT" } else { "PING" }]) {
             Err(refusal) if refusal.status != Refusal::PASSWORD.status => Err(refusal),

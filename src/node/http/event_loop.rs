@@ -18,7 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const WORKERS: usize = 8;
-/// Also bounds both queues, because a connection has at most one request and stays open until its worker is done.
+/// The connection limit. It also bounds the job and response queues, because a connection has at most one request and stays
+/// open until its worker is done.
 const MAX_CONNECTIONS: usize = 128;
 /// Connections accepted per listener and iteration, so that a burst cannot evict a request before it is read.
 const ACCEPT_BATCH: usize = 8;

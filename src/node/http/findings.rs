@@ -8,7 +8,7 @@ use crate::node::health::{assess, to_json};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Builds the JSON document. A cluster node's replies are empty where the user lacks permission.
+/// Builds the JSON document. On a cluster node, an empty `cluster_info` or `topology` reply means that the user lacks permission.
 pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: IpAddr) -> String {
     let (view, slots) = (String::from_utf8_lossy(&topology.nodes), String::from_utf8_lossy(&topology.slots));
     let mut report = Report::default();

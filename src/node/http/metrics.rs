@@ -1,6 +1,6 @@
 //! Prometheus metrics, derived from INFO and CLUSTER INFO.
 //!
-//! Names are those of redis_exporter, which dashboards and alerts know; what only this program has begins with `coreslot_`.
+//! Names follow redis_exporter, so that existing dashboards and alerts work. Metrics specific to coreslot begin with `coreslot_`.
 
 mod fields;
 
@@ -13,7 +13,7 @@ use indexmap::IndexMap;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-/// How a metric moves.
+/// The Prometheus metric type.
 #[derive(Clone, Copy)]
 enum Kind {
     Gauge,
@@ -24,7 +24,7 @@ enum Kind {
 
 use Kind::{Counter, Gauge, Summary};
 
-/// A metric with all its samples: Prometheus wants them together.
+/// A metric with all its samples, which the Prometheus text format requires to be grouped together.
 struct Metric {
     kind: Kind,
     about: String,
@@ -32,7 +32,7 @@ struct Metric {
     samples: IndexMap<String, String>,
 }
 
-/// The metrics so far, by name, in the order in which they came.
+/// The metrics collected so far, by name, in insertion order.
 #[derive(Default)]
 struct Metrics(IndexMap<String, Metric>);
 
@@ -44,7 +44,7 @@ impl Metrics {
         self.add_part(name, "", kind, about, labels, value);
     }
 
-    /// The same for a part of a summary, which has a name of its own behind the metric's.
+    /// Like `add`, but appends the suffix `part` to the series name, as for a summary's `_sum` and `_count`.
     fn add_part(&mut self, name: &str, part: &str, kind: Kind, about: &str, labels: Labels<'_>, value: impl Display) {
         let name = if name.starts_with("coreslot_") { name.to_owned() } else { format!("redis_{name}") };
         let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escape(text))).collect();
@@ -55,11 +55,11 @@ impl Metrics {
         metric.samples.entry(series).or_insert_with(|| value.to_string());
     }
 
-    /// Adds those parts of a line `a=1,b=2` that `fields` names.
+    /// Adds a sample for each subfield of an INFO value such as `a=1,b=2` that is listed in `fields`.
     fn add_parts(&mut self, line: &str, fields: &[Field], labels: Labels<'_>) {
         for (part, value) in parts(line) {
             if let Some(Field { name, kind, help, .. }) = fields.iter().find(|field| field.source == part) {
-                // The time to live is the only one in ms.
+                // Only `avg_ttl` is in milliseconds, so convert it to seconds.
                 match value.parse::<f64>() {
                     Ok(value) if part == "avg_ttl" => self.add(name, *kind, help, labels, value / 1000.0),
                     Ok(_) => self.add(name, *kind, help, labels, value),
@@ -126,7 +126,7 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
 
 /// Merges a LATENCY HISTOGRAM reply into `upper bound in microseconds:calls` lines, in ascending order.
 pub(super) fn latency_buckets(histograms: &Reply) -> String {
-    // The status page's own commands would dominate the p99 of a quiet node.
+    // Leave out the commands that the status page itself sends, which would dominate the p99 of a quiet node.
     const POLLING: [&str; 5] = ["auth", "cluster|nodes", "latency|histogram", "slowlog|get", "slowlog|len"];
     let mut buckets = BTreeMap::<u64, u64>::new();
     let (commands, _) = histograms.list().as_chunks::<2>();
@@ -176,7 +176,7 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     }
 }
 
-/// Adds the age of every hold. Inactive ones are included, so that the series always exist.
+/// Adds the age of every hold (a condition that delays commands). Inactive holds are included, so that the series always exist.
 fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     for cause in &CAUSES {
         let age = parts(get(&format!("hold_{}", cause.name))).find(|(part, _)| *part == "age_ms");
@@ -229,7 +229,8 @@ fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl 
         let quantile = format!("{}", (quantile * 1e6).round() / 1e6);
         metrics.add(name, Summary, about, &[labels[0], ("quantile", &quantile)], value);
     }
-    // redis_exporter labels these series with percentages. Up to 1, a percentage would be mistaken for a fraction.
+    // Add the same samples with percentages as labels, as redis_exporter does. Skip percentages of 1 or less, which would be
+    // mistaken for the fractions above.
     for (percentile, value) in parts(percentiles) {
         let percent = percentile.trim_start_matches('p');
         if percent.parse::<f64>().is_ok_and(|percent| percent > 1.0) {
@@ -240,7 +241,7 @@ fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl 
     metrics.add_part(name, "_count", Summary, about, &labels, calls);
 }
 
-/// Adds how far a replica is.
+/// Adds a replica's acknowledged offset and lag.
 fn add_replica(metrics: &mut Metrics, line: &str) {
     let get_part = |name: &str| parts(line).find(|(part, _)| *part == name).map_or("", |(_, value)| value);
     let labels = [("slave_ip", get_part("ip")), ("slave_port", get_part("port")), ("slave_state", get_part("state"))];
@@ -249,7 +250,7 @@ fn add_replica(metrics: &mut Metrics, line: &str) {
     metrics.add(lag, Gauge, "Seconds since each replica's last acknowledgement.", &labels, get_part("lag"));
 }
 
-/// The parts of `a=1,b=2`.
+/// Splits an INFO value such as `a=1,b=2` into name-value pairs.
 fn parts(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split(',').filter_map(|part| part.split_once('='))
 }
@@ -259,7 +260,7 @@ fn numbered<'f>(field: &'f str, prefix: &str) -> Option<&'f str> {
     field.strip_prefix(prefix).filter(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// The value of a field as a metric, if it is one.
+/// Converts an INFO value to a sample value. Returns `None` unless it is a number or a status.
 fn number(value: &str) -> Option<&str> {
     match value {
         "ok" => Some("1"),
@@ -268,7 +269,7 @@ fn number(value: &str) -> Option<&str> {
     }
 }
 
-/// Writes a label's text as Prometheus reads it.
+/// Escapes a label value for the Prometheus text format.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

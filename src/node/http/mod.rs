@@ -65,7 +65,7 @@ pub(crate) struct Scrape {
     pub is_local: bool,
     pub host: Host,
     pub with_topology: bool,
-    /// Dropped if access is denied.
+    /// The channel for the result. The bus core drops it without sending if access is denied.
     pub to: Sender<Metrics>,
 }
 
@@ -118,7 +118,7 @@ impl HttpServer {
     pub fn reopen(&mut self, config: &Config) -> Result<(), StartError> {
         self.running = None;
         for listener in &self.listeners {
-            // The new listeners may need the same addresses.
+            // Shut down the old listeners first, because the new ones may need the same addresses.
             let _ = socket2::SockRef::from(listener).shutdown(Shutdown::Both);
         }
         let result = listeners::bind_http(config, Duration::ZERO).map(|new| self.listeners = new);
@@ -162,7 +162,7 @@ impl Connector {
         metrics.recv_timeout(TIMEOUT)
     }
 
-    /// Asks the bus core, which also answers while data is loading or a script is running.
+    /// Requests the node's health from the bus core, which answers even while data is loading or a script is running.
     fn health(&self) -> io::Result<Health> {
         let (to, health) = channel();
         self.send(WorkerRequest::Health(to));

@@ -19,7 +19,7 @@ impl Blocks {
     /// Reads blocks of `size` bytes from the file's current position, with up to `threads` threads.
     pub fn start(mut file: &File, size: usize, threads: usize) -> io::Result<Blocks> {
         let threads = threads.min(file.metadata()?.len() as usize / size).max(1);
-        // A pipe has no position.
+        // A pipe has no position, so `start` is `None` and the blocks are read sequentially.
         let (start, file) = (file.stream_position().ok(), Arc::new(file.try_clone()?));
         let spawn = |thread: usize| {
             let ((blocks, reader), file) = (sync_channel(1), file.clone());

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// A file that is sorted by slot has long runs for one core. To keep the others busy, the splitter may run ahead by up to this
-/// fraction of what it has read.
+/// A file that is sorted by slot has long runs of keys for one core. To keep the other workers busy, the splitter may run further
+/// ahead while one is idle, by the number of bytes read so far divided by this.
 const LOOKAHEAD: u64 = 32;
 const THREAD_DIED: &str = "a loader thread died";
 
@@ -61,7 +61,7 @@ impl Pool {
         let (position, records) = (self.position(), self.splitter.records());
         let (batches, result) = self.splitter.push(block);
         for (worker, batch) in self.workers.iter_mut().zip(batches).filter(|(_, batch)| !batch.is_empty()) {
-            // A worker that has exited has already reported its error.
+            // Ignore a failed send: a worker that has exited has already reported its error.
             _ = worker.batches.send(batch);
             worker.pending.push_back(position);
         }
@@ -69,7 +69,7 @@ impl Pool {
             let keys = (self.splitter.records() - records) as usize;
             std::thread::sleep(Duration::from_micros(microseconds(keys, self.delay)));
         }
-        // An error of a worker is earlier in the stream than one of the splitter.
+        // If the splitter failed, wait for all workers first. A worker's error is earlier in the stream, so it takes precedence.
         self.wait_while(if result.is_ok() { Pool::is_ahead } else { Pool::is_busy })?;
         result.map_err(|error| error.to_string())
     }

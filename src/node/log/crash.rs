@@ -46,7 +46,7 @@ pub(super) fn install(log_file: &[u8], report: fn(&str)) -> io::Result<()> {
     let log_file = CString::new(log_file)?;
     HANDLER.get_or_init(|| HandlerState { reporter, log_file });
     std::thread::Builder::new().name("crash-report".into()).spawn(move || {
-        // A handler running on this thread would wait for itself.
+        // Block the signals on this thread: a handler running here would wait for its own thread to write the report.
         SIGNALS.into_iter().for_each(|signal| mask(libc::SIG_BLOCK, signal));
         let mut bytes = [0; size_of::<Crash>()];
         if socket.read_exact(&mut bytes).is_ok() {
@@ -78,7 +78,7 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_
         let is_fault = (*info).si_code > 0;
         let origin = if is_fault { (*info).si_addr() as usize } else { (*info).si_pid() as usize };
         let (instruction, stack) = registers(&(*context.cast::<libc::ucontext_t>()).uc_mcontext);
-        // glibc has no `gettid` wrapper before 2.30.
+        // Use the raw system call, because glibc has no `gettid` wrapper before 2.30.
         let thread = libc::syscall(libc::SYS_gettid) as usize;
         Crash { signal: signal as usize, thread, is_fault: is_fault.into(), origin, instruction, stack }
     };
@@ -121,7 +121,7 @@ fn write_fallback(log_file: &CStr, signal: c_int) {
         libc::pollfd { fd: if file < 0 { libc::STDERR_FILENO } else { file }, events: libc::POLLOUT, revents: 0 };
     // SAFETY: the pointer refers to one live `pollfd`.
     if unsafe { libc::poll(&raw mut target, 1, 0) } <= 0 {
-        // A full pipe must not keep a crashed process alive.
+        // Skip the message: blocking on a full pipe would keep the crashed process alive.
         return;
     }
     for part in [HEADLINE, itoa::Buffer::new().format(signal), "\n"] {

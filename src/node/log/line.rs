@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 pub struct LineForm {
     format: Format,
     time: TimeForm,
-    /// Whether the journal reads them.
+    /// Whether the output goes to the systemd journal, so that lines need a priority prefix.
     pub for_journal: bool,
 }
 

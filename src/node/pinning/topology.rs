@@ -1,4 +1,4 @@
-//! The machine's physical cores and NUMA nodes, from sysfs. Where that is missing, each CPU is a core of the only node.
+//! The machine's physical cores and NUMA nodes, from sysfs. Without sysfs, each CPU counts as a physical core of one NUMA node.
 
 use crate::cores::unpinned::Placement;
 use crate::node::config::value::cpus;
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn loaders_stay_on_their_node_and_off_the_bus_cpu() {
-        // The last node has only memory.
+        // The last NUMA node has memory but no CPUs.
         let topology = machine(&[], &["0,2,4", "1,3,5", ""], &[0, 1, 2, 3, 4]);
         let expected = Placement { general: vec![0, 1, 3, 4], near: vec![vec![0, 4], vec![1, 3]] };
         assert_eq!(topology.background(&[0, 1], Some(2)), expected);

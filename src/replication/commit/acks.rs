@@ -51,7 +51,7 @@ impl AckRequests {
             let sends_getack = is_asked && policy.needs_replicas() && !ends_with_getack;
             self.is_due |= sends_getack;
             is_urgent |= !sends_getack || policy.disk || policy.replica_disks > 0;
-            // Redis acknowledges the offset before the GETACK.
+            // Redis acknowledges the offset at which a GETACK starts, so do not wait for the bytes of a trailing GETACK.
             self.sequenced.push((request, if ends_with_getack { self.last_getack.start } else { end }));
         }
         is_urgent

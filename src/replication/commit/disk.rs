@@ -98,7 +98,8 @@ impl DiskFeed {
         let mut syncs = false;
         if let Some(offset) = offset.filter(|offset| self.has_offsets && self.offset != Some(*offset)) {
             self.chunks.push(format!("{OFFSET_ANNOTATION}{offset}\r\n").into());
-            // Fsync the first offset: an AOF without one would rank below even a replica that is far behind.
+            // Fsync the file's first offset. A node that restarts from an AOF without an offset would rank
+            // below even a replica that is far behind.
             syncs = self.offset.replace(offset).is_none();
         }
         if !self.chunks.is_empty() {

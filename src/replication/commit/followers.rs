@@ -21,7 +21,7 @@ pub(super) struct Follower {
     pub spooled: u64,
     /// Its writer, once the stream may be sent.
     sink: Option<Arc<dyn Sink>>,
-    /// Whether the writer has stopped, and has to be driven again.
+    /// Whether the writer has run out of data, so that `Sink::drive` must be called when more arrives.
     pub is_idle: bool,
     is_lagging: bool,
     /// Whether it has loaded its snapshot, and whether it has caught up since.
@@ -51,7 +51,8 @@ impl Follower {
         (self.is_loaded, self.was_current) = (true, self.was_current || !self.is_lagging);
     }
 
-    /// Returns the unsent offsets that the backlog need not keep, or `None` once it needs no spool.
+    /// Returns the range of unsent offsets that are already spooled or read by the writer, or `None` once the
+    /// replica no longer needs a spool.
     pub fn spool_range(&self) -> Option<Range<u64>> {
         (!self.was_current || self.sent < self.spooled).then(|| self.sent..self.taken.max(self.spooled))
     }

@@ -12,7 +12,7 @@ impl OffsetAges {
             Some((last, _)) if *last == offset => return,
             Some((last, _)) if *last > offset => self.0.clear(),
             _ if self.0.len() >= MAX_SAMPLES => {
-                // Keep samples that differ by 3% of their age.
+                // Thin out the samples: drop one if it follows the previous sample by at most 3% of that sample's age.
                 self.0.dedup_by(|(_, time), (_, earlier)| *time - *earlier <= (now - *earlier) / 32);
             }
             _ => {}

@@ -60,7 +60,8 @@ impl Replicas {
     }
 
     /// Adds a replica and resets the acknowledgements of older connections from its address, so that it is not counted twice.
-    /// Returns the stalled ones. A connection that still acknowledges belongs to another replica behind the same NAT.
+    /// Returns those older connections that have stalled, for the caller to close. One that keeps sending acknowledgements
+    /// belongs to another replica behind the same NAT.
     pub fn add(&mut self, new: Replica, now: u64) -> Vec<LinkId> {
         let mut stalled = Vec::new();
         for old in &mut self.list {

@@ -21,7 +21,7 @@ pub type ExportFilter = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 /// The runs with one stamp.
 pub(super) struct Group {
     pub runs: Vec<(Arc<Content>, Run)>,
-    /// Whether they belong to a tangled round.
+    /// Whether the runs are wrapped in a transaction, because a command of their round ran out of order (a *tangled* round).
     pub in_transaction: bool,
 }
 
@@ -82,7 +82,7 @@ type Key = (Db, Audience, bool);
 struct Output<'a> {
     pieces: VecDeque<Piece>,
     filter: Option<&'a ExportFilter>,
-    /// Copied commands that follow the pieces, and their key.
+    /// Copied commands that will form the next piece. They all have the same `key`.
     open: BytesMut,
     key: Key,
     /// The key for the closing EXEC, while a transaction is open.
@@ -98,7 +98,7 @@ impl Output<'_> {
                 self.add_to_transaction((db, to, content.of_replica), content, start..end)
             }
             LogPart::Commands { db, to, end } => self.append((db, to, content.of_replica), content, start..end),
-            // All stores are synchronized at a snapshot's cut, so no round is partially executed there.
+            // The transaction can end here: all stores are synchronized at a snapshot's cut, so no round is partially executed.
             LogPart::Cut(number) => {
                 self.end_transaction();
                 self.close();

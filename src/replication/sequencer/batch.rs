@@ -15,7 +15,8 @@ pub struct Prepared {
     pub(in crate::replication) after: Vec<LogMark>,
     pub(super) content: Content,
     pub(super) steps: SmallVec<[Step; 4]>,
-    /// Whether it has neither shares nor cuts, and the backlog can keep it whole.
+    /// Whether the batch has no share of a round, no snapshot cut and no AOF-only commands, and is at most `LARGE_BUFFER` bytes,
+    /// so that the backlog can keep it whole.
     is_plain: bool,
 }
 
@@ -23,7 +24,8 @@ pub struct Prepared {
 pub(super) struct Content {
     pub bytes: Bytes,
     pub parts: Vec<LogPart>,
-    /// Whether large commands are referenced instead of copied. That keeps all of `bytes` alive, so they must make up most of it.
+    /// Whether large commands are referenced instead of copied. A reference keeps all of `bytes` alive, so this is set only if
+    /// large commands make up most of the buffer.
     pub shares: bool,
     pub of_replica: bool,
     pub made_ns: u64,
@@ -44,7 +46,7 @@ pub(super) struct Run {
     pub parts: Range<usize>,
     /// The position of their first byte.
     pub start: usize,
-    /// Their size, and that of the parts that are too small to be shared.
+    /// The total size of the parts in bytes. `small` is the size of those that are small enough to always be copied.
     pub size: usize,
     pub small: usize,
 }
@@ -84,7 +86,7 @@ impl Prepared {
         let shares = all_small <= bytes.len() / 4;
         let may_be_kept = bytes.len() >= Threshold::SharedFrom.get() && (is_plain || shares);
         if may_be_kept && bytes.capacity() > bytes.len() + bytes.len() / 4 {
-            // The backlog keeps the whole allocation.
+            // Release the spare capacity, because the backlog would keep the whole allocation alive.
             bytes.shrink_to_fit();
         }
         let content = Content { bytes: bytes.into(), parts, shares, of_replica, made_ns };

@@ -8,7 +8,8 @@ use crate::contract::topology::NodeId;
 use crate::replication::options::Options;
 use std::collections::VecDeque;
 
-/// The Valkey version whose snapshots this node reads. Valkey sends no field TTLs to a replica that announces none.
+/// The Valkey version that this node announces, and whose snapshots it can read. Valkey sends no hash field TTLs to a replica
+/// that announces no version.
 const VALKEY_VERSION: &[u8] = b"9.0.0";
 
 /// A handshake command. The variant names appear in the log.
@@ -74,7 +75,7 @@ impl Handshake {
             (Request::Auth, Some(_)) => return Err(format!("Unable to AUTH to MASTER: {line}")),
             (Request::Identity, _) => self.check_identity(line)?,
             (Request::Psync, _) => return Ok(Step::HandlePsyncReply),
-            // Only Valkey supports this option, and only its snapshots depend on it.
+            // Ignore a rejected `version` option: only Valkey supports it, and only Valkey's snapshots depend on it.
             (Request::Capabilities, Some(error)) if error.ends_with(": version") => {}
             (_, Some(error)) => log::info!("(Non critical) Master does not understand REPLCONF ({request:?}): {error}"),
             (_, None) => {}
@@ -128,7 +129,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Advances a verification over the cluster bus. Returns whether PSYNC must be sent now.
+    /// Advances the verification of the primary's identity over the cluster bus. Returns whether PSYNC must be sent now.
     pub fn verify_over_bus(&mut self, last_ping: u64, answered: u64) -> bool {
         match self.identity {
             _ if !self.pending.is_empty() => {}

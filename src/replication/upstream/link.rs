@@ -37,7 +37,7 @@ pub(super) enum LoadMode {
     Spooled,
     /// The old data is flushed at once.
     Direct,
-    /// The old data remains until the load completes, and is served if it has the same replication ID.
+    /// The old data remains until the load completes. It is served meanwhile if the snapshot has the same replication ID.
     Swap { serves: bool },
 }
 
@@ -275,7 +275,7 @@ impl Upstream {
 
     fn abort(&mut self, actions: &mut Vec<Action>) {
         if matches!((&self.state, self.load_mode), (State::Loading, LoadMode::Swap { .. })) {
-            // The snapshot may already have replaced the data.
+            // The snapshot may already have replaced the data, so the old offset must not be used for a partial resync.
             self.consistent = false;
         }
         if self.is_synchronising() {
@@ -321,7 +321,7 @@ impl Upstream {
             log::warn!("Connection with the master {}:{} failed: {reason}", self.host, self.port);
         }
         if self.is_up() || self.is_synchronising() {
-            // The primary may have closed the link only to announce a new replication ID.
+            // Reconnect at once: the primary may have closed the link only to announce a new replication ID.
             self.retry_at = now;
         }
         if self.is_synchronising() {
@@ -382,7 +382,7 @@ impl Upstream {
         self.handshake.expect_primary(id);
     }
 
-    /// Advances a verification over the cluster bus. Returns whether PSYNC must be sent now.
+    /// Advances the verification of the primary's identity over the cluster bus. Returns whether PSYNC must be sent now.
     pub(super) fn verify_over_bus(&mut self, last_ping: u64, answered: u64) -> bool {
         matches!(self.state, State::Handshake) && self.handshake.verify_over_bus(last_ping, answered)
     }
@@ -492,7 +492,7 @@ impl Upstream {
         log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
     }
 
-    /// Prevents the primary from timing out during a long load.
+    /// Sends a newline while a snapshot is loading, so that the primary does not disconnect this replica for a timeout.
     pub(super) fn send_keepalive(&self, actions: &mut Vec<Action>) {
         if matches!(self.state, State::Loading) {
             actions.extend(self.link.map(|link| Action::Send(link, "\n".into())));

@@ -68,7 +68,7 @@ pub struct DataFile {
 
 impl DataFile {
     pub fn open(path: &Path) -> Result<DataFile> {
-        // Opening a FIFO would block.
+        // Check the file type first, because opening a FIFO would block.
         if !path.metadata().map_err(|error| error.to_string())?.is_file() {
             return Err("not a regular file".into());
         }
@@ -149,7 +149,8 @@ impl DataFile {
         self.check_end(self.read(activity, is_read && last[0] == 0xff && last[1..] != [0; 8], visit)?)
     }
 
-    /// Fails if data follows a snapshot. Older versions of redis-cli leave the 40-byte end mark of a diskless transfer.
+    /// Fails if data follows the snapshot that ends at `end`. Exactly 40 bytes are tolerated, because older versions of redis-cli
+    /// leave the end mark of a diskless transfer in the file.
     pub fn check_end(&self, end: u64) -> Result {
         match self.size - end {
             0 | 40 => Ok(()),

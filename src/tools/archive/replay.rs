@@ -49,7 +49,7 @@ pub fn replay(aofs: Vec<Aof>, memory: u64) -> Result<Vec<DataFile>> {
     Ok(snapshots)
 }
 
-/// Returns the part of each slot.
+/// Returns, for each slot, the index of the part in which it is replayed.
 fn assign_parts(aof: &mut Aof, memory: u64) -> Vec<usize> {
     let (groups, mut weights) = (Vec::from_iter((0..SLOTS).map(|slot| aof.group_of(slot))), vec![0; SLOTS]);
     groups.iter().zip(&aof.weights).for_each(|(group, weight)| weights[*group] += weight);

@@ -68,7 +68,7 @@ pub fn join(cluster: &Survey, new: &[Member]) -> Result {
 }
 
 fn plan_shard(cluster: &Survey, nodes: Vec<Node>) -> Result<Survey> {
-    // The shard may have failed over since an interrupted run.
+    // Prefer a node that already has slots as the primary: the shard may have failed over since an interrupted run.
     let primary = nodes.iter().find(|node| !node.row.slots.is_empty()).unwrap_or(&nodes[0]).row.id.clone();
     let mut plan = cluster.clone();
     for node in nodes {

@@ -95,7 +95,7 @@ fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
 /// Empties the folder and marks it as unfinished. Returns a lock on it.
 fn prepare(directory: &Path, started: &str) -> Result<File> {
     let lock = fs::create_dir_all(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
-    // Some network file systems cannot lock a directory.
+    // Ignore other locking errors, because some network file systems cannot lock a directory.
     if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
         return Err(at(directory)("another backup is writing there"));
     }
@@ -116,7 +116,7 @@ struct Owner {
 impl Owner {
     fn poll(&mut self) -> Result {
         let row = self.node.myself()?;
-        // A new epoch without new slots may mean that slots have left and returned.
+        // A new epoch without new slots may mean that slots have left and returned, so treat all slots as lost in that case.
         let is_unexplained = row.epoch != self.last.epoch && row.slots.without(&self.last.slots).is_empty();
         let lost = if is_unexplained { self.slots.clone() } else { self.slots.without(&row.slots) };
         (self.slots, self.last) = (self.slots.without(&lost).without(&row.open), row);

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The bytes that are requested from a node at once. Its output buffer counts toward `maxmemory`, and can cause evictions.
+/// The approximate number of bytes to request from a node at once. It is small because the node's output buffer counts toward
+/// `maxmemory`, and can cause evictions.
 const READ_BYTES: i64 = 256 << 10;
 
 /// Splits keys into batches of about `READ_BYTES`. `sizes` are their MEMORY USAGE replies; an error counts as a default size.

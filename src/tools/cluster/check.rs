@@ -42,7 +42,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             findings.retain(|finding| !ignored.iter().any(|rule| *rule == finding.rule));
             (nodes, findings)
         }
-        // Nothing was checked, so this finding cannot be ignored.
+        // Nothing was checked, so `--ignore` does not apply to this finding.
         Err(error) => {
             (Vec::new(), health::assess(&[Node { address, contact: Contact::Failed(error), ..Node::default() }]))
         }

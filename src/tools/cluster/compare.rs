@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 const PAGE: usize = 1000;
 const STRING_PAGE: usize = 256 * 1024;
-/// How far a replica may lag.
+/// How long a differing key is compared again before it is reported, to allow for replication lag.
 const MAX_LAG: Duration = Duration::from_secs(10);
 /// The allowed difference between expiry times. Older servers replicate relative TTLs, which drift.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
@@ -80,7 +80,7 @@ impl Digest {
                     .collect();
             }
             _ => {
-                // Servers format scores differently.
+                // Hash the parsed scores instead of their text, because servers format them differently.
                 let scored = |pair: &[Reply]| {
                     hash((&pair[0], pair[1].text().parse().map(|score: f64| (score + 0.0).to_bits()).ok()))
                 };

@@ -150,7 +150,8 @@ fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<
 pub fn check_formats(old: &[Member], new: &[Member]) -> Result {
     let mut newest = None;
     for (index, member) in old.iter().enumerate() {
-        // A dump ends with its version and a checksum. Redis before 7.0 lacks the command, and every server reads its format.
+        // A dump ends with its RDB version and a checksum. Redis before 7.0 lacks FUNCTION DUMP and is skipped, which is safe
+        // because every server reads its RDB format.
         let dump = member.pipeline(&[request("FUNCTION DUMP")])?.remove(0);
         newest = newest.max(dump.bytes().last_chunk::<10>().map(|end| (u16::from_le_bytes([end[0], end[1]]), index)));
     }

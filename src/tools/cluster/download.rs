@@ -6,7 +6,7 @@ use crate::node::simple_client::{Reply, SimpleClient, write_command};
 use crate::tools::progress::{POLL_INTERVAL, Progress, size};
 use std::time::{Duration, Instant};
 
-/// The default of `repl-timeout`. A server sends newlines while it prepares a snapshot.
+/// How long a server may stay silent: the default of `repl-timeout`. While preparing a snapshot, it sends newlines as keepalives.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A snapshot that has been taken, and is about to arrive.
@@ -32,7 +32,7 @@ pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> 
     let (mut client, explain) = (node.connect()?, |error| format!("{node}: {error}"));
     let mut greeting = vec![request("REPLCONF capa eof")];
     greeting.extend((!follows).then(|| request("REPLCONF rdb-only 1")));
-    // Otherwise Valkey uses a format without hash field TTLs.
+    // Announce a version to Valkey, which otherwise uses an RDB format without hash field TTLs.
     greeting.extend(node.info()?.is_valkey().then(|| request("REPLCONF version 9.1.0")));
     if let Reply::Error(error) = client.pipeline(&greeting).map_err(explain)?.remove(0) {
         return Ok(Offer::Forbidden(error));

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(3600);
-/// A manual failover gives up after 5 s, and its write pause ends after 10 s.
+/// The interval between CLUSTER FAILOVER attempts. A manual failover gives up after 5 s, and its write pause ends after 10 s.
 const FAILOVER_RETRY: Duration = Duration::from_secs(10);
 const KEYS_PER_SCAN: usize = 200;
 
@@ -127,7 +127,7 @@ impl From<Reply> for Info {
 }
 
 impl Row {
-    /// Fails if the node is down or has an open slot.
+    /// Fails if the node is down, or has a slot in the migrating or importing state.
     pub fn check(&self) -> Result {
         if self.is_down() {
             let remedy = if self.slots.is_empty() { "remove" } else { "recover" };
@@ -204,7 +204,8 @@ impl Member {
         Ok(result)
     }
 
-    /// Runs a pipeline in `db`, returning error replies as values. Reconnects once, because a role change can disconnect it.
+    /// Runs a pipeline in `db`, returning error replies as values. Reconnects and retries once, because a node can close its
+    /// connections when its role changes.
     pub fn pipeline_in(&self, db: u32, commands: &[Request]) -> Result<Vec<Reply>> {
         let attempt = || self.with_client(db, |client| client.pipeline(commands));
         attempt().or_else(|_| attempt())

@@ -66,7 +66,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (mut compared, mut lacks) = (0, Vec::new());
     for (member, primary) in successors.iter().zip(&primaries).filter(|(member, old)| member.id != old.row.id) {
         compared += if options.get_flag("no-compare") { 0 } else { compare(primary.live()?, member)? };
-        // A replica ignores maxmemory until it is promoted.
+        // Check the actual memory usage before the failover, because a replica ignores `maxmemory` until it is promoted.
         lacks.extend(memory_shortfall(member, &member.info()?, 0));
     }
     refuse(options, lacks)?;
@@ -133,7 +133,7 @@ fn survey(entry: &Member, new: &[Member]) -> Result<Survey> {
 fn plan(cluster: &Survey, new: &[Member]) -> Result<Survey> {
     let (primaries, mut plan) = (Vec::from_iter(cluster.primaries()), cluster.clone());
     let mut nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;
-    // Replicas that have a shard stay there.
+    // Assign shards only to the extra nodes that have none yet. Those that already belong to a shard stay there.
     let (mut unplaced, mut shards) = (Vec::new(), Vec::new());
     for (index, node) in nodes.split_off(primaries.len()).into_iter().enumerate() {
         if cluster.primary_of(&node).is_none() {

@@ -56,7 +56,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("{node} has no slots{}", hint.unwrap_or_default()));
     }
     if !leaving.is_empty() && leaving.iter().all(|node| !is_live_primary(node)) {
-        // After a failover, balancing would move the slots back to the shard that was being drained.
+        // The named nodes may have failed over while being drained. Stop, because balancing would move slots back to their shard.
         print("nothing is to be moved");
         return Ok(());
     }
@@ -116,7 +116,7 @@ impl<'a> Rebalance<'a> {
         let keys = weights(&Vec::from_iter(sources.map(|node| primaries[node].clone())), "keys")?;
         let (infos, mut bytes, mut outcome) =
             (primaries.iter().map(Member::info).collect::<Result<Vec<_>>>()?, vec![0.0; SLOTS], cluster.clone());
-        // Sizes matter only if a target could not take all data of its sources.
+        // Measure the slots' sizes only if a target lacks the memory for the entire datasets of its sources.
         let is_tight = |target: usize| {
             let most =
                 moves.keys().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
@@ -287,7 +287,7 @@ fn plan(owned: &[Vec<Slot>], weights: &[f64], leaving: &[bool], threshold: f64) 
     moves
 }
 
-/// Runs one migration. The source fails it if it stalls.
+/// Runs one migration and waits for its outcome. No timeout is needed here, because the source aborts a migration that stalls.
 fn migrate(source: &Member, target: &Member, slots: &SlotSet, watch: &mut Watch) -> Result {
     let ranges: String =
         slots.ranges().iter().map(|(first, last)| format!("{} {} ", first.number(), last.number())).collect();
@@ -297,7 +297,7 @@ fn migrate(source: &Member, target: &Member, slots: &SlotSet, watch: &mut Watch)
     loop {
         std::thread::sleep(MIGRATION_POLL);
         let jobs = source.call("CLUSTER GETSLOTMIGRATIONS")?;
-        // The newest job is listed first.
+        // The newest job is listed first, so take our job's name from the first reply, and find the job by that name afterwards.
         let job = jobs.list().iter().find(|job| *name.get_or_insert_with(|| text(job, "name")) == text(job, "name"));
         let job = job.ok_or_else(|| format!("{source} no longer lists the migration: run the command again"))?;
         match text(job, "state").as_str() {

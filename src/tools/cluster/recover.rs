@@ -63,7 +63,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         .iter()
         .filter(|member| plan.promoted.contains(&member.id) || discards && plan.empty.contains(&member.id))
     {
-        // An earlier promotion may have restored the majority, which then elects a replica itself.
+        // Ignore an error if the replica has become a primary anyway: an earlier promotion may have restored the majority, which
+        // then elects a replica itself.
         if let Err(error) = take_over_if_orphaned(replica, &cluster)
             && replica.myself()?.primary.is_some()
         {
@@ -189,7 +190,7 @@ fn reassign(cluster: &Survey) -> Result {
             SlotSet::from_iter(lost.iter().zip(&owners).filter(|(_, owner)| owner.1 == index).map(|(slot, _)| slot));
         if !own.is_empty() {
             let arguments = own.to_string().replace('-', " ");
-            // This primary may still map the slots to a former owner.
+            // This primary may still map the slots to a former owner. Unassign those first, or ADDSLOTSRANGE would fail.
             let claimed = SlotSet::from_iter(
                 primary.all_rows()?.iter().flat_map(|row| row.slots.iter()).filter(|it| own.has(*it)),
             );
@@ -197,7 +198,7 @@ fn reassign(cluster: &Survey) -> Result {
                 primary.call(&format!("CLUSTER DELSLOTSRANGE {}", claimed.to_string().replace('-', " ")))?;
             }
             primary.call(&format!("CLUSTER ADDSLOTSRANGE {arguments}"))?;
-            // A dead owner that returns must not win the slots back.
+            // Raise the epoch, so that a dead owner that returns cannot win the slots back.
             primary.call("CLUSTER BUMPEPOCH")?;
             wait_for_ownership(primary, &cluster.members())?;
         }

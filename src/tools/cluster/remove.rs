@@ -69,7 +69,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         take_over(successor, &cluster.members())?;
     }
     if let Some(rebalance) = rebalance {
-        // A migration would wait for a dead replica.
+        // Remove the dead nodes first, because a slot migration would wait for a dead replica.
         let dead = Vec::from_iter(leaving.iter().filter(|node| node.member.is_none()).cloned());
         expel(&entry, &dead).and_then(|()| rebalance.run())?;
     }
@@ -96,7 +96,7 @@ pub fn expel(entry: &Member, leaving: &[Node]) -> Result {
         return Err(format!("{node} has slots again: run the command again"));
     }
     leaving.iter().for_each(|node| cluster.remove(&node.row.id));
-    // A node cannot forget its own primary.
+    // A node cannot forget its own primary, so first attach the replicas of leaving nodes to other primaries.
     for orphan in Vec::from_iter(leaving.iter().flat_map(|node| cluster.replicas(&node.row.id)).cloned()) {
         let (id, primary) = (orphan.row.id.clone(), cluster.neediest(&orphan.place)?.row.id.clone());
         cluster.plan(orphan, Some(&primary), SlotSet::default());

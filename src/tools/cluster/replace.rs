@@ -39,7 +39,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
         }
         (_, Some(primary)) => primary,
-        // If the old node is dead, replica migration may already have replaced it, leaving another shard short.
+        // If the old node is dead, join its shard only if that has the fewest replicas: replica migration may already have filled
+        // the gap, leaving another shard short.
         (Some(primary), None) if old.member.is_some() || has_fewest_replicas(&cluster, primary) => primary,
         _ => cluster.neediest(&node.place)?,
     };

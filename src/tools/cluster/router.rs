@@ -53,7 +53,7 @@ pub struct Router {
     primaries: Vec<Member>,
     /// For each slot, the index of its owner in `primaries`.
     owners: Vec<usize>,
-    /// The nodes that can report a new topology. Without any, redirects are errors.
+    /// The addresses of the nodes to ask for a new topology. If this is empty, redirects are returned as errors.
     seeds: Vec<String>,
     /// The targets of ASK redirects, by address.
     importers: HashMap<String, Member>,
@@ -126,7 +126,7 @@ impl Router {
         batch.commands.iter().map(|(slot, _)| self.owners[slot.index()]).map(receive).collect()
     }
 
-    /// Executes commands that may be repeated and reordered. It follows redirects, and waits for failovers.
+    /// Executes commands, which must be safe to repeat and reorder. Follows redirects, and waits for failovers.
     pub fn execute(&mut self, db: u32, batch: &Batch) -> Result<Vec<Reply>> {
         let (mut replies, started, mut progress) = (self.attempt(db, batch), Instant::now(), Progress::start());
         loop {

@@ -82,7 +82,8 @@ impl Survey {
         Ok(Survey { nodes })
     }
 
-    /// Like [`take`](Self::take), for a cluster that serves all slots. Waits for the migration of an interrupted run.
+    /// Like [`take`](Self::take), but first waits for running slot migrations, such as one that an interrupted run has started.
+    /// Fails unless the cluster serves its slots.
     pub fn take_settled(entry: &Member) -> Result<Survey> {
         let mut cluster = Survey::default();
         wait_while(|| {
@@ -99,7 +100,7 @@ impl Survey {
         };
         for primary in self.primaries() {
             let node = primary.live()?;
-            // Older servers lack the command.
+            // Older servers lack this command, so an error counts as no migration.
             if node.call("CLUSTER GETSLOTMIGRATIONS").is_ok_and(|jobs| jobs.list().iter().any(is_running))
                 || node.myself()?.slots != primary.row.slots
             {

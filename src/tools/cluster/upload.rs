@@ -17,7 +17,7 @@ use crate::tools::commands;
 use crate::tools::progress::in_parallel;
 use std::sync::Mutex;
 
-/// A larger collection is built in steps, so that it does not block its node or exceed `proto-max-bulk-len`.
+/// A collection above this size is built in steps, so that it does not block its node or exceed `proto-max-bulk-len`.
 const LARGE: usize = 16 << 20;
 /// The threshold for streams. It is higher because only RESTORE preserves consumer timestamps.
 const LARGE_STREAM: usize = 400 << 20;

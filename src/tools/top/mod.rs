@@ -47,7 +47,7 @@ fn command() -> Command {
         .arg(Arg::new("address").value_name("HOST:PORT").help("A node [localhost:6379]"))
         .arg(Arg::new("once").long("once").action(ArgAction::SetTrue).help("Print one report and exit"))
         .args(Access::arguments().map(|argument| argument.help_heading("Connection options, as in redis-cli")))
-        // With a user name, AUTH also succeeds on a node that needs no password.
+        // Always send a user name, because AUTH then also succeeds on a node that needs no password.
         .mut_arg("user", |user| user.default_value("default"))
         .after_help("Keys: Up and Down select a node, q quits.")
 }

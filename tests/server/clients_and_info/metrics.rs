@@ -22,7 +22,7 @@ fn scrape<const N: usize>(node: &Node, names: [&str; N]) -> [u64; N] {
 
 #[test]
 fn descriptions_name_their_units() {
-    // `manual::reference_of_metrics_is_current` keeps this page equal to what nodes serve.
+    // Checking docs/metrics.md is enough: `manual::reference_of_metrics_is_current` keeps it equal to what nodes serve.
     for row in include_str!("../../../docs/metrics.md").lines().filter(|line| line.starts_with("| `")) {
         let (name, rest) = row.split_once("` |").unwrap();
         assert!(!rest.contains("INFO"), "{row}");
@@ -36,7 +36,8 @@ fn descriptions_name_their_units() {
 
 #[test]
 fn dashboard_rates_span_several_scrapes_at_the_default_interval() {
-    // Without a minimum step, Grafana assumes a scrape every 15 s. Prometheus defaults to one per minute.
+    // Each rate query must set a minimum step of one minute, the default scrape interval of Prometheus. Otherwise Grafana assumes
+    // a scrape every 15 s, and the rate's window can be too short to contain two samples.
     for target in include_str!("../../../tuning/grafana.json").split("\"refId\"") {
         for range in target.split("}[").skip(1) {
             assert!(range.starts_with("$__rate_interval]") && target.contains(r#""interval": "1m""#), "{target}");

@@ -171,7 +171,7 @@ fn clients_get_the_announced_address_and_zone() {
 #[test]
 fn a_replica_on_another_machine_migrates_to_an_orphan() {
     let mut nodes = [(); 5].map(|()| ours());
-    // Redis's rule would select the lower ID.
+    // Sort so that `near` has a lower ID than `far`. Redis migrates the replica with the lowest ID, so it would choose `near`.
     nodes.sort_by_cached_key(Node::id);
     for (node, machine) in nodes.iter().zip(["ä", "b", "ä", "ö", "c"]) {
         ok(node, &format!("CONFIG SET cluster-announce-machine {machine} cluster-node-timeout 5000"));
@@ -202,7 +202,7 @@ fn each_peer_gets_only_the_extensions_that_it_knows() {
     ok(&nodes[0], &format!("{ANNOUNCE} cluster-announce-human-nodename a,b cluster-announce-machine m"));
     ok(&nodes[2], "CONFIG SET cluster-announce-human-nodename second");
     ok(&nodes[3], "CONFIG SET cluster-announce-human-nodename third");
-    // Separate clusters, because Redis and Valkey send each other unknown extensions.
+    // Form a separate cluster with each peer, because Redis and Valkey send each other unknown extensions.
     for (peer, name) in nodes[1..].iter().zip([None, Some("(second)"), Some("(third)")]) {
         ok(&nodes[0], "CLUSTER RESET HARD");
         Node::form_cluster(&[&nodes[0], peer], 1);
@@ -264,7 +264,7 @@ fn a_replica_that_was_given_a_slot_can_be_reconfigured() {
     replicate(&replica, &primary);
     ok(&primary, "CLUSTER DELSLOTS 0");
     let mut client = replica.connect();
-    // A packet in flight may assign the slot again.
+    // Retry, because a packet still in flight may give the slot back to the primary between the two commands.
     eventually("the replica claims the slot", || {
         client.run("CLUSTER DELSLOTS 0");
         client.run("CLUSTER ADDSLOTS 0") == "+OK\r\n"

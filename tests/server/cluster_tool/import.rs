@@ -9,7 +9,8 @@ use std::sync::mpsc::{TryRecvError, channel};
 
 const SOURCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"];
 
-/// Runs an import, and calls `meanwhile` with its process ID once it is in sync. Returns its error message, if it fails.
+/// Runs the import tool, and calls `meanwhile` with the tool's process ID once the target is in sync. Returns the tool's output,
+/// or its error message if it fails.
 fn import(fleet: &Fleet, arguments: &str, meanwhile: impl FnOnce(u32)) -> Result<String, String> {
     let mut tool =
         fleet.command(&format!("import {arguments}")).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -52,7 +53,7 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
             drop(stop);
             writer.join().unwrap();
             counting.finish(source);
-            // The key expires on the target before its later writes arrive.
+            // Pause the tool, so that a key expires on the target before the source's later writes to that key arrive.
             run_all(source, "SET {b}late 5 EX 9000");
             eventually("the key arrives", || nodes[0].connect().run("EXISTS {b}late").int() == 1);
             signal("-STOP", tool);

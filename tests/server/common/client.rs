@@ -123,7 +123,7 @@ impl Client {
     /// Sends a command whose arguments are separated by single spaces, and returns its reply.
     pub fn run(&mut self, line: &str) -> Raw {
         let reply = self.call(&line.split(' ').collect::<Vec<_>>());
-        // Two servers that both refuse DEBUG DIGEST would seem to have the same data.
+        // Fail if DEBUG is disabled. Otherwise two servers that both refuse DEBUG DIGEST would seem to have the same data.
         let is_disabled = line.starts_with("DEBUG ") && reply.starts_with(b"-ERR DEBUG command not allowed");
         assert!(!is_disabled, "{line} needs --enable-debug-command yes");
         reply
@@ -207,7 +207,7 @@ impl Client {
         let mut chunk = [0; 64 * 1024];
         let count = loop {
             match self.stream.read(&mut chunk) {
-                // The kernel does not restart an interrupted read on a socket that has a timeout.
+                // Retry here, because the kernel does not restart an interrupted read on a socket that has a timeout.
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 result => break result?,
             }

@@ -137,7 +137,8 @@ impl Node {
         Node::spawn_with(program, &[], ports, args)
     }
 
-    /// Spawns `program` with `file` first, as redis-server requires. `args` come after the defaults, and so override them.
+    /// Spawns `program`. The arguments in `file` come first, where redis-server expects its configuration file. `args` come after
+    /// the defaults, and so override them.
     fn spawn_with(program: &str, file: &[&str], ports: Ports, args: &[&str]) -> Node {
         let folder = TempDir::new().expect("a temporary folder");
         let child = launch(program, file, ports.base(), args, folder.path());

@@ -15,7 +15,7 @@ fn replace_with_empty_server(args: &[&str], extra: &[&str], log: &str) {
         replica.connect().run("CONFIG SET cluster-replica-validity-factor 0 cluster-replica-no-failover yes"),
         "+OK\r\n"
     );
-    // Without this voter, the primary cannot be marked FAIL before its address is lost.
+    // Pause one voter, so that there is no quorum to mark the primary FAIL before the empty server has taken its address.
     voter.signal("STOP");
     primary.signal("KILL");
     primary.wait();

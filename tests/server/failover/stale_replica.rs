@@ -67,7 +67,7 @@ fn disconnected_replica_is_not_elected_after_sigterm() {
     restart_with_dropped_link("TERM");
 }
 
-/// Without fast detection, the primary returns before any failover, as it can after a power loss.
+/// Disables fast failure detection, so that a killed primary restarts before any failover, as it can after a power loss.
 const SLOW_FAILOVER: [&str; 6] =
     ["--appendonly", "yes", "--cluster-node-timeout", "60000", "--cluster-fast-failure-detection", "no"];
 
@@ -106,7 +106,8 @@ fn primary_that_confirms_writes_does_not_yield_to_a_replica_that_is_behind() {
         confirm(&nodes[0], "first");
         drop_link(&nodes[0], &nodes[3]);
         write(&nodes[0]);
-        // On the second restart, the replica's offset is compared with a new replication history.
+        // Restart twice. The second time, the replica's offset is compared with the new replication history that the first
+        // restart began.
         for _ in 0..2 {
             eventually("the AOF has the offset", || {
                 let info = nodes[0].connect().run("INFO replication").text();
@@ -194,7 +195,7 @@ fn replica_with_a_silently_stalled_link_is_not_elected() {
         eventually("the replica uses the relay", || is_in_sync(&nodes[3]));
         is_stalled.store(true, Ordering::SeqCst);
         write(&nodes[0]);
-        // WAIT times out on the periodic tick, which also reports the primary's offset to the voters.
+        // Let WAIT time out, to be sure that a periodic tick has run. That tick also reports the primary's offset to the voters.
         (0..2).for_each(|_| assert_eq!(client.run("WAIT 2 100").first(), Some(&b':')));
         stop(&mut nodes[0], "KILL");
         assert_no_loss(&mut nodes, args);

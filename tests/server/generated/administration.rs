@@ -12,7 +12,7 @@ use crate::common::client::Client;
 use coreslot::base::random::Random;
 use std::collections::BTreeMap;
 
-/// Commands after whose success the test starts new servers.
+/// Commands that leave a server unfit for further comparisons. If one succeeds, the test starts new servers.
 const DISRUPTIVE: &[&str] = &[
     "shutdown",
     "replicaof",
@@ -36,7 +36,7 @@ fn cluster() {
     check("yes");
 }
 
-/// Starts coreslot, followed by the references.
+/// Starts coreslot and the reference servers, and returns them in that order.
 fn start(cluster: &str, random: &mut Random) -> Vec<Node> {
     let args =
         ["--cluster-enabled", cluster, "--repl-diskless-sync-delay", "0", "--data-cores", ["1", "3"][random.index(2)]];
@@ -88,7 +88,7 @@ fn run(node: &mut Node, call: &Call, resp3: bool) -> Value {
         client.begin("CLIENT REPLY ON");
     }
     if call.name().ends_with("sync") {
-        // A snapshot follows, which is not RESP.
+        // Look only at the first byte: an accepted SYNC or PSYNC is followed by a snapshot, which cannot be parsed as RESP.
         return Value::note(if client.peek() == b'-' { "rejected" } else { "accepted" });
     }
     let Ok(reply) = client.try_reply() else { return Value::note(&format!("{}", node.wait())) };

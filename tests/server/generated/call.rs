@@ -22,7 +22,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Generates a comparable call that contains `token`, if one is given.
+    /// Generates a call that satisfies `is_comparable` and contains the option keyword `token`, if one is given.
     pub fn generate(
         command: &Rc<Command>,
         token: Option<&str>,

@@ -29,7 +29,8 @@ pub fn is_implemented(command: &Command, token: Option<&str>) -> bool {
     !NOT_IMPLEMENTED.iter().any(|entry| [&command.group, &command.name, &option].iter().any(|name| name == entry))
 }
 
-/// Returns whether a call is never generated.
+/// Returns whether the generator must skip a call, because coreslot lacks one of its options or is known to treat it differently
+/// from the reference servers.
 pub fn is_excluded(call: &Call) -> bool {
     call.tokens().any(|token| !is_implemented(&call.command, Some(token)))
         || match call.name() {
@@ -37,18 +38,20 @@ pub fn is_excluded(call: &Call) -> bool {
             "client|tracking" => call.is_mutated() && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
             "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
-            // coreslot accepts Redis's option order with Valkey's options, and a filter or STATUS that selects nothing.
+            // coreslot is more lenient. HSETEX accepts Valkey's NX and XX in Redis's option order. A CLIENT LIST filter, or
+            // CLUSTER MIGRATION STATUS (further below), may select nothing.
             "hsetex" => call.is_mutated() && (call.has("NX") || call.has("XX")),
             "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
             // Valkey accepts NOT-ID without an ID. coreslot rejects it.
             "client|kill" => call.is_mutated() && call.has("NOT-ID"),
             // Valkey ignores arguments after the timeout. coreslot rejects them.
             "cluster|setslot" => call.args.iter().rev().skip(2).any(|arg| arg.eq_ignore_ascii_case("TIMEOUT")),
-            // coreslot accepts a negative cursor, like Redis 7.0. That version lacks these options, so no reference matches.
+            // coreslot accepts a negative cursor, like Redis 7.0. But Redis 7.0 lacks NOVALUES and NOSCORES, so no reference
+            // server gives the same reply.
             "hscan" | "zscan" if call.has("NOVALUES") || call.has("NOSCORES") => {
                 call.args.get(2).is_some_and(|cursor| cursor.starts_with('-'))
             }
-            // Redis replies twice: with the value, then with an error about the digest.
+            // If the digest has the wrong length, Redis replies twice: with the value, then with an error.
             "set" if call.has("GET") => call
                 .args
                 .windows(2)
@@ -89,7 +92,8 @@ pub fn runs_in_script(call: &Call) -> bool {
     !(call.has("BLOCK") && call.has("CLAIM"))
 }
 
-/// Entries released by XNACK belong to a consumer with an empty name, which XPENDING and XINFO show.
+/// Returns whether later replies about the call's keys can no longer be compared. In coreslot, entries released by XNACK belong
+/// to a consumer with an empty name, which XPENDING and XINFO show.
 pub fn changes_later_replies(call: &Call) -> bool {
     call.name() == "xnack"
 }
@@ -130,13 +134,14 @@ pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
         || is_new_and_malformed && outcome.ours.is_error() != outcome.theirs.is_error() && call.command.has_conflict(&call.args)
         // coreslot checks the arguments even if the key is missing.
         || is_new_and_malformed && outcome.ours.is_error() && outcome.their_data.is_empty()
-        // A trim with ACKED deletes like XDEL, and an approximate one with ACKED or DELREF can stop at another entry.
+        // In coreslot, a trim with ACKED updates `max-deleted-entry-id` as XDEL does. An approximate trim with ACKED or DELREF
+        // can also stop at a different entry than in Redis.
         || trim::is_equivalent(call, [outcome.ours, outcome.theirs], [outcome.our_data, outcome.their_data])
         // Valkey ignores an invalid TTL if the condition of HSETEX fails. coreslot rejects it, as Redis does.
         || call.name() == "hsetex" && outcome.ours.text().starts_with("ERR invalid expire") && outcome.theirs.text() == "0"
         // Valkey sometimes checks the keys of a script against the wrong slot.
         || outcome.theirs.text().starts_with("ERR Attempted to access a non local key") && is_in_one_slot(call)
-        // XNACK drops a pending entry that is no longer in the stream.
+        // coreslot's XNACK drops a pending entry that is no longer in the stream, whereas Redis keeps it.
         || call.name() == "xnack" && outcome.their_data.values().any(|key| has_released_deleted_entry(&key.items()[0]))
 }
 

@@ -106,7 +106,7 @@ pub struct Generator<'a> {
     command: &'a Command,
     keys: &'a Keys,
     random: &'a mut Random,
-    /// The length of every repeated argument, so that counts, keys, IDs and weights agree.
+    /// The number of times that each repeatable argument occurs. It is shared, so that counts, keys, IDs and weights agree.
     repeats: usize,
 }
 

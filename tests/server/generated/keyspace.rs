@@ -94,8 +94,8 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans steps that create keys, then run a valid call with the option, a mutated call and a related command, in varying
-    /// order.
+    /// Plans steps that create keys, then run three calls in varying order: a valid one that uses the option `token`, a mutated
+    /// one, and one of a related command.
     fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
         let one_slot = self.topology != Topology::Standalone && self.random.index(20) > 0;
         let keys = Keys::new(&mut self.random, one_slot);
@@ -107,7 +107,8 @@ impl Planner<'_> {
             self.related(command, &keys),
         ];
         calls.rotate_left(self.random.index(3));
-        // The order in which CLAIM takes entries delivered in the same millisecond is unspecified. Fixtures have no such entries.
+        // Run at most one call with CLAIM, directly after the fixture. CLAIM takes entries that were delivered in the same
+        // millisecond in an unspecified order. Fixtures have no such entries, but other calls could create them.
         let claim = calls.iter().find(|call| call.has("CLAIM")).cloned();
         for call in claim.into_iter().chain(calls.into_iter().filter(|call| !call.has("CLAIM"))) {
             let mode = match self.random.index(if call.may_stay_blocked() { 8 } else { 4 }) {
@@ -163,7 +164,7 @@ impl Planner<'_> {
 }
 
 struct Failure {
-    /// The commands and the kind of difference. Shrinking preserves it.
+    /// The command names and the kind of difference. Shrinking accepts a simpler scenario only if it fails with the same title.
     title: String,
     report: String,
     /// The steps up to the one that failed.

@@ -66,7 +66,7 @@ fn targets(grammars: &[&Grammar], select: impl Fn(&Command) -> bool) -> Vec<Targ
     targets
 }
 
-/// Applies `GENERATED_ONLY`, a comma-separated list of commands and groups.
+/// Returns whether `GENERATED_ONLY`, a comma-separated list of commands and groups, includes the command or is unset.
 fn is_selected(command: &Command) -> bool {
     std::env::var("GENERATED_ONLY")
         .map_or(true, |only| only.split(',').any(|name| name == command.name || name == command.group))

@@ -45,7 +45,8 @@ pub fn reply(call: &Call, mut reply: Value) -> Value {
     reply
 }
 
-/// Keeps only the code of every error. Servers differ in whether they check the arguments or the key's type first.
+/// Keeps only the code of every error. WRONGTYPE becomes ERR, because servers differ in whether they check the arguments or the
+/// key's type first.
 pub fn error_codes(value: &Value) -> Value {
     let mut value = value.clone();
     value.walk(&|value| {
@@ -121,7 +122,7 @@ pub fn xinfo(value: &mut Value) {
     pending_entries(value);
     value.walk(&|value| {
         let Value::List(_, items) = value else { return };
-        // Entries released by XNACK belong to a consumer with an empty name.
+        // Hide the consumer with an empty name, in which coreslot keeps the entries released by XNACK.
         items.retain(|item| item.field("name").is_none_or(|name| !name.text().is_empty()));
         let is_dropped =
             |name: &str| ["idle", "seen-time"].iter().chain(XINFO_FIELDS).any(|field| name.starts_with(field));

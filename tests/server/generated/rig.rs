@@ -116,7 +116,7 @@ impl Rig {
         });
     }
 
-    /// Runs a step everywhere. Returns coreslot's reply if a reference confirmed it.
+    /// Runs a step on coreslot and on every reference server. Returns coreslot's reply if it matches a reference server's.
     pub fn run(&mut self, step: &Step) -> Result<Option<Value>, String> {
         match step {
             Step::Fixture(commands) => {
@@ -234,7 +234,8 @@ impl Rig {
         let barrier = [vec!["SET", "barrier", "1"], vec!["DEL", "barrier"], vec!["WAIT", "1", "20000"]];
         let acknowledged = pipeline(self.primary.control(), &barrier).remove(2);
         assert_eq!(acknowledged.text(), "1", "the replica acknowledges");
-        // A full resync after an error would hide the difference. Earlier releases lack the field.
+        // Check that the replica applied every write, because a full resync after an error would hide the difference. The field
+        // may be missing when an earlier coreslot release is tested.
         let info = self.replica.control().run("INFO replication");
         assert!(info.contains("replica_apply_errors:0\r") || !info.contains("replica_apply_errors"), "{info:?}");
         check("the replica", &data, &everything(&mut self.replica))?;

@@ -61,7 +61,8 @@ impl Keys {
         Keys::with_prefix(if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") })
     }
 
-    /// The prefix must end with its only colon.
+    /// Creates keys whose names start with `prefix`. It must end with a colon and contain no other, because `named_by` splits a
+    /// name at the first colon.
     pub fn with_prefix(prefix: String) -> Keys {
         Keys { prefix, is_single: false }
     }

@@ -47,7 +47,7 @@ static SINK: LazyLock<u16> = LazyLock::new(|| {
 /// Encodes a command, with its placeholders replaced.
 pub fn request<A: AsRef<str>>(args: &[A]) -> Vec<u8> {
     let expand = |arg: &A| match arg.as_ref() {
-        // The string "10" in RDB 9.
+        // The DUMP payload of the string "10", in RDB version 9.
         PAYLOAD => b"\x00\xc0\n\t\x00\xbem\x06\x89Z(\x00\n".to_vec(),
         PORT => SINK.to_string().into_bytes(),
         arg => arg.as_bytes().to_vec(),
@@ -74,7 +74,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Generated commands go to `port`, which may belong to a proxy in front of `node`.
+    /// Connects to `node`. Generated commands go to `port`, which may belong to a proxy in front of `node`.
     pub fn new(node: Node, port: u16, databases: usize) -> Server {
         let connect = |port, first: String| {
             let mut client = Client::connect(port);
@@ -167,7 +167,7 @@ fn contents(client: &mut Client, key: &str, kind: Value) -> Value {
     if kind.text() == "hash" {
         let fields: Vec<&str> = parts[0].pairs().map(|(field, _)| field).collect();
         let ttls = ask(client, &[&["HPEXPIRETIME", key, "FIELDS", &fields.len().to_string()], &fields[..]].concat());
-        // Redis 7.0 has no field TTLs, and replies with an error.
+        // Record field TTLs only if there are any, so that other hashes match on Redis 7.0, where HPEXPIRETIME is an error.
         parts.extend(Some(ttls).filter(|ttls| ttls.texts().any(|ttl| ttl != "-1")));
     }
     parts[1..].iter_mut().for_each(normalize::milliseconds);

@@ -34,7 +34,7 @@ pub fn is_equivalent(call: &Call, replies: [&Value; 2], data: [&Data; 2]) -> boo
         && without(ours, &optional, &ignored).matches(&without(theirs, &optional, &ignored))
 }
 
-/// Returns whether the trim may delete an entry, which the stream `keeper` still has.
+/// Returns whether the trim was allowed to delete the entry `id`. `keeper` is the one of `streams` that still has that entry.
 fn may_delete(call: &Call, id: Id, keeper: &Value, streams: [&Value; 2]) -> bool {
     let threshold = call.args.iter().skip_while(|arg| *arg != "~").nth(1).and_then(|arg| parse_id(arg));
     let is_excess = threshold.is_some_and(|threshold| match call.has("MINID") {

@@ -80,7 +80,7 @@ impl Value {
         visit(self);
     }
 
-    /// Sorts a list whose elements are `width` items long.
+    /// Sorts a list in groups of `width` consecutive items, such as 2 for field-value pairs.
     pub fn sort(&mut self, width: usize) {
         if let Value::List(_, items) = self {
             let mut elements: Vec<_> = items.chunks(width).collect();

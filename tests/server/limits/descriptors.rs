@@ -15,7 +15,7 @@ fn maxclients_fits_the_descriptor_limit() {
         let node = Node::spawn_under(&["prlimit", limit], &args).ready();
         let mut client = node.connect();
         let most = info(&mut client, "maxclients");
-        // The connection that probed the node at startup may still count.
+        // Stay one client below the limit, because the connection that probed the node at startup may still be counted.
         let mut others = Vec::from_iter((2..most).map(|_| node.connect()));
         others.iter_mut().for_each(|other| other.begin("PING"));
         others.iter_mut().for_each(|other| assert_eq!(other.reply(), "+PONG\r\n"));
@@ -28,7 +28,7 @@ fn maxclients_fits_the_descriptor_limit() {
 
 #[test]
 fn added_cores_get_the_same_budget_as_at_startup() {
-    // Root could otherwise raise the hard limit.
+    // When running as root, drop CAP_SYS_RESOURCE, with which the node could raise its hard descriptor limit.
     let wrapper = ["setpriv", "--bounding-set=-sys_resource", "prlimit", "--nofile=256"];
     let wrapper = &wrapper[if rustix::process::geteuid().is_root() { 0 } else { 2 }..];
     let start = |cores| {
@@ -76,7 +76,7 @@ fn an_inaccessible_file_prevents_startup() {
     ];
     for (name, args) in cases {
         let dir = tempfile::tempdir().unwrap();
-        // Unlike missing permissions, a link to itself also stops root.
+        // Make the file a symbolic link to itself. Removing its permissions would not keep root from opening it.
         std::os::unix::fs::symlink(name, dir.path().join(name)).unwrap();
         let (status, log) = Node::refused(&[&["--dir", dir.path().to_str().unwrap()], &args[..]].concat());
         assert!(!status.success() && log.contains("symbolic links"), "{name}: {log}");

@@ -31,7 +31,8 @@ fn flooded(command: &str) -> Vec<u8> {
     [command.as_bytes(), &encode(&["EXISTS", &"x".repeat(MIB)])].concat()
 }
 
-/// Waits until each data core is seen asleep many times in a row. A spinning thread is runnable however busy the machine is.
+/// Waits until each data core's thread is seen asleep many times in a row. This detects a busy loop even on a loaded machine,
+/// because a spinning thread stays runnable while it waits for a CPU.
 fn await_sleep(admin: &mut Client) {
     for thread in fs::read_dir(format!("/proc/{}/task", info(admin, "process_id"))).unwrap() {
         let path = thread.unwrap().path().join("stat");

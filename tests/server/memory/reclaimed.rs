@@ -57,7 +57,7 @@ fn tracking_entries_are_counted_until_their_client_closes() {
 #[test]
 fn tracking_entries_are_evicted_at_maxmemory() {
     for cores in ["1", "3"] {
-        // Each core may keep 1 MiB of entries, which must leave room for the client's buffers.
+        // Each core may keep 1 MiB of tracking entries, so `maxmemory` must be large enough for those and the client's buffers.
         let node = Node::start(&["--data-cores", cores, "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
         node.connect().run("MSET a 1 b 2 c 3");
         let mut client = tracking_client(&node, 9000);

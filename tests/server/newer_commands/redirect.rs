@@ -45,7 +45,7 @@ fn begin(mut client: Client, line: &str) -> Client {
     client
 }
 
-/// Leaves both nodes as replicas until `replica` gets SIGCONT.
+/// Starts a forced FAILOVER to a stopped replica. Both nodes are then replicas until `replica` gets SIGCONT.
 fn stall_failover(primary: &Node, replica: &Node) {
     replica.signal("STOP");
     assert_eq!(

@@ -70,7 +70,7 @@ fn a_finished_import_is_kept_and_an_unfinished_one_is_deleted() {
     source.run("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     eventually("the import finishes", || target.run("SET {bar}last 1") == "+OK\r\n");
     let finished = copies(&nodes[1]);
-    // Stopped rather than dropped, so that no other test gets the ports in nodes.conf.
+    // Pause the nodes instead of dropping them, so that no other test gets the ports listed in the copied nodes.conf.
     nodes.iter().for_each(|node| node.signal("STOP"));
 
     for (copies, aof, keys) in [(unfinished, "no", 0), (finished, "yes", 3)] {

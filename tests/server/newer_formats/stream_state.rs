@@ -102,7 +102,7 @@ fn iids_move_with_their_slot() {
     let nodes = [(); 2].map(|()| Node::start(&[&ARGS[..], &["--cluster-enabled", "yes"]].concat()));
     Node::form_cluster(&nodes.each_ref(), 2);
     let (ids, mut client) = (populate(&nodes[0]), nodes[0].connect());
-    // Large enough to be exported in several steps.
+    // Make a second stream that is large enough for the migration to export it in several steps.
     let add_many = |client: &mut Client| -> Vec<Raw> {
         (0..300).map(|n| client.run(&format!("XADD {{s}}2 IDMP p{} {n:02000} * f v", n % 50))).collect()
     };
@@ -150,7 +150,7 @@ fn active_times_are_saved_in_a_form_that_other_servers_read() {
     assert_eq!(client.run("XINFO STREAM s FULL"), info);
 }
 
-/// The sample has a stream of type 26, and one with a `stream-state` field.
+/// The sample has one stream of RDB type 26 (Redis 8.6), and one whose newer state is in the auxiliary field `stream-state`.
 #[test]
 fn the_recorded_sample_of_both_stream_formats_loads() {
     loads("coreslot-stream-state", &[]);

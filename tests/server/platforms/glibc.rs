@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 const OLDEST_MINOR: u32 = 28;
-/// Before 2.33, these are in libc_nonshared.a.
+/// Functions exempt from the check: before glibc 2.33, they are linked statically from libc_nonshared.a.
 const LINKED_STATICALLY: [&str; 4] = ["stat", "fstat", "lstat", "fstatat"];
 
 fn output(tool: &str, args: &[&str]) -> String {
@@ -33,7 +33,7 @@ fn every_required_symbol_exists_in_the_oldest_glibc() {
     let old = BTreeSet::from_iter(exported.filter(|(.., minor)| *minor <= OLDEST_MINOR).map(|(_, name, _)| name));
     let mut required = Vec::from_iter(symbols(&program()).into_iter().filter(|(kind, ..)| *kind == 'U'));
     assert!(!required.is_empty());
-    // Newer headers rename `strtol` and others in C dependencies.
+    // Ignore the prefix `__isoc23_`, which newer glibc headers add to `strtol` and similar functions in C dependencies.
     required.retain(|(_, name, _)| {
         !old.contains(name.trim_start_matches("__isoc23_")) && !LINKED_STATICALLY.contains(&name.trim_end_matches("64"))
     });

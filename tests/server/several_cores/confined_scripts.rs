@@ -47,7 +47,8 @@ fn the_counter_predicts_which_scripts_the_directive_rejects() {
 fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
     let args = ["--data-cores", "3", "--cluster-confine-scripts", "yes", "--busy-reply-threshold", "0"];
     let node = Node::start_cluster(&args);
-    // Like BullMQ's scripts, this computes a command name and a key. It loops forever, so both writes require parallel execution.
+    // Like BullMQ's scripts, this one computes a command name and a key. It never ends, so a second call can write only if it
+    // runs in parallel with the first.
     let script =
         "redis.call(ARGV[1], KEYS[1] .. ':id') redis.log(redis.LOG_WARNING, 'wrote ' .. KEYS[1]) while true do end";
     let tag_of = |core| {
@@ -56,7 +57,8 @@ fn confined_scripts_with_computed_keys_write_on_several_cores_at_once() {
             .find(|tag| OwnerMap::new(3, true).of(Slot::of_key(tag.as_bytes())).0 == core)
             .unwrap()
     };
-    // A core that is running a script reads no commands with keys. Use enough clients that one is connected to another core.
+    // A core that is running a script reads no commands with keys. Send the second script from several clients, so that at least
+    // one of them is connected to a core that is not running the first script.
     let mut clients = [(); 7].map(|()| node.connect());
     for (clients, tag) in <[_; 2]>::from(clients.split_at_mut(1)).into_iter().zip([tag_of(0), tag_of(1)]) {
         clients.iter_mut().for_each(|client| client.send(&encode(&["EVAL", script, "1", &tag, "incr"])));

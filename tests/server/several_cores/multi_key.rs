@@ -25,7 +25,7 @@ fn commands_after_a_multi_key_command_get_the_replies_of_redis() {
         let lines = format!("FLUSHALL;{setup};MSET a 1 b 2 c 3 d 4;{rest};MGET a b c d");
         let [five, nine, redis] = nodes.each_ref().map(|node| {
             let replies = pipeline(&mut node.connect(), &Vec::from_iter(lines.split(';')));
-            // The texts of some errors depend on the version.
+            // Compare only up to the first space, because the text after an error code can depend on the server's version.
             Vec::from_iter(replies.iter().map(|reply| reply.split(' ').next().unwrap().to_owned()))
         });
         assert_eq!([&five, &nine], [&redis; 2], "{lines}");

@@ -62,7 +62,8 @@ pub fn suspend() {
     unsafe { YIELDER.get().as_ref() }.expect("only a fiber can be suspended").suspend(());
 }
 
-/// Returns the thread pointer of a new donor. It is not a `std` thread, so that its storage is still unused.
+/// Starts a donor thread and returns its thread pointer. Uses `pthread_create` instead of `std::thread`, so that the donor's
+/// thread-local storage is still unused.
 fn start_donor() -> usize {
     extern "C" fn donate(slot: *mut c_void) -> *mut c_void {
         // SAFETY: `start_donor` passes a valid slot, and reads it only after the semaphore is posted.
@@ -99,7 +100,7 @@ mod arch {
 
     pub fn thread_pointer() -> usize {
         let pointer;
-        // SAFETY: the ABI stores the thread pointer at its own address.
+        // SAFETY: the x86-64 ABI guarantees that `fs:0` is readable and holds the thread pointer.
         unsafe { asm!("mov {}, fs:0", out(reg) pointer) };
         pointer
     }

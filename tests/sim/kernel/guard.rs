@@ -66,7 +66,7 @@ pub fn install() {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: a zeroed `sigaction` is valid, and the kernel copies the program during the call.
     unsafe {
-        // A second arena of the C library's allocator would read /sys.
+        // Limit the C library's allocator to one arena. Creating more would read /sys, which the filter forbids.
         libc::mallopt(libc::M_ARENA_MAX, 1);
         let mut action: libc::sigaction = std::mem::zeroed();
         (action.sa_sigaction, action.sa_flags) = (report as *const () as usize, libc::SA_SIGINFO);

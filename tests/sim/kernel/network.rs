@@ -74,7 +74,8 @@ struct Socket {
     output: VecDeque<u8>,
     /// Whether a FIN follows the output.
     is_shut: bool,
-    /// Whether its process has closed it, and if so, whether a reset follows the output.
+    /// `Some` once the process has closed the socket. The value is true if a reset, instead of a FIN, follows the remaining
+    /// output.
     closed: Option<bool>,
     wants_room: bool,
     is_transmitting: bool,
@@ -388,7 +389,7 @@ impl Network {
         self.interfaces.iter().position(|interface| interface.is_up && interface.address == address)
     }
 
-    /// Returns what happens to a packet of this socket, and to the answer. `None` means that it arrives.
+    /// Returns the verdicts for a packet that this socket sends and for the peer's answer. `None` means that the packet arrives.
     fn verdicts(&mut self, id: SocketId) -> [Option<Verdict>; 2] {
         let socket = &self.sockets[&id];
         let remote = if socket.is_pair { Some(socket.host) } else { self.route(*socket.remote.ip()) };

@@ -104,7 +104,8 @@ impl Scheduler {
         must_suspend
     }
 
-    /// Returns the cost of a poll that found nothing. It grows, so that spinning on a slow thread takes little real time.
+    /// Returns the simulated time that an empty poll takes. It grows with consecutive empty polls, so that a thread that spins
+    /// while waiting for a slow one uses little real time.
     pub fn idle_poll_cost(&mut self) -> u64 {
         let polls = &mut self.threads[self.current].idle_polls;
         *polls += 1;

@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// With `appendfsync everysec`, everything is durable after this time.
 const FSYNC_DELAY: u64 = 1300 * MS;
 
-/// Omits the `server` section, whose length depends on the commit and would change how a seed runs.
+/// The INFO command for checks. It omits the `server` section, whose length depends on the Git commit of the build and would
+/// change how a seed runs.
 const INFO: &str = "INFO clients memory persistence stats replication coreslot";
 
 /// `INFO` fields that must be 0 on an idle, healthy node.
@@ -178,7 +179,7 @@ impl Checkpoints {
         let risks_disk_errors = round.has_fault(|fault| matches!(fault, Fault::FullDisk | Fault::FailingDisk));
         for node in fleet.nodes() {
             fleet.run_until_ok(node, "CONFIG SET maxmemory 0");
-            // A failed snapshot blocks writes until one succeeds.
+            // After a failed snapshot, a node rejects writes until another snapshot succeeds, so save again.
             if eventually("INFO answers", || info(fleet, node)).get("rdb_last_bgsave_status") != "ok" {
                 assert!(risks_disk_errors, "a snapshot of node{node} failed on a working disk");
                 fleet.run_until_ok(node, "SAVE");
@@ -193,7 +194,7 @@ impl Checkpoints {
         let values = ledger::read_values(fleet, &layout, round.number);
         let risks = round.risks();
         let may_lose = |tag, time, protection| risks.may_lose(tag, Some(time), protection, plan);
-        // A standalone primary that has been demoted answers reads as a replica.
+        // Reads may be stale after a standalone failover, because the demoted primary keeps answering them as a replica.
         let has_demotion = !plan.is_cluster && round.has_operation(Operation::Failover);
         let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless() && !has_demotion;
         let is_leased =
@@ -271,14 +272,14 @@ fn make_durable(fleet: &Fleet) {
     }
 }
 
-/// Starts an isolated node from what a power loss would leave of this node's files. It must have the same data.
+/// Starts an isolated copy of `node` from what a power loss would leave of its files. Asserts that the copy has the same data.
 fn check_files(fleet: &Fleet, node: Node) {
     use crate::kernel::network::Rule;
     let (spare, verdict) = (fleet.spare(), crate::net::Verdict::Drop);
     let isolation = fleet.nodes().map(|to| Rule { from: fleet.host(spare), to: fleet.host(to), port: None, verdict });
     let isolation: Vec<Rule> = isolation.collect();
     kernel::with(|kernel| kernel.network.add_rules(&isolation));
-    // Keys can expire between the two digests, so compare until the node has stayed the same for a whole attempt.
+    // Keys can expire during the comparison, so retry until the node's digest is the same before and after an attempt.
     eventually("the data stays unchanged", || {
         let before = digest(fleet, node)?;
         make_durable(fleet);

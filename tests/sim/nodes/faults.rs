@@ -47,7 +47,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the faults that apply to a plan. More important ones occur more than once.
+    /// Returns the faults that apply to a plan. More important ones are listed several times, so that they are picked more often.
     pub fn choices(plan: &Plan, has_one_victim: bool) -> Vec<Fault> {
         use Fault::*;
         let mut choices = vec![Crash, Crash, PowerLoss, PowerLoss, PowerLoss, CleanRestart, Pause, ClockJump];
@@ -195,7 +195,7 @@ impl<'a> Injector<'a> {
                 kernel::with(|kernel| kernel.disk(host).erase());
                 repairs
             }
-            // After a second swap, a node and its peers might know no valid address of each other.
+            // Swap at most once per round. After a second swap, a node and its peers might know no valid address of each other.
             Fault::SwapAddresses if std::mem::replace(&mut self.has_swapped, true) => Vec::new(),
             Fault::SwapAddresses => {
                 let other = self.chance.pick(&others);
@@ -388,7 +388,7 @@ impl<'a> Injector<'a> {
         Vec::new()
     }
 
-    /// Replaces the former identity of an empty node, once its shard has another primary.
+    /// Adds a node that lost its files back as a replica, once its shard has another primary. Its peers first forget its old ID.
     fn readmit(&self, node: Node) {
         let (fleet, old_id) = (self.fleet, &self.round.layout.ids[node]);
         let primary = eventually("the shard of the empty node has a primary", || {

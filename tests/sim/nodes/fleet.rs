@@ -43,7 +43,8 @@ impl boot::Process for SimulatedProcess {
         Ok(vec![(Signal::Terminate, receiver)])
     }
 
-    /// The logger needs no bus core, and the heap is shared with the other nodes, so its statistics stay at zero.
+    /// Does nothing. The simulator's logger does not need to wake the bus core. All simulated nodes share one heap, so a node's
+    /// heap statistics are left at zero.
     fn attach(&self, _: Waker, _: HeapGauge) -> io::Result<()> {
         Ok(())
     }
@@ -209,7 +210,7 @@ impl Fleet {
         Client::connect(self.address(node))
     }
 
-    /// Runs a command on a new connection. An error reply is an error.
+    /// Runs a command on a new connection. Returns `Err` for an error reply as well as for a missing reply.
     pub fn run(&self, node: Node, line: &str) -> Result<Value, String> {
         let reply = self
             .connect(node)

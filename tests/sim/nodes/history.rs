@@ -168,7 +168,8 @@ impl Checker<'_> {
             if self.positions.contains_key(&(key, *id)) {
                 return Err(format!("read {id} at another index than its final one in {:?}", self.values[&key]));
             }
-            // Judge the loss by the later of the write's reply and the read's start. An unacknowledged write has no time bound.
+            // Ask `may_lose` about the later of two times: the write's reply and the read's start. An unacknowledged write counts
+            // as arbitrarily recent, so it falls within every loss window.
             let time = self.transactions[*writer].completed.unwrap_or(u64::MAX).max(reader.invoked);
             let is_confirmed = self.promises.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
             let protection = Protection { on_disk: false, on_replica: is_confirmed };
@@ -280,7 +281,8 @@ impl Graph {
 
     /// Returns a short cycle, as each vertex with the reason for its edge.
     fn find_cycle(&self) -> Option<Vec<(usize, &'static str)>> {
-        /// Limits the cycles compared. The candidates also include vertices that are merely reachable from a cycle.
+        /// The maximum number of cycles from which the shortest is chosen. It counts cycles instead of start vertices, because
+        /// some candidate vertices are merely reachable from a cycle.
         const SEARCHES: usize = 500;
         let mut predecessors = vec![0; self.0.len()];
         self.0.iter().flatten().for_each(|(to, _)| predecessors[*to] += 1);

@@ -23,7 +23,8 @@ impl log::Log for Logger {
 
     fn log(&self, record: &log::Record<'_>) {
         if self.enabled(record.metadata()) {
-            // The text is formatted in every run, because that can read a clock.
+            // Format the text even if tracing is off. Formatting can read a clock, which takes simulated time, and traced and
+            // untraced runs must be identical.
             trace!("{}", record.args().to_string());
             if record.level() <= log::Level::Info {
                 log_barrier::request();
@@ -38,7 +39,7 @@ pub fn install(plan: &Plan) {
     if !cfg!(debug_assertions) {
         kernel::finish(&format!("{FAILED} the simulation needs debug assertions: use --profile sim"), false);
     }
-    // jemalloc's own thread is real, and would call the simulated clock and locks.
+    // Disable jemalloc's background thread. It is a real thread, and would call the simulated clock and locks.
     coreslot::base::heap::give_back_in_background(false);
     THRESHOLDS.get_or_init(|| plan.thresholds.clone());
     simulation::install(Hooks {
@@ -54,7 +55,7 @@ pub fn install(plan: &Plan) {
     });
     log::set_logger(&Logger).expect("the only logger");
     log::set_max_level(log::LevelFilter::Info);
-    // A failed check is a panic too.
+    // Report any panic as a failure of this seed. That covers both node crashes and failed checks.
     std::panic::set_hook(Box::new(|panic| {
         let (at, backtrace) = (kernel::location(), kernel::backtrace());
         kernel::finish(&format!("{FAILED} {at} {panic}\n{}", backtrace.unwrap_or_default()), false)

@@ -71,7 +71,8 @@ impl Risks {
         let window = match (plan.persistence, stop) {
             _ if self.bad_disks.contains(&node) => Some(u64::MAX),
             (_, Stop::Clean) => None,
-            // A replica can receive and serve a write before it reaches the primary's AOF and is acknowledged.
+            // Even these cases need a short loss window: a replica can receive and serve a write before that write reaches the
+            // primary's AOF and is acknowledged.
             (Persistence::AofAlways, _) | (Persistence::AofEverySecond | Persistence::AofNoFsync, Stop::Crash) => {
                 Some(BUFFER_WINDOW)
             }

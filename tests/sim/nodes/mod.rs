@@ -21,7 +21,7 @@ mod round;
 mod runner;
 mod workload;
 
-// The command generator of the differential tests, which use more of it.
+// The command generator is shared with the differential tests. The simulator uses only part of it, hence `allow(dead_code)`.
 #[allow(dead_code)]
 #[path = "../../server/generated/grammar.rs"]
 mod grammar;
@@ -46,7 +46,8 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
     let plan = Plan::choose(&mut chance);
     hooks::install(&plan);
     kernel::run(chance.below(u64::MAX), is_tracing, move || {
-        // Makes this instant the origin of every node's monotonic clock, as its own start is in production.
+        // The first call fixes the origin of `monotonic_ns` for all simulated nodes. Make it now, while the simulated clock is
+        // near zero, so that each node's clock counts from its own start, as in production.
         coreslot::cores::clock::monotonic_ns();
         trace!("{plan}");
         let fleet = Arc::new(Fleet::start(plan, &mut chance));

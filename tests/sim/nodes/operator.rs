@@ -1,6 +1,6 @@
 //! The operator, who saves, rewrites, reshards, fails over and changes settings while the clients run.
 //!
-//! Its commands may fail, because faults happen at the same time. None of them may lose data.
+//! Its commands may fail, because faults happen at the same time, but they must never lose data.
 
 use super::checkpoint;
 use super::client::args;
@@ -72,7 +72,8 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::Save => run(chance.pick(&["BGSAVE", "BGSAVE SCHEDULE", "SAVE"])),
         Operation::Rewrite => run("BGREWRITEAOF"),
         Operation::Reload => {
-            // As in Redis, LOADAOF loads the files even while they are outdated, as after a full sync or a disk error.
+            // Use DEBUG LOADAOF only if the AOF is certain to be current. As in Redis, it would also load an outdated AOF, such
+            // as after a full sync or a disk error.
             let is_current = fleet.plan.has_aof()
                 && fleet.plan.replicas == 0
                 && !round.has_operation(Operation::RestartAof)

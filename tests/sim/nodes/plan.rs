@@ -176,7 +176,7 @@ impl Plan {
         add_if(self.has_lease_reads, "read-policy lease");
         add_if(self.has_proxy, "proxy-port 6380\nproxy-timeout 3000");
         if self.is_cluster {
-            // The checker relies on each node staying in its shard.
+            // Disable replica migration, because the checker relies on each node staying in its shard.
             add_if(true, "cluster-enabled yes\ncluster-allow-replica-migration no");
             add_if(true, &format!("cluster-node-timeout {}", self.node_timeout_ms));
             add_if(chance.once_in(2), "cluster-require-full-coverage no");
@@ -188,7 +188,8 @@ impl Plan {
 
 fn choose_tunables(chance: &mut Chance) -> String {
     let line = |(name, values): &(&str, &[&str])| format!("{name} {}\n", chance.pick(values));
-    // Omit `batch-wait-us 0`, because a standby replica batches its reads only with the default setting.
+    // Omit `batch-wait-us 0`. It is the default, but setting it explicitly stops a standby (a replica that clients do not use)
+    // from batching its reads of the replication stream.
     TUNABLES.iter().map(line).filter(|line| line != "batch-wait-us 0\n").collect()
 }
 
@@ -196,7 +197,7 @@ fn choose_tunables(chance: &mut Chance) -> String {
 fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
     let once_in = chance.pick(&[1, 2, 4, 8]);
     let choose = |threshold: &Threshold| {
-        // Computation takes no simulated time, so a script's default time slice would never expire.
+        // Always shrink the script thresholds: computation takes no simulated time, so the default time slice would never expire.
         match threshold {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),

@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 const BUSY_BEFORE: u64 = 2 * MS;
 const BUSY_AFTER: u64 = 8 * MS;
 
-/// The hash tags of all keys in a cluster. Initially, each of three shards has two on different cores.
+/// The hash tags of all keys in a cluster. Initially, each of three shards owns two tags, which are on different cores.
 pub const TAGS: [&str; 6] = ["b", "f", "c", "g", "a", "d"];
 
 pub fn slot_of(tag: usize) -> u16 {
@@ -39,7 +39,7 @@ pub struct Round {
     /// Whether the faults last until the final one, which stops the victim.
     pub escalates: bool,
     pub end: u64,
-    /// Stretches the clients' think time. Rounds with little traffic are cheap, so more faults get tried.
+    /// A multiplier for the clients' pauses between requests. Rounds with little traffic run faster, so more faults get tried.
     slowness: u64,
     /// When the last fault was removed.
     healed: OnceLock<u64>,
@@ -82,7 +82,7 @@ impl Round {
         };
         let mut operations = schedule(&Operation::choices(plan, is_gentle), 3, 6, start + 20 * MS, end, chance);
         if !is_gentle {
-            // Aim some faults at an operation in progress.
+            // Move some operations to just before a fault, so that the fault hits them while they are in progress.
             for ((time, _), (fault_time, _)) in operations.iter_mut().zip(&faults) {
                 let longest = chance.pick(&[MS, 10 * MS, 100 * MS]);
                 *time =

@@ -132,7 +132,7 @@ fn simultaneous_failures_cause_few_broadcasts() {
     (0..6).for_each(|member| network.set(member, Machine::Dead));
     network.run_until(600, |network| (0..6).all(|member| all_flagged(network, member, NodeFlags::FAIL)));
     let (broadcasts, links) = ((reported(&network) - before) as f64, 25.0);
-    // Four aggregators and one replica for each of six failures, instead of ten each.
+    // Each of the six failures is broadcast by at most four aggregators and one replica, not by all ten surviving primaries.
     assert!((6.0..40.0).contains(&(broadcasts / links)), "{}", broadcasts / links);
 }
 
@@ -222,7 +222,7 @@ fn with_data(mut network: Network) -> Network {
 #[test]
 fn redis_rules_clear_fail_after_two_timeouts() {
     let mut network = with_data(Network::cluster(3, 1, redis_timing()));
-    // Its replica is eligible, but the vote requests are dropped.
+    // Drop vote requests, so that member 0 is not replaced although its replica is eligible.
     (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
     network.run_until(6000, |network| all_flagged(network, 0, NodeFlags::FAIL));

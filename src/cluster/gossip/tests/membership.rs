@@ -55,7 +55,7 @@ fn restarted_node_relearns_plaintext_ports() {
     assert_eq!(ports(&network), (8000, 7000));
 }
 
-/// Earlier releases would send plaintext clients and replicas to a TLS port in `pport`.
+/// `pport` must stay 0, because earlier releases read it as a plaintext port and would send plaintext clients and replicas there.
 #[test]
 fn coreslot_peers_learn_tls_ports_while_pport_stays_zero() {
     use crate::cluster::wire::{Body, GossipKind};

@@ -120,7 +120,8 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
         let changes = steps.iter().filter(|step| step.perform(bytes, grows, reply)).count();
         (changes, changes > 0 || grows)
     });
-    // The key grows even if every step overflows. Redis does not replicate that, so its replicas differ.
+    // The string grows even if every step overflows, so count that as a change to replicate it. Redis does not, and its replicas
+    // then differ from the primary.
     exec.changed(changes.max(usize::from(grows)) as u64);
     if changes > 0 {
         exec.notify(Class::STRING, "setbit", &key);

@@ -49,7 +49,8 @@ fn copy_value(exec: &mut Exec<'_>, from: &Key<'_>, to: &Key<'_>, target: Db, rep
 struct Options {
     target: Db,
     replace: bool,
-    /// Whether any DB option is not 0. A replica validates each one, not only the last.
+    /// Whether any DB option names a database other than 0. Only the last DB option takes effect, but a replica validates all of
+    /// them, so all are checked here too.
     names_other_db: bool,
 }
 

@@ -105,7 +105,7 @@ fn is_lfu(policy: EvictionPolicy) -> bool {
     matches!(policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu)
 }
 
-/// Returns whether eviction looks at each value's own access clock, so that values cannot be shared.
+/// Returns whether the policy needs an access clock per value, in which case Redis does not share integers between keys.
 fn needs_own_clock(policy: EvictionPolicy) -> bool {
     is_lfu(policy) || matches!(policy, EvictionPolicy::AllKeysLru | EvictionPolicy::VolatileLru)
 }

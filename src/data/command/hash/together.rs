@@ -16,7 +16,7 @@ enum Change {
     Keep,
     Clear,
     Set(u64),
-    /// The new expiry time has passed.
+    /// Delete the fields, because the new expiry time has already passed.
     Delete,
 }
 
@@ -213,7 +213,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 impl Change {
     fn until(exec: &Exec<'_>, time: u64) -> Change {
-        // A replica would delete a field that expires at 0.
+        // Use at least 1, because a replica applies commands with `now == 0` and would delete a field that expires at 0.
         if exec.expires_at_once(time) { Change::Delete } else { Change::Set(time.max(1)) }
     }
 

@@ -22,7 +22,7 @@ pub fn hmset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns how many fields were new.
+/// Sets the field-value pairs of HSET or HMSET. Returns how many fields were new.
 fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i64, Error> {
     if args.len() % 2 == 1 {
         return Err(Error::Arity(name.into()));
@@ -60,7 +60,7 @@ pub fn hsetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })?;
     if was_expired {
         report_expired(exec, &key, &args[2..3]);
-        // The expired field still exists on replicas, where HSETNX would do nothing.
+        // Replicate as HSET, because the expired field still exists on replicas, where HSETNX would do nothing.
         exec.replicate_as(&[b"HSET", args[1], args[2], args[3]]);
     }
     if is_new {
@@ -129,7 +129,7 @@ pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })??;
     if was_expired {
         report_expired(exec, &key, &args[2..3]);
-        // The expired field still exists on replicas, with its old value and TTL.
+        // Replicate as HSET, because replicas still have the expired field: HINCRBY would add to its old value and keep its TTL.
         exec.replicate_as(&[b"HSET", args[1], args[2], itoa::Buffer::new().format(sum).as_bytes()]);
     }
     exec.notify_fields("hincrby", &key, &args[2..3]);

@@ -54,7 +54,7 @@ fn run(exec: &mut Exec<'_>, key: &[u8], mut options: Options<'_>) -> Result<(), 
         return Err(Error::WrongType);
     }
     if options.by == By::Nothing && kind == Kind::Set && (options.store.is_some() || !exec.may_block) {
-        // Stored results and script results must not depend on the set's internal order.
+        // Sort anyway, because stored results and script results must not depend on the set's internal order.
         (options.by, options.alpha) = (By::Element, true);
     }
     let store = exec.store(key.slot);
@@ -116,7 +116,7 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
                     weight.ok_or_else(|| Error::new("ERR One or more scores can't be converted into double"))?;
                 weighed.push((weight, element));
             }
-            // No weight is NaN.
+            // No weight is NaN, so `partial_cmp` always succeeds.
             let order = |one: &f64, other: &f64| one.partial_cmp(other).unwrap_or(Ordering::Equal);
             weighed.sort_by(|one, other| directed(order(&one.0, &other.0).then_with(|| one.1.cmp(&other.1))));
             elements.extend(weighed.into_iter().map(|(_, element)| element));
@@ -127,7 +127,7 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
 
 /// Parses all of `text` like C's `strtod`: leading whitespace is allowed, and an empty string is 0.
 fn number(text: &[u8]) -> Option<f64> {
-    // C's strings end at the first zero byte.
+    // Ignore everything from the first NUL byte on, because Redis parses the text as a C string.
     let text = &text[..memchr::memchr(0, text).unwrap_or(text.len())];
     if text.is_empty() { Some(0.0) } else { double::parse(text.trim_ascii_start()) }
 }
@@ -138,7 +138,8 @@ fn finish(exec: &mut Exec<'_>, options: &Options<'_>, elements: Vec<Vec<u8>>) ->
     if let Some(destination) = options.store {
         let texts = if options.get.is_empty() { elements } else { get_values(exec, options, &elements) };
         if exec.settings.cluster_enabled && (matches!(options.by, By::Pattern(_)) || !options.get.is_empty()) {
-            // Redis 7.0 replicas and slot imports reject patterns.
+            // Replicate the result instead of the command, because Redis 7.0 replicas and slot imports reject BY and GET
+            // patterns.
             exec.replicate_as(&[b"DEL", destination]);
             for chunk in texts.chunks(1024) {
                 let elements = chunk.iter().map(Vec::as_slice);

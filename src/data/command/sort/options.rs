@@ -36,7 +36,7 @@ pub struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses a whole command. In a cluster, a pattern needs a hash tag of the key's slot.
+    /// Parses a whole command. In a cluster, a BY or GET pattern must have a hash tag that maps to the slot of the sorted key.
     pub fn parse(args: &[&'a [u8]], may_store: bool, cluster: bool) -> Result<Options<'a>, Error> {
         let mut options = Options {
             by: By::Element,

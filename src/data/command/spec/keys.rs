@@ -1,8 +1,8 @@
 //! Which arguments of a command are keys, and what it does with them.
 //!
-//! [`key_positions`] is the only definition: routing, ACL, COMMAND GETKEYS and the proxy all use it. It follows the row's key
-//! specs, or the row's own function where options decide. It rejects nothing: a malformed command may have no keys, and its
-//! handler reports the error without touching any.
+//! [`key_positions`] is the single source of truth: routing, ACL, COMMAND GETKEYS and the proxy all use it. It follows the
+//! command's key specs, or calls its key extraction function if the keys depend on options. It rejects nothing: it may find no
+//! keys in a malformed command, whose handler then reports the error without accessing any key.
 
 use super::Spec;
 use super::flags::access::{ACCESS, DELETE, OW, RM, RO, RW, UPDATE};
@@ -136,7 +136,7 @@ pub(super) fn set(args: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: if reads { RW | ACCESS | UPDATE } else { OW | UPDATE } });
 }
 
-/// DELEX: with a condition it compares the value first.
+/// DELEX: with a condition, the value is compared before the deletion, so the key is flagged RW instead of RM.
 pub(super) fn delex(args: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: if args.len() > 2 { RW | DELETE } else { RM | DELETE } });
 }

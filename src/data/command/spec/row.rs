@@ -152,7 +152,7 @@ pub const fn after(keyword: &'static str, start: i8, last: i8, access: u16) -> K
     KeySpec { access, begin: Begin::Keyword(keyword, start), find: Find::Range { last, step: 1, limit: 0 }, note: "" }
 }
 
-/// Keys that only a function can find.
+/// Keys whose positions a key spec cannot express. The command needs a key extraction function.
 pub const fn unknown(access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Unknown, find: Find::Unknown, note: "" }
 }

@@ -15,7 +15,7 @@ struct Claim<'a> {
     consumer: &'a [u8],
     min_idle: u64,
     delivered: u64,
-    /// The consumer's new seen and active time.
+    /// The time to record as the consumer's `seen-time` and `active-time`.
     seen: u64,
     retries: Option<u64>,
     force: bool,
@@ -142,7 +142,8 @@ fn claim_all(
     last_id: Option<Id>,
 ) -> Result<AllClaimed, Error> {
     let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID.
+    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID. A replicated command (`now == 0`)
+    // of that form must therefore also advance the group's read counter.
     let is_read = now == 0;
     let all = edit(exec, &key, |stream, _| {
         let mut moved = None;

@@ -36,7 +36,7 @@ pub(super) fn reply_if_duplicate(
     id: NewId,
 ) -> Result<bool, Error> {
     if exec.is_applying() {
-        // Redis replicates new entries with their ID, and duplicates with `*`.
+        // A Redis primary replicates a new entry with its explicit ID and a duplicate with `*`, so `*` identifies a duplicate.
         return Ok(id == NewId::Auto);
     }
     if id != NewId::Auto {
@@ -53,7 +53,8 @@ pub(super) fn reply_if_duplicate(
     })?;
     let Some(original) = original.flatten() else { return Ok(false) };
     write_id(&mut exec.reply, original);
-    // The retry counts as a write, so that WAIT, `appendfsync always` and `ack-policy` cover the original entry too.
+    // Replicate the unchanged limits to make the retry count as a write. WAIT, `appendfsync always` and `ack-policy` then wait
+    // for that write, and thus for the original entry too.
     let limits = limits_of(exec, key)?.unwrap_or_default();
     replicate_limits(exec, key, limits);
     Ok(true)
@@ -87,7 +88,8 @@ pub fn xidmprecord(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         ((stream.has(id), known), false)
     })?;
     let (has_entry, known) = found.ok_or_else(|| Error::NoSuchKey)?;
-    // A primary also sends the IIDs of trimmed entries, and reuses expired ones.
+    // Skip these checks for replicated commands: a primary also sends the idempotent IDs (IIDs) of entries that it has trimmed,
+    // and reuses IIDs that have expired.
     if !exec.is_applying() {
         if !has_entry {
             return Err(Error::new("ERR No such message in stream"));
@@ -154,7 +156,7 @@ fn parse_limits(options: &[&[u8]], old: IdempotencyLimits) -> Result<Idempotency
     Ok(IdempotencyLimits { seconds: seconds.unwrap_or(old.seconds), max_size: max_size.unwrap_or(old.max_size) })
 }
 
-/// Sends both limits, because the receiver may have other defaults.
+/// Replicates the limits as XCFGSET. Both are always included, because a replica may have different defaults.
 fn replicate_limits(exec: &mut Exec<'_>, key: &Key<'_>, limits: IdempotencyLimits) {
     let (seconds, max_size) = (limits.seconds.to_string(), limits.max_size.to_string());
     exec.replicate_as(&[

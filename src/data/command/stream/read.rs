@@ -207,7 +207,7 @@ fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) 
     let key = exec.key(bytes);
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
         Err(Error::WrongType) if exec.woken.is_some() => None,
-        // Redis also looks up each key twice, and reports both misses.
+        // `start` has already emitted `keymiss`. Emit it again to match Redis, which also looks up each key twice.
         Ok(None) if exec.woken.is_none() => {
             collection::missed(exec, &key);
             None
@@ -395,7 +395,7 @@ fn history(
             ControlFlow::Break(())
         });
         if !found {
-            // It was deleted from the stream, but not acknowledged.
+            // The entry was deleted from the stream but is still pending, so reply with its ID and null fields.
             reply.array(2);
             write_id(reply, id);
             reply.null_array();

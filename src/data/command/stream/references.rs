@@ -139,7 +139,7 @@ pub fn xackdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
         match deleted.delete(stream, id, references) {
             Outcome::Needed => Outcome::Needed,
-            // The entry may have been deleted before it was acknowledged.
+            // Also report success if the entry was already deleted from the stream, because it has now been acknowledged.
             Outcome::Absent | Outcome::Deleted => Outcome::Deleted,
         }
     })

@@ -102,7 +102,7 @@ fn replace(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline)
     store(exec, key, value, deadline, "set");
 }
 
-/// Writes the result of modifying a string, which does not count as overwriting it.
+/// Stores the result of modifying a string, as in INCR. Unlike `replace`, it does not emit the `overwritten` event.
 #[inline]
 fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     announce_new(exec, key);

@@ -87,7 +87,7 @@ enum Aggregate {
     Sum,
     Min,
     Max,
-    /// The sum, where each score is 1.
+    /// Like `Sum`, but every input score counts as 1 before it is weighted.
     Count,
 }
 

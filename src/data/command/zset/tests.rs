@@ -19,7 +19,7 @@ fn matches_redis_recording() {
 fn skiplist_matches_redis_recording() {
     let mut bench = bench();
     bench.settings.encodings.zset_entries = 0;
-    // Unlike a listpack, the skiplist encoding preserves the sign of negative zero.
+    // Replace the score -0 in the recording with 0, because a skiplist, unlike a listpack, would preserve its sign.
     let recording = include_str!("recorded.txt").replace(" -0 o", " 0 o");
     replay(&mut bench, &recording);
     assert_eq!(run(&mut bench, "ZADD k 1 a"), b":1\r\n");

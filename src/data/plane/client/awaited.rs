@@ -1,4 +1,4 @@
-//! Shared counts of the slots that have multi-core waiters.
+//! Node-wide counts, per slot, of multi-core waiters: blocked commands whose keys belong to several cores.
 
 use crate::base::limits;
 use crate::data::plane::message::hop::Waiting;

@@ -5,14 +5,15 @@ use crate::base::parcel::Parcel;
 use crate::base::simulation::Threshold;
 use std::collections::VecDeque;
 
-/// A client's released but unsent replies.
+/// A client's replies that are ready to be sent but have not been written to its socket yet.
 #[derive(Default)]
 pub struct Backlog {
     /// Bytes left by a short send, or buffered for coalescing.
     pub unsent: Vec<u8>,
     /// The size of the replies in an incomplete send, not counting `unsent`.
     pub in_flight: usize,
-    /// Replies from the first attachment on, unencrypted. Sent in chunks after `unsent`.
+    /// Unencrypted replies, starting at the first attachment (a long string that is shared instead of copied). They are sent in
+    /// chunks after `unsent`.
     pub parcels: Option<Box<Parcels>>,
     /// The Unix time in milliseconds since which the soft output limit has been exceeded, or 0.
     pub over_soft_since: u64,

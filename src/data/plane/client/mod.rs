@@ -1,6 +1,6 @@
 //! Per-connection state: session, buffered input and pending replies. The driver (`cores`) owns the socket.
 //!
-//! Invariant: `queue` is empty unless a reply is pending. Otherwise replies go straight to the turn's output.
+//! Invariant: `queue` is empty unless a reply is pending. While it is empty, replies go straight to the turn's output.
 
 pub mod awaited;
 pub mod backlog;
@@ -75,7 +75,7 @@ pub struct Client {
     pub waiting: Option<Box<Waiting>>,
     /// Whether commands can skip the session checks.
     pub fast_path: bool,
-    /// Its segment in this turn's output, or [`NO_SEGMENT`].
+    /// The index of its part of this turn's shared reply buffer, or [`NO_SEGMENT`].
     pub segment: u32,
     /// A monotonic time (ns) by which all writes acknowledged to this client had been logged.
     pub answered_ns: u64,
@@ -85,7 +85,7 @@ pub struct Client {
     pub weight: MeasuredMemory,
     /// Whether it reached EOF with replies outstanding.
     pub ended: bool,
-    /// Set if it moves to the bus core once its replies are sent.
+    /// Set if the connection is to be handed over to the bus core for replication, once its replies are sent.
     pub handoff: Option<Box<ReplicaHandoff>>,
 }
 
@@ -126,9 +126,9 @@ impl Hops {
 pub struct Affinity {
     /// The core.
     pub core: CoreId,
-    /// Its lead over the other cores, in samples.
+    /// A score that rises with each sampled key that `core` owns, and falls with each key that another core owns.
     pub lead: u8,
-    /// Whether the client must not move, because others hold its reference.
+    /// Whether the client must stay on this core, because it was chosen as a tracking REDIRECT target and is addressed here.
     pub is_pinned: bool,
 }
 

@@ -72,7 +72,7 @@ pub struct Activity {
     pub last: Option<&'static Spec>,
     /// The session command being executed, which may wait.
     pub executing: Option<&'static Command>,
-    /// The timer of its asynchronous command.
+    /// Measures the duration of the current command, if that command completes asynchronously.
     pub timer: Option<Box<CommandTimer>>,
 }
 
@@ -193,7 +193,7 @@ impl Session {
         }
     }
 
-    /// Returns the session's part of the next command's access mode.
+    /// Returns the `SlotAccess` fields that depend only on the session, such as READONLY and ASKING.
     pub fn slot_access(&self) -> SlotAccess {
         SlotAccess {
             readonly: self.readonly,

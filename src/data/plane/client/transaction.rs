@@ -42,7 +42,7 @@ pub struct Transaction {
     pub user: Option<Arc<User>>,
     /// The conditions that rejected writes at EXEC. They also apply to its scripts.
     pub write_checks: WriteChecks,
-    /// The client's spelling of EXEC, for MONITOR.
+    /// The EXEC command name exactly as the client sent it, for MONITOR.
     pub exec_name: Option<Vec<u8>>,
     /// What it has logged so far, while it executes.
     pub unit: Unit,
@@ -62,7 +62,7 @@ impl Transaction {
         if self.bytes > limit {
             return Err(Error::new("ERR transaction exceeds client-query-buffer-limit"));
         }
-        // A permissive flag applies only if every command has it. Any other flag applies if one command has it.
+        // The transaction has STALE or LOADING only if every command has that flag. It has any other flag if one command does.
         const ALLOWS: u32 = flag::STALE | flag::LOADING;
         let before = if self.commands.is_empty() { ALLOWS } else { self.flags };
         self.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
@@ -85,7 +85,8 @@ impl Transaction {
     }
 }
 
-/// Conditions that reject commands. Evaluated once before a transaction or script, so that it cannot fail halfway.
+/// Conditions that reject commands. They are evaluated once at the start of a transaction or script, so that a change in them
+/// cannot make it fail halfway.
 #[derive(Clone, Default)]
 pub struct WriteChecks {
     /// Whether memory is exhausted. Eviction happens only during this check, so that keys cannot vanish midway.

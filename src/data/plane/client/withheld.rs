@@ -62,8 +62,8 @@ impl Withheld {
         self.open.bytes.extend_from_slice(bytes);
     }
 
-    /// Seals the added replies, which must be complete. `ask` returns a ticket for a policy. Errors need no
-    /// confirmation.
+    /// Groups the replies added so far, which must be complete, into one parcel. `ask` requests confirmation under a policy and
+    /// returns a ticket that identifies the request. Error replies need no confirmation.
     pub fn seal(&mut self, ask: impl FnOnce(AckPolicy) -> u64) {
         if self.open.bytes.is_empty() {
             return;

@@ -281,7 +281,7 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
     plane.ask(at, plane.all_threads(), Query::ClientKill(Arc::new(filter)), move |plane, answers| {
-        // A relocating client is reported by both cores.
+        // Count distinct IDs, because a client that is moving between two cores is reported by both.
         let ids =
             answers.into_iter().flat_map(|answer| if let Answer::Counts(ids) = answer { ids } else { Vec::new() });
         let killed = ids.collect::<BTreeSet<u64>>().len();

@@ -234,7 +234,7 @@ fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Done {
     })
 }
 
-/// Logs a command without executing it.
+/// Sends a command to the replicas and the AOF without executing it.
 fn replicate(plane: &mut Plane, at: ClientSlot, command: &[&[u8]]) -> Done {
     let db = plane.clients[at].session.db;
     plane.log_as_sent(db, command);

@@ -1,8 +1,8 @@
 //! `import-mode` and CLIENT IMPORT-SOURCE, for tools that replay another server's writes on this primary.
 //!
-//! The other server decides when keys expire and sends the deletions, so this node neither expires nor evicts. Ordinary
-//! clients do not see expired keys, but an import source does. Its commands run with all shards locked, which keeps
-//! that exception off the hop and fast paths.
+//! The other server decides when keys expire and sends the deletions, so this node neither expires nor evicts. Ordinary clients
+//! do not see expired keys, but an import source does. Its commands run with all shards locked, so that neither forwarded
+//! commands nor the fast path need to handle this special case.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;

@@ -290,7 +290,7 @@ fn keyspace(out: &mut String, _: &NodeState, report: &StatsReport) {
     Db::all(report.store.databases.len()).zip(&report.store.databases).for_each(|(db, counts)| counts.info(db, out));
 }
 
-/// Counts each core's slots among those of this node or its primary.
+/// Counts how many of this node's slots (on a replica, its primary's slots) each core owns.
 fn slots_of_cores(node: &NodeState) -> Vec<usize> {
     let (topology, is_alone) = (&node.topology, !node.settings.cluster_enabled);
     let primary = Some(topology.myself().replicaof).filter(|primary| *primary != NO_NODE).unwrap_or(topology.me);

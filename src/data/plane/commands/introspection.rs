@@ -49,7 +49,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 
 fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let registry = plane.registry;
-    // Clients use the renamed command names.
+    // Clients know commands by the names from `rename-command`, so translate these arguments back to the original names.
     let named = match request.args.get(1).map(|arg| arg.to_ascii_lowercase()).as_deref() {
         Some(b"info" | b"docs") => 2..usize::MAX,
         Some(b"getkeys" | b"getkeysandflags") => 2..3,

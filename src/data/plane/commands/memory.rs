@@ -83,7 +83,7 @@ fn human(bytes: u64) -> String {
 pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     let sums = Sums::of(report);
     let Sums { used, peak, resident, scripts, interpreters, overhead, .. } = sums;
-    // The shared interpreter is attributed to functions only if there are no scripts.
+    // Scripts and functions share one interpreter. Report its memory under functions only if no scripts are cached.
     let functions_alone = report.scripts.scripts == 0 && report.scripts.libraries > 0;
     let (of_scripts, of_functions) = if functions_alone { (0, interpreters) } else { (interpreters, 0) };
     let (total, maxmemory) = (node.facts.total_memory, node.settings.maxmemory);
@@ -225,7 +225,7 @@ fn memory_stats(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
         before.iter().for_each(|(name, value)| reply.field(name).int(*value as i64));
         for (db, _) in databases {
-            // Hash table overhead is included in each key's size.
+            // Report the hash table overhead as 0, because it is already included in each key's size.
             reply.bulk(format!("db.{db}").as_bytes());
             reply.map(3);
             for name in ["overhead.hashtable.main", "overhead.hashtable.expires", "overhead.hashtable.slot-to-keys"] {

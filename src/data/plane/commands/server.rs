@@ -150,7 +150,8 @@ pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
 }
 
 fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    // Do not poll after SETSLOT NODE: it is sent to all primaries, and most of them take no further part in the migration.
+    // Keep this core polling for the next migration step, except after SETSLOT NODE: that is sent to all primaries, and most of
+    // them take no further part in the migration.
     if !request.args[3].eq_ignore_ascii_case(b"node") {
         plane.expect_next_step();
     }

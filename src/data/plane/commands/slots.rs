@@ -89,7 +89,7 @@ impl Cursor {
     }
 }
 
-/// Maximum core switches per call, which bounds the work spent on slots without matches.
+/// The maximum number of single-core slot ranges that one CLUSTERSCAN visits. It bounds the work spent on slots without matches.
 const STEPS: usize = 64;
 
 /// Scans core by core until it has enough keys or reaches a slot not served here. With `steps` at 0, scans one slot.
@@ -197,7 +197,7 @@ impl Wanted {
         Ok(Wanted::First { metric, count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
     }
 
-    /// Applies the selection to this shard's slots.
+    /// Applies the selection to the slots that this node serves.
     fn choose(self, mut slots: Vec<(Slot, [u64; 4])>) -> Vec<(Slot, [u64; 4])> {
         match self {
             Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
@@ -249,7 +249,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         return Err(Error::new(format!("ERR the slot {} is served by this node", slot.number())));
     }
     plane.on_locked_node(at, request, move |plane, _| {
-        // Keys that were already imported would be lost, because the source does not resend them.
+        // Refuse to empty a slot during its import: the keys received so far would be lost, as the source does not resend them.
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
             return Err(Error::new("TRYAGAIN The slot is being imported"));
         }

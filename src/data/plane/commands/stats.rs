@@ -16,7 +16,7 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
     let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
-/// The maximum number of databases recounted before granting a shard lock, which must be fast.
+/// The maximum number of databases whose cached INFO counts are refreshed before a shard lock is granted, to keep locking fast.
 const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {

@@ -7,9 +7,9 @@
 //!   delivers the reply in order     <-- Answered --  reruns it when a key is ready
 //! ```
 //!
-//! The store's holder resolves races, so an element is never popped for a client that got another reply. No messages
-//! are needed if home and owner coincide. A *multi-core* command (standalone mode only) is queued on each of its
-//! shards, and the first is authoritative. It reruns on a core that holds them all.
+//! The core that holds the store decides between a wake-up and a cancellation, so an element is never popped for a client that
+//! got another reply. No messages are needed if home and owner coincide. A *multi-core* command (standalone mode only) is queued
+//! on each of its shards, and the first shard decides whether it is still blocked. It reruns on a core that holds them all.
 //!
 //! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other
 //! access to the store. A command that finds nothing keeps its position. To guarantee this for multi-core waiters, a
@@ -98,8 +98,8 @@ impl Plane {
         !self.cross_core.lock.is_locked() && self.stores.home().has_ready() && self.may_wake()
     }
 
-    /// Returns whether blocked clients may be served: not during a script, nor while replaying a log, which contains
-    /// its own pops.
+    /// Returns whether blocked clients may be served: not during a script, and not while loading, because a replayed AOF already
+    /// contains the pops that served blocked clients.
     fn may_wake(&self) -> bool {
         self.scripts.job.is_none() && !self.role.state().loading
     }
@@ -115,7 +115,7 @@ impl Plane {
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
-                // Switch to a temporary arena, or the turn's arena would grow with waiters times writes.
+                // Once the turn's arena is large, use a temporary one. Otherwise it would grow with every retry of every waiter.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
                 if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {
                     self.run_again(&waiter, &key, &mut position, bump);
@@ -142,7 +142,8 @@ impl Plane {
         debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
         let Run::Keyed(handler) = &command.run else { return };
-        // The new primary's writes can overtake the cancellation. A pop here would make this replica diverge.
+        // After a demotion, the new primary's writes can arrive before this waiter is cancelled. Do not serve it, because a pop
+        // would make this replica diverge.
         if self.role.state().replica
             && command.spec.is(flag::WRITE)
             && self.cross_core.wakeups.predates_demotion(waiter)
@@ -179,7 +180,7 @@ impl Plane {
         RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
         let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
-        // The reply must be ordered after the round's invalidations only in RESP3, where they share a connection.
+        // In RESP3, replies and tracking invalidations share a connection, so the reply must wait for the round's invalidations.
         if source.position.is_some() && proto == Proto::Resp3 {
             self.push.publisher.add_listeners(Listeners { cores: 1 << waiter.id.home.0, bus: false });
             answer = Notice::WokenInRound(Box::new((source, answer)));
@@ -191,7 +192,8 @@ impl Plane {
         if id.home == self.core() { self.handle_notice(notice) } else { self.outbox.notify(id.home, notice) }
     }
 
-    /// Cancels a command if it is still queued here, and sends `reply`. With `None`, its home core handles the reply.
+    /// Cancels a blocked command if it is still queued here, and sends `reply` to its client. If `reply` is `None`, only removes
+    /// the command from this shard's queues.
     pub(crate) fn cancelled(&mut self, id: &WaiterId, reply: Option<Vec<u8>>) {
         let Some(waiter) = self.stores.at(self.options.core).and_then(|store| store.remove_waiter(id)) else { return };
         if waiter.is_multi_core() {
@@ -276,7 +278,7 @@ impl Plane {
         if let Some(spec) = command {
             self.stats.count(spec.id() as u16, 1, 0, reply.starts_with(b"-"));
         }
-        // The first core decides whether it is still blocked.
+        // Send the cancellation to the command's first core, which decides whether the command is still blocked.
         let first = waiting.cores[0];
         self.notify_queue(first, id, Some(reply));
     }

@@ -7,8 +7,8 @@ use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Out {
-    /// Delivers the reply to a blocked command. It is produced in the middle of the writer's replies, so it may use a
-    /// spill buffer.
+    /// Delivers the reply to a blocked command. The client whose write woke it may still be appending to the shared reply buffer,
+    /// so the reply may go to a separate (spill) buffer, which avoids moving that client's replies.
     pub(crate) fn deliver_unblocked(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
         let is_only_reply =
             client.front == number && client.queue.len() == 1 && matches!(client.queue[0], PendingReply::Waiting);
@@ -28,7 +28,7 @@ impl Out {
             return true;
         }
         let (mut ends, mut next, mut is_stalled) = (batch.ends.as_slice(), 0, false);
-        // Without pipelining there are no runs to coalesce.
+        // If the first two commands are from different clients, assume no pipelining and do not group the replies by client.
         if matches!(&batch.commands[..], [one, other, ..] if one.client != other.client) {
             for (entry, end) in batch.commands.iter().zip(ends) {
                 let reply = &batch.replies[std::mem::replace(&mut next, *end)..*end];

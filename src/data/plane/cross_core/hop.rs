@@ -27,7 +27,8 @@ use crate::resp::Error;
 use crate::resp::parse::Span;
 use bumpalo::Bump;
 
-/// Up to this input size, forwarding is cheaper than reading the clock, so its time is charged to the next command.
+/// Up to this many bytes of input, forwarding is cheaper than reading the clock. The clock is then not read, and the time spent
+/// forwarding is charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
 impl Plane {
@@ -175,8 +176,8 @@ impl Plane {
         self.execute_admitted(from, batch, bump);
     }
 
-    /// Returns a batch to its sender for an ACL recheck after users changed. The shard stays locked to preserve
-    /// ordering.
+    /// Returns a batch to its sender for an ACL recheck after users changed. This core's shard is locked until the batch comes
+    /// back, so that no later work overtakes it.
     #[cold]
     fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
         self.lock_own_shard(Holder::AclCheck(from));
@@ -433,7 +434,7 @@ impl Plane {
             }
             let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
             let request = self.request(Some(command), args, bump);
-            // The rest of its pipeline may have selected another database or started a transaction since.
+            // Check against the session state that the command was sent in: the client may have run SELECT or MULTI since.
             let session = &mut self.clients[at].session;
             let current = (std::mem::replace(&mut session.db, entry.db), session.multi.take());
             let admitted = self.admit_again(at, &request);

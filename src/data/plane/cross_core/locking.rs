@@ -54,7 +54,8 @@ impl Plane {
         }
     }
 
-    /// Executes a client's transaction on the shards of `cores`, in a group if nothing can suspend it.
+    /// Executes a client's transaction on the shards of `cores`. If it needs another core's shard and none of its commands can
+    /// suspend it, it may share a lock request with other clients (see `group.rs`).
     pub(crate) fn lock_for_exec(&mut self, at: ClientSlot, cores: Vec<CoreId>, bump: &Bump) -> Flow {
         if let Some(held) = self.shards_of_pipeline(at) {
             debug_assert!(cores.iter().all(|core| held.contains(core)), "a pipeline queues only what its shards cover");
@@ -97,7 +98,7 @@ impl Plane {
     /// Ends a request and releases what it holds.
     pub(crate) fn cancel_request(&mut self, id: BorrowId) -> (Purpose, Pass) {
         let (mut held, work) = self.cross_core.requests.remove(id).expect("the request is pending");
-        // After a failed catch-up, this core's shard may have another holder.
+        // Release this core's shard only if the request still holds it. After a failed catch-up, it may have another holder.
         let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(self.core().into(), id));
         held.retain(|core| *core != self.core() || holds_own);
         self.return_stores(&held);
@@ -241,7 +242,7 @@ impl Plane {
         let request = self.resolve(args, bump);
         let flow = match &request.admitted().run {
             _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
-            // In a cluster, only an import source's commands get here, and they have not been routed.
+            // Check the slot: in a cluster, only commands from a CLIENT IMPORT-SOURCE client get here, and they skipped routing.
             Run::Keyed(handler) => self.admit_slot(at, &request).map(|()| self.execute(at, &request, *handler)),
             // Permissions and slots may have changed while waiting for the locks.
             _ => {

@@ -10,7 +10,7 @@
 //!   unlock, reply
 //! ```
 //!
-//! The core uses its own ring ([`links`](crate::data::plane::links)). The bus core only resolves host names.
+//! The data core does the network I/O itself ([`links`](crate::data::plane::links)). The bus core only resolves host names.
 //!
 //! The shards stay locked during the transfer, so that no write is lost and no client sees a key on both nodes or
 //! neither. Unlike in Redis, work that does not need them continues. Connecting can take the full timeout, so it

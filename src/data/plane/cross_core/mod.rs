@@ -47,7 +47,7 @@ pub struct CrossCore {
     pub(crate) round: round::Round,
     /// The reply size in bytes at which a batch is returned unfinished.
     pub max_reply_bytes: usize,
-    /// Cores with a partially executed batch, and their deferred later batches.
+    /// For each sender whose batch is only partially executed here, its later batches, which wait for that batch to finish.
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
     /// The mesh timestamp of the current message.
@@ -89,7 +89,7 @@ impl CrossCore {
             self.lock.deferred().iter().any(|deferred| match &deferred.message {
                 Message::Hop(batch) => batch.round.is_some() || slots.iter().any(|slot| batch.has_slot(*slot)),
                 Message::Ask(_, query) => query.is_for_store(),
-                // Other cores may have applied later writes of the primary.
+                // Wait for the primary's deferred writes, because the client may already have seen later ones on other cores.
                 Message::Apply(_) => true,
                 _ => false,
             })

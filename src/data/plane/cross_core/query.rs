@@ -127,7 +127,7 @@ impl Plane {
     fn start_query(&mut self, at: ClientSlot, asked: Vec<ThreadId>, query: Query, next: Box<Continuation>) -> Done {
         debug_assert!((1..asked.len()).all(|end| !asked[..end].contains(&asked[end])), "each thread is asked once");
         if let (Query::Store(query), true) = (&query, self.transacting(at)) {
-            // A transaction holds every store it needs.
+            // A transaction already holds every store that it needs, so answer here instead of asking the owners.
             let answers = asked.iter().map(|peer| self.answer_from_store(CoreId(peer.0 as u8), query)).collect();
             return next(self, answers);
         }
@@ -156,7 +156,8 @@ impl Plane {
         Ok(Flow::Wait)
     }
 
-    /// Returns whether a command can issue another store query now. A command that has started cannot stall and retry.
+    /// Returns whether a store query can start without stalling. A command must check this before any query after its first,
+    /// because a stalled command is retried from the start, which is impossible once it has partly run.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
         self.transacting(at) || !self.cross_core.lock.is_contended()
     }

@@ -85,7 +85,8 @@ impl Plane {
         let (state, current) = (&self.cross_core.quiesce, &self.role.state());
         let has_earlier = !state.changes.is_empty();
         match query {
-            // Defer changes to how writes are logged, and the start of a load, which empties shards that a script may still lock.
+            // Defer changes to the role or to how writes are logged. Also defer the start of a load, because it empties shards
+            // that the running script may lock later.
             Query::SetState(next) => {
                 let differs = (next.replica, next.log) != (current.replica, current.log)
                     || next.loading

@@ -86,7 +86,8 @@ impl Round {
         let (round, is_needed) = (self.turn, std::mem::take(&mut self.is_needed));
         (self.turn, self.commands) = (round + 1, 0);
         if is_needed {
-            // The log also waits for the batches that only read: they order the round's writes after those that they saw.
+            // If any batch may write, the log waits for all of them, including the read-only ones. This orders the round's writes
+            // after the writes that its reads observed.
             let is_logged =
                 logs && new_batches(outbox).any(|batch| batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0);
             let batches = new_batches(outbox).count();
@@ -101,7 +102,7 @@ impl Round {
         is_needed
     }
 
-    /// Records that a batch has returned. After the last one of a round, notifies the threads that hold its messages.
+    /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back its messages.
     #[inline]
     pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
         let Some(round) = batch.round else { return };

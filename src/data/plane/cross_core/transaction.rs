@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
-/// Maximum quick commands per clock reading.
+/// The maximum number of `quick` commands that are timed together with a single clock reading.
 const TIMED_TOGETHER: usize = 16;
 
 /// Handlers that run immediately on the client's core.
@@ -138,7 +138,7 @@ impl Plane {
         if command.spec.full_name() != "exec" {
             self.admit_slot(at, request)?;
         }
-        // Queueing takes memory, whatever the command does.
+        // Queueing itself takes memory, so reject even a read command when memory is exhausted.
         if !command.runs_inside_multi() && self.is_oom(flag::DENYOOM, &[self.core()]) {
             return Err(Error::OutOfMemory);
         }
@@ -215,8 +215,8 @@ impl Plane {
         Ok((cores, slot))
     }
 
-    /// Checks that the transaction's slot is still served and, if it is open, that the keys exist. The shards must be
-    /// locked.
+    /// Checks that the transaction's slot is still served and, if it is migrating or importing, that the keys exist. The shards
+    /// must be locked.
     fn check_transaction(&mut self, at: ClientSlot) -> Result<(), Error> {
         let slot = self.clients[at].session.multi.as_ref().and_then(|transaction| transaction.slot);
         let Some(slot) = slot.filter(|slot| self.routes.core(*slot).is_none()) else { return Ok(()) };
@@ -246,7 +246,7 @@ impl Plane {
         debug_assert!(!self.transacting(at), "a transaction begins once");
         debug_assert!(!self.clients[at].has_hops(), "EXEC waits for the earlier commands of its client");
         debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
-        // The queued commands are timed separately.
+        // Stop timing EXEC here, because the queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
         let changed = self.clients[at].session.watches.iter().any(|watch| {
             let key = self.options.hasher.key(&watch.key);
@@ -254,7 +254,8 @@ impl Plane {
         });
         self.forget_watches(at);
         let flags = self.clients[at].transaction().flags;
-        // Evict only now, also for scripts: a key read by one command must still exist for the next.
+        // Evict now, and never between the transaction's commands or in its scripts: a key read by one command must still exist
+        // for the next.
         let takes_memory = flags & (flag::DENYOOM | flag::MAY_REPLICATE) != 0;
         let is_full = takes_memory && self.is_oom(flag::DENYOOM, cores);
         let is_oom = is_full && flags & flag::DENYOOM != 0;
@@ -342,7 +343,7 @@ impl Plane {
                 self.record_time(at, &untimed);
                 untimed.clear();
             }
-            // No key expires during a transaction.
+            // Give every command the transaction's start time, so that no key expires during the transaction.
             self.now.unix_ms = began_ms;
             let request = self.request(Some(command), args, bump);
             // The node may have been demoted while the locks were released.
@@ -400,8 +401,8 @@ impl Plane {
             }
             let origin = Origin { core: self.options.core, client: client.reference };
             self.end_unit(transaction.unit, origin);
-            // Skip this for a transaction that never ran: it can emit push messages, which must not end up inside the
-            // error reply.
+            // Unlock only if the transaction ran. `unlock_shards` can emit push messages, which must not end up inside the error
+            // reply of a rejected transaction.
             if let Some(cores) = transaction.running {
                 self.unlock_shards(&cores);
                 self.apply_deferred_changes();

@@ -1,4 +1,5 @@
-//! Publishes what each core is waiting for, and since when. It is read without a message, so it also covers a blocked core.
+//! Publishes what each core is waiting for, and since when. Readers use shared memory instead of sending a message, so they can
+//! also inspect a core that is blocked.
 
 use super::{Holds, Reason};
 use crate::base::ids::CoreId;
@@ -30,7 +31,7 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Returns whether an operator's command started it.
+    /// Returns whether this delay is the result of an operator's command.
     pub fn is_requested(&self) -> bool {
         matches!(self.source, Source::Hold(Reason::ClientPause | Reason::Failover))
     }
@@ -71,9 +72,9 @@ const COUNT: usize = 14;
 pub struct ActiveHold {
     /// The cause of the delay.
     pub cause: &'static Cause,
-    /// Its highest age on any core.
+    /// The longest time for which this cause has been active on any core.
     pub age_ms: u64,
-    /// The number of cores that have it.
+    /// The number of cores on which this cause is active.
     pub cores: usize,
 }
 
@@ -95,7 +96,8 @@ impl HoldBoard {
         }));
         self.update(core, |source, since| match source {
             Source::Hold(reason) if !holds.has(reason) => 0,
-            // On a new core `now_ns` is still 0, so its holds first appear after its first tick.
+            // A start time of 0 means "no hold". On a new core `now_ns` is still 0, so its holds appear only after its first
+            // tick.
             Source::Hold(_) if since == 0 => now_ns,
             _ => since,
         });

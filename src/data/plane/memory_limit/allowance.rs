@@ -1,6 +1,6 @@
 //! The memory that internal caches may keep at `maxmemory`. Anything beyond that is dropped before keys are evicted.
 //!
-//! The caches are not emptied, because an evicting node is always at its limit.
+//! The caches keep an allowance because an evicting node is always at its limit, so they would otherwise always be empty.
 
 const MINIMUM: u64 = 1 << 20;
 

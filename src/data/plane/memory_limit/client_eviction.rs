@@ -1,8 +1,8 @@
 //! Client memory accounting and `maxmemory-clients` eviction.
 //!
-//! While that limit or `maxmemory` is set, clients are measured in every turn in which they have I/O, so eviction is
-//! immediate. The limit is node-wide. As in Redis, clients are bucketed by size. The core with the largest bucket
-//! evicts first, and on a tie the higher-numbered one. Other cores notify it.
+//! While that limit or `maxmemory` is set, clients are measured in every turn in which they have I/O, so eviction is immediate.
+//! The limit is node-wide. As in Redis, clients are bucketed by size. The core with the largest bucket evicts first, and on a tie
+//! the higher-numbered one. A core that finds the node over the limit notifies that core.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::settings::Settings;
@@ -83,7 +83,8 @@ impl ClientMemory {
     pub fn measure(&mut self, listed: impl IntoIterator<Item = ClientRef>, clients: &mut Clients) {
         for client in listed {
             let Some(client) = clients.get_mut(client) else { continue };
-            // A closed client only awaits a command in flight. Counting it would evict others in its place.
+            // Count a closed client as zero: it remains only until its command in flight completes, and counting its memory would
+            // cause other clients to be evicted.
             let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Discard {
                 true => MeasuredMemory::default(),
                 false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
@@ -94,8 +95,8 @@ impl ClientMemory {
 }
 
 impl Plane {
-    /// Runs eviction if the client's input alone exceeds the limit, before it is consumed. Returns whether the client
-    /// was closed.
+    /// Runs client eviction if this client's unprocessed input alone exceeds `maxmemory-clients`. Returns whether this client was
+    /// closed.
     pub(crate) fn evicts_for_input(&mut self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         let limit = self.settings.maxmemory_clients;

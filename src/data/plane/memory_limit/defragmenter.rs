@@ -1,19 +1,20 @@
 //! Decides when a core defragments its store, and how much time that gets.
 //!
-//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the
-//! node over `maxmemory`, it starts regardless with [`URGENT_EFFORT`], and takes more as the excess grows. That slows
-//! the writes causing it.
+//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the node over
+//! `maxmemory`, a cycle starts even below the threshold. Its CPU share then begins at [`URGENT_EFFORT`] and grows with the
+//! excess, which slows the writes that cause the fragmentation.
 
 use crate::base::heap::{HeapStats, Relocator};
 use crate::contract::settings::{DefragSettings, Settings};
 use crate::data::store::{HeapCursor, Store};
 use crate::mesh::shared_stats::{Counts, SharedStats};
 
-/// The CPU percentage above `maxmemory` and after MEMORY PURGE.
+/// The percentage of CPU time spent on defragmentation when the node is above `maxmemory`, or after MEMORY PURGE.
 pub const URGENT_EFFORT: u64 = 75;
 /// The percentage by which fragmentation may exceed `maxmemory` before it is urgent.
 const TOLERATED_PERCENT: u64 = 3;
-/// The step of a lightly loaded core. A busy one takes longer steps, in proportion to its turns.
+/// The minimum duration of a step, which applies on a lightly loaded core. A busy core takes longer steps, in proportion to the
+/// duration of its turns.
 const MIN_STEP_NS: u64 = 20_000;
 const MAX_URGENT_STEP_NS: u64 = 5_000_000;
 /// Bounds a step even if the clock does not advance.
@@ -79,7 +80,8 @@ impl Residue {
         fragmented - self.bytes
     }
 
-    /// Treats the next measurement as unremovable. The retry is delayed so that retries use at most 0.1% of the CPU.
+    /// Treats the fragmentation found by the next measurement as unremovable until `retry_at`. That delay is long enough for
+    /// repeated passes to use at most 0.1% of the CPU.
     fn accept(&mut self, now: u64, pass_ns: u64) {
         *self = Residue { bytes: u64::MAX, retry_at: now + (1000 * pass_ns).max(2000 * MS) };
     }
@@ -231,7 +233,8 @@ impl Defragmenter {
                 if moved <= pass.expected_bytes {
                     self.heap_residue.accept(turn_started, pass_ns);
                 } else if moved > store.heap_usage().0 as u64 / 8 {
-                    // The pass moved a lot, so the slabs that it skipped as fuller than average are probably sparse too.
+                    // The pass moved many bytes, so run another: the slabs that it skipped as fuller than average are probably
+                    // sparse too.
                     cycle.heap = Some(HeapPass::default());
                 }
             }

@@ -56,7 +56,7 @@ impl Memory<'_> {
         let others = if core == self.stores.home_core() && !self.stores.has_lent() {
             self.usage.others().bytes()
         } else {
-            // The published size of a locked store is out of date.
+            // Measure the stores that this core holds directly, because the published size of a locked store is out of date.
             let size =
                 |other| self.stores.at(other).map_or(self.usage.of(other).keys, |store| store.used_bytes() as u64);
             let keys: u64 = self.usage.cores_except(core).map(size).sum();
@@ -125,7 +125,7 @@ impl Memory<'_> {
         self.usage.look();
         let (home, rival) = (self.stores.home_core(), self.usage.of(asker).coldest.map(|(rank, _)| rank));
         if !may_evict {
-            // Let the requester retry: the pause will soon either end or apply to it too.
+            // Eviction is paused here. Return true so that the requester retries: the pause will soon end or apply to it too.
             return true;
         }
         RarePath::EvictionForOtherCore.reached();
@@ -137,7 +137,8 @@ impl Memory<'_> {
         }
         let (store, policy) = (self.stores.home_mut(), self.settings.maxmemory_policy);
         let rank = store.eviction_rank(policy);
-        // With an unchanged rank, each core finds the other colder. One eviction guarantees progress.
+        // If this core's published rank is still accurate, the two cores each consider the other's keys colder and would keep
+        // asking each other. Evict one key to guarantee progress.
         rank.is_none() || rank != published || store.evict_one(policy, self.settings.maxmemory_samples, self.now)
     }
 }
@@ -146,14 +147,14 @@ impl Memory<'_> {
 #[derive(Default)]
 pub struct Evictor {
     is_due: bool,
-    /// The core to ask.
+    /// The core that should be asked to evict, until the request is sent.
     request: Option<CoreId>,
     /// The core whose answer is outstanding.
     awaited: Option<CoreId>,
     /// A bit set of the cores that failed to evict since the last tick.
     exhausted: u128,
-    /// The lowest excess over the limit since it was set. Background eviction removes this amount. Writes evict only
-    /// what they add.
+    /// The lowest number of bytes by which the node has exceeded `maxmemory` since that setting changed. Background eviction
+    /// removes this amount, while writes evict only as much as they add.
     backlog: u64,
     limit: u64,
 }
@@ -203,7 +204,7 @@ impl Evictor {
             return true;
         }
         if donor.is_none() {
-            // A write must not fail because of the usage that was cached at the start of the turn.
+            // Reload the other cores' usage, so that a write does not fail because of values cached at the start of the turn.
             memory.usage.look();
             donor = memory.coldest_except(core, self.exhausted).map(|(_, donor)| donor);
             if memory.exceeded_budget(core).is_none() {
@@ -216,7 +217,7 @@ impl Evictor {
         false
     }
 
-    /// Returns whether eviction has made up for all writes.
+    /// Returns whether eviction has freed as much memory as writes have added, so that the only excess left is `backlog`.
     fn keeps_up(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
         let excess = memory.excess(core);
         if std::mem::replace(&mut self.limit, memory.settings.maxmemory) != self.limit || excess < self.backlog {

@@ -61,7 +61,7 @@ impl Plane {
 
     #[inline(never)]
     fn try_evict(&mut self, cores: &[CoreId]) -> bool {
-        // The command itself may exceed the limit.
+        // Check again at the end of the turn, because this command may itself push the node over the limit.
         self.evict_soon();
         if self.role.ignores_maxmemory() {
             // Only the primary evicts keys, but a replica still evicts its own cached scripts.
@@ -81,14 +81,14 @@ impl Plane {
         {
             return true;
         }
-        // Clients may have read their replies or disconnected since they were measured.
+        // Measure the clients again before failing: they may have read their replies or disconnected since the last measurement.
         if !self.memory.evictor.is_waiting() && !std::mem::replace(&mut self.memory.has_measured_clients, true) {
             self.memory.clients.measure(self.clients.references(), &mut self.clients);
             if self.with_evictor(make_room) {
                 return true;
             }
         }
-        // If another core was asked, this write runs and later ones wait for the answer.
+        // If another core was asked to evict, let this write run, and make later writes wait for that core's answer.
         if self.memory.evictor.is_waiting() {
             self.hold(Reason::Eviction, holds::Scope::Backpressure(flag::DENYOOM));
         }

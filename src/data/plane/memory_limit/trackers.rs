@@ -1,7 +1,8 @@
 //! The clients that may have entries in the stores' tracking tables. Every core sweeps its table against this set.
 //!
 //! A client is added before its first tracked read, and removed after it has left its core. So a sweep never drops a needed
-//! entry, and also finds those that arrive late, from a command in flight or with a slot.
+//! entry, and it also removes entries that appear after their client has left, because a command was still in flight or a slot
+//! moved between cores.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::data::origin::Origin;
@@ -17,8 +18,8 @@ pub(super) type Connected = Arc<RwLock<BTreeSet<Origin>>>;
 pub(crate) struct Trackers {
     core: CoreId,
     connected: Connected,
-    /// This core's clients that have turned tracking off. They keep their entries while connected, because they may
-    /// turn it on again.
+    /// This core's clients that have turned tracking off. Their tracking entries are kept while they stay connected, because they
+    /// may turn tracking on again.
     stopped: BTreeSet<ClientRef>,
 }
 

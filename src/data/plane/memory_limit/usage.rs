@@ -27,7 +27,7 @@ pub struct SharedState {
     pub denial_numbers: Sequence,
     /// Orders blocked commands.
     pub waiters: Sequence,
-    /// Slots with multi-core waiters.
+    /// The slots in which a blocked command that needs several cores is waiting for a key.
     pub awaited: AwaitedSlots,
     /// Approximate client count per core.
     pub clients: Counts,
@@ -75,7 +75,7 @@ impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
         let mut metrics = self.taken.see(core);
-        // The store may have received evictable keys, so set the flag if any core has it.
+        // The store may have received evictable keys from another core, so set `EVICTABLE` if any core has that flag.
         metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.taken.see(other)[0] & EVICTABLE);
         self.taken.show(core, metrics);
     }
@@ -83,7 +83,8 @@ impl SharedState {
 
 const FIELDS: usize = 6;
 
-/// Marks a store size as including evictable keys. They share a word so that no reader sees one without the other.
+/// A flag in a published store size, set if the store has evictable keys. The flag and the size share a word so that readers see
+/// them change together.
 const EVICTABLE: u64 = 1 << 63;
 
 /// A core's memory usage.
@@ -212,10 +213,11 @@ impl Plane {
             let (core, policy) = (self.core(), self.settings.maxmemory_policy);
             let clients = self.memory.clients.total();
             let largest_client = self.memory.clients.largest();
-            // A store granted to another core keeps its last size.
+            // While this core's store is granted to another core, publish its last known size.
             let Usage { keys, coldest, .. } = self.memory.usage.shown;
             let (keys, coldest) = self.stores.at(core).map_or((keys, coldest), |store| {
-                // Excess tracking entries rank below all keys, so that other cores ask this one first.
+                // If the tracking table exceeds its allowance, publish the lowest rank, so that other cores ask this core to
+                // evict first.
                 let has_excess =
                     store.tracking_bytes() as u64 > allowance::tracking(self.settings.maxmemory, self.options.cores);
                 let rank = has_excess.then(Rank::default).or_else(|| store.eviction_rank(policy));

@@ -68,21 +68,22 @@ pub struct HopBatch {
     pub deferred: Vec<(usize, Waiting)>,
     /// Long reply strings by command index. `replies` has only their headers.
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
-    /// Whether this is the remainder of a returned batch.
+    /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
     pub(crate) is_rest: bool,
     /// The user table version (`users_number`) that authorized the commands.
     pub(crate) allowed_by: u64,
-    /// Counts it as in flight on the sending core.
+    /// A token that counts this batch as work in flight on the sending core.
     pub(crate) pass: Option<crate::base::gate::Pass>,
     /// The union of the commands' flags.
     pub(crate) flags: u32,
-    /// Whether its only command may wake a multi-core waiter. That client sends nothing more until the reply.
+    /// Whether the batch's only command may wake a blocked command that needs several cores. If so, the issuing client's later
+    /// commands wait for its reply.
     pub(crate) may_wake: bool,
     /// The round to which it belongs.
     pub(crate) round: Option<RoundId>,
     /// The threads to which its commands have published messages during that round.
     pub(crate) listeners: Listeners,
-    /// Its share of the round in the log, if the round writes on several cores.
+    /// Identifies this batch's part (its *share*) of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
     /// The mesh timestamp of its first delivery.
     pub(crate) stamp: Option<u64>,
@@ -110,7 +111,7 @@ impl HopBatch {
         self.bytes.extend_from_slice(text);
     }
 
-    /// Returns whether the batch should finish faster than a sleep and wakeup.
+    /// Returns whether the batch is expected to finish in less time than its sender would need to sleep and wake up.
     pub fn is_short(&self) -> bool {
         self.commands.len() <= limits::SHORT_BATCH
     }
@@ -195,7 +196,7 @@ impl HopBatch {
     }
 }
 
-/// The home core's record of a blocked command.
+/// The record of a blocked command that its client's core keeps.
 pub struct Waiting {
     /// Its reply number.
     pub(crate) number: u32,

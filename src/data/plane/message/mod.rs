@@ -86,7 +86,8 @@ pub enum Message {
     Denied(BorrowId),
     /// Grants a shard lock. The holder must return the store, and must order its log entries after the given log position.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
-    /// Returns a granted store to its owner to catch up with the other shards.
+    /// Temporarily returns a granted store to its owner, which executes earlier work so that all locked shards show the same
+    /// point in time.
     CatchUp(Box<CatchUp>),
     /// A store sent to catch up will not be granted back. The receiver must restart its request.
     RestartLock(BorrowId),
@@ -129,7 +130,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns whether this is a lock protocol message. A locked shard never needs to catch up with these.
+    /// Returns whether this message only serves the lock protocol or reports log positions. Such a message carries no commands,
+    /// so a locked shard never needs to catch up with it.
     pub fn is_passive(&self) -> bool {
         use Message::{CatchUp, Granted, Lock, Unlock};
         matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
@@ -150,7 +152,7 @@ pub struct CatchUp {
     pub(crate) number: BorrowId,
     pub(crate) store: Box<Store>,
     pub(crate) mark: LogEnd,
-    /// The point to catch up to.
+    /// The point in the mesh's message order up to which the owner must process its messages.
     pub(crate) cut: Cut,
 }
 
@@ -261,7 +263,8 @@ pub enum Notice {
     Readers(usize),
     /// The transaction that sent this query must release its shard locks until it is answered.
     ReleaseLocks(QueryId),
-    /// This query changes the node's role. The transaction that sent it must not defer the change.
+    /// The query with this ID changes the node's role. The transaction that sent the query must let the new role take effect
+    /// instead of deferring it.
     ChangesRole(QueryId),
     /// Asks the receiver to evict keys for `maxmemory` and report back.
     Evict,
@@ -277,8 +280,8 @@ pub enum Notice {
     MakePart(u64),
     /// Reports a FLUSHALL to the bus core, which may start a save.
     FlushedAll,
-    /// Resets the change counter after FLUSHALL with save points. For the bus core, names the client and reply number
-    /// to answer after the save.
+    /// Resets the change counter after FLUSHALL, if save points are configured. When sent to the bus core, it can name the client
+    /// and reply number to answer after the save.
     ResetChangeCount(Option<(ClientRef, u32)>),
     /// Cancels this snapshot.
     EndSnapshot(u64),
@@ -306,17 +309,20 @@ pub enum Notice {
     Routed,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.
     CaughtUpAt(u64),
-    /// Asks the bus core to confirm this ticket once all writes so far meet the policy. The driver submits it to the commit log.
+    /// Asks the bus core to confirm this ticket once all writes so far meet the policy. The sender's driver submits the request
+    /// to the commit log.
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
-    /// The sender's next messages may expose changes up to these per-core batches, which may not be in the AOF yet.
+    /// The number of a log batch for each core. The sender's next messages may expose writes up to these batches, which may not
+    /// be committed yet, so the receiver's replies must wait for them too.
     Unconfirmed(Arc<[u64]>),
     /// Asks the bus core to acknowledge this number once the sender's server log lines are written.
     LogBarrier(u64),
     /// The receiver's server log lines up to this number are written.
     Written(u64),
-    /// Reports a thread suspension to the bus core, which echoes it after any resulting state changes.
+    /// Tells the bus core that the sender's thread was suspended. The bus core sends the notice back after any resulting state
+    /// changes, and the sender then resumes writes.
     WasStopped(u64),
     /// Recent slot samples for the bus core.
     Load(Vec<Slot>),

@@ -51,7 +51,7 @@ pub struct RoundPosition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     pub(crate) client: Option<Origin>,
-    /// One bit for each shard that it held.
+    /// One bit for each shard that the command held.
     pub(crate) shards: u128,
     pub(crate) position: Option<RoundPosition>,
 }

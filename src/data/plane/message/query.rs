@@ -120,10 +120,10 @@ pub struct BusCommand {
     pub reached: String,
     /// Whether it came over TLS.
     pub tls: bool,
-    /// The key count (of the slot, for a single-slot command), if available. In a transaction only the sender can
-    /// count, because it holds all shards.
+    /// The number of keys on the node, or in the slot for a single-slot command, if the sender has counted them. In a transaction
+    /// only the sender can count keys, because it holds all shards.
     pub keys: Option<u64>,
-    /// The time by which all commands answered to this client had completed. `u64::MAX` means now.
+    /// The time by which every command whose reply this client has been sent had completed. `u64::MAX` means now.
     pub answered_ns: u64,
 }
 

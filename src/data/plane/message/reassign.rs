@@ -18,7 +18,7 @@ pub enum Step {
     Halt,
     /// Answers `Halt`: whether all work in flight has drained.
     Halted(bool),
-    /// Hand over the store and, if true, the initial state for a new core.
+    /// Hand over the store. If the flag is true, also provide the initial state for a new core.
     Collect(bool),
     /// Answers `Collect`, with `None` if work is still in flight.
     Collected(Option<Box<ShardState>>),

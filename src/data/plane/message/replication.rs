@@ -24,7 +24,7 @@ pub struct ApplyBatch {
     pub commands: Vec<(Db, usize, bool)>,
     /// This batch's share of the window, if the node keeps its own log and the window spans cores.
     pub share: Option<Share>,
-    /// Shared by the batches of a few windows. Only the core that drops it last wakes the bus core.
+    /// A token shared by the batches of a few windows. Only the core that drops the last reference wakes the bus core.
     pub group: Option<Arc<()>>,
 }
 

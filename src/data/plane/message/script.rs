@@ -26,9 +26,11 @@ pub enum Priority {
 }
 
 impl LateLock {
-    /// Returns whether `other` must yield. The order is fixed while scripts wait, so there are no cycles.
+    /// Returns whether `other` must yield to this request. Priorities do not change while scripts wait, so scripts cannot wait
+    /// for each other in a cycle.
     pub(crate) fn goes_before(self, other: LateLock) -> bool {
-        // There is only one permit. If both requests claim it, `self` is a stale recall from a script that has finished.
+        // Never make the holder of the script permit yield. There is only one permit, so if `self` claims it too, `self` is a
+        // stale request from a script that has finished.
         other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)
     }
 }

@@ -126,7 +126,7 @@ impl ProxyStats {
     }
 }
 
-/// Metrics of withheld replies. A wait covers one client's replies of one turn.
+/// Metrics of replies that are withheld until they are confirmed. One *wait* covers one client's replies from one turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AckStats {
     /// Waits in progress.
@@ -382,7 +382,8 @@ impl StoreReport {
         self.update_counts(store, usize::MAX);
     }
 
-    /// Updates what is cheap enough for every script and shard lock: the counters, and the first `databases` databases.
+    /// Updates only the metrics that are cheap enough to refresh for every script and shard lock: the counters, and the sizes of
+    /// the first `databases` databases.
     pub(crate) fn update_counts(&mut self, store: &Store, databases: usize) {
         self.used_bytes = store.used_bytes() as u64;
         self.snapshot_bytes = store.snapshot_bytes() as u64;

@@ -31,7 +31,7 @@ pub(super) enum Plan {
     /// Split by slot, with this many arguments per key.
     Split(usize),
     Primaries(Merge, Kind),
-    /// This node first, then the others, with a short timeout if `Optional`.
+    /// Send to this node first, then to the other nodes. With `Kind::Optional`, the other nodes get a short timeout.
     Nodes(Merge, Kind),
     Scan,
     Exec,
@@ -135,7 +135,7 @@ impl Relay<'_> {
         }
     }
 
-    /// Returns whether a call may be sent now, and prepares for it.
+    /// Returns whether a call may be sent now. If so, and the client has no calls in flight, starts a new wave for it.
     #[inline]
     pub(super) fn join_wave(&mut self, forwarder: &mut Forwarder, kind: Kind, is_alone: bool) -> bool {
         let is_near =

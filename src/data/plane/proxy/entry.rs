@@ -92,7 +92,7 @@ impl Plane {
             return Flow::Retry(StallReason::Drain);
         }
         if name == "role" {
-            // The proxy accepts writes regardless of this node's role.
+            // Always report the role `master`, because the proxy accepts writes regardless of this node's role.
             self.reply(at).raw(b"*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
             return Flow::Done;
         }

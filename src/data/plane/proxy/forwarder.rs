@@ -2,9 +2,9 @@
 //!
 //! # Ordering
 //!
-//! Calls in flight together form a *wave*. A wave uses one topology, so calls for a slot share a link. After a
-//! rejection no calls join, and once the rest are answered, rejected calls are retried in order. A call overtaken by a
-//! later one for its slot fails instead. Calls to different nodes run concurrently.
+//! Calls in flight together form a *wave*. A wave uses one topology, so calls for a slot share a link. Once a node has rejected a
+//! call, no new calls join the wave. When the other calls have been answered, the rejected calls are retried in order. A call
+//! overtaken by a later one for its slot fails instead. Calls to different nodes run concurrently.
 
 use super::links::Identity;
 use super::merge::Merge;
@@ -30,12 +30,13 @@ pub(super) struct Forwarder {
     pub routes: Vec<(u16, LinkId)>,
     /// Whether the wave consists of reads that a replica in this zone may serve.
     pub is_near: bool,
-    /// The watched slot and its link. Without a link, the keys may have changed undetected.
+    /// The slot of the watched keys, and the link on which WATCH was sent. If there is no link, the keys may have changed
+    /// undetected, so EXEC aborts.
     pub watch: Option<(Slot, Option<LinkId>)>,
     /// Its links for push messages.
     pub listeners: Vec<LinkId>,
-    /// Whether the client's input buffer is full. It may not read replies until it has sent everything, so applying
-    /// backpressure could deadlock.
+    /// Whether the client's input buffer is filling up. The client might not read replies until it has sent everything, so its
+    /// commands are forwarded even while it has unread output. Backpressure could deadlock it.
     pub is_flooding: bool,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct Wave {
     /// The number of calls in [`State::Sent`]. `open` counts those that are not [`State::Done`].
     pub sent: usize,
     pub open: usize,
-    /// The time (ms) of its start or first rejection. `tries` counts retries.
+    /// The time (ms) at which the wave started, or at which its first call was rejected. `tries` counts retries.
     pub since: u64,
     pub tries: Option<u32>,
     pub reply_bytes: usize,
@@ -87,7 +88,7 @@ pub(super) enum Kind {
     Write,
     /// May block indefinitely. It is retried after a link failure, because any element it popped was lost with the reply.
     Blocking,
-    /// Has a short timeout.
+    /// A call whose reply is not essential, so it is abandoned after a short timeout.
     Optional,
     Watch,
     /// A transaction after WATCH. It is aborted if the link that holds the watches is lost.

@@ -111,7 +111,7 @@ fn write_counts(reply: &mut Reply<'_>, parts: &[Vec<u8>]) {
     }
 }
 
-/// Writes the keys in `slots` and a cursor that encodes the next slot.
+/// Writes a SCAN reply with those keys of `step` that are in `slots`, and a cursor that encodes the slot at which to continue.
 fn write_scan(reply: &mut Reply<'_>, step: &[u8], slots: &Range<usize>, is_foreign: bool) {
     let mut step = elements(step);
     let cursor = step.next().and_then(content).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());

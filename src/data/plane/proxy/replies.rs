@@ -225,7 +225,7 @@ impl Relay<'_> {
             let is_in_doubt =
                 link.ungreeted == 0 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
             self.proxy.stats.in_doubt += u64::from(is_in_doubt);
-            // Standalone clients handle disconnects, but may crash on an unknown error.
+            // The write may have run. Close the client: standalone clients handle disconnects, but may crash on an unknown error.
             if is_in_doubt && self.settings.closes_in_doubt {
                 self.proxy.effects.push(Effect::Close(expected.client));
                 continue;

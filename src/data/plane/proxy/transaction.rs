@@ -63,7 +63,7 @@ impl Relay<'_> {
                     return Err(Error::new(format!("ERR '{name}' is for all nodes, and a transaction runs on one")));
                 }
                 _ if matches!(name, "ping" | "echo") => {}
-                // Forwarding this command would alter a shared link, or affect an unintended node.
+                // This command must run locally: forwarding it would alter a shared link, or affect an unintended node.
                 _ if matches!(command.spec.group(), "connection" | "cluster")
                     || command.spec.is(flag::ADMIN)
                     || name.ends_with("subscribe") =>

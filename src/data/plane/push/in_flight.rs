@@ -32,9 +32,11 @@ impl KeysInFlight {
         self.0.remove(&client);
     }
 
-    /// Returns whether the client waits for hops, and none of them uses `key`. All keyed commands after a pending hop are hops.
+    /// Returns whether the client has hops in flight and none of them uses `key`. Checking hops is enough, because every keyed
+    /// command that follows a pending hop is also sent as a hop.
     pub(super) fn is_unrelated(&mut self, client: &Client, key: &[u8]) -> bool {
-        // A reply that needs confirmation already has its offset in the output, and proxied commands are not recorded.
+        // Do not let an invalidation overtake a reply that needs confirmation, because its offset in the output is already
+        // recorded. Nor may it overtake proxied commands, whose keys are not recorded here.
         let Some(pending) =
             self.0.get_mut(&client.reference).filter(|_| client.withheld.is_none() && !client.session.ends.is_proxied)
         else {

@@ -12,7 +12,7 @@ enum Item {
     Message(Publications),
     /// The reply to a blocked command.
     Answer(Box<Notice>),
-    /// A client that waits for the earlier messages, and the reply number that delays it.
+    /// A client that waits until the earlier messages are delivered, and the number of the placeholder reply that stalls it.
     Barrier(ClientRef, u32),
 }
 
@@ -60,7 +60,8 @@ impl Plane {
         self.push.inbox.order.end_round(round).into_iter().for_each(|item| self.deliver_item(item));
     }
 
-    /// Delivers the messages that precede a change of a client's subscriptions. Returns whether it has to wait for some.
+    /// Ensures that earlier messages are delivered before a client's subscriptions change. Returns whether the client must wait
+    /// and retry its command.
     pub(crate) fn awaits_earlier_messages(&mut self, at: ClientSlot) -> bool {
         if self.transacting(at) {
             let messages = self.replication.log.unit.as_mut().map(|unit| std::mem::take(&mut unit.messages));

@@ -259,7 +259,7 @@ impl Invalidations {
             }
         }
         if what.all {
-            // Tables that are not empty will report their size again.
+            // Reset the known sizes of all tracking tables. Cores whose table is not empty will report its size again.
             self.sizes.fill(0);
             self.reported_size = usize::MAX;
             self.clients.clone().into_iter().for_each(|client| self.notify(to, client, None));

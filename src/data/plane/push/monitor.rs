@@ -187,7 +187,7 @@ impl Plane {
         let (Some(command), Some(primary), false) = (request.command, state.primary.clone(), state.disk.loading) else {
             return;
         };
-        // Every core applies a replicated PUBLISH, unless one holds all shards. Record it only once.
+        // Unless one core holds all shards, every core applies a replicated PUBLISH, so record it only on core 0.
         let is_copy = command.spec.full_name().ends_with("publish")
             && !self.cross_core.lock.is_locked()
             && self.core() != CoreId(0);

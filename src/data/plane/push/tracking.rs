@@ -170,7 +170,7 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Finds the redirect target and enables tracking. Retries if the target is moving between cores.
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
-    // Pin the target to its current core, unless it is already being relocated.
+    // Pin the target to its current core so that the reference to it stays valid, unless it is already being relocated.
     let locate = move |plane: &mut Plane| {
         let client = plane.clients.find(id)?;
         let stays = !plane.is_relocating(client);

@@ -32,7 +32,8 @@ impl Balancer {
         samples.iter().for_each(|slot| self.loads[slot.index()] += 1);
     }
 
-    /// Returns moves that balance the last second, if the busiest core was 20% above the mean twice in a row.
+    /// Returns the slot moves that would have balanced the last second's load. Returns none unless the busiest core was more than
+    /// 20% above the mean in two consecutive evaluations.
     pub fn rebalance(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
         let counts = |(slot, load): &(Slot, u64)| *load > 0 && owners.of(*slot).index() < owners.active();
         let mut loads: BTreeMap<Slot, u64> = Slot::all().zip(std::mem::take(&mut self.loads)).filter(counts).collect();
@@ -50,7 +51,7 @@ impl Balancer {
         while moves.len() < MAX_MOVES {
             let (from, to) = (busiest(&sums), (0..sums.len()).min_by_key(|core| sums[*core]).unwrap_or(0));
             let gap = sums[from] - sums[to];
-            // A slot that covers nearly the whole gap would oscillate.
+            // Skip a slot whose load is close to the whole gap: moving it would reverse the imbalance, and it would move back.
             let fits =
                 |(slot, load): &(&Slot, &u64)| owners.of(**slot).index() == from && **load + mean / 10 <= gap * 3 / 4;
             let Some((&slot, &load)) = loads.iter().filter(fits).max_by_key(|(_, load)| **load) else { break };

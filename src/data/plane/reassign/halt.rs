@@ -21,7 +21,7 @@ pub struct Halt {
     shards: Vec<Option<Box<ShardState>>>,
     /// Outstanding answers.
     missing: usize,
-    /// Whether all answers so far were quiescent, and no later message could change that.
+    /// Whether every core that has answered was quiescent, and no message sent since could have changed that.
     is_quiescent: bool,
     /// Whether a core is to be added.
     adds_core: bool,
@@ -50,8 +50,8 @@ impl Halt {
         out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
     }
 
-    /// Inspects the bus core's outgoing messages. Most invalidate quiescence, because they create work or a new core
-    /// would miss them.
+    /// Inspects the bus core's outgoing messages. Most kinds clear `is_quiescent`, because they give a core new work, or because
+    /// a core that is being added would miss them.
     pub fn note_sent(&mut self, messages: &Messages) {
         self.is_quiescent &= messages.iter().all(|(_, message)| match message {
             Message::Notice(notice) => {

@@ -5,9 +5,9 @@
 //!         removes the client            <------- Relocated ---------
 //! ```
 //!
-//! Clients with a transaction, subscription or tracking stay, as do invalidation targets. A core with more than
-//! `FEW_CLIENTS` and 125% of its share accepts no more: socket I/O dominates the cost of a request, and must stay
-//! spread out even with one hot key.
+//! A client is not moved if it uses a transaction, a subscription or tracking, or is the target of a tracking REDIRECT. No client
+//! moves to a core that has more than `FEW_CLIENTS` clients and more than 125% of the average: socket I/O dominates the cost of a
+//! request, and must stay spread out even with one hot key.
 //!
 //! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query
 //! that B answered before the move reaches A before the acknowledgement. Both may report it, under the same ID.
@@ -27,13 +27,15 @@ use bumpalo::Bump;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 
-/// The penalty for a sample on another core. A client's lead grows only if over 75% of its samples are on one core.
+/// A client's *lead* is a score for its most used core. A sampled command for that core adds 1, and one for another core
+/// subtracts this penalty. The lead therefore grows only if over 75% of the samples are for one core.
 const MISS: u8 = 3;
 
-/// The lead that triggers a move: about 1,000 commands.
+/// The lead at which a client is moved. Reaching it takes about 1,000 commands.
 const LEAD: u8 = 32;
 
-/// A core accepts this many clients regardless of its share: a job queue has few connections, and they all use one slot.
+/// A core accepts this many clients even if that is above the average. This suits a job queue, whose few connections all use one
+/// slot.
 const FEW_CLIENTS: u64 = 8;
 
 /// Clients that may leave a core between two ticks.
@@ -45,7 +47,7 @@ struct InTransit {
     input: Vec<u8>,
     parse: ParseState,
     answered_ns: u64,
-    /// The user table version of its login.
+    /// The version of the ACL user table against which the client's login was last checked.
     users_number: u64,
 }
 

@@ -36,8 +36,8 @@ impl Plane {
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         let is_import = batch.window & FOR_SLOTS != 0;
         if is_import && (self.holds.has(Reason::ClientPause) || !self.replication.paused_applies.is_empty()) {
-            // Only imports are paused here. A primary's stream is paused on the bus core. End the batch's log share
-            // now, because the log must not wait for CLIENT PAUSE to end.
+            // Only slot imports are paused here. A primary's stream is paused on the bus core. Tell the log now that this batch's
+            // part of its round is complete, because the log must not wait for CLIENT PAUSE to end.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
@@ -210,8 +210,8 @@ impl Plane {
         }
     }
 
-    /// Executes a node-wide command and logs it verbatim. Holding all shards orders it against every core's writes. A
-    /// standalone PUBLISH instead goes to each core and is not logged.
+    /// Executes a node-wide command and logs it verbatim. The caller holds all shards, which orders the command against every
+    /// core's writes. PUBLISH is an exception: it is not logged, and without the locks each core applies it separately.
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {
@@ -230,7 +230,8 @@ impl Plane {
                 self.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
                 return Ok(());
             }
-            // Newer servers replicate slot migration state. This node learns the final owner from the cluster bus.
+            // Ignore the slot migration state that newer servers replicate. This node learns the final owner from the cluster
+            // bus.
             "cluster|setslot" | "cluster|syncslots" => return Ok(()),
             "flushdb" => self.flush_stores(Some(db)),
             "swapdb" => {

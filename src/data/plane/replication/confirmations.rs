@@ -76,7 +76,7 @@ impl Confirmations {
         !self.due.is_empty()
     }
 
-    /// Keeps this turn's requests for a later one, so that more clients share an fsync.
+    /// Delays this turn's confirmation requests until a later turn, so that more clients share an fsync.
     pub fn postpone(&mut self) {
         self.is_postponed = true;
     }

@@ -14,7 +14,7 @@ impl Plane {
     /// Installs a new node state.
     pub(crate) fn set_node_state(&mut self, node_state: Arc<NodeState>) {
         if self.role.state().log != node_state.log || self.role.state().replica != node_state.replica {
-            // Send the remaining entries to the bus core, which decides what to do with them.
+            // Flush the entries logged under the old state. The bus core decides what to do with them.
             self.flush_log();
         }
         let demoted = node_state.replica && !self.role.state().replica;
@@ -77,7 +77,7 @@ impl Plane {
             GlobalOp::Cut(number, slots) => {
                 let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
                 self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
-                // Even with logging off: on a replica, the cut locates the snapshot in the replication stream.
+                // Mark the cut even if logging is off: on a replica, it locates the snapshot in the replication stream.
                 self.replication.log.cut(number);
                 Ok(Answer::Done)
             }
@@ -106,7 +106,7 @@ impl Plane {
         let mut keys = vec![Vec::new(); new.len()];
         for (((_, store), new), keys) in self.stores.iter_mut().zip(&new).zip(&mut keys) {
             for db in Db::all(databases) {
-                // At time 0, no key has expired.
+                // Pass time 0, so that expired keys are listed too.
                 new.keys(db, 0, |bytes, handle| keys.push((db, Box::<[u8]>::from(bytes), handle)));
             }
             let is_there = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();

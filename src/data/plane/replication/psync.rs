@@ -1,5 +1,5 @@
-//! The data core's side of the replication commands. After REPLCONF, PSYNC or SYNC hands the connection to the bus
-//! core. WAIT, REPLICAOF and ROLE are forwarded to it.
+//! The data core's side of the replication commands. It records REPLCONF options, and hands the connection to the bus core on
+//! PSYNC or SYNC. WAIT, REPLICAOF and ROLE are forwarded to the bus core.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::number;
@@ -93,7 +93,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             b"version" => {
                 info.valkey_version = value.split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
             }
-            // Sent by Valkey replicas. The cluster bus already provides it.
+            // Valkey replicas send their node ID. Ignore it, because the cluster bus already provides it.
             b"set-cluster-node-id" => {}
             b"rdb-only" => info.snapshot_only = value == "1",
             b"rdb-filter-only" => info.snapshot_kind = filter(&value)?,
@@ -131,7 +131,7 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     detach(plane, at, request, is_sync)
 }
 
-/// Stops executing a client's input, and hands it over once its replies are sent.
+/// Stops executing a client's input, and hands its connection to the bus core once its replies are sent.
 fn detach(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, is_sync: bool) -> Done {
     if plane.cross_core.lock.is_locked() {
         // As in Redis, a replica must not attach in the middle of a transaction, even one that disconnected it.

@@ -34,16 +34,17 @@ pub struct Snapshots {
     behind_since: Option<u64>,
     /// The bytes and the key count of the next part.
     part: (Vec<u8>, usize),
-    /// Whether the last part ended inside a record. The other cores' parts wait for its end.
+    /// Whether the last part ended in the middle of a record. If so, the other cores' parts wait until that record is complete.
     is_open: bool,
     budget: SnapshotBudget,
 }
 
-/// Approximate worst-case cost per byte, with compression or page faults.
+/// The approximate worst-case time to serialize one byte, allowing for compression or page faults.
 const BYTE_NS: u64 = 4;
 
 impl Snapshots {
-    /// Returns a part size that takes about as long as all other work since the previous part.
+    /// Returns the number of bytes to serialize in the next step, so that it takes about as long as all other work since the
+    /// previous step.
     fn size_at(&self, now: u64) -> usize {
         let others = self.behind_since.map_or(0, |since| now.saturating_sub(since));
         ((others / BYTE_NS) as usize)

@@ -1,14 +1,14 @@
 //! Sizes the group of clients that share one fsync.
 //!
-//! An fsync costs as much as hundreds of writes. Without batching, the first few clients would get their own and delay
-//! the rest, so a busy core waits for the clients that recently needed one.
+//! An fsync costs as much as hundreds of writes. Without batching, the first few clients would get an fsync of their own and
+//! delay the rest. A busy core therefore waits for the clients that recently needed an fsync.
 
 use crate::base::ids::ClientSlot;
 
 /// The length of a period. A client counts as recent for the period in which it joined and the next.
 const PERIOD_NS: u64 = 8_000_000;
 
-/// The maximum group size. Beyond it, one group executes while another syncs.
+/// The maximum group size. With more clients, one group executes commands while another waits for its fsync.
 const LARGEST: usize = 64;
 
 /// Counts clients that recently waited for the disk or replicas.
@@ -40,8 +40,8 @@ impl SyncGroup {
         period_of(now_ns) <= self.period + 1
     }
 
-    /// Returns how many clients to wait for besides those `waiting`. For replication this is at most a third, so that
-    /// clients, this core and replicas form a three-stage pipeline.
+    /// Returns how many more clients to wait for, besides those already `waiting`. If clients wait only for replicas, this is at
+    /// most a third of them, so that the clients, this core and the replicas can work on three groups in parallel.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
         all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(LARGEST)

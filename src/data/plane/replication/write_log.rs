@@ -56,7 +56,7 @@ impl Plane {
         if self.stores.has_lent() {
             self.cross_core.wakeups.begin_command(&mut self.stores);
         }
-        // Clear even if nothing changed, or the rewrite would leak into the next command.
+        // Clear the rewritten commands even if nothing changed, or they would be logged in place of the next command.
         if !self.effects.rewritten.is_empty() {
             self.effects.rewritten.clear();
         }

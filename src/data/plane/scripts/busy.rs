@@ -68,8 +68,8 @@ impl Scripts {
         self.is_busy() && self.busy.known.iter().all(|(.., is_ending)| *is_ending)
     }
 
-    /// Returns whether a batch gets BUSY. It waits instead if it belongs to a round, which other cores may have run, or
-    /// has commands pipelined by the script's own client.
+    /// Returns whether a batch is rejected with BUSY. A batch waits instead if it belongs to a round, because other cores may
+    /// have run their part, or if it has commands pipelined by the script's own client.
     pub(crate) fn refuses(&self, from: ThreadId, batch: &HopBatch) -> bool {
         let is_behind = |job: &Job| {
             from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
@@ -86,7 +86,8 @@ impl Scripts {
         Error::new(if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT })
     }
 
-    /// Returns the busy function on any core. One that is not yet busy is invisible, as in Redis.
+    /// Returns the function that has exceeded `busy-reply-threshold` on any core. As in Redis, a function is not reported before
+    /// that.
     ///
     /// # Errors
     ///
@@ -107,7 +108,7 @@ impl Scripts {
     pub(crate) fn kill(&mut self, function: bool) -> Kill {
         match &self.job {
             None => return Kill::NotBusy,
-            // The script is only waiting for other cores. In Redis it would already have finished.
+            // Do not kill a script that is only waiting for other cores: in Redis it would already have finished.
             Some(job) if !job.progress.busy && job.session.is_none() && !self.wants_time() => {
                 return Kill::NotBusy;
             }

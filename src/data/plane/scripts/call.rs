@@ -253,7 +253,7 @@ impl Plane {
             let user = self.scripts.job().run_as.as_ref().map_or_else(User::superuser, |run_as| run_as.user.clone());
             let mut session = Session::new(id, self.now.unix_ms, user);
             session.login.authenticated = true;
-            // Like a running transaction, it already holds its shards.
+            // Mark the pseudo-client as a running transaction, because the script already holds its shards.
             session.multi.get_or_insert_default().running = Some(cores);
             let mut client = Client::new(reference, session);
             client.queue.push_back(PendingReply::Waiting);

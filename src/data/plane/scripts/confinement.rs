@@ -58,7 +58,8 @@ impl Confinement {
         call.0.spec.keys_in(call.1).is_empty() || self.multi_core.has_callee(call, known)
     }
 
-    /// Records that a script is confined, or else multi-core. Returns whether that is new.
+    /// Records that a script stays in its slot or, if `is_confined` is false, that it needs several cores. Returns whether this
+    /// was not known before.
     pub fn learn(&mut self, name: &[u8], is_confined: bool) -> bool {
         if is_confined { self.confined.insert(name) } else { self.multi_core.insert(name) }
     }
@@ -69,7 +70,8 @@ impl Confinement {
         (self.confined, self.unconfined) = Default::default();
     }
 
-    /// Returns a script's initial reach. If it is unknown, accesses are compared with the declared keys.
+    /// Returns what is known about a script's key accesses when it starts. For a script that is not classified yet, the result
+    /// holds its declared keys, so that its accesses can be compared with them.
     pub fn initial_reach(&self, name: &[u8], keys: &[&[u8]]) -> Reach {
         match self.confined.0.contains(name) {
             true => Reach::Known,
@@ -102,7 +104,8 @@ impl Confinement {
     }
 }
 
-/// Returns whether no branch of a script needs another shard. Flags confine its keys, but not commands such as DBSIZE.
+/// Returns whether no branch of a script can need another shard. Even if its flags restrict its keys to one slot, its source must
+/// be checked for whole-keyspace commands such as DBSIZE.
 fn is_provably_confined(job: &Job, runtime: &Runtime) -> bool {
     if job.script.is_function {
         let mut libraries = runtime.libraries().libraries.values();

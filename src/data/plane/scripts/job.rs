@@ -57,7 +57,7 @@ pub(crate) struct Running {
     /// Whether `cluster-confine-scripts` applied to it when it started.
     pub(crate) is_confined: bool,
     pub(crate) declares_keys: bool,
-    /// Whether it runs in a transaction and shares its log unit.
+    /// Whether the script runs in a transaction, and so logs its writes as part of that transaction's atomic unit.
     pub(crate) in_transaction: bool,
 }
 
@@ -122,7 +122,7 @@ pub(crate) struct Job {
     pub(crate) began_ms: u64,
     /// The calling command, saved for FUNCTION STATS or on suspension.
     pub(crate) args: Vec<Vec<u8>>,
-    /// Its log unit, or that of its transaction, while it is suspended.
+    /// While the script is suspended, the writes that it or its transaction will log as one atomic unit.
     pub(crate) unit: Option<Unit>,
     /// The conditions that rejected writes when it or its transaction started.
     pub(crate) write_checks: WriteChecks,
@@ -194,8 +194,8 @@ impl Job {
         self.held.count_ones() as usize == cores
     }
 
-    /// Moves the script's stores into the job, so that other work cannot access them. A replicated script leaves them
-    /// with its batch.
+    /// Moves the script's stores into the job, so that other work cannot access them. Does nothing for a replicated script, whose
+    /// stores are held by the batch that is being applied.
     pub(crate) fn withdraw(&mut self, stores: &mut Stores) {
         if !matches!(self.caller, Caller::Primary) {
             stores.withdraw(cores_in(self.held), &mut self.stores);
@@ -246,7 +246,7 @@ impl Job {
         if may_write && self.script.read_only {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
-        // A script that has written must not fail halfway.
+        // Check these conditions only until the first write, because a script that has written must not fail halfway.
         if !self.progress.wrote && !matches!(self.caller, Caller::Primary) {
             if spec.is(flag::WRITE) {
                 if is_read_only { Err(Error::ReadOnly) } else { self.write_checks.admit_write() }?;
@@ -278,7 +278,7 @@ impl Session {
 /// The extent of a script's key accesses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum Reach {
-    /// Known to be confined, or irrelevant.
+    /// Accesses need not be recorded: the script is known to stay in its slot, or can never need a late lock.
     #[default]
     Known,
     /// Only these declared keys so far.

@@ -75,7 +75,7 @@ impl Plane {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.missing_shards().is_empty();
         }
-        // A shard channel has a slot, but needs no store.
+        // `has_keys` excludes commands on shard channels, which have a slot but need no store.
         slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
             && command.spec.has_keys()
     }
@@ -140,7 +140,7 @@ impl Plane {
                 RarePath::LockPreempted.reached();
                 self.restart_request(request, bump)
             }
-            // The script's own recall, for a store that is already being returned.
+            // Ignore a recall caused by this core's own script: the store is already on its way back to its owner.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
             Some(_) => self.outbox.send(late.from, Message::Denied(late.number)),
@@ -176,11 +176,11 @@ pub(crate) fn restart_reply() -> Vec<u8> {
     format!("-{DENIED}\r\n").into_bytes()
 }
 
-/// The error for a script that must yield.
+/// The error for a script that loses a lock conflict with another script.
 const DENIED: &str = "TRYAGAIN Script attempted to access keys that another script is using; \
                       scripts should name the keys they use";
 
-/// Returns the slot of each key of a call. The request has already hashed a single key.
+/// Returns the slot of each key of a call. For a single-key command, reuses the slot that the request has already computed.
 pub(crate) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
     match request.key {
         Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),

@@ -139,7 +139,7 @@ impl Scripts {
 
     /// Changes the libraries of this core.
     pub(crate) fn change_functions(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
-        // A function may be redefined under the same name.
+        // Discard the analysis results, because a function may be redefined under the same name.
         self.confinement.forget_analysis();
         self.last_remote_change = None;
         self.runtime.change(change, settings)
@@ -153,7 +153,8 @@ impl Scripts {
         }
     }
 
-    /// If `change` repeats the last change from another core, takes its reply. Clients of core ports send a change to every port.
+    /// If `change` repeats the last change made by another core, takes the reply to that change. This is needed because a client
+    /// that uses the per-core ports sends the same change to every port.
     pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
         self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
     }

@@ -101,7 +101,7 @@ impl Plane {
         let (reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
             Ok(None) => {
-                // `finish_script` counts it.
+                // The script has suspended. `finish_script` will add it to the command statistics.
                 request.outcome.set(Outcome::Later);
                 return Flow::Wait;
             }
@@ -139,7 +139,7 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        // A load may have begun while a restarted script waited for its locks.
+        // Check for loading again, because it may have begun while a restarted script waited for its locks.
         let admitted =
             if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
         if let Err(error) = admitted {
@@ -193,7 +193,7 @@ impl Plane {
         self.stats.log(Kind::Slow, client, (self.registry.by_id(command), &args), microseconds, self.now);
     }
 
-    /// Logs a script that was forwarded or suspended, if it was slow. Its dispatch did not measure it.
+    /// Adds a forwarded or suspended script to the slow log if it was slow. The normal dispatch path does not time these scripts.
     fn log_slow_script(&mut self, caller: &mut Caller, command: &Command, args: &[&[u8]], began_ns: u64) {
         let microseconds = self.now.mono_ns.saturating_sub(began_ns) / 1000;
         match caller {
@@ -208,7 +208,7 @@ impl Plane {
 
     /// Starts a script. Returns its result unless it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
-        // A primary or an AOF cannot resend a script after NOSCRIPT.
+        // Exempt replicated scripts from eviction, because a primary or an AOF cannot resend a script after NOSCRIPT.
         let pin = self.replication.applying;
         let prepared = match self.scripts.runtime.prepare((call.command, call.args), &self.settings, pin) {
             Ok(prepared) => prepared,
@@ -447,7 +447,7 @@ impl Plane {
     /// Resumes the script after an asynchronous command.
     pub(crate) fn script_answered(&mut self, bump: &Bump) {
         let Some(command) = self.scripts.job.as_mut().and_then(|job| job.progress.awaits.take()) else { return };
-        // Check here too, because a script that keeps issuing queries never exhausts a time slice.
+        // Check `busy-reply-threshold` here too, because a script that keeps issuing queries never exhausts a time slice.
         self.check_busy_script(bump);
         let reply = self.take_script_reply(command);
         self.answer_call(reply, bump);

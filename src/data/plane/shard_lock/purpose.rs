@@ -11,7 +11,8 @@ pub(crate) struct GroupMember {
     pub client: ClientRef,
     /// Its command, or `None` for its transaction. Neither contains a script.
     pub command: Option<Vec<Vec<u8>>>,
-    /// The number of buffered input bytes received before the shards caught up. Only these may run under the locks.
+    /// The number of buffered input bytes that were received before the shards caught up. Only the commands in these bytes may
+    /// run under the locks.
     pub input: usize,
 }
 
@@ -35,7 +36,7 @@ pub(crate) enum Purpose {
     RunningScript,
     /// The script of another core's client.
     ScriptBatch(ThreadId, Box<HopBatch>),
-    /// A batch whose only command wakes a multi-core waiter.
+    /// A batch whose only command wakes a blocked command that needs several cores.
     Batch(ThreadId, Box<HopBatch>),
 }
 

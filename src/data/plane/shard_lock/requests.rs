@@ -30,9 +30,10 @@ pub struct LockRequests<P> {
     last: BorrowId,
     /// This turn's requests, and whether each may be merged with others.
     unsent: Vec<(BorrowId, bool)>,
-    /// A request of an earlier turn that more work may join, because its cut has not been taken.
+    /// A request from an earlier turn that more work may still join, because its shards have not started to catch up.
     joinable: Option<BorrowId>,
-    /// Requests that hold all their shards, and wait for a cut.
+    /// Requests that hold all their shards and wait for a *cut*: the point in the mesh's message order to which those shards must
+    /// catch up.
     complete: Vec<BorrowId>,
 }
 

@@ -97,7 +97,7 @@ fn long_script_yields_and_can_be_killed() {
     assert!(matches!(step, Step::Slice));
     assert!(matches!(engine.go_on(0), Step::Slice));
     engine.kill();
-    // Enough calls for the instruction hook to fire in one of them.
+    // Compile often enough for the instruction hook to fire during a compilation, which the pending kill must not abort.
     (0..limits::SCRIPT_INSTRUCTIONS).for_each(|_| _ = engine.compile(b"return 1", "other").unwrap());
     let Step::Done(Outcome::Error { text, .. }) = engine.go_on(0) else { panic!("expected the killed script to fail") };
     assert!(text.starts_with(b"ERR Script killed by user"), "{}", text.escape_ascii());

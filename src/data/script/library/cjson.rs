@@ -81,7 +81,7 @@ pub fn functions(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// Adds a function that sets a boolean option, if it has an argument, and returns it.
+/// Adds a Lua function that returns a boolean option, after setting the option to its argument if one is given.
 fn switch(
     lua: &Lua,
     table: &Table,
@@ -109,7 +109,7 @@ pub fn values(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// Adds a function that sets an integer option, if it has an argument, and returns it.
+/// Adds a Lua function that returns an integer option, after setting the option to its argument if one is given.
 fn setting(
     lua: &Lua,
     table: &Table,

@@ -107,12 +107,12 @@ pub struct Arena {
     pages: Pages,
     /// The size to which the mapping can grow, as far as is known.
     capacity: usize,
-    /// More than 1 where pages are larger than runs.
+    /// The number of runs in an OS page, or 1 if pages are not larger than runs.
     runs_per_page: usize,
     runs: Vec<Run>,
     /// For each class, the first run with a free cell.
     rooms: [u32; CLASSES],
-    /// For each class, the free cells in those runs.
+    /// For each class, the total number of free cells in its runs.
     spare: [u32; CLASSES],
     warm: Vec<u32>,
     cold: Vec<u32>,
@@ -253,7 +253,7 @@ impl Arena {
         let number = handle / RUN_GRANULES;
         let run = &self.runs[number as usize];
         let (class, size) = (usize::from(run.class), cell_size(run.class.into()));
-        // A run with room for another cell is in the list, so no empty run is opened for this.
+        // A sparse run is in its class's list. If it is not the head, the head has a free cell, so the move opens no new run.
         if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.rooms[class] == number {
             return handle;
         }
@@ -363,7 +363,7 @@ impl Arena {
     fn extend(&mut self) -> u32 {
         let number = self.runs.len();
         let mapped = self.pages.len();
-        // Growing early leaves a reserve if it fails.
+        // Grow the mapping when it is 7/8 full, so that some space remains if growing fails.
         if mapped < self.capacity
             && number * RUN >= mapped - mapped / 8
             && self.pages.grow((mapped + mapped / 8).next_multiple_of(TRIM_STEP).min(self.capacity)).is_err()

@@ -1,8 +1,8 @@
 //! Detects stale handles in debug builds. Without debug assertions, these types are empty.
 //!
 //! A handle records how many cells had been freed when it was made. The log keeps the latest free of each of a few buckets of
-//! cells, so its size is fixed and it never reports a valid handle. It misses a stale one only after another cell of the same
-//! bucket was freed, and handles do not outlive a command.
+//! cells, so its size is fixed and it never reports a valid handle as stale. It misses a stale handle only if another cell of the
+//! same bucket has been freed since, which is unlikely because handles do not outlive a command.
 
 /// A prime, so that cells of any size spread over all buckets.
 #[cfg(debug_assertions)]

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 /// A slab allocator. Vacant entries hold the default value, which must not allocate.
 pub struct Slab<T> {
     places: Chunks<T>,
-    /// The non-zero words of a bitmap of the vacant entries. The lowest is reused first, so that the slab can shrink.
+    /// A bitmap of the vacant entries, stored as its non-zero words. The lowest vacant entry is reused first, so that the slab
+    /// can shrink.
     free: BTreeMap<u32, u64>,
     vacant: usize,
 }
@@ -55,7 +56,8 @@ impl<T: Default> Slab<T> {
         std::mem::take(self.get_mut(number))
     }
 
-    /// Moves a value down if it lies beyond the size that the slab needs. Returns its number.
+    /// Moves a value to the lowest vacant entry if its index is at least the number of live values, so that the slab can shrink.
+    /// Returns the value's current index.
     pub fn renumber(&mut self, number: u32) -> u32 {
         if (number as usize) < self.places.len() - self.vacant {
             return number;

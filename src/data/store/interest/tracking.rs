@@ -47,7 +47,7 @@ pub struct Tracking {
     cursor: (usize, usize),
     prefixes: Prefixes,
     changes: Changes,
-    /// Tables of keys that were all deleted, to be freed in small steps.
+    /// Tables that were discarded when all keys were invalidated. They are freed in small steps.
     old: Vec<Readers>,
 }
 
@@ -134,7 +134,8 @@ impl Tracking {
         Some(readers)
     }
 
-    /// Removes disconnected readers from the next entries. Returns whether they were more than a tenth.
+    /// Removes disconnected readers from the next entries. Returns whether it removed more than a tenth of the readers it
+    /// checked.
     fn sweep(&mut self, is_connected: impl Fn(&Origin) -> bool) -> bool {
         let (mut seen, before) = (0, self.items);
         while seen < SWEPT {
@@ -153,7 +154,7 @@ impl Tracking {
             self.items -= count - readers.len();
             self.bytes -= bytes - entry_bytes(key, readers);
             if readers.is_empty() {
-                // Another key takes its index.
+                // Do not advance the cursor, because removing this key moves another key to its index.
                 let key = key.clone();
                 self.forget(&key);
             } else {

@@ -28,7 +28,7 @@ pub struct Waits {
     waiters: HashMap<WaiterId, Arc<Waiter>>,
     /// How many of them need the stores of several cores.
     multi_core: usize,
-    /// How many keys have a waiter that their deletion wakes.
+    /// The number of keys with a waiter that is woken if the key is deleted.
     woken_by_deletion: usize,
     ready: VecDeque<Ready>,
     moment: u64,
@@ -151,7 +151,7 @@ impl Observer for Waits {
     }
 
     fn after_flush(&mut self, flush: Flush) {
-        // The plane redirects the waiters of a slot that the node has lost.
+        // A flushed slot wakes no waiters here, because the data plane redirects the waiters of a slot that the node has lost.
         if !matches!(flush, Flush::Slot(_)) {
             self.mark_where(|db| flush.covers(db));
         }
@@ -187,7 +187,7 @@ impl Awaited {
         if quiet {
             self.state = State::Ready;
         }
-        // A parked key is rechecked when it is unparked.
+        // A parked key (`StalledKey`) is not added now, because `unpark` adds it later.
         quiet
     }
 }
@@ -219,7 +219,7 @@ impl Store {
         self.observers.waits.timers.insert((time, db, key.bytes.into()));
     }
 
-    /// Makes `key` ready if it has a timer, which a write may have outdated.
+    /// Marks `key` ready if it has a timer, because a write may have changed the time at which its waiters can proceed.
     pub fn mark_ready_if_timed(&mut self, db: Db, key: &Key<'_>) {
         if !self.observers.waits.timers.is_empty()
             && self.observers.waits.find(db, key).is_some_and(|awaited| awaited.timer.is_some())
@@ -260,7 +260,7 @@ impl Store {
     pub fn take_ready(&mut self) -> Option<(Db, Box<[u8]>)> {
         loop {
             let Ready { db, key, .. } = self.observers.waits.ready.pop_front()?;
-            // The key's last waiter may have been removed.
+            // Skip the key if its last waiter has been removed since it became ready.
             if let Some(awaited) = self.observers.waits.find(db, &self.hasher.key(&key)) {
                 awaited.state = State::Quiet;
                 return Some((db, key));
@@ -278,7 +278,7 @@ impl Store {
             if here(&key) {
                 self.observers.waits.enqueue(waiter.place, waiter, &key);
                 if waiter.is_timed {
-                    // Its next run, on the next tick, sets the exact time for this key.
+                    // Set a timer that is already due. The command is then retried on the next tick, which sets the exact time.
                     self.set_timer(waiter.db, &key, 0);
                 }
             }
@@ -304,7 +304,7 @@ impl Store {
         self.observers.waits.waiters.values()
     }
 
-    /// Returns whether that command waits here.
+    /// Returns whether the command with this ID is blocked in this store.
     pub fn has_waiter(&self, id: &WaiterId) -> bool {
         self.observers.waits.waiters.contains_key(id)
     }

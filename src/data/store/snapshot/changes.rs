@@ -10,7 +10,7 @@ use crate::data::store::values::lazy_free::FlushedTables;
 use crate::slot::Slot;
 use std::ops::Range;
 
-/// An entry up to this size is serialized for any change, because a note about it would not be smaller.
+/// An entry up to this size is serialized even if only its TTL changes: saving just the old expiry time would use no less memory.
 const SMALL_ENTRY: usize = 128;
 
 impl Snapshot {

@@ -13,7 +13,7 @@ pub struct Emptied {
     /// The flushed databases and slots, by original database number.
     databases: BTreeSet<Db>,
     slots: BTreeSet<(Db, usize)>,
-    /// Their tables that have yet to be written.
+    /// The flushed tables that the snapshot has yet to write.
     pub kept: Vec<Kept>,
 }
 

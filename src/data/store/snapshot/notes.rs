@@ -7,7 +7,7 @@ use std::ops::Range;
 /// Words in a page of the bitmap, which covers 256 KiB of the arena.
 const WORDS: usize = 512;
 
-/// The former state of an entry that has had only small changes.
+/// The original state of an entry whose only changes have been to its TTL or to ranges of its string.
 pub struct Former {
     pub expiry: Option<u64>,
     pub undo: Option<Box<Undo>>,
@@ -21,7 +21,8 @@ impl Former {
 
 #[derive(Default)]
 pub struct Notes {
-    /// A bit for each entry that is serialized already, or is newer than the snapshot. It takes at most 1/64 of the arena.
+    /// A bitmap of the entries to skip: those already captured or newer than the snapshot. Its size is at most 1/64 of the
+    /// arena's.
     done: Vec<Option<Box<[u64; WORDS]>>>,
     pages: usize,
     former: BTreeMap<u32, Former>,
@@ -57,7 +58,7 @@ impl Notes {
         }
     }
 
-    /// Saves an entry's expiry time, unless an earlier one is saved.
+    /// Saves an entry's expiry time, unless a previous change has already saved it.
     pub fn save_expiry(&mut self, cell: u32, expiry: Option<u64>) {
         self.update(cell, expiry, |_| ());
     }

@@ -23,7 +23,7 @@ struct Large {
     value: Frozen,
     kind: Kind,
     cell: u32,
-    /// Its memory, and an estimate of how much of that the store no longer shares.
+    /// `size` is the value's memory usage. `unshared` estimates how much of it is no longer shared with the store.
     size: usize,
     unshared: usize,
 }
@@ -31,7 +31,8 @@ struct Large {
 enum Frame {
     /// The start of the RDB record, until it is written.
     Record(Vec<u8>),
-    /// The database, key and expiry time for commands. Other keys' commands may come in between.
+    /// The database, key and expiry time, when the output is commands. Commands for other keys may come between this value's
+    /// steps, so each step selects the database again.
     Commands(Db, Box<[u8]>, Option<u64>),
 }
 
@@ -42,7 +43,8 @@ pub struct Queue {
     as_commands: bool,
     /// The time of the snapshot, in Unix milliseconds.
     now: u64,
-    /// Runs of complete records. Each run selects its database; `selected` is the database at the end of `open`.
+    /// Buffers of complete records: `sealed` has the full ones, and `open` is being filled. Each buffer begins by selecting its
+    /// database. `selected` is the database in effect at the end of `open`.
     sealed: VecDeque<Vec<u8>>,
     sealed_bytes: usize,
     open: Vec<u8>,
@@ -55,12 +57,13 @@ pub struct Queue {
     unshared: usize,
     charged: usize,
     max_charge: usize,
-    /// The keys captured since the last report.
+    /// The number of keys captured since the last call to `take_key_count`.
     keys: usize,
 }
 
 impl Queue {
-    /// One value takes at most a quarter of the `budget`, so that deleting a huge key does not stop all writes.
+    /// Creates an empty queue. A large value is charged at most a quarter of `budget`, so that deleting one huge key does not
+    /// stop all writes.
     pub fn new(style: Style, now: u64, budget: usize) -> Queue {
         Queue { style, now, max_charge: budget / 4, ..Queue::default() }
     }
@@ -91,7 +94,7 @@ impl Queue {
         std::mem::take(&mut self.keys)
     }
 
-    /// Serializes or freezes an entry, as it was at the start. Returns the work, in bytes.
+    /// Serializes or freezes an entry in the state that it had when the snapshot began. Returns the work done, in bytes.
     pub fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32, former: Option<Former>) -> usize {
         let Former { expiry, undo } = former.unwrap_or_else(|| Former { expiry: contents.expiry(cell), undo: None });
         let (idle, frequency) = contents.usage(cell, self.now);
@@ -176,7 +179,8 @@ impl Queue {
         self.charged = self.charged - before.min(self.max_charge) + bytes.min(self.max_charge);
     }
 
-    /// Returns whether `string` is being serialized, and can now be edited in place. If so, `end_edit` must follow.
+    /// If `string` is being serialized, tries to save its `ranges` and drop the queue's reference, so that the caller can edit it
+    /// in place. Returns whether it did, in which case `end_edit` must follow.
     pub fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> bool {
         let cost = self.large.front_mut().and_then(|large| large.value.begin_edit(string, ranges));
         cost.inspect(|bytes| self.set_unshared(0, *bytes)).is_some()

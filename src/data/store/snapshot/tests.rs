@@ -32,7 +32,7 @@ fn content(store: &Store) -> Content {
                 Value::List(list) => Object::List(list.clone()),
                 Value::Set(set) => Object::Set(set.clone()),
                 Value::Hash(hash) => Object::Hash(hash.clone()),
-                // A stream's memory usage and a sorted set's encoding depend on their history.
+                // Normalize by dump and restore: a stream's memory usage and a sorted set's encoding depend on their history.
                 Value::Stream(_) | Value::Zset(_) => read_again(store.value(handle)),
             };
             content.insert((db, key.to_vec()), (value, store.deadline(handle)));
@@ -61,7 +61,7 @@ fn told(pieces: &[u8]) -> Content {
     content
 }
 
-/// Most keys share a slot, so that its table grows and shrinks under the walk.
+/// Returns a key name. Most keys share a slot, so that its table grows and shrinks while the snapshot scans it.
 fn name(number: u16) -> Vec<u8> {
     match number % 4 {
         0 => format!("{number}").into_bytes(),

@@ -15,7 +15,7 @@ use crate::data::types::value::Object;
 const PIECE: usize = limits::FREED_AT_ONCE;
 /// How many entries or objects are freed in one step.
 const ENTRIES: usize = 256;
-/// How many chunks of a list are freed in one step.
+/// How many chunks of an expiry index's handle list are freed in one step.
 const CHUNKS: usize = 64;
 /// How many empty tables are skipped in one step.
 const TABLES: usize = 4096;
@@ -297,7 +297,7 @@ mod tests {
         loop {
             let live = store.arena.live();
             let more = store.reclaim(1);
-            // An entry and its part of a line.
+            // Each freed entry releases at most 2048 bytes, plus at most one table line of 64 bytes.
             assert!(live - store.arena.live() <= (ENTRIES + 10) * (2048 + 64));
             steps += 1;
             if !more {

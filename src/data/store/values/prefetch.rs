@@ -17,7 +17,8 @@ const MOST: usize = 32;
 const LINES: usize = 4;
 
 impl Store {
-    /// Prefetches the hashes, sets and sorted sets at these keys, and the given members. The entries should already be cached.
+    /// Prefetches the hashes, sets and sorted sets at these keys, and the given members. The keys' entries should already be in
+    /// the CPU cache.
     pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
         let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); MOST], 0);
         for (key, member) in wanted.take(MOST) {

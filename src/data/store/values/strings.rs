@@ -124,7 +124,7 @@ impl Store {
             return edit(entry::value_part_mut(self.arena.memory_mut(), handle.0, header));
         }
         let number = entry::object_number(self.arena.memory(), handle.0, header);
-        // If a snapshot shares the string, `make_mut` creates a copy without spare capacity.
+        // Measure the capacity first: if a snapshot shares the string, `make_mut` replaces it with a copy without spare capacity.
         let before = touched(self.objects.string(number).capacity());
         let bytes = Arc::make_mut(self.objects.string_mut(number));
         if bytes.len() < least {

@@ -121,7 +121,7 @@ impl<V: Value> Bucket<V> {
                 |bytes| (u8x16::new(bytes) & u8x16::splat(!LARGE)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
             (mask(*low) | mask(*high) << 16) & Self::MARKS
         };
-        // No head has the mark 0.
+        // No head has the mark 0, so a match after the first zero mark lies beyond the heads and does not count.
         marks_equal_to(tag.0).trailing_zeros() <= marks_equal_to(0).trailing_zeros()
     }
 

@@ -36,7 +36,8 @@ const SEGMENT: usize = 32;
 const LEAST_LOAD: usize = 3;
 /// Hash bits in a cursor. Cursors stay below 2^53, because some clients store them as doubles.
 const CURSOR_BITS: u32 = 48;
-/// Positions per bucket that random sampling draws from. Buckets with more items are very rare.
+/// Random sampling picks one of this many positions in a bucket, and retries if it is vacant. An item beyond these positions is
+/// never picked, but buckets that large are very rare.
 const CHOICES: usize = 4 * LOAD;
 /// Size of a large item's header in bytes.
 const LARGE_HEAD: usize = 12;
@@ -238,7 +239,7 @@ impl<V: Value> Dict<V> {
         let bits = count.ilog2() + u32::from(bucket >= level || bucket + level < count);
         let start = place_in_order(bucket as u64);
         for (key, value) in self.items(&self.buckets[bucket]) {
-            // The cursor points inside the bucket if a merge has happened since the previous call.
+            // If buckets were merged since the previous call, the cursor may point inside this one. Skip the items before it.
             if cursor == start || place_in_order(self.hasher.hash(key)) >= cursor {
                 visit(key, value);
             }

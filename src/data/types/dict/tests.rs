@@ -111,7 +111,7 @@ enum Step {
 }
 
 fn key(number: u16) -> Vec<u8> {
-    // Every seventh is too long for a bucket.
+    // Every seventh key is too long to be stored inline in a bucket.
     let mut key = number.to_string().into_bytes();
     if number.is_multiple_of(7) {
         key.resize(300, b'x');

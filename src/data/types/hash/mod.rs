@@ -111,7 +111,7 @@ impl Hash {
         unique.then_some(Hash::Listpack(listpack))
     }
 
-    /// Returns it as a listpack, if that is its encoding.
+    /// Returns the hash as a listpack of fields and values, or `None` if it is a dict or has field TTLs.
     pub fn to_listpack(&self) -> Option<Cow<'_, Listpack>> {
         match self.form() {
             Form::Listpack(listpack) => Some(Cow::Borrowed(listpack)),

@@ -16,7 +16,8 @@ use std::sync::Arc;
 const FEWEST_FIELDS: usize = 16;
 /// Allowed total size of a schema's field names: above a record's own overhead, and small enough to index in one turn.
 const FIELD_BYTES: std::ops::RangeInclusive<usize> = 2 * size_of::<Large>()..=16 * 1024;
-/// Occurrences of a field list needed to create a schema. A renamed or copied hash alone accounts for two.
+/// The number of times that a field list must be seen before it gets a schema. Two would be too few, because a single hash is
+/// seen a second time when it is renamed or copied.
 const SIGHTINGS: u32 = 4;
 /// Maximum number of candidate field lists counted at a time.
 const CANDIDATES: usize = 1024;
@@ -168,7 +169,7 @@ mod tests {
         EncodingConfig { limits: Box::leak(Box::new(EncodingLimits::default())), hasher: KeyHasher::new(1) }
     }
 
-    /// Every third field is a number.
+    /// Returns a field name for the tests. Every third name is an integer.
     fn name_field(kind: usize, index: usize) -> Vec<u8> {
         if index.is_multiple_of(3) { format!("{index}") } else { format!("field:{kind}:{index}") }.into_bytes()
     }

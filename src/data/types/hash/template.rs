@@ -25,7 +25,7 @@ type Fields = Arc<[Vec<u8>]>;
 pub struct Templates(BTreeMap<u64, Fields>);
 
 impl Templates {
-    /// Reads a definition.
+    /// Reads and stores the definition of one template.
     pub fn define(&mut self, input: &mut Input<'_>) -> Result<(), Fault> {
         match self.0.insert(input.length()?, counted_fields(input)?) {
             None => Ok(()),

@@ -55,7 +55,7 @@ pub const LARGE: usize = 1 << 20;
 pub enum List {
     /// All elements in one listpack.
     One(Listpack),
-    /// In any number of nodes.
+    /// The elements are spread over any number of nodes.
     Many(Box<Quicklist>),
 }
 

@@ -82,7 +82,7 @@ impl Node {
         }
     }
 
-    /// Compresses it if that saves enough.
+    /// Compresses the node, unless it is too short or would shrink too little.
     pub fn compress(&mut self) {
         if let Node::Packed { count, pack } = self
             && let Some(compressed) = Compressed::of(pack)

@@ -72,7 +72,7 @@ impl Quicklist {
         let Some((at, inside)) = first.and_then(|first| self.locate(first)) else { return };
         let mut skip = if from == End::Head { inside } else { self.nodes[at].count() - 1 - inside };
         let mut show = |node: &Node| node.view().each(from, std::mem::take(&mut skip), &mut visit);
-        // An early break needs no handling.
+        // Ignore the result, which only says whether `visit` stopped early.
         _ = match from {
             End::Head => self.nodes.range(at..self.nodes.len()).try_for_each(&mut show),
             End::Tail => self.nodes.range(0..at + 1).rev().try_for_each(&mut show),
@@ -201,7 +201,7 @@ impl Quicklist {
         deleted
     }
 
-    /// Removes all empty nodes in one pass. Removing one individually would cost as much as retaining a thousand.
+    /// Removes all empty nodes in one `retain` pass. A single `remove` costs about as much as a pass over a thousand nodes.
     fn drop_empty(&mut self) {
         let content = &mut self.content;
         self.nodes.retain(|node| {

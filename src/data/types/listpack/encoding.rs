@@ -64,7 +64,7 @@ impl<'t> Encoded<'t> {
     pub fn write(&self, out: &mut [u8]) {
         let (head, out) = out.split_at_mut(self.head_len);
         let (body, back) = out.split_at_mut(self.body.len());
-        // Most parts have at most one byte, so avoid calling `memcpy`.
+        // The head, body and back length usually have at most one byte each, so handle the short cases without `memcpy`.
         match head {
             [only] => *only = self.head as u8,
             _ => head.copy_from_slice(&self.head.to_le_bytes()[..self.head_len]),

@@ -140,7 +140,8 @@ impl Group {
         }
     }
 
-    /// Returns the placeholder consumer that owns released entries. Its name is empty, and Redis 7.0 sees an ordinary consumer.
+    /// Returns the placeholder consumer that owns the pending entries released by XNACK. Its name is empty, and Redis 7.0 treats
+    /// it as an ordinary consumer.
     pub fn nobody(&mut self) -> ConsumerNumber {
         self.find(b"").unwrap_or_else(|| self.consumer_named(b"", 0).0)
     }

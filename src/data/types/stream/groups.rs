@@ -5,18 +5,19 @@ use crate::base::heap::{Defrag, Relocator, rounded};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
-/// Groups can only be relocated in one step, so larger ones stay where they are.
+/// Defragmentation must relocate all of a stream's groups in one step, so it skips them if their total size exceeds this.
 const MAX_RELOCATED: usize = 256 * 1024;
 /// The unused part of the map's first node, which has room for 11 groups.
 const MAP_BYTES: usize = rounded(10 * size_of::<(Vec<u8>, Group)>());
 
-/// Dereferences to a map for reading.
+/// A stream's consumer groups. For reading, this type dereferences to a map from name to group.
 #[derive(Clone, Debug, Default)]
 pub struct Groups {
     by_name: BTreeMap<Vec<u8>, Group>,
-    /// The name of the group that was last borrowed mutably. It need not exist.
+    /// The name of the group that was last borrowed mutably, which may no longer exist. Its size may have changed since, so it is
+    /// measured on demand.
     edited: Vec<u8>,
-    /// The size of all other groups.
+    /// The total size in bytes of all groups except `edited`.
     other_bytes: usize,
 }
 

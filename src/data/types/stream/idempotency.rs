@@ -1,7 +1,7 @@
 //! Duplicate detection for `XADD IDMP`: the idempotent IDs (IIDs) that each producer has sent recently.
 //!
-//! An IID's age is that of its entry's ID. Lookups ignore expired IIDs, which XADD and active expiry free. The maps are
-//! copy-on-write, so a snapshot's copy takes constant time.
+//! An IID's age is measured from the timestamp in its entry's ID. Lookups ignore expired IIDs, which XADD and active expiry free.
+//! The maps are copy-on-write, so a snapshot's copy takes constant time.
 
 use super::{Id, Stream};
 use crate::base::shared_map::SharedMap;

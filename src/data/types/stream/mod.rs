@@ -113,7 +113,7 @@ impl Stream {
         !self.nodes.is_empty() || !self.groups.is_empty() || self.idempotency.is_some()
     }
 
-    /// Returns a stream that only owns `idempotency`, for freeing that incrementally.
+    /// Wraps `idempotency` in an otherwise empty stream, so that it can be freed incrementally like any other value.
     pub fn holding(idempotency: Box<Idempotency>) -> Stream {
         Stream { idempotency: Some(idempotency), ..Stream::default() }
     }
@@ -207,7 +207,7 @@ impl Stream {
         if start > end {
             return;
         }
-        // An early break needs no handling.
+        // Ignore the result, which only says whether `visit` stopped early.
         _ = if backwards {
             let views = self.nodes.range(..=end).rev().flat_map(|(key, node)| node.entries_backwards(*key));
             views.skip_while(|view| view.id > end).take_while(|view| view.id >= start).try_for_each(&mut visit)
@@ -219,7 +219,7 @@ impl Stream {
 
     /// Returns the nodes that may have entries from `start` on. The entries of a node are at or after its key.
     fn nodes_from(&self, start: Id) -> impl Iterator<Item = (&Id, &Arc<Node>)> {
-        // Most readers are in the last node, which is found without a search.
+        // Most reads start in the last node, so check that one first and avoid searching the map.
         let last = self.nodes.last().filter(|(key, _)| *key <= start || self.nodes.len() == 1);
         let first = || self.nodes.floor(&start).map_or(start, |(key, _)| *key);
         let others = last.is_none().then(|| self.nodes.range(first()..));

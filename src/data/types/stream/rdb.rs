@@ -44,7 +44,7 @@ enum Stage {
     Pending(Vec<u8>, Option<Id>),
     Consumer(Vec<u8>, Option<Vec<u8>>),
     Claim(Vec<u8>, Vec<u8>, Option<Id>),
-    /// Holds a producer's name instead.
+    /// The last producer written. Unlike in the other variants, the name is not a group's.
     Producer(Option<Vec<u8>>),
 }
 
@@ -167,7 +167,7 @@ fn behind(last: Option<Id>) -> (Bound<Id>, Bound<Id>) {
     (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
-/// Writes -1 for a consumer that was never active.
+/// Writes a consumer's active time, or -1 if it was never active.
 fn put_active_time(out: &mut Vec<u8>, consumer: &Consumer) {
     out.extend(consumer.active.unwrap_or(UNKNOWN).to_le_bytes());
 }
@@ -251,7 +251,7 @@ impl Builder {
             State::Groups(0) => return Ok(Some(std::mem::take(&mut self.stream))),
             State::Producers(ref mut builder) => {
                 let Some(state) = builder.part(input)? else { return Ok(None) };
-                // Redis also writes this section for streams that never used it.
+                // Redis writes this section even for streams that never used duplicate detection. Keep no state for those.
                 let is_used =
                     state.added > 0 || state.producer_count() > 0 || state.limits() != IdempotencyLimits::DEFAULT;
                 self.stream.idempotency = is_used.then_some(state);
@@ -293,7 +293,7 @@ impl Builder {
         Ok(None)
     }
 
-    /// Assigns a pending entry to its consumer, or leaves it without an owner.
+    /// Assigns a pending entry to `consumer` or, for `None`, to the group's placeholder consumer for released entries.
     fn give(&mut self, id: Id, consumer: Option<ConsumerNumber>) -> Result<(), Fault> {
         let Some((delivered, count)) = self.unclaimed.remove(&id) else {
             let taken = self.group.as_ref().is_some_and(|(_, group)| group.pending().contains_key(&id));
@@ -316,7 +316,7 @@ impl Builder {
         let (length, last_id) = (input.length()?, id(input)?);
         let (mut max_deleted_id, mut entries_added) = (Id::ZERO, length);
         if self.kind != kind::STREAM {
-            // The first ID is derived from the nodes instead.
+            // Skip the stored first ID, because `from_nodes` derives it from the entries.
             id(input)?;
             (max_deleted_id, entries_added) = (id(input)?, input.length()?);
         }
@@ -326,7 +326,7 @@ impl Builder {
         if stream.last_entry_id().is_some_and(|last| last > last_id) {
             return Err(Error::Corrupt("Stream with an entry after its last ID").into());
         }
-        // Lag computations subtract the length from this counter.
+        // Raise the counter to at least the length, because lag computations subtract the length from it and would underflow.
         let entries_added = entries_added.max(length);
         (stream.last_id, stream.max_deleted_id, stream.entries_added) = (last_id, max_deleted_id, entries_added);
         self.stream = stream;

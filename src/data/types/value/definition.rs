@@ -106,7 +106,7 @@ impl<T> SlabEntry<T> for Option<T> {
 /// The owned form of a type.
 pub type Owned<T> = <T as ValueType>::Owned;
 
-/// What writes copy from a frozen value. Snapshots use it to estimate their memory.
+/// How much of a value a write copies while a snapshot shares that value. Snapshots use this to estimate their memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum CopyOnWrite {
     /// The first write copies everything.

@@ -91,12 +91,12 @@ impl ValueType for Hash {
             kind::HASH_ZIPLIST => packed(|bytes, encoding| hash_of_ziplist(&bytes, encoding)),
             kind::HASH_ZIPMAP => packed(|bytes, encoding| hash_of_zipmap(&bytes, encoding)),
             kind::HASH | kind::HASH_EXPIRING_EARLY | kind::VALKEY_HASH_2 => fields(0),
-            // Relative expiry times start at 1, because 0 means no TTL.
+            // Each expiry time is stored as its offset from the header's time plus 1 (0 means no TTL), so lower the base by 1.
             kind::HASH_EXPIRING => {
                 with_header(move |input| Ok(fields(u64::from_le_bytes(input.array()?).saturating_sub(1))))
             }
             kind::HASH_LISTPACK_EXPIRING_EARLY => triples(),
-            // The header is the earliest expiry time, which the listpack also contains.
+            // Skip the header: it is the earliest expiry time, which the listpack also contains.
             kind::HASH_LISTPACK_EXPIRING => with_header(move |input| input.array::<8>().map(|_| triples())),
             kind::HASH_TEMPLATE_LISTPACK
             | kind::HASH_TEMPLATE_LISTPACK_REF
@@ -188,7 +188,7 @@ fn read_field(
         kind::HASH => hash.set(&input.string()?, &input.string()?, encoding),
         kind::VALKEY_HASH_2 => {
             let (field, value) = (input.string()?, input.string()?);
-            // A field without a TTL has -1.
+            // The expiry time -1 means that the field has no TTL.
             let expiry = u64::try_from(i64::from_le_bytes(input.array()?)).ok();
             set_until(hash, &field, &value, expiry, encoding)
         }

@@ -96,7 +96,7 @@ impl Index {
     fn insert_into(&mut self, shard: usize, hash: u64, id: Id, elements: &Elements) {
         let state = self.state.clone();
         let table = &mut self.shards[shard];
-        // Only a full table can grow.
+        // Only a full table can grow, so measure the allocation only in that case.
         let before = (table.len() == table.capacity()).then(|| rounded(table.allocation_size()));
         table.insert_unique(hash, id, |id| {
             let mut hasher = state.build_hasher();

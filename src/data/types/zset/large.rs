@@ -88,7 +88,8 @@ impl Large {
         }
     }
 
-    /// Copies the elements outside `ranks`, which is much cheaper per element than removal. No ID increases, as ZSCAN requires.
+    /// Returns a copy without the elements at `ranks`. Copying an element is much cheaper than removing one. No element gets a
+    /// higher ID, because a ZSCAN in progress walks the IDs downwards and could miss it.
     fn without(&self, ranks: Range<usize>) -> Large {
         let kept = [0..ranks.start, ranks.end..self.len()].into_iter().filter(|kept| !kept.is_empty());
         let elements = kept.flat_map(|kept| self.walk(kept.start, kept.len(), false));

@@ -408,7 +408,7 @@ fn split_at(capacity: usize, at: usize, is_last: bool) -> usize {
 
 impl Defrag for Tree {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
-        // A part is a range of ranks, short enough that nearly every leaf is visited.
+        // Each call handles the leaf at rank `part * RANKS`. The stride is short enough that nearly every leaf is visited.
         const RANKS: usize = LEAF / 4;
         let (mut node, mut rank) = (self.root.as_mut(), part * RANKS);
         while let Some(Node::Inner(inner)) = node {

@@ -3,7 +3,7 @@
 //! A small append is written and fsynced by one thread, which is fastest. The fsync of a large one runs on the fsync thread, so that
 //! the next append is written meanwhile.
 
-/// The numbers of the last appends in each stage.
+/// The number of the last append that awaits the next fsync (`written`), and of the last one in the running fsync (`syncing`).
 #[derive(Default)]
 pub(super) struct Deferred {
     written: Option<u64>,

@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 /// How often the thread checks its timers, while any is running.
 const TICK: Duration = Duration::from_millis(100);
 
-/// After I/O that took this long, data cores leave all of it to the thread for [`SLOW_BACKOFF`].
+/// After any I/O that takes longer than this, data cores leave all AOF writes to the AOF thread for [`SLOW_BACKOFF`].
 const SLOW: Duration = Duration::from_millis(20);
 const SLOW_BACKOFF: Duration = Duration::from_secs(5);
 
 pub(super) struct Shared {
-    /// Locked by the driver.
+    /// The writer's state, locked by whichever thread currently drives the writer.
     state: Mutex<Thread>,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -45,9 +45,10 @@ struct Queue {
     bytes: usize,
     /// Bytes that have left the queue, but are not in the file yet.
     buffered: usize,
-    /// Whether so much is unwritten that writes are held.
+    /// Whether so much AOF data is unwritten that client writes have to wait.
     is_behind: bool,
-    /// Whether tasks arrived during the last round, so that an fsync is worth sharing.
+    /// Whether more tasks arrived while the previous ones were running. If so, data cores leave fsyncs to the AOF thread, where
+    /// one fsync can cover several appends.
     is_contended: bool,
     /// Whether the thread's timer expired while a data core was writing.
     is_timer_due: bool,
@@ -121,7 +122,8 @@ impl Shared {
         }
     }
 
-    /// Reports a driver's progress, and passes the role on. The thread gets it if there is more to do, or if it `is_needed`.
+    /// Reports what the calling thread has written, and ends its turn as the driver. The AOF thread becomes the next driver if
+    /// tasks are queued, its timer is due, or `is_needed` is set.
     fn end_round(&self, mut state: MutexGuard<'_, Thread>, began: Instant, is_needed: bool) {
         let (written, buffered, now) = (state.report(), state.sizes().waiting as usize, Instant::now());
         drop(state);
@@ -182,7 +184,7 @@ impl Sink for Shared {
         queue.driver = Driver::DataCore;
         drop(queue);
         let has_failed = !state.append_directly(append);
-        // The thread retries a failed write.
+        // If the write failed, hand over to the AOF thread, which retries it.
         self.end_round(state, began, has_failed);
     }
 }

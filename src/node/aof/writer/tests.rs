@@ -67,7 +67,7 @@ fn the_periodic_fsync_of_an_incomplete_aof_confirms_nothing() {
     writer.give(append("one"));
     writer.give(Task::Sync(7));
     for is_syncing in [true, false] {
-        // A short fsync can escape the polling, but not this deadline.
+        // A short fsync can start and finish between two polls, so stop waiting at a deadline.
         let deadline = std::time::Instant::now() + Duration::from_secs(3);
         while writer.sizes().syncing != is_syncing && std::time::Instant::now() < deadline {
             std::thread::sleep(Duration::from_micros(100));

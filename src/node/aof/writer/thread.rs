@@ -141,7 +141,7 @@ impl Thread {
         }
     }
 
-    /// Writes and syncs what is due after some tasks, and reports it.
+    /// Ends a *round*, one batch of tasks: does the writes and fsyncs that are due, and answers the sync tickets.
     pub(super) fn finish_round(&mut self) {
         self.flush(false);
         self.sync_if_due();
@@ -193,7 +193,7 @@ impl Thread {
         }
     }
 
-    /// Sends an event that can occur in every round. The bus core is woken once, at its end.
+    /// Sends a frequent event without waking the bus core. `report` wakes it once, at the end of the round.
     fn notify_batched(&mut self, event: Event) {
         self.has_events |= self.events.send(event).is_ok();
     }
@@ -213,7 +213,7 @@ impl Thread {
                 self.appended = Some(number);
             }
             Task::Keep(path) => {
-                // A deleted file is no longer needed.
+                // Ignore `NotFound`: a file that has since been deleted needs no fsync.
                 if let Some(error) =
                     folder::sync_file(&path).err().filter(|error| error.kind() != io::ErrorKind::NotFound)
                 {
@@ -317,14 +317,14 @@ impl Thread {
             if incr == Incr::Listed {
                 return Moving::begin(names).map(Rewrite::Moving);
             }
-            // There is no complete AOF to preserve.
+            // Switch to the new directory at once, because the old one has no complete AOF to preserve.
             self.directory = Directory::open(names)?;
         }
         if incr == Incr::None {
             return Ok(Rewrite::InPlace);
         }
         if !self.buffer.is_empty() {
-            // The base includes the buffered commands, so in the new file they would be applied twice.
+            // Fail the rewrite: its base includes the buffered commands, so writing them to the new file would apply them twice.
             return Err("Cannot flush pending writes to the AOF before the rewrite".to_owned());
         }
         let temporary = incr == Incr::Temporary;
@@ -343,7 +343,7 @@ impl Thread {
             Rewrite::Moving(moving) => moving.finish(path, snapshot).map(|(directory, file, size)| {
                 log::info!("Moved the AOF to {}", directory.names.dir.display());
                 (self.directory, self.file, self.size, self.synced) = (directory, Some(file.into()), size, size);
-                // Anything not written to the old file is in the base or in the new file.
+                // Drop the bytes buffered for the old file: they are already in the new base or the new incremental file.
                 self.buffer.clear();
             }),
             Rewrite::Failed(error) => Err(error),
@@ -485,10 +485,10 @@ impl Thread {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
             let tickets = if self.is_whole() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
-            // The other thread lives as long as this one.
+            // The send cannot fail, because the fsync thread runs until this sender is dropped.
             let _ = self.to_sync.send((file, tickets));
         } else {
-            // The file was fsynced when it was closed.
+            // The file was fsynced when it was closed, so the deferred appends need no further fsync.
             self.taken = self.deferred.end_sync().max(self.taken);
         }
     }

@@ -42,7 +42,7 @@ pub(super) const ROWS: &[Directive] = &[
         .always("coreslot always identifies as Redis"),
 ];
 
-/// A directive that accepts any value.
+/// Creates a hidden directive of a newer Redis or Valkey version, which accepts any value and has no effect.
 pub(super) const fn newer(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     text(name, default, doc).hidden().without_effect("it belongs to a version after Redis 7.0")
 }

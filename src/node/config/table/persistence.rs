@@ -6,7 +6,7 @@ use crate::node::config::value::{Kind, Value};
 
 const FSYNC: &[&str] = &["everysec", "always", "no"];
 
-/// Redis 7.0, 7.2 and 7.4, and Valkey 9.0.
+/// The values of `rdb-version`: 0 (automatic), 10 (Redis 7.0), 11 (Redis 7.2), 12 (Redis 7.4) and 80 (Valkey 9.0).
 const VERSIONS: &[&str] = &["0", "10", "11", "12", "80"];
 
 pub(super) const ROWS: &[Directive] = &[

@@ -1,6 +1,6 @@
 //! Numbers of bytes with units.
 
-/// Units, longest first where one ends another. `kb` is 1024, `k` is 1000.
+/// The unit suffixes and their sizes in bytes. As in Redis, `kb` is 1024 and `k` is 1000.
 const UNITS: [(&str, u64); 8] = [
     ("kb", 1 << 10),
     ("mb", 1 << 20),

@@ -30,13 +30,13 @@ pub enum Value {
     Choice(&'static str),
     /// A subset of the directive's keywords, in table order.
     Choices(Vec<&'static str>),
-    /// Seconds and changes.
+    /// The save points, each a number of seconds and a minimum number of changes.
     Save(Vec<(i64, i64)>),
     /// Limits of normal clients, replicas and subscribers.
     OutputLimits([OutputLimit; 3]),
-    /// Scores of a primary, a replica and a child.
+    /// The OOM score adjustments for a primary, a replica and a child process. The third is unused.
     OomScores([i64; 3]),
-    /// Classes of events.
+    /// The classes of keyspace events to publish.
     Notify(Class),
     /// Addresses to listen on.
     Bind(Vec<Vec<u8>>),
@@ -156,11 +156,11 @@ impl Value {
             Value::ReplicaOf(Some((host, port))) => vec![[quote_if_needed(host), format!(" {port}").into()].concat()],
             Value::Bind(addresses) => {
                 let line = addresses.iter().map(|address| quote_if_needed(address)).collect::<Vec<_>>().join(&b' ');
-                // The loader splits a single argument a second time.
+                // Quote a lone address twice if needed, because the config file parser splits a single argument a second time.
                 vec![if addresses.len() == 1 { quote_if_needed(&line) } else { line }]
             }
             Value::Percentiles(percentiles) => vec![joined(percentiles.iter().map(f64::to_string))],
-            // No wildcard: a variant that contains free text must be quoted.
+            // The variants are listed instead of using `_`, so that a new one with free text is not left unquoted by accident.
             Value::Bool(_)
             | Value::Number(_)
             | Value::Octal(_)
@@ -261,7 +261,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns whether CONFIG SET and a quoted single argument are split at spaces.
+    /// Returns whether the value can have several words. If so, a single argument, in CONFIG SET or in a file, is split at
+    /// spaces.
     pub fn is_multi(self) -> bool {
         use Kind::*;
         matches!(self, Choices(_) | Save | OutputLimits | OomScores | Bind | ReplicaOf | Percentiles | AckPolicy)

@@ -17,7 +17,7 @@ use crate::replication::commit::SharedLog;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The sync ticket for a replica's own stream offset. It is never a client id.
+/// The ticket with which a replica requests an fsync of the replication stream that it has applied. It never equals a client ID.
 pub const OWN_STREAM: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ enum State {
 
 pub struct AofState {
     writer: LogWriter,
-    /// Feeds the writer, once the AOF is open or its first rewrite has reached its snapshot point.
+    /// The commit log. It passes commands to the writer once the AOF is open or its first rewrite has reached its snapshot point.
     log: SharedLog,
     state: State,
     /// Whether the cores are holding writes because the writer lags.
@@ -39,7 +39,7 @@ pub struct AofState {
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
     facts: LogFacts,
-    /// Whether the AOF was toggled while a new base awaited its manifest update.
+    /// Whether the AOF was enabled or disabled while the writer was installing a new base. That rewrite's result is then ignored.
     outdated: bool,
     /// The AOF's location now and after the running rewrite.
     names: Option<Names>,
@@ -125,12 +125,13 @@ impl AofState {
         self.writer.give(Task::Keep(path));
     }
 
-    /// Requests an fsync of everything that is sequenced. The writer answers with [`Event::Synced`].
+    /// Requests an fsync of all writes that the commit log has passed to the writer. The writer answers with [`Event::Synced`].
     pub fn request_sync(&mut self, ticket: u64) {
         self.writer.give(Task::Sync(ticket));
     }
 
-    /// Starts or stops passing commands to the writer, for a new file.
+    /// Tells the commit log that a new AOF file begins. It passes later commands to the writer if `accepts`, and drops them if
+    /// not.
     fn feed(&self, accepts: bool) {
         lock(&self.log).disk().begin_file(accepts.then(|| self.writer.sink()));
     }
@@ -175,7 +176,7 @@ impl AofState {
                 Event::Rewritten(result) => {
                     self.facts.placing = false;
                     match result {
-                        // The AOF was restarted meanwhile, and this base is not part of it.
+                        // Ignore the result: the AOF was disabled or restarted meanwhile, so this base is not part of it.
                         _ if std::mem::take(&mut self.outdated) => {}
                         Ok(()) => self.rewritten(),
                         Err(error) => self.rewrite_failed(error),
@@ -227,7 +228,7 @@ impl AofState {
         }
     }
 
-    /// Derives backpressure from the number of unwritten bytes.
+    /// Tells the data cores to hold or resume client writes, depending on how much AOF data is still unwritten.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
         let backpressure = !self.is_off() && self.writer.is_behind();
         if backpressure != self.backpressure {

@@ -19,15 +19,15 @@ pub struct ClusterDriver {
     pub(crate) saver: Saver,
     lists: VecDeque<ActionList>,
     last: u64,
-    /// The durability that the next write needs, if one is due.
+    /// The durability that the next write of nodes.conf needs, if one is due.
     unsaved: Option<Outlives>,
-    /// The last list covered by the write in flight.
+    /// The number of the last action list that the running write of nodes.conf covers, and that write's durability.
     saving: Option<(u64, Outlives)>,
     /// The last list covered by a completed write(2).
     written: u64,
     /// The last list covered by an fsync.
     saved: u64,
-    /// When a persisting write error was last logged, in ms.
+    /// The time in ms at which a failed write of nodes.conf was last logged. A successful write clears it.
     warned_at: Option<u64>,
     /// Commands that wait for other nodes, with their deadlines. There is at most one per client.
     postponed: Vec<(ClusterCall, u64)>,
@@ -77,7 +77,7 @@ impl ClusterDriver {
         let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
         let accepts_loss = has_skipped && self.cluster.is_in_manual_failover();
         if writes_paused {
-            // A manual failover waits for every write, acknowledged or not.
+            // Announce the exact end of the stream, because a manual failover must wait for every write, acknowledged or not.
             replication.log().announced_offset(true);
         }
         let status = Status {

@@ -77,7 +77,8 @@ struct Launch {
 }
 
 impl Starter {
-    /// Starts one data core per listener share. Also returns the bus core's mesh endpoint and the cores' wakers.
+    /// Starts one data core per set of listening sockets in `shares`. Also returns the bus core's mesh endpoint and the cores'
+    /// wakers.
     ///
     /// # Errors
     /// Names the resource that is unavailable.
@@ -159,7 +160,8 @@ impl Starter {
                 tiny_io,
             };
             if let Err(error) = DataCore::new(parts).run() {
-                // The other threads would wait for this one forever, while gossip keeps a replica from taking over.
+                // Exit the process. Otherwise the other threads would wait for this one forever, and no replica would take over,
+                // because the bus core would keep answering gossip.
                 last_words(&format!("Data core {core} stopped: {error}. Exiting."));
                 std::process::exit(1);
             }

@@ -41,7 +41,7 @@ pub struct RdbState {
     /// Clients whose FLUSHALL waits for the save, with their reply slots.
     flushall_clients: Vec<(ThreadId, ClientRef, u32)>,
     bgsave_clients: Vec<Requester>,
-    /// Consecutive invalidated snapshots.
+    /// The number of consecutive times that a save was restarted because its snapshot was lost or had stalled.
     restarts: u8,
     last: u64,
     /// The last save, the last attempt and the last save point check, in monotonic seconds.
@@ -148,7 +148,7 @@ impl RdbState {
         match purpose {
             Purpose::Command(_) => {}
             _ if is_busy => return Ok(Some("Background saving scheduled")),
-            // A transaction cannot wait for the snapshot to start, which needs the shards that the transaction has locked.
+            // Reply at once inside a transaction: the snapshot cannot start until the transaction releases its shard locks.
             _ if command.keys.is_some() => return Ok(Some("Background saving started")),
             _ => self.bgsave_clients.push(requester),
         }
@@ -309,7 +309,7 @@ impl RdbState {
         }
     }
 
-    /// Counts an invalidated snapshot, and returns whether to try again.
+    /// Counts a snapshot that was lost or has stalled, and returns whether the save may be restarted.
     pub fn may_restart(&mut self) -> bool {
         self.restarts += 1;
         self.restarts <= MAX_RESTARTS
@@ -350,7 +350,8 @@ impl RdbState {
         self.facts.saves += 1;
     }
 
-    /// Replies to BGSAVE. Later writes are not in the snapshot.
+    /// Replies to the waiting BGSAVE clients. This is deferred until the cut, so that writes after the reply are not in the
+    /// snapshot.
     fn reply_to_bgsave(&mut self, outgoing: &mut Outgoing) {
         self.bgsave_clients.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
     }

@@ -1,7 +1,8 @@
 //! Confirms replies that wait for `ack-policy` or `read-policy` on the data cores.
 //!
-//! A request covers all batches that were submitted before it. Once the commit log has sequenced those, it waits for the replicas and the disk.
-//! The lease is checked last: a node that holds it now had not been replaced when it executed the commands.
+//! A request covers all log batches that were submitted before it. Once the commit log has sequenced those batches, the request
+//! waits for the replicas and the disk. The lease is checked last: if this node holds the lease now, no other node had replaced
+//! it as the primary when it executed the commands.
 
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
@@ -10,14 +11,14 @@ use crate::data::plane::message::{Notice, ThreadId};
 use crate::replication::commit::ConfirmRequest;
 use std::collections::VecDeque;
 
-/// Set in the AOF sync tickets of confirmations, and in no client id.
+/// The bit that marks an AOF fsync ticket as belonging to a confirmation. No client ID, which WAITAOF uses as its ticket, has it.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
 #[derive(Default)]
 pub struct Confirmer {
     /// One FIFO queue per policy.
     sequenced: Vec<VecDeque<Confirmation>>,
-    /// The last fsync requested, and the last completed.
+    /// The sequence number of the last fsync requested. `synced` is that of the last one completed.
     syncs: u64,
     synced: u64,
 }

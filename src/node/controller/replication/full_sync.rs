@@ -23,7 +23,7 @@ pub(crate) struct Replacing {
     pub snapshot: LoadedSnapshot,
     /// Whether it was also saved as this node's RDB file.
     pub saved: bool,
-    /// Whether replication still waits for it. The operation cannot be cancelled.
+    /// Whether replication still waits for this snapshot. An installation cannot be cancelled, so an abort only clears this flag.
     pub(super) is_wanted: bool,
 }
 

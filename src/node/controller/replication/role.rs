@@ -40,7 +40,8 @@ impl Role {
         replication: &mut Replication,
     ) {
         self.has_begun = true;
-        // A cluster replica resumes from its own history, like a demoted primary.
+        // Only a standalone replica without a saved offset is forced into a full sync. A cluster replica tries to resume from its
+        // own replication history, like a demoted primary.
         let is_configured = primary.is_some() && !config.flag(key!("cluster-enabled"));
         config.set_primary(primary.clone());
         replication.tick(now().mono_ms);

@@ -1,4 +1,4 @@
-//! The clients in WAIT and WAITAOF. A ticket is a client id, or the number of a slot import.
+//! The clients in WAIT and WAITAOF. Each wait is identified by a *ticket*: a client ID, or the number of a slot import.
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
@@ -40,7 +40,7 @@ impl Waits {
         self.syncing.insert(ticket, wait);
     }
 
-    /// Passes the AOF writer's answer on to replication.
+    /// Passes the result of an AOF fsync on to replication. `has_it` is whether the writes of `ticket` are on disk.
     pub fn on_synced(&mut self, ticket: u64, has_it: bool, replication: &mut Replication) {
         if let Some(DiskWait { own, replicas, timeout, answered }) = self.syncing.remove(&ticket) {
             replication.wait_for_disks(ticket, replicas, Some(OwnDisk { wanted: own, has_it }), timeout, answered);
@@ -62,7 +62,7 @@ impl Waits {
         self.clients.remove(&ticket).into_iter().for_each(|requester| requester.reply(reply, outgoing));
     }
 
-    /// Unblocks a client with `error`, or with the current count.
+    /// Unblocks a client with `error` or, if there is none, with the current number of acknowledgements.
     pub fn end(&mut self, ticket: u64, error: Option<Error>, replication: &mut Replication, outgoing: &mut Outgoing) {
         if let Some(wait) = self.syncing.get_mut(&ticket) {
             (wait.own, wait.replicas) = (false, 0);

@@ -9,7 +9,7 @@ use crate::node::controller::Requester;
 use crate::node::controller::rdb::state::has_save_points;
 use crate::resp::Error;
 
-/// How long a shutdown without a save waits for in-flight writes: a script may never finish.
+/// How long a shutdown without a save waits for in-flight writes. The wait is bounded because a script may never finish.
 pub const DRAIN_TIMEOUT_MS: u64 = 500;
 
 const FLAGS: [&str; 6] = ["save", "nosave", "now", "force", "safe", "failover"];
@@ -115,7 +115,7 @@ impl Shutdown {
         self.attempt.as_ref().map_or(0, |attempt| attempt.commands.len())
     }
 
-    /// Implements DEBUG PAUSE-CRON.
+    /// Sets whether the handling of shutdown signals is postponed, for DEBUG PAUSE-CRON.
     pub fn defer_signals(&mut self, defers: bool) {
         self.defers_signals = defers;
     }

@@ -27,7 +27,7 @@ use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 
-/// A lag in bytes that is always small enough to pause writes.
+/// If the target lags by at most this many bytes, writes may be paused for the handover, even if the configured limit is lower.
 const SMALL_LAG: usize = 64 * 1024;
 
 const _: () = assert!(SMALL_LAG < limits::EXPORT_WINDOW);
@@ -39,7 +39,7 @@ const INFO_REPLY: u8 = 2;
 pub enum Stage {
     Queued,
     Connecting,
-    /// This many replies are outstanding.
+    /// Waiting for this many more replies to the handshake (AUTH, INFO and ESTABLISH).
     Establishing(u8),
     WaitingToSnapshot,
     Snapshotting,
@@ -53,7 +53,7 @@ pub enum Stage {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ExportStep {
-    /// The cores have estimated the slots' memory. Their answers precede their first chunks.
+    /// The cores have estimated the slots' memory usage. Each core sends its estimate before its first snapshot chunk.
     Measured,
     /// The planned handover is recorded in nodes.conf. If the write failed, granting the slots fails later.
     Offered,
@@ -91,7 +91,8 @@ pub(crate) struct Export {
     number: u64,
     /// The target's `maxmemory`, or 0 if it is unlimited or unknown.
     target_limit: u64,
-    /// The number of cores that have not sent their last chunk. `owed` lists a core once per chunk to request from it.
+    /// The number of cores that have not sent their last snapshot chunk. `owed` has one entry for each chunk that is yet to be
+    /// requested, naming the core to ask.
     missing: usize,
     owed: Vec<CoreId>,
     snapshot: VecDeque<Vec<u8>>,
@@ -220,7 +221,7 @@ impl Export {
             let fits = self.input.len() <= u16::MAX.into();
             return if fits { Ok(None) } else { Err("the target's INFO reply is too long".into()) };
         }
-        // An error reply is free text: the inline parser would reject its unbalanced quotes.
+        // Return an error reply as one argument. It is free text, and the inline parser would reject any unbalanced quotes in it.
         if let (Some(b'-'), Some(end)) = (self.input.first(), memchr::memchr(b'\n', &self.input)) {
             return Ok(Some(vec![self.input[..end].trim_ascii_end().to_vec()]));
         }
@@ -274,7 +275,7 @@ impl Export {
                 return Ok(Some(ExportEvent::Cut(self.number)));
             }
             Stage::WaitingToPause => match (self.offered_at, cluster.check_offer(now())) {
-                // This node's replicas should have confirmed the offer by now.
+                // Fail the export: this node's replicas should have confirmed the planned handover by now.
                 (Some(at), Err(error)) if now().mono_ms > at + CONFIRMED_WITHIN_MS => return Err(error.to_string()),
                 (Some(_), Ok(())) if may_pause => self.try_pause(config, cores, outgoing),
                 _ => {}
@@ -284,7 +285,8 @@ impl Export {
         Ok(None)
     }
 
-    /// Continues after a barrier of export `number`, which may have ended since.
+    /// Continues after `step` of export `number` has completed, unless that export has ended since. For `Measured`, `sum` is the
+    /// slots' estimated size in bytes.
     pub fn resume(&mut self, number: u64, step: ExportStep, sum: u64, outgoing: &mut Outgoing) -> ExportResult {
         match step {
             _ if number != self.number => {}
@@ -356,9 +358,10 @@ impl Export {
         self.changes.push_back(commands);
     }
 
-    /// Sends queued data as backpressure allows. Reports once that the whole snapshot has been sent.
+    /// Sends queued data as backpressure allows. Returns `SnapshotSent` exactly once, when the whole snapshot has been sent.
     fn transmit(&mut self, outgoing: &mut Outgoing) -> Option<ExportEvent> {
-        // During the pause only eviction changes the slots, and the target may keep those keys.
+        // Send nothing before the cut or during the write pause. In the pause only eviction changes the slots, and it is harmless
+        // if the target keeps the evicted keys.
         if !self.is_cut || self.stage >= Stage::Paused {
             return None;
         }
@@ -378,7 +381,7 @@ impl Export {
         Some(ExportEvent::SnapshotSent)
     }
 
-    /// Pauses and drains writes to the slots if the target's lag is within the limit. -1 means any lag.
+    /// Pauses and drains writes to the slots if the target's lag is within the configured limit. A limit of -1 allows any lag.
     fn try_pause(&mut self, config: &Config, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         let max_lag = match config.number::<i64>(key!("slot-migration-max-failover-repl-bytes")) {
             0 => config.number(key!("cluster-slot-migration-handoff-max-lag-bytes")),

@@ -1,8 +1,8 @@
 //! The target of a slot migration.
 //!
-//! Imported commands run in windows like a primary's stream, and are logged for this node's replicas and AOF. Invariant:
-//! while an import is listed, its slots are in the imports file, and hidden on every core until just before the claim. It is
-//! removed once this node owns the slots or has deleted their keys.
+//! Imported commands run in *windows* (runs of consecutive commands) like a primary's stream, and are logged for this node's
+//! replicas and AOF. Invariant: while an import is in `Imports`, its slots are in the imports file, and are hidden on every core
+//! until just before this node claims them. The import is removed once this node owns the slots or has deleted their keys.
 //!
 //! The imports file is next to nodes.conf. Snapshots also list the importing slots that they contain. After a restart those
 //! keys are incomplete, and are deleted unless this node owns the slots by then.
@@ -186,7 +186,7 @@ impl Imports {
         }
     }
 
-    /// Advances an import whose data is durable. Returns whether to prepare nodes.conf for its claim.
+    /// Advances an import whose data is durable. Returns whether the caller must preallocate nodes.conf for claiming the slots.
     pub fn on_durable(&mut self, number: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) -> bool {
         let stage = self.get(number).and_then(Import::on_durable);
         if stage == Some(Stage::Revealing) {
@@ -216,7 +216,8 @@ impl Imports {
                 let is_established = stage >= Stage::WaitingForAck;
                 outgoing.streams.extend(self.rejections.reject(link, reason, is_established, now().mono_ms));
             }
-            // The source may have granted the slots by now. It must learn the outcome from the cluster bus.
+            // Close the link without sending the reason. The source may have granted the slots by now, so it must learn the
+            // outcome from the cluster bus.
             _ => outgoing.streams.extend(link.map(StreamCommand::Close)),
         }
         if was_revealed {
@@ -278,7 +279,7 @@ impl Imports {
         Ok(())
     }
 
-    /// Removes the slots whose import a restart `interrupted` from `populated`, and schedules their deletion.
+    /// Removes from `populated` the slots whose import was `interrupted` by a restart, and schedules the deletion of their keys.
     pub fn recover(
         &mut self,
         populated: &mut Vec<Slot>,

@@ -63,7 +63,7 @@ impl LostSlots {
         self.delete(&[], is_replica, cores, outgoing);
     }
 
-    /// Starts a batch of at most `limit` slots. A replica deletes nothing: its primary decides its data.
+    /// Starts a batch of at most `limit` slots. A replica drops the queue instead, because only its primary may change its data.
     fn send(&mut self, limit: usize, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         if is_replica || self.waiting.is_empty() {
             return self.waiting.clear();

@@ -347,7 +347,7 @@ pub(super) fn auth_command(config: &Config) -> Option<Vec<u8>> {
     (!password.is_empty()).then(|| encode(&args))
 }
 
-/// Matches a keyword. valkey-cli 9.1 sends a trailing NUL byte.
+/// Matches a keyword case-insensitively. Ignores a trailing NUL byte, which valkey-cli 9.1 sends.
 fn is_keyword(arg: &[u8], keyword: &[u8]) -> bool {
     arg.strip_suffix(b"\0").unwrap_or(arg).eq_ignore_ascii_case(keyword)
 }

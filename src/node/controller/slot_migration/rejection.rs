@@ -20,7 +20,7 @@ const _: () = assert!(4 * MAX_REASON_CHARS + "-ERR ".len() <= super::MAX_ARG_BYT
 pub(super) struct Rejections(VecDeque<(LinkId, u64)>);
 
 impl Rejections {
-    /// Sends `reason`. A source reads replies until the migration is established, and commands after that.
+    /// Sends `reason` as an error reply or, once the migration is established and the source expects commands, as a command.
     pub(super) fn reject(&mut self, link: LinkId, reason: &str, is_established: bool, now: u64) -> [StreamCommand; 2] {
         let reason: String = reason.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect();
         let error = format!("-ERR {reason}");

@@ -22,7 +22,7 @@ pub struct Request {
     pub job: Job,
     link: LinkId,
     input: Vec<u8>,
-    /// Outstanding replies. At 0 the source has accepted.
+    /// The number of replies still expected from the source. At 0, the source has accepted the request.
     missing: usize,
     since: u64,
 }

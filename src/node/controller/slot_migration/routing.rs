@@ -98,7 +98,7 @@ impl Controller {
         }
         match self.cluster.as_mut().filter(|driver| driver.cluster.hands_over()) {
             Some(driver) => {
-                // The slots are granted, so the target may already own them.
+                // The slots are granted, so the target may already own them. Refuse to cancel while it can still claim them.
                 let busy =
                     format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
                 let actions = driver.cluster.take_back(now()).ok_or(refusal(busy))?;
@@ -123,7 +123,7 @@ impl Controller {
             self.end_export(Outcome::Failed(DEMOTED), outgoing);
         }
         if self.migrations.was_promoted(is_replica || self.replication.is_replica()) {
-            // The former primary may have been importing slots.
+            // Look for keys in slots that other nodes own: the former primary may have left an unfinished import.
             self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
         }
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>(key!("repl-timeout")) * 1000);
@@ -246,7 +246,7 @@ impl Controller {
         let framing = Framing { router, read_delay: Duration::ZERO };
         let first = vec![std::mem::take(&mut handoff.input).into()];
         outgoing.streams.push(StreamCommand::StartFraming(link, framing, Db(0), first));
-        // Queued actions may still delete these slots, if this node has just lost them.
+        // Begin only after the queued cluster actions, which may still delete these slots' keys if this node has just lost them.
         self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
         Ok(())
     }
@@ -273,7 +273,8 @@ impl Controller {
         self.advance_imports(outgoing);
     }
 
-    /// Continues an import after a barrier. `sum` counts the cores that may have lost hidden keys.
+    /// Continues import `number` after `step` has completed. For `Revealed`, `sum` is the number of cores that may have lost
+    /// imported keys while those were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
         let (is_replica, imports) = (self.is_cluster_replica(), &mut self.migrations.imports);
         let Some(import) = imports.get(number) else { return };
@@ -340,7 +341,7 @@ impl Controller {
         };
         let Some(import) = self.migrations.imports.remove(number) else { return };
         self.migrations.arrived.push_back(import.job.clone());
-        // Close the link afterwards: that is slow, and the source's clients are waiting.
+        // Close the link only after the claim's actions have run: closing is slow, and the source's clients are waiting.
         self.queue_actions(actions, Then::Arrived(import.link()), outgoing);
     }
 

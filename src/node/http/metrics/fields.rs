@@ -261,7 +261,7 @@ pub(super) const OWN_FIELDS: &[Field] = &[
         .named("coreslot_ack_foreign_nodes"),
 ];
 
-/// Parts of the line of a data core.
+/// The subfields of a data core's INFO line, such as `core0`.
 pub(super) const CORE_FIELDS: &[Field] = &[
     gauge("clients", "Client connections of each data core.").named("coreslot_core_clients"),
     counter("commands", "Commands executed by each data core.").named("coreslot_core_commands_total"),
@@ -273,7 +273,7 @@ pub(super) const CORE_FIELDS: &[Field] = &[
     counter("cpu_usec", "CPU time of each data core, in microseconds.").named("coreslot_core_cpu_usec_total"),
 ];
 
-/// Parts of the line of a database.
+/// The subfields of a database's INFO line, such as `db0`.
 pub(super) const DATABASE_FIELDS: &[Field] = &[
     gauge("keys", "Keys in each database.").named("db_keys"),
     gauge("expires", "Keys with a TTL in each database.").named("db_keys_expiring"),

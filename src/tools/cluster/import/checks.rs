@@ -19,7 +19,7 @@ pub fn evictions(side: &Router) -> Result<u64> {
     sum(side, |node| Ok(node.info()?.number("evicted_keys")))
 }
 
-/// Counts the keys without a TTL. Servers delete expired keys at different times.
+/// Counts the keys without a TTL. Only these counts are comparable, because servers delete expired keys at different times.
 pub fn permanent_keys(side: &Router, only_db: Option<u32>) -> Result<u64> {
     sum(side, |node| {
         let info = node.info()?;

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 /// The maximum number of keys per call to [`Copier::copy`].
 pub const KEYS_AT_ONCE: usize = 64;
-/// DUMP of a larger value blocks the source, so such copies are throttled to a quarter of the elapsed time.
+/// DUMP of a value above this size blocks the source noticeably, so copying such values may take only a quarter of the time.
 const LARGE: usize = 1 << 20;
 
 /// A primary to copy from.
@@ -100,7 +100,7 @@ impl Copier {
             reply => Ok(reply),
         };
         let (started, mut largest) = (Instant::now(), 0);
-        // The server may have closed an idle connection.
+        // The first exchange is retried once, because the server may have closed an idle connection.
         let start = || node.with_client(db, |client| client.send(&commands).and_then(|()| client.receive()));
         let receive = || node.with_client(db, SimpleClient::receive).and_then(check);
         let before = Info::from(start().or_else(|_| start()).and_then(check)?).number("master_repl_offset");
@@ -122,7 +122,8 @@ impl Copier {
             }
         }
         let after = Info::from(receive()?).number("master_repl_offset");
-        // Query coreslot again: its offset is only guaranteed to cover the writes seen by a read after that read's reply.
+        // Ask a coreslot source for its offset again. The pipelined INFO is not enough: the offset is guaranteed to include the
+        // writes that a read saw only once that read has been answered.
         let after = if origin.is_coreslot { origin.offset()? } else { after };
         if largest > LARGE {
             std::thread::sleep(3 * started.elapsed());

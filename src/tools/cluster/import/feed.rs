@@ -1,4 +1,5 @@
-//! Receives a source's snapshot and replication stream into temporary files, so that a slow target never fills its buffers.
+//! Receives a source's snapshot and replication stream into temporary files, so that a slow target never causes the source's
+//! output buffer to fill up.
 
 use crate::base::lock::lock;
 use crate::node::simple_client::{SimpleClient, write_command};
@@ -53,12 +54,13 @@ impl Feed {
     pub fn read(&self, buffer: &mut Vec<u8>) -> Result<bool> {
         let (mut state, start) = (lock(&self.0.state), buffer.len());
         state.error.clone().map_or(Ok(()), Err)?;
-        // Doubling keeps a long command from being parsed a quadratic number of times.
+        // Let the read size grow with the buffered input, so that reparsing a long, incomplete command does
+        // not take quadratic time.
         let count = (state.written - state.read).min(READ.max(start) as u64);
         buffer.resize(start + count as usize, 0);
         self.0.file.read_exact_at(&mut buffer[start..], state.read).map_err(no_scratch_space)?;
         if state.read >> 24 != (state.read + count) >> 24 {
-            // Without hole punching, the space is freed on exit.
+            // Free the consumed part of the file. If the file system cannot punch holes, the space is freed on exit instead.
             _ = fallocate(&self.0.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, state.read + count);
         }
         state.read += count;
@@ -72,7 +74,7 @@ impl Spool {
         while Arc::strong_count(self) > 1 {
             let mut sent = Ok(());
             if acked.elapsed() >= ACK_INTERVAL {
-                // Slot migrations and shutdowns of the source wait for this.
+                // Acknowledge regularly, because the source's slot migrations and shutdowns wait for its replicas' ACKs.
                 let mut ack = Vec::new();
                 write_command(&mut ack, &["REPLCONF", "ACK", &(offset + lock(&self.state).written).to_string()]);
                 (sent, acked) = (client.send(&ack), Instant::now());

@@ -21,7 +21,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Instant;
 
-/// A key with a shorter TTL might expire between its check and its command.
+/// The minimum TTL at which a replayed command is trusted. A key with a shorter one might expire on the target between the PTTL
+/// check and the command.
 const SAFE_TTL_MS: i64 = 2000;
 /// The limit on individually tracked copies. Above it, every key is treated as recently copied.
 const MAX_COPIED: usize = 1 << 19;

@@ -35,7 +35,8 @@ fn write_to(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
     match object(fd)? {
         Object::Socket(_) => return Ok(sockets::send_bytes(fd, bytes, 0)? as isize),
         Object::File(_) => return Ok(files::write(fd, bytes, None)? as isize),
-        // Console writes take no simulated time, because all simulated processes share the `stderr` lock.
+        // Console writes take no simulated time, so that a thread is never suspended while it holds the `stderr` lock, which all
+        // simulated processes share.
         Object::Console if bytes.trim_ascii().is_empty() => {}
         Object::Console => kernel::trace(format_args!("{}", String::from_utf8_lossy(bytes).trim_end())),
         counter @ Object::Counter(_) => call(|kernel| {
@@ -109,7 +110,7 @@ unsafe fn wait_for_events(fd: c_int, events: *mut epoll_event, limit: c_int, tim
 }
 
 fn control(fd: c_int, command: c_int, argument: c_int) -> Result<c_int, Errno> {
-    // `std` checks a descriptor before closing it, in debug builds only.
+    // F_GETFD takes no simulated time: `std` uses it to check a descriptor before closing it, but only in debug builds.
     if command == libc::F_GETFD {
         return object(fd).map(|_| libc::FD_CLOEXEC);
     }

@@ -25,8 +25,8 @@ fn resolve(path: &[u8]) -> PathBuf {
     with(|kernel| kernel.process().resolve(Path::new(OsStr::from_bytes(path))))
 }
 
-/// Runs a system call on a path. A missing path costs no simulated time, because libraries probe system files while they hold
-/// locks that all simulated processes share.
+/// Runs a system call on a path. A missing path costs no simulated time, so the caller is not suspended. This matters because
+/// libraries probe system files while they hold locks that all simulated processes share.
 fn on_path<T>(path: &[u8], work: impl FnOnce(&mut Kernel, &Path) -> Result<T, Errno>) -> Result<T, Errno> {
     let path = resolve(path);
     let result = with(|kernel| work(kernel, &path));

@@ -118,7 +118,7 @@ replace! {
         Ok(encode(remote, address.as_mut().zip(length.as_mut())))
     }
 
-    // Other options, such as buffer sizes, are accepted without effect.
+    // Only keepalive and timeout options are simulated. Others, such as buffer sizes, are accepted without effect.
     fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const c_int, length: socklen_t) -> c_int {
         on_socket(fd, |kernel, socket| {
             let (options, positive) = (kernel.network.options(socket), |time: u64| Some(time).filter(|time| *time > 0));

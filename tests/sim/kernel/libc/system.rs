@@ -15,7 +15,7 @@ pub fn nanoseconds(time: &timespec) -> u64 {
     (time.tv_sec as u64).saturating_mul(SECOND).saturating_add(time.tv_nsec as u64)
 }
 
-/// The monotonic clock starts with the process, as the node's own does.
+/// Returns the simulated monotonic time. It counts from the start of the calling process, as a real node's `monotonic_ns` does.
 fn uptime() -> u64 {
     with(|kernel| kernel.scheduler.now() - kernel.process().started())
 }
@@ -68,7 +68,8 @@ impl Start {
 
 replace! {
     fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) -> c_int {
-        // jemalloc reads this clock with its locks held, at moments that depend on addresses.
+        // Use the real coarse clock. jemalloc reads it with its locks held, at moments that depend on memory addresses, so
+        // simulating it could suspend a lock holder and would make runs nondeterministic.
         if clock == libc::CLOCK_MONOTONIC_COARSE {
             return Ok(real!(clock_gettime(libc::clockid_t, *mut timespec) -> c_int)(clock, time));
         }
@@ -145,7 +146,7 @@ replace! {
         kernel::exit(status)
     }
 
-    // `std::process::exit` calls `exit` only once per real process, and parks every later caller here.
+    // Treat `pause` as an exit: `std::process::exit` calls `exit` only once per real process, and `pause` for every later caller.
     fn pause() -> c_int {
         kernel::exit(1)
     }
@@ -169,7 +170,7 @@ replace! {
         Ok(0)
     }
 
-    // The soft limits equal the hard ones, and the process is not privileged.
+    // Never changes a limit: the soft limits already equal the hard ones, and the process is not privileged to raise those.
     fn setrlimit64(resource: u32, new: *const rlimit64) -> c_int {
         if (*new).rlim_max > limit(resource).rlim_max { Err(EPERM) } else { Ok(0) }
     }

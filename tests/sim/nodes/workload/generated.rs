@@ -37,7 +37,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         let (group, tag) = (session.chance.pick(&GROUPS), session.tag());
         let commands: Vec<&Command> =
             all.iter().copied().filter(|it| it.group == group || it.group == "generic").collect();
-        // A few sets of keys, so that clients share them.
+        // Choose among only a few sets of keys, so that different clients use the same keys.
         let number = session.chance.below(4);
         let scope = if fleet.plan.is_cluster { format!("{{{}}}", TAGS[tag]) } else { TAGS[tag].to_owned() };
         let keys = Keys::with_prefix(format!("{scope}k{number}:"));
@@ -82,8 +82,8 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     Ok(())
 }
 
-/// Changes the scores and weights that could give a score of -0. As in Redis, only one encoding keeps that sign, so copies of a
-/// sorted set could differ.
+/// Changes the scores and weights that could give a score of -0. As in Redis, only one of the sorted set encodings keeps the sign
+/// of zero, so nodes that encode the same set differently could have different data.
 fn avoid_negative_zero(mut command: Args) -> Args {
     let (has_scores, mut is_weight) = (command[0].starts_with(['z', 'Z']), false);
     for argument in command.iter_mut().filter(|_| has_scores) {

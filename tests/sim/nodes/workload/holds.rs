@@ -7,11 +7,11 @@ use crate::nodes::client::{Fields, Lost, args};
 use crate::nodes::faults::Fault;
 use crate::nodes::round::TAGS;
 
-/// Some holds are reported only after a second, and then with the next tick.
+/// The delay after which INFO must show a hold for a waiting command. Some holds appear only on the first tick after a second.
 const NOTABLE_DELAY: u64 = 1500 * MS;
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
-    // These faults delay commands in ways that the node cannot detect.
+    // Skip the check under these faults, because they delay commands in ways that the node cannot detect.
     let has_hidden_delays = session
         .round
         .has_fault(|it| matches!(it, Fault::Pause | Fault::PacketLoss | Fault::SlowThread | Fault::SlowBusCore));
@@ -32,7 +32,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             }
         }
         let info = holds(session)?;
-        // The hold may have ended just now.
+        // Wait a little longer for the reply, because the hold may have ended just before INFO was read.
         if session.reply_within(100 * MS) == Err(Lost::Timeout)
             && is_checked
             && session.round.fleet.pid(session.node) == session.server

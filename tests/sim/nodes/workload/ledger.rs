@@ -108,11 +108,13 @@ fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_
         let round = session.round.number;
         let form = if is_plain { session.chance.pick(&[0, 0, 0, 1]) } else { session.chance.pick(&[0, 1, 2, 2]) };
         let style = session.chance.pick(&[Style::Declared, Style::Flagged, Style::Undeclared]);
-        // A flagged script is a write, and a proxy needs all keys. So does a node while it migrates keys.
+        // Fall back to `Declared` where the style cannot work: a `#!lua` script counts as a write, and all keys must be declared
+        // when using a proxy or while keys are being migrated.
         let moves_keys = session.round.has_operation(Operation::MoveKeys);
         let is_unsuited = if style == Style::Flagged { is_read_only } else { session.is_proxied || moves_keys };
         let style = if is_unsuited { Style::Declared } else { style };
-        // In a pipeline, such a script may be overtaken: see "Multiple cores" in compatibility.md.
+        // A script spans slots only when it is sent alone, because in a pipeline a later command could overtake it.
+        // See "Multiple cores" in compatibility.md.
         let spans_slots = form == 2 && style == Style::Undeclared && is_read_only && is_alone && !is_multi;
         let count = if form == 0 { 1 } else { session.chance.within(2..=4) };
         let access = |_| {
@@ -160,12 +162,13 @@ fn execute(
         let replies = replies.unwrap_or_default();
         let ops = interpret(unit, &replies);
         let is_complete = !replies.is_empty() && !ops.iter().any(|op| matches!(op, Op::MayHaveAppended(..)));
-        // Through a proxy, only the commands for one slot keep their order.
+        // Through a proxy, only the commands for one slot keep their order, so record each hash tag as a separate session.
         let tag = unit.steps[0].accesses[0].0.tag as u64;
         let transaction = Transaction {
             ops,
             session: if session.is_proxied { session.id ^ tag } else { session.id },
-            // A lagging replica redirects for a key that its primary still has.
+            // Omit the server, and with it the per-server order check, behind a proxy or after an ASK that may be from a replica:
+            // a lagging replica can send ASK for a key that its primary still has, so the target's reply may be stale.
             server: (!(session.is_proxied || is_asking && may_be_stale)).then_some(session.server),
             may_be_stale,
             invoked,
@@ -173,7 +176,7 @@ fn execute(
             protection,
         };
         session.round.history().record(transaction);
-        // In a transaction, each step is redirected for its own keys.
+        // Look for ASK in each step's own reply, skipping that of MULTI: in a transaction, each step is redirected separately.
         let mut answers = unit.steps.iter().zip(replies.iter().skip(usize::from(unit.is_multi)));
         let ask = answers.find_map(|(step, reply)| Some((step, session.redirect(reply, "ASK")?.1)));
         redirected.extend(ask.filter(|_| !is_asking).map(|(step, node)| (renew(step, session), node)));
@@ -203,7 +206,7 @@ fn interpret(unit: &Unit, replies: &[Value]) -> Vec<Op> {
                 ops.extend(id.map(|id| Op::MayHaveAppended(key, id)));
                 continue;
             };
-            // These errors abort a script midway, which is harmless only for reads.
+            // These errors abort a script midway, so accept them only for reads, which cannot leave a partial effect.
             let is_denied =
                 id.is_none() && ["non local key", "the same slot"].iter().any(|it| reply.text().contains(it));
             if is_aborted || is_denied || is_rejection(reply) {

@@ -54,11 +54,12 @@ pub fn subscribe(session: &mut Session<'_>) -> Result<(), Lost> {
         };
         let (publisher, number) = label.rsplit_once('/').expect("a label");
         let number = number.parse().expect("a number");
-        // Keyspace events are ordered only per key on a replica, and in a cluster it gets messages by two routes.
+        // Check the order only on the publisher's own node. A replica orders keyspace events only per key, and in a cluster it
+        // gets messages through both the bus and the replication stream.
         if publisher.starts_with(&format!("{}/", session.server)) {
             let previous = last.get(publisher).copied();
             last.insert(publisher.to_owned(), previous.unwrap_or(0).max(number));
-            // As in Redis, replaying an AOF repeats its keyspace events.
+            // Allow repeated keyspace events in a round with a reload: as in Redis, replaying an AOF emits them again.
             let is_replayed = message.items().len() == 4 && session.round.has_operation(Operation::Reload);
             assert!(is_replayed || previous < Some(number), "message {label} arrived after number {previous:?}");
         }

@@ -39,7 +39,7 @@ const REJECTIONS: [&str; 13] = [
 /// Errors that no client of a simulation may get.
 const FORBIDDEN: [&str; 3] = ["another script is using", "Protocol error", "script is broken"];
 
-/// Runs a connection until it is lost, or the client wants another.
+/// A function that sends requests on one connection, until the connection is lost or the client decides to reconnect.
 type Workload = fn(&mut Session<'_>) -> Result<(), Lost>;
 
 /// Where a client connects.
@@ -108,7 +108,7 @@ impl<'a> Session<'a> {
             node =
                 (0..TAGS.len()).map(|tag| round.route(tag)).find(|it| it % shards == victim % shards).unwrap_or(node);
         }
-        // A client that has lost its primary asks another node of the shard.
+        // Sometimes connect to any node of the shard, as a client does that cannot reach its primary.
         let is_lost = round.fleet.plan.is_cluster && chance.once_in(6);
         if is_proxied || is_lost || target == Target::AnyNode {
             node = chance.pick(&[round.fleet.siblings(node), vec![node]].concat());
@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
         if self.round.fleet.plan.is_cluster { tag } else { self.tag() }
     }
 
-    /// Returns the next reply. It must come once the faults are gone.
+    /// Waits for the next reply. Panics if it has not arrived `RECOVERY_TIMEOUT` after the last fault was removed.
     fn reply(&mut self) -> Result<Value, Lost> {
         loop {
             match self.reply_within(5 * SECOND) {

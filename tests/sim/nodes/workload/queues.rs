@@ -56,7 +56,7 @@ pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
         if let Some((producer, number)) = job.text().split_once(':').filter(|_| job.kind() == '$') {
             let number = number.parse().expect("a job number");
             let previous = last.insert((queue.to_owned(), producer.to_owned()), number);
-            // A proxy hides failovers, which can bring jobs back.
+            // Jobs may repeat after data loss, which can undo a pop. A proxied client stays connected across such a failover.
             let may_repeat = session.is_proxied || !session.round.risks().is_lossless();
             assert!(may_repeat || previous < Some(number), "{queue} delivered job {number} after {previous:?}");
         }

@@ -32,7 +32,7 @@ pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call
     [vec!["EVAL".into(), text + "return r", keys.len().to_string()], keys, values].concat()
 }
 
-/// Returns a Lua loop that lasts for a few of the node's clock checks, or nothing.
+/// Returns an empty string, or a Lua loop during which the node checks a few times whether the script's time slice has expired.
 pub fn work(chance: &mut Chance) -> String {
     match chance.pick(&[0, 0, 1, 3, 8]) * Threshold::ScriptInstructions.get() {
         0 => String::new(),

@@ -17,12 +17,12 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         let key = Key { tag: session.tag(), index: session.chance.below(2) as usize };
         let value = call(session, &mut cache, ledger::command(session.round.number, (key, None)))?;
         if value.is_error() {
-            // As in Redis, a slot that moves away is not always invalidated.
+            // End the session and drop the cache: as in Redis, the keys of a slot that moves away are not always invalidated.
             return Ok(());
         }
         let name = ledger::name(session.round.number, key);
         if let Some(cached) = cache.insert(name.clone(), value.clone()).filter(|cached| *cached != value) {
-            // An invalidation follows the pending replies for its own key.
+            // The invalidation may arrive after the reply that showed the new value, so make one more round trip to receive it.
             call(session, &mut cache, args("PING"))?;
             assert!(!cache.contains_key(&name), "{name} changed from {cached:?} to {value:?} without an invalidation");
         }

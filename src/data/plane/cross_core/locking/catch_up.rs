@@ -14,7 +14,8 @@
 //! causally closed, so no shard has an effect whose cause is missing from another. If those messages need locks or
 //! several turns, the request restarts after them.
 //!
-//! A grant carries the cut that its core had processed. If only lock messages were published since, that shard is not sent back.
+//! Each grant carries the cut that the granting core had processed. If only lock messages were published since that cut, the
+//! shard is already up to date, and is not sent back to catch up.
 
 use crate::data::plane::Plane;
 use crate::data::plane::message::{CatchUp, Message, Stalled, ThreadId};

@@ -13,7 +13,7 @@ use crate::mesh::{Cut, Endpoint};
 use bumpalo::Bump;
 
 impl Plane {
-    /// Locks this core's shard. INFO reports its state as of now until it is released.
+    /// Locks this core's shard. First caches the store's metrics, which INFO reports until the lock is released.
     pub(crate) fn lock_own_shard(&mut self, holder: Holder) {
         self.cache_store_metrics();
         self.cross_core.lock.acquire(holder);
@@ -70,7 +70,7 @@ impl Plane {
             if peer != self.core().into() {
                 return self.grant_shard(peer, id, Some(cut.clone()));
             }
-            // A request that has restarted is queued again under its new ID.
+            // Skip an ID that is no longer pending. If its request has restarted, it is queued again under a new ID.
             if self.cross_core.requests.get(id).is_some() {
                 self.lock_own_shard(Holder::Request(peer, id));
                 if self.cross_core.requests.granted(id, self.core(), Some(cut.clone())) {
@@ -120,8 +120,8 @@ impl Plane {
         self.cross_core.lock.is_contended() || self.holds.has_backpressure() || self.scripts.is_ending()
     }
 
-    /// Returns whether work that waited for the shard can run now. Work that is still held does not count, or the core
-    /// would spin.
+    /// Returns whether work that waited for the shard can run now. Work that a pause or backpressure still delays does not count,
+    /// or the core would spin.
     pub(crate) fn has_runnable_waiters(&self) -> bool {
         let is_available = || !self.holds.has_backpressure() && !self.scripts.is_ending();
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {

@@ -58,7 +58,7 @@ impl Prefix {
     }
 }
 
-/// Returns one bit for the shard of each key.
+/// Returns a bit mask of the cores that own the request's keys.
 fn shards_of(request: &Request<'_>, owners: &OwnerMap) -> u128 {
     let keys = request.admitted().spec.keys_in(request.args);
     keys.into_iter().fold(0, |bits, key| bits | 1 << owners.of(Slot::of_key(key)).0)

@@ -26,7 +26,7 @@ fn input_that_arrives_during_the_catch_up_sees_later_writes() {
     let ([_, b, c, d], reader, writer, observer) = (keys(&node), node.connect(0), node.connect(3), node.connect(3));
     node.send(reader, &encode(&format!("MGET {b} {c}")));
     [1, 2].into_iter().for_each(|core| node.whole_turn(core));
-    // This hop sends the shards back to catch up.
+    // This forwarded GET arrives after the locks were granted, which forces core 0 to send the shards back to catch up.
     let other = node.connect(3);
     node.send(other, &encode(&format!("GET {c}")));
     node.whole_turn(0);

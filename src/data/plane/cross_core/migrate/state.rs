@@ -111,7 +111,7 @@ impl Migration {
         let connected = self.connection.filter(|connection| connection.is_connected);
         let next = match connected {
             None => self.untried.pop(),
-            // The target has probably closed a connection that was idle.
+            // Reconnect if a cached connection broke before any reply: the target probably closed it while it was idle.
             Some(it) => (it.used_at.is_some() && !is_late && self.transfer.replies == 0).then_some(it.address),
         };
         if next.is_some() {
@@ -243,7 +243,7 @@ impl Migrations {
         let Migration { issuer, mut wanted, connection, is_link_lost, transfer, cores, .. } =
             self.pending.remove(&number).expect("a command finishes once");
         if let Some(mut connection) = connection {
-            // The target may or may not have executed an unconfirmed SELECT.
+            // Forget the selected database after an error or an unconfirmed SELECT, so that the next command sends SELECT again.
             connection.db.take_if(|db| transfer.refusal.is_some() || *db != wanted.db);
             self.pool.release(wanted.target, connection, failure.is_none() && !is_link_lost, now);
         }
@@ -310,7 +310,7 @@ impl Migrations {
     pub(crate) fn received(&mut self, link: LinkId, bytes: &[u8], now: u64) -> Option<Progress> {
         let Some((&number, one)) = of_link(&mut self.pending, link).filter(|(_, one)| one.stage != Stage::Locking)
         else {
-            // Unsolicited data would be mistaken for later replies.
+            // No reply is expected, so drop the connection. Otherwise this data would be mistaken for later replies.
             return self.link_lost(link, now);
         };
         let before = one.transfer.replies;
@@ -331,7 +331,7 @@ impl Migrations {
 
     pub(crate) fn link_lost(&mut self, link: LinkId, now: u64) -> Option<Progress> {
         match of_link(&mut self.pending, link) {
-            // Handled once the shards are locked.
+            // Only record the loss. `locked` reconnects once the shards are locked.
             Some((_, one)) if one.stage == Stage::Locking => one.is_link_lost = true,
             Some((number, one)) => return one.fail(*number, &mut self.pool, false, now),
             None => self.pool.prune(Some(link), now),

@@ -116,7 +116,7 @@ impl Transfer {
         let Some(expected) = self.expected.pop_front() else { return };
         self.replies += 1;
         match (expected, line.strip_prefix(b"-").map(String::from_utf8_lossy)) {
-            // After a failed AUTH or SELECT, the key may be in the wrong database.
+            // After a failed AUTH or SELECT, the key may be in the wrong database, so it does not count as transferred.
             (Expected::Key(key, _), None) if !self.is_prelude_refused => self.arrived.push(key),
             (_, None) => {}
             (Expected::Key(key, true), Some(text)) if is_format_error(&text) => {

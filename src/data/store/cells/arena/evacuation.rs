@@ -15,7 +15,7 @@ impl Arena {
         self.runs.len()
     }
 
-    /// Returns the live cells of the emptiest of these runs whose cells all fit into other runs.
+    /// Among the runs in `numbers` whose live cells would all fit into other runs, picks the emptiest and returns its live cells.
     pub fn cells_to_evacuate(&self, numbers: Range<usize>) -> Vec<u32> {
         let in_use = numbers.filter_map(|number| Some((number, self.runs.get(number).filter(|run| run.live > 0)?)));
         let movable = in_use.filter(|(_, run)| {

@@ -11,7 +11,8 @@ use crate::data::codec::encode::{put_length, put_string};
 use crate::data::codec::input::{Fault, Input};
 use crate::data::types::stream::Idempotency;
 
-/// Writes the part after the producer `last`, or the first part. Returns the next `last`, or `None` at the end.
+/// Writes the producer that follows `last`, or the header and the first producer if `last` is `None`. Returns the name to pass as
+/// `last` next time. If no producer is left, writes the final counters and returns `None`.
 pub fn put_part<'s>(out: &mut Vec<u8>, state: &'s Idempotency, last: Option<&[u8]>) -> Option<&'s [u8]> {
     if last.is_none() {
         put_length(out, state.limits().seconds);
@@ -32,7 +33,7 @@ pub fn put_part<'s>(out: &mut Vec<u8>, state: &'s Idempotency, last: Option<&[u8
     Some(name)
 }
 
-/// A partly read state.
+/// The partly read duplicate detection state of a stream.
 pub struct Builder {
     state: Box<Idempotency>,
     producers_left: u64,

@@ -14,7 +14,8 @@ use crate::node::controller::rdb::state::Save;
 use crate::node::controller::{monotonic_seconds, seconds};
 use crate::resp::Error;
 
-/// Consecutive failures before backoff starts, and its limit. Source: Redis 7.0 `aofRewriteLimited`.
+/// The number of consecutive failed rewrites that starts the backoff, and the longest backoff. Source: Redis 7.0
+/// `aofRewriteLimited`.
 const BACKOFF_THRESHOLD: u64 = 3;
 const MAX_BACKOFF_MINUTES: u64 = 60;
 /// The backoff while the AOF on disk is incomplete.
@@ -100,7 +101,8 @@ impl AofState {
             Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
                 if lock(&self.log).disk().has_offset() {
-                    // The base file records no replication offset, and the files that do are about to be deleted.
+                    // Fsync the new incremental file first, so that a replication offset stays on disk: the base records none,
+                    // and the older files are about to be deleted.
                     self.writer.give(Task::Persist);
                 }
                 self.facts.placing = true;

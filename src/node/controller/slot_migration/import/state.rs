@@ -31,13 +31,13 @@ pub enum Stage {
     ReceivingSnapshot,
     /// Waiting for the replicas and the disk.
     Syncing,
-    /// Preparing nodes.conf for the claim, to keep the pause short.
+    /// Preallocating nodes.conf for claiming the slots, to keep the source's write pause short.
     PreparingClaim,
     WaitingForPaused,
     /// Making the keys visible.
     Revealing,
     Requested,
-    /// Waiting for this node's replicas to learn its epoch.
+    /// The source has granted the slots. The claim waits until this node's replicas have learned this node's epoch.
     Granted,
     /// Partial data was loaded after a restart.
     Interrupted,
@@ -163,7 +163,7 @@ impl Import {
 
     /// Returns whether the import only waits for its slots to be emptied.
     pub fn awaits_deletion(&self, cluster: &Cluster) -> bool {
-        // Clients redirected to a joining node would get CLUSTERDOWN.
+        // Do not start an import while this node is still joining the cluster: clients redirected to it would get CLUSTERDOWN.
         self.stage == Stage::Preparing && !cluster.is_joining() || self.stage == Stage::CleaningUp && self.is_dropped
     }
 
