@@ -3,7 +3,6 @@
 //! The index in `part_expiry` records when each hash is due. A sweep removes flushed keys from that index, and continues as long
 //! as more than a tenth of the keys that it checks are stale.
 
-use super::change::Location;
 use super::{Handle, Removed, Store};
 use crate::base::ids::Db;
 use crate::data::key::Key;
@@ -86,7 +85,7 @@ impl Store {
         handle: Handle,
         delete: impl FnOnce(&mut Hash) -> (Vec<Box<[u8]>>, usize),
     ) -> usize {
-        let edited = self.edit_entry(Location::new(db, key, handle.0), |hash: &mut Hash| {
+        let edited = self.edit_entry(db, key, handle.0, |hash: &mut Hash| {
             let (fields, seen) = delete(hash);
             let is_changed = !fields.is_empty();
             ((fields, seen, hash.is_empty()), is_changed)

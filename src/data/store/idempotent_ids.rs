@@ -2,7 +2,6 @@
 //!
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
 
-use super::change::Location;
 use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::data::types::stream::Stream;
@@ -41,12 +40,12 @@ impl Store {
     /// Frees a batch of a stream's expired IIDs, without updating its access clock. Returns the time at which the next IID
     /// expires.
     fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
-        let at = Location::new(db, &self.hasher.key(name), self.find_stream(db, name)?.0);
+        let cell = self.find_stream(db, name)?.0;
         let expire = |stream: &mut Stream| {
             stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
             (stream.next_iid_expiry(), false)
         };
-        self.edit_entry(at, expire).ok()?.0
+        self.edit_entry(db, &self.hasher.key(name), cell, expire).ok()?.0
     }
 }
 

@@ -15,7 +15,7 @@ use super::part_expiry::PartExpiry;
 use super::snapshot::Snapshot;
 use super::values::lazy_free::FlushedTables;
 use crate::base::ids::Db;
-use crate::data::key::KeyHasher;
+use crate::data::key::{Key, KeyHasher};
 use crate::data::types::value::Kind;
 use crate::slot::Slot;
 
@@ -107,7 +107,7 @@ impl Store {
         (Contents { arena, databases, objects, long_keys, clock }, observers)
     }
 
-    /// Returns whether the creation, replacement or removal of the entry in `cell` has to be reported.
+    /// Returns whether the replacement or removal of the entry in `cell` has to be reported.
     #[inline(always)]
     fn observes_key(&self, cell: u32) -> bool {
         self.observers.interest >= Interest::Keys
@@ -122,33 +122,33 @@ impl Store {
 
     /// Must precede a change that keeps the entry's type. [`after_edit`](Self::after_edit) must follow.
     #[inline(always)]
-    pub(super) fn before_edit(&mut self, at: Location, extent: Extent<'_>) {
+    pub(super) fn before_edit(&mut self, db: Db, key: &Key<'_>, cell: u32, extent: Extent<'_>) {
         if self.observes_edits() {
-            self.notify_before_write(at, extent);
+            self.notify_before_write(Location::new(db, key, cell), extent);
         }
     }
 
     /// Ends an edit. `reschedules` is whether it has changed the time at which a part of the value expires.
     #[inline(always)]
-    pub(super) fn after_edit(&mut self, at: Location, is_changed: bool, reschedules: bool) {
+    pub(super) fn after_edit(&mut self, db: Db, key: &Key<'_>, cell: u32, is_changed: bool, reschedules: bool) {
         if self.observes_edits() || reschedules {
-            self.notify_after_write(at, Outcome::of_edit(is_changed));
+            self.notify_after_write(Location::new(db, key, cell), Outcome::of_edit(is_changed));
         }
     }
 
     /// Must precede the replacement of a value.
     #[inline(always)]
-    pub(super) fn before_replace(&mut self, at: Location) {
-        if self.observes_key(at.cell) {
-            self.notify_before_write(at, Extent::Whole);
+    pub(super) fn before_replace(&mut self, db: Db, key: &Key<'_>, cell: u32) {
+        if self.observes_key(cell) {
+            self.notify_before_write(Location::new(db, key, cell), Extent::Whole);
         }
     }
 
     /// Must follow the creation of a key or the replacement of its value.
     #[inline(always)]
-    pub(super) fn after_set(&mut self, at: Location, outcome: Outcome) {
-        if self.observes_key(at.cell) {
-            self.notify_after_write(at, outcome);
+    pub(super) fn after_set(&mut self, db: Db, key: &Key<'_>, cell: u32, outcome: Outcome, has_expiring_parts: bool) {
+        if self.observers.interest >= Interest::Keys || has_expiring_parts {
+            self.notify_after_write(Location::new(db, key, cell), outcome);
         }
     }
 

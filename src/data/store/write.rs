@@ -47,7 +47,7 @@ impl Store {
     pub fn set_string(&mut self, db: Db, key: &Key<'_>, value: &[u8], deadline: Deadline, now: u64) -> Handle {
         let found = self.locate(db, key);
         if let Some((_, handle)) = found
-            && self.overwrite(Location::new(db, key, handle), value, deadline, now)
+            && self.overwrite(db, key, handle, value, deadline, now)
         {
             return self.handle(handle);
         }
@@ -63,7 +63,7 @@ impl Store {
     #[inline]
     pub fn replace_string(&mut self, db: Db, key: &Key<'_>, entry: Handle, value: &[u8], now: u64) {
         self.assert_live(entry);
-        if !self.overwrite(Location::new(db, key, entry.0), value, Deadline::Keep, now) {
+        if !self.overwrite(db, key, entry.0, value, Deadline::Keep, now) {
             self.set_string(db, key, value, Deadline::Keep, now);
         }
     }
@@ -90,13 +90,13 @@ impl Store {
     /// Sets or clears the expiry time of `key`. Returns false if the key does not exist.
     pub fn set_deadline(&mut self, db: Db, key: &Key<'_>, deadline: Option<u64>, now: u64) -> bool {
         let Some((place, handle)) = self.locate_live(db, key, now) else { return false };
-        self.before_edit(Location::new(db, key, handle), Extent::Expiry);
+        self.before_edit(db, key, handle, Extent::Expiry);
         let old = Header::read(self.arena.memory(), handle);
         let handle = self.reshape(db, place, handle, old, old.with(VOLATILE, deadline.is_some()));
         if let Some(deadline) = deadline {
             self.write_expiry(db, handle, deadline);
         }
-        self.after_edit(Location::new(db, key, handle), true, false);
+        self.after_edit(db, key, handle, true, false);
         true
     }
 
@@ -164,19 +164,27 @@ impl Store {
 
     /// Overwrites an entry's string in place, if possible. Returns whether it did.
     #[inline(always)]
-    fn overwrite(&mut self, at: Location, value: &[u8], deadline: Deadline, now: u64) -> bool {
+    fn overwrite(&mut self, db: Db, key: &Key<'_>, cell: u32, value: &[u8], deadline: Deadline, now: u64) -> bool {
         if self.observes_edits() {
-            self.overwrite_observed(at, value, deadline, now)
+            self.overwrite_observed(db, key, cell, value, deadline, now)
         } else {
-            self.overwrite_cell(at.cell, value, deadline, now)
+            self.overwrite_cell(cell, value, deadline, now)
         }
     }
 
     #[cold]
-    fn overwrite_observed(&mut self, at: Location, value: &[u8], deadline: Deadline, now: u64) -> bool {
-        self.before_edit(at, Extent::Part);
-        let is_changed = self.overwrite_cell(at.cell, value, deadline, now);
-        self.after_edit(at, is_changed, false);
+    fn overwrite_observed(
+        &mut self,
+        db: Db,
+        key: &Key<'_>,
+        cell: u32,
+        value: &[u8],
+        deadline: Deadline,
+        now: u64,
+    ) -> bool {
+        self.before_edit(db, key, cell, Extent::Part);
+        let is_changed = self.overwrite_cell(cell, value, deadline, now);
+        self.after_edit(db, key, cell, is_changed, false);
         is_changed
     }
 
@@ -241,7 +249,7 @@ impl Store {
         let (handle, header) = match found {
             Some(((place, old_handle), _)) => {
                 let old = Header::read(self.arena.memory(), old_handle);
-                self.before_replace(Location::new(db, key, old_handle));
+                self.before_replace(db, key, old_handle);
                 self.discard_object(old_handle);
                 let clock = self.clock.used(old.clock(), now, &mut self.random);
                 let flags = flags | if old.has(LONG_KEY) { LONG_KEY } else { 0 };
@@ -250,6 +258,7 @@ impl Store {
             }
             None => self.create(db, key, kind, flags, length, now),
         };
+        let mut has_expiring_parts = false;
         match content {
             Content::Bytes(bytes) => {
                 entry::value_part_mut(self.arena.memory_mut(), handle, header).copy_from_slice(bytes);
@@ -258,20 +267,20 @@ impl Store {
                 if let Object::Hash(hash) = &mut object {
                     self.objects.schemas.share(hash, self.hasher);
                 }
+                has_expiring_parts = object.value().next_expiry().is_some();
                 self.attach_object(handle, header, object);
             }
         }
         if let Some(deadline) = deadline {
             self.write_expiry(db, handle, deadline);
         }
-        self.after_set(
-            Location::new(db, key, handle),
-            if found.is_some() { Outcome::Replaced } else { Outcome::Created },
-        );
+        let outcome = if found.is_some() { Outcome::Replaced } else { Outcome::Created };
+        self.after_set(db, key, handle, outcome, has_expiring_parts);
         self.handle(handle)
     }
 
     /// Makes `object` the value of an entry that has room for its index.
+    #[inline(always)]
     pub(super) fn attach_object(&mut self, cell: u32, header: Header, object: Object) {
         self.used.heap += object.heap_bytes();
         let number = self.objects.insert(object).to_le_bytes();
@@ -360,7 +369,7 @@ impl Store {
     }
 
     /// Like `discard`, for an entry whose object has been taken.
-    #[inline]
+    #[inline(always)]
     fn free_cell(&mut self, listed: Option<Db>, handle: u32) {
         let header = Header::read(self.arena.memory(), handle);
         if let Some(db) = listed
@@ -382,7 +391,7 @@ impl Store {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn take_object(&mut self, handle: u32) -> Option<Object> {
         let object = self.objects.remove(self.contents().outside(handle)?);
         self.used.heap -= object.heap_bytes();

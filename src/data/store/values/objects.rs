@@ -2,7 +2,7 @@
 
 use crate::base::ids::Db;
 use crate::data::key::Key;
-use crate::data::store::change::{Extent, Location};
+use crate::data::store::change::Extent;
 use crate::data::store::values::object_table::{At, ObjectTable};
 use crate::data::store::{Handle, Store};
 use crate::data::types::value::definition::{Owned, SlabEntry, ValueType};
@@ -69,7 +69,7 @@ impl Store {
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<Option<R>, OtherType> {
         let Some((_, handle)) = self.locate_live(db, key, now) else { return Ok(None) };
-        let (result, is_changed) = self.edit_entry(Location::new(db, key, handle), edit)?;
+        let (result, is_changed) = self.edit_entry(db, key, handle, edit)?;
         self.record_access(self.handle(handle), now, is_changed);
         Ok(Some(result))
     }
@@ -78,17 +78,19 @@ impl Store {
     #[inline(always)]
     pub(in crate::data::store) fn edit_entry<C: Collection, R>(
         &mut self,
-        at: Location,
+        db: Db,
+        key: &Key<'_>,
+        cell: u32,
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<(R, bool), OtherType> {
-        let object = self.contents().outside(at.cell).filter(|object| object.kind == C::KIND).ok_or(OtherType)?;
-        self.before_edit(at, Extent::Part);
+        let object = self.contents().outside(cell).filter(|object| object.kind == C::KIND).ok_or(OtherType)?;
+        self.before_edit(db, key, cell, Extent::Part);
         let collection = C::of_mut(&mut self.objects, object).expect("the type was checked");
         let (size, expiry) = (collection.size(), collection.next_expiry());
         let (result, is_changed) = edit(collection);
         self.used.heap = self.used.heap - size + collection.size();
         let reschedules = collection.next_expiry() != expiry;
-        self.after_edit(at, is_changed, reschedules);
+        self.after_edit(db, key, cell, is_changed, reschedules);
         Ok((result, is_changed))
     }
 }

@@ -3,7 +3,7 @@
 use crate::base::heap::touched;
 use crate::base::ids::Db;
 use crate::data::key::Key;
-use crate::data::store::change::{Extent, Location};
+use crate::data::store::change::Extent;
 use crate::data::store::entry::{self, Header, OUTSIDE, RAW};
 use crate::data::store::write::{Content, fits};
 use crate::data::store::{Deadline, Handle, Store};
@@ -76,6 +76,7 @@ impl Store {
         self.change_string(db, key, length, Extent::Ranges(ranges), now, edit)
     }
 
+    #[inline(always)]
     fn change_string<R>(
         &mut self,
         db: Db,
@@ -94,7 +95,7 @@ impl Store {
             self.store(db, key, self.locate(db, key), content, RAW, Deadline::Keep, now);
             return result;
         };
-        self.before_edit(Location::new(db, key, cell), extent);
+        self.before_edit(db, key, cell, extent);
         let old = Header::read(self.arena.memory(), cell);
         let new = old.with(RAW, true).with_clock(self.clock.used(old.clock(), now, &mut self.random));
         let cell = if old.has(OUTSIDE) {
@@ -114,7 +115,7 @@ impl Store {
             cell
         };
         let (result, is_changed) = self.edit_stored(self.handle(cell), least, edit);
-        self.after_edit(Location::new(db, key, cell), is_changed, false);
+        self.after_edit(db, key, cell, is_changed, false);
         result
     }
 
@@ -138,8 +139,8 @@ impl Store {
     }
 
     fn string_len(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<usize> {
-        let handle = self.peek(db, key, now)?;
-        self.string(handle).map(<[u8]>::len)
+        let (_, cell) = self.locate_live(db, key, now)?;
+        if let Value::Bytes(bytes) = self.contents().value(cell) { Some(bytes.len()) } else { None }
     }
 
     /// Returns a copy-on-write reference to an entry's string, if it is stored outside the cell.
