@@ -41,8 +41,8 @@
 //!
 //! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
 //!   texts, the script permit, the commit log and the allocator.
-//! - A command that needs another core suspends its client, not its core. A core blocks only on that shared state, on the
-//!   stamp of an ordered flush of the [`mesh`], and on a small write to an AOF whose recent I/O was fast.
+//! - A command that needs another core suspends its client, not its core. A core blocks only to access the shared state above, to
+//!   assign a sequence number to an ordered flush of [`mesh`] messages, or for a small write to an AOF whose recent I/O was fast.
 //! - Each client gets its replies in order.
 //! - Queues are bounded, and backpressure ends at the client's socket.
 //! - Background work runs in bounded steps. Snapshots do not fork.

@@ -1,7 +1,7 @@
 //! A large virtual memory reservation in which only written pages use physical memory.
 //!
 //! Memory reads as zeroes initially and after [`Pages::release`]. Miri has no demand paging, so it uses a small vector instead.
-#![allow(unsafe_code)] // For system calls, and MADV_DONTNEED, which memmap2 can't offer as safe for mappings in general.
+#![allow(unsafe_code)] // For libc calls, and for memmap2's remap and MADV_DONTNEED, which are sound only for some mappings.
 
 use std::io;
 use std::ops::{Deref, DerefMut, Range};

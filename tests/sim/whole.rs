@@ -35,7 +35,7 @@ struct Handover {
     target: HostIx,
     /// The incarnations of the source and target processes when the migration began.
     incarnations: [u32; 2],
-    /// The number of the source's action list that persists the offer.
+    /// The sequence number of the action list that persists the offer on the source. `has_done` reports whether it succeeded.
     offer: u64,
     /// The keys copied to the target.
     keys: Arc<BTreeSet<u32>>,

@@ -2,7 +2,7 @@
 //!
 //! A quick restart triggers no failure detection, so replicas would resynchronize from an empty or stale dataset. The primary
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
-//! failover. The waits are normally bounded, because Redis replicas ignore the request.
+//! failover. The primary normally stops waiting after a timeout, because a replica that runs Redis ignores TAKE_OVER.
 //!
 //! In a strict shard (see `eligibility.rs`), the replicas may hold confirmed writes, and the primary may be the partitioned node.
 //! The primary therefore keeps trying until the majority has either marked the replicas FAIL or had time to elect one. Elections
@@ -26,8 +26,8 @@ const SILENT_MS: u64 = 1000;
 pub enum Dataset {
     /// A snapshot at this offset, or an empty dataset.
     Snapshot(u64),
-    /// An AOF that reaches at least this offset. It lacks at most the latest writes, so a replica with another primary's history
-    /// must not replace it.
+    /// An AOF that reaches at least this offset. Only the latest writes can be missing from it, so a replica may take over only
+    /// if it has replicated from this primary. A higher offset from another primary's stream does not count.
     Log(u64),
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Its threads share the bus core's CPU. They query the node with Redis commands over an ordinary client connection, with
 //! the ACL permissions of the request's user or the default user, so HTTP exposes no more than redis-cli. Metrics, which are
-//! scraped often, come through the bus core under the same permissions, at the cost of one message per data core.
+//! scraped often, skip that connection: the bus core checks the same permissions and gathers them with one message per data core.
 //!
 //! One thread does all socket I/O, and a fixed pool of workers builds the responses: see `event_loop`.
 

@@ -47,7 +47,7 @@ pub struct Replica {
     in_flight: usize,
     /// The part of `in_flight` that is still being read from the spool file.
     unread: usize,
-    /// The time of the last write to its socket or, while it is waiting, of its request.
+    /// When its socket was last written to. In `State::Waiting`, when it requested the sync.
     progressed_at: u64,
     over_soft_since: Option<u64>,
     input: Vec<u8>,
@@ -398,7 +398,8 @@ pub(super) struct Ack {
     pub offset: u64,
     /// The fsynced offset.
     pub on_disk: Option<u64>,
-    /// Whether the offset would count in an election. See `cluster/failover/eligibility.rs`.
+    /// Whether the replica sent `HEIR 1`: it was eligible for failover when it acknowledged this offset. See
+    /// `cluster/failover/eligibility.rs`.
     pub is_heir: bool,
 }
 

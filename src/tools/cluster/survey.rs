@@ -227,7 +227,8 @@ impl Survey {
         risks(&Vec::from_iter(self.primaries().map(places)))
     }
 
-    /// Scores how concentrated the primaries are in zones and machines. Returns 0 if the quorum survives the loss of any one.
+    /// Scores how concentrated the primaries are in zones and machines. Returns 0 if the quorum survives the loss of any single
+    /// zone or machine.
     pub fn quorum_excess(&self) -> usize {
         let places = Vec::from_iter(self.primaries().map(|primary| &primary.place));
         let overlaps = places.iter().flat_map(|one| places.iter().map(|other| one.overlap(other)));
@@ -251,7 +252,8 @@ impl Survey {
         self.risks().iter().for_each(|risk| print(format!("warning: {risk}")));
     }
 
-    /// Returns the problems of primaries that this plan leaves with fewer replicas than their writes need.
+    /// Returns an error message for each `min-replicas-to-write` or `ack-policy` setting that needs more replicas than this plan
+    /// gives the primary. Skips existing primaries that lose no replicas.
     pub fn missing_acknowledgers(&self, before: &Survey) -> Vec<String> {
         let mut problems = Vec::new();
         for primary in self.primaries() {

@@ -30,7 +30,7 @@ pub struct Transaction {
     pub slot: Option<Slot>,
     /// The shards that it needs while executing. They are locked unless temporarily released.
     pub running: Option<Vec<CoreId>>,
-    /// Whether it released its locks until a query is answered.
+    /// Whether it has released its shard locks while one of its commands waits for the answer to a query. It relocks to continue.
     pub is_unlocked: bool,
     /// Whether other work ran since it started, so that its writes must be rechecked.
     pub interrupted: bool,

@@ -1,7 +1,7 @@
 //! Hops: commands forwarded to another core of this node.
 //!
-//! A turn's commands for one core move there in one batch, which returns with the replies. Batches and queues are FIFO,
-//! so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
+//! Commands forwarded to the same core in one event-loop turn are sent as one batch, which comes back with the replies. Batches
+//! and queues are FIFO, so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::simulation::{RarePath, Threshold};
@@ -298,7 +298,8 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Sets the log position of the next writes, and the position within their round of the next published messages.
+    /// Sets where the next writes go in the log (`place`), and how the next pub/sub messages are ordered in their round
+    /// (`position`).
     #[inline]
     pub(crate) fn set_position(&mut self, place: Option<Place>, position: Option<RoundPosition>) {
         self.replication.log.set_place(place);

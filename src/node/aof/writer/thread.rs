@@ -148,7 +148,8 @@ impl Thread {
         self.serve_tickets();
     }
 
-    /// Publishes the sizes, and wakes the bus core if there are new events. Returns the last append whose replies may leave.
+    /// Publishes the sizes, and wakes the bus core if there are new events. Returns the number of the latest append whose replies
+    /// may now be sent to clients.
     pub(super) fn report(&mut self) -> Option<u64> {
         self.publish_sizes();
         if std::mem::take(&mut self.has_events) {
@@ -157,8 +158,9 @@ impl Thread {
         self.taken.take()
     }
 
-    /// Returns whether an append needs at most one write(2) that no fsync blocks, and no new timer. `appendfsync always` also
-    /// requires `may_sync`.
+    /// Returns whether a data core may append on its own thread. The append must take at most one write(2), must not wait for a
+    /// background fsync, and must not need the AOF thread to start a timer. Under `appendfsync always` the caller also does the
+    /// fsync, so `may_sync` must be true.
     pub(super) fn may_append_directly(&self, may_sync: bool) -> bool {
         let is_plain =
             self.file.is_some() && !self.failing && self.sleep.is_zero() && !matches!(self.rewrite, Rewrite::Moving(_));
@@ -493,8 +495,9 @@ impl Thread {
         }
     }
 
-    /// Answers the tickets, and starts an fsync for those still waiting, except under `appendfsync no`. If the AOF has no base or
-    /// is damaged, they wait for a rewrite.
+    /// Answers all tickets (fsync requests) if the AOF is fully fsynced. Otherwise answers "not yet" to the new ones and starts
+    /// an fsync, unless one is running or `appendfsync` is `no`. If the AOF has no base or is damaged, tickets wait for a
+    /// rewrite.
     fn serve_tickets(&mut self) {
         if self.tickets.is_empty() {
             return;
