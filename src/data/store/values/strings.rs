@@ -5,6 +5,7 @@ use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::data::store::change::Extent;
 use crate::data::store::entry::{self, Header, OUTSIDE, RAW};
+use crate::data::store::table::Place;
 use crate::data::store::write::{Content, fits};
 use crate::data::store::{Deadline, Handle, Store};
 use crate::data::types::value::{Kind, Object, Value};
@@ -21,11 +22,17 @@ impl Store {
     /// Appends `tail` to the string at `key`, creating it if needed. Returns the new length. The caller must check the type and
     /// the length limit.
     pub fn append(&mut self, db: Db, key: &Key<'_>, tail: &[u8], now: u64) -> usize {
-        let Some(length) = self.string_len(db, key, now) else {
+        let Some((place, cell)) = self.locate_string(db, key, now) else {
             self.set_string(db, key, tail, Deadline::Clear, now);
             return tail.len();
         };
-        self.set_range(db, key, length, tail, now)
+        let length = self.string(self.handle(cell)).map_or(0, <[u8]>::len);
+        let added = length..length + tail.len();
+        self.before_edit(db, key, cell, Extent::Ranges(slice::from_ref(&added)));
+        let cell = self.make_editable(db, key, (place, cell), added.end, now);
+        self.edit_stored(self.handle(cell), added.end, |bytes| bytes[length..].copy_from_slice(tail));
+        self.after_edit(db, key, cell, true, false);
+        added.end
     }
 
     /// Overwrites part of the string at `key`, padding with zeros up to `offset`. Returns the new length. The caller must check
@@ -86,8 +93,7 @@ impl Store {
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
-        let live = self.locate_live(db, key, now);
-        let Some((place, cell)) = live.filter(|(_, cell)| self.contents().kind(*cell) == Kind::String) else {
+        let Some((place, cell)) = self.locate_string(db, key, now) else {
             let mut bytes = vec![0; least];
             let (result, _) = edit(&mut bytes);
             let content =
@@ -96,9 +102,18 @@ impl Store {
             return result;
         };
         self.before_edit(db, key, cell, extent);
+        let cell = self.make_editable(db, key, (place, cell), least, now);
+        let (result, is_changed) = self.edit_stored(self.handle(cell), least, edit);
+        self.after_edit(db, key, cell, is_changed, false);
+        result
+    }
+
+    /// Marks a string as raw and used. An inline one grows to `least` bytes, or moves to the heap. Returns the entry's new cell.
+    #[inline]
+    fn make_editable(&mut self, db: Db, key: &Key<'_>, (place, cell): (Place, u32), least: usize, now: u64) -> u32 {
         let old = Header::read(self.arena.memory(), cell);
         let new = old.with(RAW, true).with_clock(self.clock.used(old.clock(), now, &mut self.random));
-        let cell = if old.has(OUTSIDE) {
+        if old.has(OUTSIDE) {
             new.write(self.arena.memory_mut(), cell);
             cell
         } else if fits(key.bytes, least) {
@@ -113,10 +128,7 @@ impl Store {
             let cell = self.reshape(db, place, cell, old, new);
             self.attach_object(cell, new, Object::string(bytes));
             cell
-        };
-        let (result, is_changed) = self.edit_stored(self.handle(cell), least, edit);
-        self.after_edit(db, key, cell, is_changed, false);
-        result
+        }
     }
 
     fn edit_stored<R>(&mut self, handle: Handle, least: usize, edit: impl FnOnce(&mut [u8]) -> R) -> R {
@@ -138,9 +150,9 @@ impl Store {
         edit(bytes)
     }
 
-    fn string_len(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<usize> {
-        let (_, cell) = self.locate_live(db, key, now)?;
-        if let Value::Bytes(bytes) = self.contents().value(cell) { Some(bytes.len()) } else { None }
+    #[inline]
+    fn locate_string(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<(Place, u32)> {
+        self.locate_live(db, key, now).filter(|(_, cell)| self.contents().kind(*cell) == Kind::String)
     }
 
     /// Returns a copy-on-write reference to an entry's string, if it is stored outside the cell.
