@@ -6,6 +6,9 @@ concurrently: a differing key is reread until it matches, and is reported only i
 
 from __future__ import annotations
 
+import hashlib
+import json
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -23,7 +26,11 @@ WHOLE: dict[str, tuple[object, ...]] = {
     "zset": ("ZRANGE", 0, -1, "WITHSCORES"),
     "hash": ("HGETALL",),
     "stream": ("XRANGE", "-", "+"),
+    "ReJSON-RL": ("JSON.GET",),
 }
+BLOOM = "MBbloom--"
+# The precision and least exponent of f32, f16 and bf16. Redis prints an array of floats with the digits that such a type needs.
+NARROW_FLOATS = ((24, -125), (11, -13), (8, -125))
 # The tolerance for expiry times. MIGRATE sends a relative TTL, so the time in flight delays a key's expiry.
 MOST_DELAY_MS = 2000
 # How long a replica may take to catch up.
@@ -35,8 +42,50 @@ def pairs(flat: list[Any]) -> Iterator[tuple[Any, Any]]:
     return zip(flat[::2], flat[1::2], strict=True)
 
 
+def rounds_to(printed: float, exact: float) -> bool:
+    """Returns whether `printed` stands for `exact` in a narrow floating-point type."""
+    steps = (2.0 ** (max(math.frexp(printed)[1], least) - bits) for bits, least in NARROW_FLOATS)
+    return any(round(printed / step, 0) * step == exact for step in steps)
+
+
+def same_json(one: Any, other: Any) -> bool:
+    """Compares parsed documents, ignoring member order and number formatting."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return one.keys() == other.keys() and all(same_json(one[name], other[name]) for name in one)
+    if isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
+        if all(isinstance(item, float) for item in one + other):
+            return all(a == b or rounds_to(a, b) or rounds_to(b, a) for a, b in zip(one, other, strict=True))
+        return all(map(same_json, one, other))
+    if {type(one), type(other)} == {int, float}:
+        return float(one) == float(other)
+    return type(one) is type(other) and bool(one == other)
+
+
+class Document:
+    """A JSON document that compares by value."""
+
+    def __init__(self, text: str) -> None:
+        self.value = json.loads(text)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Document) and same_json(self.value, other.value)
+
+
+def filter_digest(node: Connection, name: str) -> str:
+    """Hashes a Bloom filter, wherever the server splits it into chunks."""
+    digest, cursor = hashlib.sha256(), 0
+    while isinstance(reply := node.pipeline([("BF.SCANDUMP", name, cursor)])[0], list):
+        cursor, chunk = reply
+        if cursor == 0:
+            return digest.hexdigest()
+        digest.update(chunk.encode(errors="surrogateescape"))
+    return str(reply)
+
+
 def plain(kind: str, reply: Any) -> Any:
     """Normalizes a value, because servers differ in the order of set and hash elements and in score formatting."""
+    if kind == "ReJSON-RL" and isinstance(reply, str):
+        return Document(reply)
     if not isinstance(reply, list):
         return str(reply)
     if kind == "set":
@@ -106,6 +155,8 @@ def read_keys(node: Connection, names: list[str], expiry: bool = True, field_exp
     for number, (name, kind, length) in enumerate(zip(names, kinds, lengths, strict=True)):
         if kind in WHOLE and kind != "string" and isinstance(length, int) and length > LARGE:
             values[number] = in_pieces(node, name, kind)
+        elif kind == BLOOM:
+            values[number] = filter_digest(node, name)
         elif kind in WHOLE:
             command, *rest = WHOLE[kind]
             questions[number] = (command, name, *rest)
@@ -172,7 +223,7 @@ class Comparison:
     def _compare(self, database: int, names: list[str]) -> None:
         expected, found = (self._read(node, names) for node in self.nodes)
         for name, wanted, value in zip(names, expected, found, strict=True):
-            self.unread += wanted.kind not in WHOLE and wanted.kind != "none"
+            self.unread += wanted.kind not in (*WHOLE, BLOOM, "none")
             if not wanted.equals(value) and not self._becomes_equal(name):
                 self.different.append(f"{name} in database {database}")
         self.keys += len(names)

@@ -29,7 +29,7 @@ impl Class {
     pub const STREAM: Class = Class(1 << 10);
     /// m: misses.
     pub const KEY_MISS: Class = Class(1 << 11);
-    /// d: modules.
+    /// d: modules, which here means JSON documents.
     pub const MODULE: Class = Class(1 << 13);
     /// n: new keys.
     pub const NEW: Class = Class(1 << 14);
@@ -37,7 +37,7 @@ impl Class {
     pub const OVERWRITTEN: Class = Class(1 << 15);
     /// c: keys whose type changes.
     pub const TYPE_CHANGED: Class = Class(1 << 16);
-    /// a: arrays. Like module events, these never occur.
+    /// a: arrays. These never occur.
     pub const ARRAY: Class = Class(1 << 17);
     /// S: publish hash fields to `__subkeyspace@db__:key`.
     pub const SUBKEYSPACE: Class = Class(1 << 18);

@@ -49,7 +49,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use stats::MessageKind;
 use std::sync::Arc;
 use view::View;
-use wire::{GossipKind, Packet};
+use wire::{Dialect, GossipKind, Packet};
 
 /// A side effect. The driver executes actions in order, before it replies to the command that caused them.
 #[derive(Clone, Debug)]
@@ -265,6 +265,11 @@ impl Cluster {
     /// Returns whether the node is marked FAIL.
     pub fn has_failed(&self, id: NodeId) -> bool {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].has_failed())
+    }
+
+    /// Returns whether a node is known to run Valkey.
+    pub fn is_valkey(&self, id: NodeId) -> bool {
+        self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].dialect == Dialect::Valkey)
     }
 
     /// Returns whether this node replicates a known primary.

@@ -49,6 +49,8 @@ pub struct NodeState {
     pub handing_over: bool,
     /// On a replica, whether it is connected to its primary and synchronized.
     pub link_up: bool,
+    /// On a replica, whether the stream that it passes on to its own replicas comes from Valkey.
+    pub relays_valkey: bool,
     /// Whether the dataset is being loaded or replaced, and the old data must not be served.
     pub loading: bool,
     /// Whether a new dataset is being loaded while the old one is still served.

@@ -106,6 +106,26 @@ impl Default for IdempotencyLimits {
     }
 }
 
+/// The defaults of new Bloom filters, and the memory that limits their size.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct BloomSettings {
+    /// `bf-error-rate`.
+    pub error_rate: f64,
+    /// `bf-initial-size`.
+    pub capacity: u64,
+    /// `bf-expansion-factor`; 0: filters do not scale.
+    pub expansion: u32,
+    /// Bytes of memory that the machine or the cgroup allows; 0: unknown.
+    pub usable_memory: u64,
+}
+
+impl BloomSettings {
+    /// The largest initial capacity, as in Redis.
+    pub const MAX_CAPACITY: u64 = 1 << 30;
+    /// The largest expansion factor, as in Redis.
+    pub const MAX_EXPANSION: u32 = 32_768;
+}
+
 /// The configuration that a data core needs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
@@ -171,6 +191,8 @@ pub struct Settings {
     pub small_set_entries: usize,
     /// The maximum member length in bytes of a set that SSCAN returns in one reply (see `small_set_entries`).
     pub small_set_value: usize,
+    /// The settings of Bloom filters.
+    pub bloom: BloomSettings,
     /// The enabled classes of keyspace notifications.
     pub notify: Class,
     /// Commands slower than this many microseconds are logged; negative: none.
@@ -376,6 +398,7 @@ impl Default for Settings {
             encodings: EncodingLimits::default(),
             small_set_entries: 128,
             small_set_value: 64,
+            bloom: BloomSettings { error_rate: 0.01, capacity: 100, expansion: 2, usable_memory: 0 },
             notify: Class::default(),
             slowlog_log_slower_than: 10_000,
             slowlog_max_len: 128,

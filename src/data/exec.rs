@@ -86,6 +86,12 @@ impl<'t> Exec<'t> {
         self.now == 0
     }
 
+    /// Returns whether the command was first executed by Valkey, as a primary or as the source of a slot migration. The AOF does
+    /// not record that, so a handler whose result depends on it must use [`replicate_as`](Exec::replicate_as).
+    pub fn is_from_valkey(&self) -> bool {
+        self.is_applying() && self.effects.from_valkey
+    }
+
     /// Returns the Unix time in milliseconds, even for a command from the primary or the AOF, for which `now` is 0.
     pub fn wall_clock(&mut self, key: &Key<'_>) -> u64 {
         if self.is_applying() { self.store(key.slot).clock.at_zero } else { self.now }
@@ -219,6 +225,8 @@ impl<'t> Exec<'t> {
 pub struct Effects {
     /// Whether the command's writes are logged for replicas or the AOF.
     pub logged: bool,
+    /// Whether the batch that is being applied comes from Valkey.
+    pub from_valkey: bool,
     /// The number of changes; 0 if the command only read.
     pub changed: u64,
     /// Keyspace events, in order.

@@ -153,6 +153,7 @@ pub struct Replication {
     /// Whether this replica adds `HEIR 1` to its ACKs, which tells the primary that their offset would count in an election.
     pub is_heir: bool,
     upstream: Option<Upstream>,
+    is_stream_from_valkey: bool,
     /// The primary to report during the initial load.
     startup_upstream: Option<Upstream>,
     failover: Option<Failover>,
@@ -241,6 +242,7 @@ impl Replication {
             waiters: Waiters::default(),
             is_heir: false,
             upstream: None,
+            is_stream_from_valkey: false,
             startup_upstream: None,
             failover: None,
             divergence: Divergence::default(),
@@ -310,6 +312,11 @@ impl Replication {
     /// Returns whether this node is a replica.
     pub fn is_replica(&self) -> bool {
         self.upstream.is_some()
+    }
+
+    /// Returns whether the primary that last answered PSYNC is Valkey, or relays its stream.
+    pub fn is_stream_from_valkey(&self) -> bool {
+        self.is_stream_from_valkey
     }
 
     /// Returns whether the data is being replaced by that of a primary.
@@ -392,6 +399,7 @@ impl Replication {
             primary: self.upstream.as_ref().map(|upstream| format!("{}:{}", upstream.host(), upstream.port())),
             handing_over: self.is_handing_over(),
             link_up: self.upstream.as_ref().is_some_and(Upstream::is_up),
+            relays_valkey: self.is_stream_from_valkey && self.upstream().is_some(),
             loading: loads || self.disk.loading,
             loading_beside: self.upstream.as_ref().is_some_and(Upstream::is_loading_beside),
             disk: self.disk.clone(),

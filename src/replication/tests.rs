@@ -455,7 +455,7 @@ fn finish_handshake(replica: &mut Replication, psync: &str) -> LinkId {
         }
     }
     let link = link.expect("a link");
-    for line in ["+PONG\r\n", "+OK\r\n+OK\r\n", psync] {
+    for line in ["+PONG\r\n", "+OK\r\n+OK coreslot\r\n", psync] {
         replica.received(link, line.as_bytes().to_vec());
     }
     link

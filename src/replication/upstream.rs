@@ -281,7 +281,10 @@ impl Replication {
             match upstream.next_event(&self.options, &self.history.id, &mut self.actions) {
                 Ok(Event::Pending) => return,
                 Ok(Event::SendPsync) => self.send_psync(),
-                Ok(Event::PsyncReply(line)) => self.handle_psync_reply(&line),
+                Ok(Event::PsyncReply(line, is_valkey)) => {
+                    self.is_stream_from_valkey = is_valkey;
+                    self.handle_psync_reply(&line);
+                }
                 Ok(Event::BeginLoad(mode)) => self.begin_load(mode),
                 Ok(Event::SnapshotData(bytes)) => return self.snapshot_received(bytes),
                 Err(reason) => return self.close_upstream(&reason),

@@ -7,6 +7,7 @@ use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::topology::NodeFlags;
 use crate::data::rdb::read::Item;
+use crate::data::rdb::reports_unsupported;
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::config::{Config, key};
 use clap::{Arg, Command, value_parser};
@@ -24,7 +25,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let paths = Arg::new("PATH").num_args(1..).required(true).value_parser(value_parser!(PathBuf));
     let options = Command::new("coreslot check")
         .bin_name("coreslot check")
-        .about("Verify files without changing them. Exits with 1 if any is damaged or missing.")
+        .about("Verify files without changing them. Exits with 1 if any is damaged, unsupported or missing.")
         .after_help("For a running cluster, use coreslot cluster check HOST:PORT.")
         .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file"))
         .get_matches_from(arguments);
@@ -47,6 +48,7 @@ pub struct Inspection {
     lines: Vec<String>,
     /// Whether all files are valid, so that a node could start and load them.
     pub is_whole: bool,
+    is_damaged: bool,
 }
 
 impl Display for Inspection {
@@ -70,14 +72,15 @@ pub fn inspect(config: &Config, names: Names) -> Inspection {
 
 impl Inspection {
     fn start(path: &Path) -> Inspection {
-        Inspection { lines: vec![path.display().to_string()], is_whole: true }
+        Inspection { lines: vec![path.display().to_string()], is_whole: true, is_damaged: false }
     }
 
     fn finish(mut self) -> Inspection {
         let verdict = match self.is_whole {
             _ if self.lines.len() == 1 => "  no data files: a node would start empty",
             true => "All files are valid.",
-            false => "Some files are damaged: see above.",
+            false if self.is_damaged => "Some files are damaged: see above.",
+            false => "Some files are not supported: see above.",
         };
         self.lines.push(verdict.into());
         self
@@ -166,7 +169,11 @@ impl Inspection {
 
     fn add_line(&mut self, name: &str, size: u64, finding: Finding) {
         self.is_whole &= finding.is_ok();
-        let text = finding.unwrap_or_else(|fault| format!("DAMAGED: {fault}"));
+        let text = finding.unwrap_or_else(|fault| {
+            let is_damaged = !reports_unsupported(&fault);
+            self.is_damaged |= is_damaged;
+            format!("{}: {fault}", if is_damaged { "DAMAGED" } else { "UNSUPPORTED" })
+        });
         self.lines.push(format!("  {name:<44} {size:>13} bytes   {text}"));
     }
 

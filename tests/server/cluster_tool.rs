@@ -51,6 +51,8 @@ fn move_in_does_not_switch_when_one_element_of_a_large_value_differs() {
         ("'xadd',KEYS[1],i,'f',i", "'xdel',KEYS[1],2400"),
         ("'sadd',KEYS[1],i", "'srem',KEYS[1],2400"),
         ("'append',KEYS[1],('x'):rep(200)", "'setrange',KEYS[1],400000,'y'"),
+        ("'json.set',KEYS[1],'$','[1,2]'", "'json.set',KEYS[1],'$[1]',3"),
+        ("'bf.add',KEYS[1],i", "'bf.madd',KEYS[1],'x','y'"),
     ];
     std::thread::scope(|scope| {
         for (fill, change) in cases {

@@ -25,6 +25,7 @@ mod full_sync;
 mod generated;
 mod group_commit;
 mod http;
+mod json_and_bloom;
 mod key_permissions;
 mod large_collections;
 mod large_replies;

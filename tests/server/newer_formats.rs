@@ -5,9 +5,11 @@ mod slot_imports;
 mod stream_state;
 
 use crate::common::client::{Client, Raw, encode};
-use crate::common::{Node, eventually};
+use crate::common::{Node, eventually, program};
+use coreslot::base::checksum::checksum;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use tempfile::TempDir;
 
 fn sample(name: &str) -> PathBuf {
@@ -191,4 +193,35 @@ fn listpack_entries_at_a_back_length_boundary_are_read_from_every_server() {
         assert_eq!(transfer(&mut theirs, &mut ours, "s"), "+OK\r\n");
         assert!(ours.run("XREVRANGE s + -") == theirs.run("XREVRANGE s + -"));
     }
+}
+
+#[test]
+fn json_and_bloom_filters_of_the_modules_load() {
+    for name in ["redis-8.8-json", "valkey-9.1-json", "redis-8.8-bloom"] {
+        let (node, _folder) = loads(name, &["--data-cores", "2"]);
+        assert_eq!(node.connect().run("DEBUG RELOAD"), "+OK\r\n");
+        check_answers(&node, name);
+    }
+}
+
+#[test]
+fn unsupported_files_are_not_called_corrupt() {
+    let folder = folder_with("redis-8.8-cuckoo");
+    let refuses = |cause: &str, remedy: &str| {
+        let (_, log) = Node::refused(&["--dir", folder.path().to_str().expect("a UTF-8 path")]);
+        assert!(log.contains(cause) && log.contains(remedy) && !log.contains("corrupt"), "{log}");
+        let report = Command::new(program()).arg("check").arg(folder.path()).output().unwrap().stdout;
+        let report = String::from_utf8_lossy(&report).to_lowercase();
+        assert!(report.contains(remedy) && !report.contains("damaged"), "{report}");
+    };
+    refuses("module type 'MBbloomCF'", "rdb-skip-unsupported-keys");
+    fs::write(folder.path().join("dump.rdb"), b"REDIS0042\xff\0\0\0\0\0\0\0\0").unwrap();
+    refuses("version 42", "rdb-version-check relaxed");
+
+    let (node, _folder) = loads("redis-8.8-cuckoo", &["--rdb-skip-unsupported-keys", "yes"]);
+    let restore = |body: &[u8]| {
+        node.connect().call(&[&b"RESTORE"[..], b"k", b"0", &[body, &checksum(body).to_le_bytes()].concat()])
+    };
+    assert!(restore(b"\x00\x01a\x2a\x00").contains("version or checksum are wrong"));
+    assert!(restore(b"\x07\x00\x00\x0a\x00").contains("module type 'AAAAAAAAA'"));
 }

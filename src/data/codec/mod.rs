@@ -4,6 +4,7 @@
 pub mod batch;
 pub mod encode;
 pub mod input;
+pub mod module;
 pub mod version;
 
 use crate::base::escape;
@@ -91,12 +92,6 @@ pub mod kind {
     pub const PACKED_NODE: u64 = 2;
 }
 
-/// Decodes the name in a module type ID: nine characters of six bits each. Source: Redis 7.0 `module.c`.
-pub fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|letter| char::from(LETTERS[(id >> (58 - 6 * letter)) as usize & 0x3f])).collect()
-}
-
 /// Truncates and escapes a key for logging.
 pub fn shown(key: &[u8]) -> String {
     const LONGEST: usize = 200;
@@ -106,6 +101,11 @@ pub fn shown(key: &[u8]) -> String {
 /// The suffix of the error message for an unsupported key type.
 pub const NOT_HERE: &str = "which coreslot does not have; 'rdb-skip-unsupported-keys yes' leaves such keys out";
 
+/// Returns whether an error message is about valid data that coreslot cannot load, rather than about damage.
+pub fn reports_unsupported(message: &str) -> bool {
+    message.contains(", which coreslot does not ")
+}
+
 /// An error in RDB data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -113,7 +113,10 @@ pub enum Error {
     #[error("Wrong signature trying to load DB from file")]
     Signature,
     /// The version is not supported.
-    #[error("Can't handle RDB format version {0}")]
+    #[error(
+        "Can't handle RDB format version {0}, which coreslot does not know; upgrade coreslot, or load the known types on \
+         a node with 'rdb-version-check relaxed'"
+    )]
     Version(u32),
     /// The checksum does not match.
     #[error("Wrong RDB checksum expected: ({expected:x}) but got ({got:x}). Aborting now. RDB CRC error")]
@@ -133,8 +136,8 @@ pub enum Error {
         /// A description of the type.
         what: String,
     },
-    /// The data requires a module. Modules are not supported.
-    #[error("The RDB file contains module data I can't load: no matching module type '{0}'")]
+    /// The data requires a module that is not built in.
+    #[error("The RDB file contains data of the module type '{0}', {NOT_HERE}")]
     Module(String),
     /// A database number is out of range.
     #[error("Data file was created with a Redis server configured to handle more than {0} databases")]

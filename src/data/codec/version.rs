@@ -50,9 +50,10 @@ impl Version {
             (_, Some(digits)) => (digits, true),
             _ => return Err(Error::Signature),
         };
-        let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0);
+        let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u16>().ok());
+        let number = number.filter(|number| *number > 0).ok_or(Error::Signature)?;
         let version = Version(number);
-        let fits = number > 0 && version.is_valkey() == valkey;
+        let fits = version.is_valkey() == valkey;
         if fits && (any || version.is_known()) { Ok(version) } else { Err(Error::Version(number.into())) }
     }
 }

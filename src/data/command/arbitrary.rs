@@ -30,8 +30,9 @@ impl<'a> Choices<'a> {
 }
 
 /// The keys that [`FILL`] creates, a missing key and the empty key.
-const KEYS: &[&str] =
-    &["string", "number", "list", "hash", "set", "ints", "zset", "stream", "bits", "hll", "missing", ""];
+const KEYS: &[&str] = &[
+    "string", "number", "list", "hash", "set", "ints", "zset", "stream", "bits", "hll", "json", "bloom", "missing", "",
+];
 
 /// Commands that create a key of each type.
 pub const FILL: &[&str] = &[
@@ -47,7 +48,16 @@ pub const FILL: &[&str] = &[
     "XREADGROUP GROUP group a STREAMS stream >",
     "SET bits 12345678",
     "PFADD hll a b c",
+    r#"JSON.SET json $ {"a":[1,2.5,{"a":"x"}],"b":true,"c":7}"#,
+    "BF.MADD bloom a b",
 ];
+
+/// Valid and invalid JSON paths.
+const PATHS: &[&str] =
+    &["$", ".", "$.a", ".a", "$.c", "$..*", "$..a", "$.a[-1]", "$.a[::2]", "$.a[0,0]", "$.a[?(@>1)]", "$.d", "$["];
+
+/// Valid and invalid JSON values.
+const DOCUMENTS: &[&str] = &["1", "1e308", "null", "true", r#""x""#, "[]", "[1.5,2.5]", r#"{"a":{"a":null}}"#, "[1,"];
 
 /// Integer arguments, mostly boundary values. None requests a reply that would take long to produce.
 const INTEGERS: &[&str] = &[
@@ -189,6 +199,7 @@ fn arguments(args: &[Arg], choices: &mut Choices<'_>, words: &mut Vec<Vec<u8>>) 
                     arguments(std::slice::from_ref(&arg.members[choices.draw(arg.members.len())]), choices, words)
                 }
                 "block" => arguments(arg.members, choices, words),
+                "string" if matches!(arg.name, "path" | "json") => words.push(value(arg.name, choices).into()),
                 kind => words.push(value(kind, choices).into()),
             }
         }
@@ -202,6 +213,8 @@ fn value(kind: &str, choices: &mut Choices<'_>) -> &'static str {
         "key" => KEYS,
         "integer" | "unix-time" => INTEGERS,
         "double" => DOUBLES,
+        "path" => PATHS,
+        "json" => DOCUMENTS,
         _ => STRINGS,
     })
 }

@@ -1,5 +1,6 @@
 //! Recognizes unsupported commands in the replication streams and AOFs of newer servers.
 
+use super::spec;
 use crate::base::user_data;
 use crate::data::rdb;
 
@@ -15,7 +16,7 @@ impl Foreign {
             b"arset" | b"armset" | b"arinsert" | b"arring" | b"arseek" | b"ardel" | b"ardelrange" => {
                 Some(Foreign("an array"))
             }
-            name => name.contains(&b'.').then_some(Foreign("a value of a module")),
+            name => (name.contains(&b'.') && spec::find(name).is_none()).then_some(Foreign("a value of a module")),
         }
     }
 }

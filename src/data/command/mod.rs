@@ -6,14 +6,17 @@
 pub mod spec;
 
 pub mod bitmap;
+pub mod bloom;
 pub mod foreign;
 pub mod generic;
 pub mod geo;
 pub mod hash;
 pub mod hotkeys;
 pub mod hyperloglog;
+pub mod json;
 pub mod list;
 pub mod memory;
+pub(crate) mod modules;
 pub mod set;
 pub mod sort;
 pub mod stream;
@@ -59,4 +62,6 @@ pub(crate) const HANDLERS: &[&[(&str, Handler)]] = &[
     bitmap::HANDLERS,
     hyperloglog::HANDLERS,
     sort::HANDLERS,
+    json::HANDLERS,
+    bloom::HANDLERS,
 ];

@@ -37,6 +37,7 @@ pub struct ShardLoader {
     keys: u64,
     expired: Vec<(Db, Vec<u8>)>,
     empty: u64,
+    skipped: u64,
 }
 
 impl ShardLoader {
@@ -46,7 +47,7 @@ impl ShardLoader {
         let mut store = Store::new(StoreOptions { databases: settings.databases, hasher: plan.hasher, seed });
         store.configure(settings);
         let parser = parser(&plan, settings);
-        ShardLoader { plan, parser, carry: Carry::default(), store, keys: 0, expired: Vec::new(), empty: 0 }
+        ShardLoader { plan, parser, carry: Carry::default(), store, keys: 0, expired: Vec::new(), empty: 0, skipped: 0 }
     }
 
     /// Loads the next batch.
@@ -74,6 +75,9 @@ impl ShardLoader {
                 self.insert_strings(&mut strings)?;
                 match self.carry.step(&mut rest, |input| self.parser.step(input))? {
                     Some(Some(Item::Record(record))) => self.insert_record(record)?,
+                    Some(Some(Item::Skipped(db, key, what))) => {
+                        super::count_skipped(&mut self.skipped, db, &key, &what)
+                    }
                     Some(_) => {}
                     None => break,
                 }
@@ -91,6 +95,7 @@ impl ShardLoader {
         loaded.expired.append(&mut self.expired);
         loaded.keys += self.keys;
         loaded.empty += self.empty;
+        loaded.skipped += self.skipped;
     }
 
     fn check(&self, db: Db) -> Result<Db, Error> {

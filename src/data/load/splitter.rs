@@ -5,17 +5,16 @@
 use super::batch::Batch;
 use super::carry::Carry;
 use super::shard::ShardLoader;
-use super::{KEYS_LOGGED, Loaded, Plan, parser};
+use super::{Loaded, Plan, parser};
 use crate::base::checksum::Checksum;
 use crate::base::prefetch::prefetch;
 use crate::base::simulation::RarePath;
-use crate::base::user_data;
 use crate::contract::settings::Settings;
+use crate::data::rdb::Error;
 use crate::data::rdb::head::Head;
 use crate::data::rdb::input::{Fault, Input};
 use crate::data::rdb::parser::{Parser, Scope};
 use crate::data::rdb::read::Item;
-use crate::data::rdb::{Error, shown};
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use bytes::Bytes;
@@ -168,12 +167,7 @@ impl Splitter {
         match item {
             Item::Aux(name, value) => self.loaded.facts.learn(&name, &value),
             Item::Function(source) => self.loaded.functions.push(source),
-            Item::Skipped(db, key, what) => {
-                self.loaded.skipped += 1;
-                if self.loaded.skipped <= KEYS_LOGGED {
-                    log::warn!("Skipped key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
-                }
-            }
+            Item::Skipped(db, key, what) => super::count_skipped(&mut self.loaded.skipped, db, &key, &what),
             Item::Record(_) | Item::End => {}
         }
     }

@@ -7,7 +7,7 @@ use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::Version;
 use super::write::Style;
-use super::{Error, VERSION, kind, opcode, write};
+use super::{Error, VERSION, kind, opcode, parser, write};
 use crate::data::types::EncodingConfig;
 use crate::data::types::value::{Object, Value};
 
@@ -81,6 +81,20 @@ pub fn has_valid_checksum(payload: &[u8], trusted: bool) -> bool {
     let Some((rest, &[_, _, ref sum @ ..])) = payload.split_last_chunk::<FOOTER>() else { return false };
     let sum = u64::from_le_bytes(*sum);
     trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2])
+}
+
+/// Returns the version of an undamaged payload, if it is newer than the known ones.
+pub fn newer_version(payload: &[u8]) -> Option<u16> {
+    let &[low, high, ..] = payload.last_chunk::<FOOTER>()?;
+    let version = Version(u16::from_le_bytes([low, high]));
+    (version.0 > 0 && !version.is_known() && has_valid_checksum(payload, false)).then_some(version.0)
+}
+
+/// Describes the type of a payload's value, if coreslot does not have it.
+pub fn unsupported_type(payload: &[u8]) -> Option<String> {
+    let (body, &[low, high, ..]) = payload.split_last_chunk::<FOOTER>()?;
+    let (byte, value) = body.split_first()?;
+    parser::unsupported(kind::of(*byte, Version(u16::from_le_bytes([low, high]))), &mut Input::new(value)).ok()?
 }
 
 /// Deserializes a DUMP payload. The caller verifies the footer.

@@ -32,8 +32,8 @@ mod newer_tests;
 #[cfg(test)]
 mod tests;
 
-pub use super::codec::{Error, NOT_HERE, version};
-use super::codec::{encode, kind, module_name, opcode};
+pub use super::codec::{Error, NOT_HERE, reports_unsupported, version};
+use super::codec::{encode, kind, module::ModuleId, opcode};
 pub(crate) use super::codec::{input, shown};
 use super::types::hash::template;
 use super::types::stream::rdb as stream;

@@ -120,3 +120,24 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn nonstandard_json_is_named_and_can_be_skipped() {
+    use super::read::{Item, Leniency, Reader};
+    let file = b"REDIS0010\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x052e308\x00\xff\0\0\0\0\0\0\0\0";
+    let reader = |skips| {
+        let mut reader =
+            Reader::new(Default::default(), KeyHasher::new(0), true).lenient(Leniency { skips, any_version: false });
+        reader.push(file);
+        reader
+    };
+    assert!(
+        reader(false)
+            .item()
+            .unwrap_err()
+            .to_string()
+            .starts_with("Key 'k' in DB 0 is nonstandard JSON (number out of range")
+    );
+    let mut lenient = reader(true);
+    assert!(matches!([lenient.item(), lenient.item()], [Ok(Some(Item::Skipped(..))), Ok(Some(Item::End))]));
+}

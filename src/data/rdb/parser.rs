@@ -8,13 +8,13 @@ use super::stream::supplement;
 use super::template::Templates;
 use super::value::{Builder, Built};
 use super::version::{HEADER, Version};
-use super::{Error, kind, module_name, opcode};
+use super::{Error, ModuleId, kind, opcode};
 use crate::base::ids::Db;
 use crate::base::limits::SLOTS;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 use crate::data::types::EncodingConfig;
-use crate::data::types::value::Object;
+use crate::data::types::value::{Kind, Object, module_decoder};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
@@ -141,9 +141,17 @@ impl Parser {
     pub fn step(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
         let start = input.position();
         let result = match &mut self.state {
-            State::Value(_, builder) => {
+            State::Value(key, builder) => {
                 let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
-                let mut built = builder.read(input, &self.templates, encoding)?;
+                let mut built = match builder.read(input, &self.templates, encoding) {
+                    // Only module values fail like this. Their decoders do not know the key, and stop at the start of a field.
+                    Err(Fault::Bad(Error::Unsupported { what, .. })) => {
+                        let key = std::mem::take(key);
+                        self.state = self.skip_key(key, what, Some(&[Part::Marked]))?;
+                        return Ok(None);
+                    }
+                    result => result?,
+                };
                 if let (Some(value), Built::Value(Object::Stream(stream))) = (self.supplement.take(), &mut built) {
                     supplement::apply(stream, &value)?;
                 }
@@ -181,7 +189,7 @@ impl Parser {
             opcode::FUNCTION2 => return Ok(Some(Item::Function(input.string()?.into_owned()))),
             opcode::FUNCTION => return Err(Error::Corrupt("Pre-release function format not supported.").into()),
             opcode::MODULE_AUX => {
-                let module = module_name(input.length()?);
+                let module = ModuleId(input.length()?).name();
                 self.pass_or(Error::Module(module), &[Part::Marked])?;
             }
             opcode::KEY_META if !self.version.is_valkey() => {
@@ -234,16 +242,20 @@ impl Parser {
 
     /// Returns the state that builds or skips a value of type `kind`.
     fn value(&mut self, kind: u8, key: Vec<u8>, input: &mut Input<'_>) -> Result<State, Fault> {
-        let db = self.db;
         match (unsupported(kind, input)?, shape::of(kind)) {
-            (Some(what), Some(parts)) if self.leniency.skips => {
-                (self.deadline, self.idle, self.frequency) = (None, None, None);
-                Ok(State::Passing(Passage::over(parts), Some(Item::Skipped(db, key, what))))
-            }
-            (Some(what), _) => Err(Error::Unsupported { db, key, what }.into()),
+            (Some(what), parts) => Ok(self.skip_key(key, what, parts)?),
             (None, Some(parts)) if self.looks => Ok(State::Passing(Passage::over(parts), None)),
             (None, _) => Ok(State::Value(key, Builder::new(kind)?)),
         }
+    }
+
+    /// Returns the state that skips the remaining `parts` of an unsupported value, or an error if that is disabled.
+    fn skip_key(&mut self, key: Vec<u8>, what: String, parts: Option<&'static [Part]>) -> Result<State, Error> {
+        let Some(parts) = parts.filter(|_| self.leniency.skips) else {
+            return Err(Error::Unsupported { db: self.db, key, what });
+        };
+        (self.deadline, self.idle, self.frequency) = (None, None, None);
+        Ok(State::Passing(Passage::over(parts), Some(Item::Skipped(self.db, key, what))))
     }
 
     /// Skips an unsupported record if skipping is enabled, and otherwise returns `error`.
@@ -275,16 +287,19 @@ impl Parser {
 }
 
 /// Describes the next value if its type `kind` is unsupported.
-fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
+pub(super) fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
     let start = input.position();
     Ok(match kind {
         kind::ARRAY => Some("an array".into()),
         kind::MODULE | kind::MODULE_2 => {
-            let module = module_name(input.length()?);
+            let id = ModuleId(input.length()?);
             input.rewind(start);
-            Some(match module.as_str() {
+            (kind == kind::MODULE || module_decoder(id).is_none()).then(|| match id.name().as_str() {
                 "vectorset" => "a vector set".into(),
-                _ => format!("of the module type '{module}'"),
+                name if Kind::ALL.iter().any(|kind| kind.name() == name) => {
+                    format!("in version {} of the encoding '{name}'", id.version())
+                }
+                name => format!("of the module type '{name}'"),
             })
         }
         _ => None,

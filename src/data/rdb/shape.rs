@@ -153,7 +153,12 @@ impl Passage {
                     1 | 2 => &[Lengths(1), Marked],
                     3 => &[Bytes(4), Marked],
                     4 => &[Bytes(8), Marked],
-                    5 => &[Text, Marked],
+                    5 if matches!(input.clone().length(), Err(Fault::Bad(_))) => &[Text, Marked],
+                    // The uncompressed bitmap of a Bloom filter may exceed the maximum length of a string.
+                    5 => {
+                        self.bytes = input.length()?;
+                        &[Marked]
+                    }
                     _ => return Err(Error::Corrupt("a module value has an unknown tag").into()),
                 };
                 // Replace the finished row, so that the stack does not grow with each tag.

@@ -2,11 +2,11 @@
 
 use super::input::{Fault, Input};
 use super::template::Templates;
-use super::{Error, kind, module_name};
+use super::{Error, ModuleId, kind};
 use crate::data::types::EncodingConfig;
 pub use crate::data::types::value::decode::Built;
 use crate::data::types::value::decode::{Decoder, with_header};
-use crate::data::types::value::decoder;
+use crate::data::types::value::{decoder, module_decoder};
 
 /// A partly read value.
 pub struct Builder(Decoder);
@@ -15,9 +15,10 @@ impl Builder {
     /// Creates a builder for RDB type `kind`.
     pub fn new(kind: u8) -> Result<Builder, Error> {
         Ok(Builder(match kind {
-            kind::MODULE | kind::MODULE_2 => {
-                with_header(|input| Err(Error::Module(module_name(input.length()?)).into()))
-            }
+            kind::MODULE | kind::MODULE_2 => with_header(move |input| {
+                let id = ModuleId(input.length()?);
+                module_decoder(id).filter(|_| kind == kind::MODULE_2).ok_or_else(|| Error::Module(id.name()).into())
+            }),
             _ => decoder(kind).ok_or(Error::Corrupt("Unknown RDB encoding type"))?,
         }))
     }

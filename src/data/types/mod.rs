@@ -4,10 +4,12 @@
 //! connects each to the store and to the file formats.
 
 mod block;
+pub mod bloom;
 pub mod dict;
 pub mod hash;
 pub mod hyperloglog;
 pub mod intset;
+pub mod json;
 pub mod list;
 pub mod listpack;
 mod segments;

@@ -2,9 +2,11 @@
 //!
 //! Each type implements `ValueType` in its own file of this module. The store, snapshots and RDB code use only that trait.
 
+mod bloom;
 pub(crate) mod decode;
 pub(crate) mod definition;
 mod hash;
+mod json;
 mod list;
 mod set;
 mod stream;
@@ -14,6 +16,7 @@ mod zset;
 use crate::base::digest::{Digest, mix};
 use crate::data::codec::Style;
 use crate::data::codec::batch::Batch;
+use crate::data::codec::module::ModuleId;
 use crate::data::codec::version::Version;
 use decode::Decoder;
 use definition::{CopyOnWrite, Pieces, ValueType};
@@ -30,6 +33,8 @@ macro_rules! with_value_types {
             Zset, Zset, zsets, $crate::data::types::zset::Zset;
             Hash, Hash, hashes, $crate::data::types::hash::Hash;
             Stream, Stream, streams, $crate::data::types::stream::Stream;
+            Json, Json, documents, $crate::data::types::json::Json;
+            Bloom, Bloom, filters, $crate::data::types::bloom::Bloom;
         }
     };
 }
@@ -73,6 +78,11 @@ macro_rules! define_kind {
         /// Returns the decoder for an RDB type byte, or `None` if no value type reads that encoding.
         pub(crate) fn decoder(rdb_type: u8) -> Option<Decoder> {
             None$(.or_else(|| <$type>::decoder(rdb_type)))*
+        }
+
+        /// Returns a decoder from the type that reads module values with this ID.
+        pub(crate) fn module_decoder(id: ModuleId) -> Option<Decoder> {
+            None$(.or_else(|| <$type>::module_decoder(id)))*
         }
     };
 }

@@ -2,19 +2,19 @@
 
 use super::value::Value;
 use super::{Config, key};
+use crate::base::double;
 use crate::base::notify::Class;
 use crate::cluster::options::EndpointType;
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::settings::ProxySettings;
 use crate::contract::settings::{
-    EncodingLimits, EvictionPolicy, Fsync, IdempotencyLimits, LargeCommands, OutputLimit, Settings,
+    BloomSettings, EncodingLimits, EvictionPolicy, Fsync, IdempotencyLimits, LargeCommands, OutputLimit, Settings,
 };
 
 impl Config {
     /// The settings for the data cores as of now.
     pub fn settings(&self) -> Settings {
         let [output_limit_normal, output_limit_replica, output_limit_pubsub] = self.output_limits();
-        let [large_requests, large_replies] = self.large_commands();
         Settings {
             cluster_enabled: self.flag(key!("cluster-enabled")),
             port: self.main_port(),
@@ -47,11 +47,12 @@ impl Config {
             encodings: self.encodings(),
             small_set_entries: self.number(key!("set-max-listpack-entries")),
             small_set_value: self.number(key!("set-max-listpack-value")),
+            bloom: self.bloom(),
             notify: self.notify(),
             slowlog_log_slower_than: self.number(key!("slowlog-log-slower-than")),
             slowlog_max_len: self.number(key!("slowlog-max-len")),
-            large_requests,
-            large_replies,
+            large_requests: self.large_commands()[0],
+            large_replies: self.large_commands()[1],
             slot_stats: ["cpu", "net"].map(|metric| self.counts_by_slot(metric)),
             latency_monitor_threshold: self.number(key!("latency-monitor-threshold")),
             latency_tracking: self.flag(key!("latency-tracking")),
@@ -133,6 +134,15 @@ impl Config {
         let (base, main) =
             if tls { (key!("tls-core-port-base"), key!("tls-port")) } else { (key!("core-port-base"), key!("port")) };
         Some(self.number(base)).filter(|base| *base != 0 && self.number::<u16>(main) != 0)
+    }
+
+    fn bloom(&self) -> BloomSettings {
+        BloomSettings {
+            error_rate: double::parse(self.value(key!("bf-error-rate")).bytes()).expect("the directive is validated"),
+            capacity: self.number(key!("bf-initial-size")),
+            expansion: self.number(key!("bf-expansion-factor")),
+            usable_memory: super::memory::usable_memory(),
+        }
     }
 
     fn proxy(&self) -> ProxySettings {
@@ -258,7 +268,9 @@ mod tests {
 
     #[test]
     fn the_defaults_of_table_and_settings_are_the_same() {
-        assert_eq!(Config::default().settings(), Settings::default());
+        let mut settings = Config::default().settings();
+        settings.bloom.usable_memory = 0;
+        assert_eq!(settings, Settings::default());
     }
 
     #[test]

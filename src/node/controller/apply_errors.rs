@@ -25,7 +25,9 @@ pub enum Verdict {
 
 /// Classifies a failed command by whether the primary's snapshot would fail to load for the same reason.
 fn cause_of(name: &str, error: &Error) -> Cause {
-    let loads_payload = ["restore", "restore-asking", "function"].iter().any(|known| name.eq_ignore_ascii_case(known));
+    // Valkey creates its own kind of Bloom filter with BF.INSERT, and options that Redis lacks.
+    const LOADERS: [&str; 5] = ["restore", "restore-asking", "function", "bf.loadchunk", "bf.insert"];
+    let loads_payload = LOADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
     let is_unsupported = *error == Error::NoSuchDatabase || Foreign::of(name.as_bytes()).is_some();
     if loads_payload || is_unsupported { Cause::Unloadable } else { Cause::Failed }
 }

@@ -370,7 +370,8 @@ impl Controller {
     }
 
     pub(crate) fn apply(&mut self, number: u64, window: Window, outgoing: &mut Outgoing) {
-        let (wants_ack, mut messages) = (window.wants_ack, spread(number, window));
+        let from_valkey = number & FROM_DISK == 0 && self.replication.is_stream_from_valkey();
+        let (wants_ack, mut messages) = (window.wants_ack, spread(number, window, from_valkey));
         if self.replication.logs_stream()
             && let Some(share) = make_round(number, &mut messages)
         {

@@ -98,10 +98,11 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
 }
 
 /// Returns one message per core that a window concerns.
-pub(crate) fn spread(number: u64, window: Window) -> Vec<(ThreadId, Message)> {
+pub(crate) fn spread(number: u64, window: Window, from_valkey: bool) -> Vec<(ThreadId, Message)> {
     let message = |(core, Part { spans, commands }): (CoreId, Part)| {
         let batch = Box::new(ApplyBatch {
             window: number,
+            from_valkey,
             stream: window.frame.clone(),
             spans,
             commands,

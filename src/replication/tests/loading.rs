@@ -66,7 +66,7 @@ fn flush_timing_follows_load_mode() {
         let mut link = None;
         let mut lines = [
             "+PONG\r\n".to_owned(),
-            "+OK\r\n+OK\r\n".to_owned(),
+            "+OK\r\n+OK coreslot\r\n".to_owned(),
             format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)),
             "$4\r\n".to_owned(),
             "keys".to_owned(),

@@ -42,7 +42,7 @@ enum Identity {
 pub(super) enum Step {
     Wait,
     SendPsync,
-    HandlePsyncReply,
+    HandlePsyncReply { is_valkey: bool },
 }
 
 /// The handshake's state. Its methods pass each outgoing command to `send`.
@@ -51,6 +51,7 @@ pub(super) struct Handshake {
     /// The commands that await a reply, in order.
     pending: VecDeque<Request>,
     identity: Identity,
+    is_valkey: bool,
 }
 
 impl Handshake {
@@ -61,6 +62,7 @@ impl Handshake {
     /// Starts the handshake on a new connection.
     pub fn start(&mut self, mut send: impl FnMut(&[&[u8]])) {
         self.pending = [Request::Ping].into();
+        self.is_valkey = false;
         send(&[b"PING"]);
     }
 
@@ -74,9 +76,11 @@ impl Handshake {
             (Request::Ping, _) => self.send_configuration(options, send),
             (Request::Auth, Some(_)) => return Err(format!("Unable to AUTH to MASTER: {line}")),
             (Request::Identity, _) => self.check_identity(line)?,
-            (Request::Psync, _) => return Ok(Step::HandlePsyncReply),
+            (Request::Psync, _) => return Ok(Step::HandlePsyncReply { is_valkey: self.is_valkey }),
             // Ignore a rejected `version` option: only Valkey supports it, and only Valkey's snapshots depend on it.
             (Request::Capabilities, Some(error)) if error.ends_with(": version") => {}
+            // coreslot adds its name, unless it relays Valkey. Versions that never add it have no JSON commands.
+            (Request::Capabilities, None) => self.is_valkey = line == "+OK",
             (_, Some(error)) => log::info!("(Non critical) Master does not understand REPLCONF ({request:?}): {error}"),
             (_, None) => {}
         }

@@ -56,7 +56,8 @@ pub(super) enum Event {
     /// More input is needed.
     Pending,
     SendPsync,
-    PsyncReply(String),
+    /// The reply, and whether the stream comes from Valkey.
+    PsyncReply(String, bool),
     /// The snapshot's preamble was read.
     BeginLoad(LoadMode),
     /// The buffered input after the preamble.
@@ -429,7 +430,7 @@ impl Upstream {
             match self.handshake.handle_reply(&line, options, |args| send_command(self.link, args, actions))? {
                 Step::Wait => {}
                 Step::SendPsync => return Ok(Event::SendPsync),
-                Step::HandlePsyncReply => return Ok(Event::PsyncReply(line)),
+                Step::HandlePsyncReply { is_valkey } => return Ok(Event::PsyncReply(line, is_valkey)),
             }
         }
         Ok(Event::Pending)

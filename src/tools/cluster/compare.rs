@@ -3,12 +3,15 @@
 //! Values are read in pages with the commands of their type, so nothing depends on a server's encodings. Only a hash of each
 //! element is kept. A key that differs is read again until it matches, or has clearly stopped changing.
 
+mod json;
+
 use super::Result;
 use super::capacity::read_groups;
 use super::census::Selection;
 use super::compatibility::is_supported;
 use super::member::{Member, Request, keyed};
 use super::router::{Batch, Router};
+use crate::base::checksum::Checksum;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print};
 use std::collections::BTreeSet;
@@ -33,12 +36,17 @@ struct Digest {
     kind: String,
     expiry: i64,
     elements: BTreeSet<u64>,
+    /// The text of a JSON document.
+    document: Vec<u8>,
+    /// The chunks of a Bloom filter so far. Servers may split a filter differently.
+    chunks: Checksum,
 }
 
 impl Digest {
     fn matches(&self, other: &Digest) -> bool {
         self.kind == other.kind
             && self.elements == other.elements
+            && json::are_equal(&self.document, &other.document)
             && self.expiry.abs_diff(other.expiry) < EXPIRY_TOLERANCE_MS
     }
 
@@ -58,6 +66,12 @@ impl Digest {
             }
             ("PEXPIRETIME", _) => self.expiry = reply.text().parse().unwrap_or(0),
             ("HPEXPIRETIME", _) => self.elements.extend(sent[4..].iter().zip(items).map(hash)),
+            ("JSON.GET", _) => self.document = reply.bytes().to_vec(),
+            ("BF.SCANDUMP", [Reply::Number(0), _]) => self.elements.extend([self.chunks.value()]),
+            ("BF.SCANDUMP", [cursor, chunk]) => {
+                self.chunks.update(chunk.bytes());
+                return self.next_page(key, &cursor.text()).into_iter().collect();
+            }
             ("XINFO", _) => {
                 self.elements.extend(
                     items
@@ -109,6 +123,8 @@ impl Digest {
             "set" => ("SSCAN", format!("{cursor} COUNT {PAGE}")),
             "hash" => ("HSCAN", format!("{cursor} COUNT {PAGE}")),
             "stream" => ("XRANGE", format!("{cursor} + COUNT {PAGE}")),
+            "ReJSON-RL" => ("JSON.GET", String::new()),
+            "MBbloom--" => ("BF.SCANDUMP", cursor.to_owned()),
             _ => return None,
         };
         Some(keyed(command, key, &arguments))
@@ -192,7 +208,7 @@ impl Comparison {
             let pairs =
                 self.read(0, db, keys)?.into_iter().zip(self.read(1, self.selection.db.map_or(db, |_| 0), keys)?);
             digests.extend(pairs.map(|(expected, found)| {
-                (expected.matches(&found), hash((expected.elements, expected.expiry)), expected.kind)
+                (expected.matches(&found), hash((expected.elements, expected.document, expected.expiry)), expected.kind)
             }));
         }
         let is_skipped = |kind: &str| self.selection.skips_unsupported && !is_supported(kind);
@@ -225,7 +241,7 @@ impl Comparison {
         for reply in &replies {
             if let Reply::Error(error) = reply
                 && !error.starts_with("WRONGTYPE")
-                && !error.contains("no such key")
+                && !["no such key", "ERR not found", "wrong Redis type"].iter().any(|text| error.contains(text))
             {
                 let node = &self.sides[side].primaries()[0];
                 return Err(format!("cannot read the keys of {node}: {error}. Fix that, or use --no-compare"));

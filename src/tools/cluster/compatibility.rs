@@ -4,6 +4,7 @@ use super::Result;
 use super::capacity::{data_size, memory_shortfall};
 use super::member::{Member, keyed, request};
 use crate::base::checksum::checksum;
+use crate::data::types::value::Kind;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{Progress, print};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,7 @@ type Users = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns whether coreslot supports a type, given its name in a TYPE reply.
 pub fn is_supported(kind: &str) -> bool {
-    ["none", "string", "list", "set", "zset", "hash", "stream"].contains(&kind)
+    kind == "none" || Kind::ALL.iter().any(|known| known.name() == kind)
 }
 
 /// Returns the database, name and type of a key that coreslot cannot hold.

@@ -48,6 +48,14 @@ const FIXTURES: &[(&str, &str)] = &[
     ),
 ];
 
+/// Fixtures that only their own group uses, because the reference servers lack these types.
+const MODULE_FIXTURES: &[(&str, &str)] = &[
+    ("json", r#"JSON.SET @ $ {"a":[1,2.5,{"a":"x"}],"b":true,"c":7,"d":"LONG"}"#),
+    ("json", "JSON.SET @ $ [1,2,3]; PEXPIREAT @ 9000000000000"),
+    ("bloom", "BF.ADD @ a"),
+    ("bloom", "BF.RESERVE @ 0.01 1; BF.MADD @ a LONG"),
+];
+
 /// The keys of one scenario.
 pub struct Keys {
     prefix: String,
@@ -95,7 +103,8 @@ impl Keys {
         // Blocking commands need missing keys in order to block, but consumer groups need their stream.
         let count = if command.blocks && command.group != "stream" { random.index(3) } else { 2 };
         for number in 1..=if self.is_single { count / 2 } else { count } {
-            let mut choices: Vec<_> = FIXTURES.iter().filter(|(group, _)| *group == command.group).collect();
+            let mut choices: Vec<_> =
+                FIXTURES.iter().chain(MODULE_FIXTURES).filter(|(group, _)| *group == command.group).collect();
             if choices.is_empty() || random.index(10) == 0 {
                 choices = FIXTURES.iter().collect();
             }
@@ -146,6 +155,8 @@ pub fn pick(command: &Command, name: &str, kind: &str, keys: &Keys, random: &mut
         ("ifdeq-digest" | "ifdne-digest", _) => &format!("{:016x}|0123456789abcdef", xxhash_rust::xxh3::xxh3_64(b"a")),
         ("lowerbound" | "upperbound", _) => "0|5|11|-3|2.5",
         ("by-pattern" | "get-pattern", _) => &"@*|@*->a|#|nosort".replace('@', &keys.prefix),
+        ("path", "json") => "$|$|.|$.a|.a|$.b|$.c|$.e|$.*|$..a|$.a[-1]|$.a[?(@>1)]",
+        ("json", "json") => r#"1|0.1|null|true|"x"|[]|[0.1,2.5]|{"a":[1],"b":null}"#,
         ("cursor", _) => "0",
         ("type", _) => "string|list|zset",
         ("subcommand", _) => "ENCODING|TODENSE",

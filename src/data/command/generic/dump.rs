@@ -5,8 +5,8 @@ use crate::base::notify::Class;
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
 use crate::data::load::leniency;
-use crate::data::rdb::dump;
 use crate::data::rdb::write::Style;
+use crate::data::rdb::{self, dump};
 use crate::data::store::Deadline;
 use crate::data::types::EncodingConfig;
 use crate::data::types::value::Object;
@@ -50,13 +50,10 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let trusted = exec.store(key.slot).policy.trusts_checksums;
     let is_readable = if leniency(exec.settings).any_version { dump::has_valid_checksum } else { dump::is_intact };
     if !is_readable(payload, trusted) {
-        return Err(Error::new("ERR DUMP payload version or checksum are wrong"));
+        return Err(footer_error(payload));
     }
     let encoding = EncodingConfig { limits: &exec.settings.encodings, hasher: exec.hasher };
-    let value = dump::restore(payload, encoding).map_err(|problem| {
-        log::warn!("Corrupt RESTORE payload: {problem}");
-        Error::new("ERR Bad data format")
-    })?;
+    let value = dump::restore(payload, encoding).map_err(|problem| value_error(payload, &problem))?;
 
     if exists {
         exec.store(key.slot).remove(db, &key, now);
@@ -93,6 +90,22 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.notify_replaced(db, &key, old);
     exec.changed(1);
     Ok(())
+}
+
+/// Returns Redis's exact error for a rejected footer, which migration tools look for. The log names a newer version.
+fn footer_error(payload: &[u8]) -> Error {
+    if let Some(version) = dump::newer_version(payload) {
+        log::warn!("Rejected a RESTORE payload: {}", rdb::Error::Version(version.into()));
+    }
+    Error::new("ERR DUMP payload version or checksum are wrong")
+}
+
+fn value_error(payload: &[u8], problem: &rdb::Error) -> Error {
+    let Some(what) = dump::unsupported_type(payload) else {
+        log::warn!("Corrupt RESTORE payload: {problem}");
+        return Error::new("ERR Bad data format");
+    };
+    Error::new(format!("ERR Bad data format: the value is {what}, which coreslot does not have; leave this key out"))
 }
 
 #[derive(Default)]

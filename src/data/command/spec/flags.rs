@@ -97,6 +97,8 @@ pub mod acl {
     pub const CONNECTION: u32 = 1 << 18;
     pub const TRANSACTION: u32 = 1 << 19;
     pub const SCRIPTING: u32 = 1 << 20;
+    pub const JSON: u32 = 1 << 21;
+    pub const BLOOM: u32 = 1 << 22;
 
     /// All categories, in the order of ACL CAT.
     pub const NAMES: &[(u32, &str)] = &[
@@ -121,6 +123,8 @@ pub mod acl {
         (CONNECTION, "connection"),
         (TRANSACTION, "transaction"),
         (SCRIPTING, "scripting"),
+        (JSON, "json"),
+        (BLOOM, "bloom"),
     ];
 
     /// Looks up a category by name (without `@`), ignoring case.

@@ -6,6 +6,7 @@ use super::doc::{ARG_FLAG_NAMES, Arg};
 use super::keys::key_positions;
 use super::{Begin, Find, KeySpec, Spec, access, acl, commands, find_full, flag, lookup};
 use crate::base::glob;
+use crate::data::command::modules;
 use crate::data::command::spec::KeyUse;
 use crate::resp::{Error, Reply};
 
@@ -276,8 +277,8 @@ fn list(options: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) -> Resul
 /// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     All,
-    /// Matches nothing, because modules are not supported.
-    Module,
+    /// The module's command group.
+    Module(Option<&'static str>),
     Category(Option<u32>),
     Pattern(&'a [u8]),
 }
@@ -292,7 +293,7 @@ impl<'a> Filter<'a> {
             return Err(Error::Syntax);
         }
         match kind.to_ascii_lowercase().as_slice() {
-            b"module" => Ok(Filter::Module),
+            b"module" => Ok(Filter::Module(modules::group(value))),
             b"aclcat" => Ok(Filter::Category(acl::by_name(value))),
             b"pattern" => Ok(Filter::Pattern(value)),
             _ => Err(Error::Syntax),
@@ -302,7 +303,7 @@ impl<'a> Filter<'a> {
     fn accepts(&self, spec: &Spec) -> bool {
         match *self {
             Filter::All => true,
-            Filter::Module => false,
+            Filter::Module(group) => group == Some(spec.group()),
             Filter::Category(category) => category.is_some_and(|category| spec.categories() & category != 0),
             Filter::Pattern(pattern) => glob::matches(pattern, spec.full_name().as_bytes(), glob::Case::Insensitive),
         }

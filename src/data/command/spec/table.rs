@@ -177,6 +177,8 @@ mod tests {
         let newer = 12 + 5 + 5 + 5;
         // Newer subcommands of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
         let subcommands = 6 + 8 + 4 + 5 + 1;
+        // JSON.* and BF.*, then the subcommands of JSON.DEBUG.
+        let (newer, subcommands) = (newer + 25 + 11, subcommands + 2);
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 

@@ -4,7 +4,7 @@ use crate::base::ids::{ClientId, ClientSlot, Db};
 use crate::base::{limits, number};
 use crate::data::acl::DEFAULT;
 use crate::data::command::generic;
-use crate::data::command::help;
+use crate::data::command::{help, modules};
 use crate::data::plane::Plane;
 use crate::data::plane::client::session::{Login, ReplyMode};
 use crate::data::plane::commands::server::cluster_only;
@@ -124,7 +124,7 @@ fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     reply.field("id").int(id.0 as i64);
     reply.field("mode").bulk(mode.as_bytes());
     reply.field("role").bulk(role.as_bytes());
-    reply.field("modules").array(0);
+    modules::write_list(reply.field("modules"));
     if !zone.is_empty() {
         reply.field("availability_zone").bulk(zone.as_bytes());
     }

@@ -5,7 +5,7 @@ use crate::base::limits::REDIS_VERSION;
 use crate::base::version;
 use crate::contract::topology::NO_NODE;
 use crate::data::acl::Reason;
-use crate::data::command::spec;
+use crate::data::command::{modules, spec};
 use crate::data::plane::commands::memory;
 use crate::data::plane::commands::stats::field;
 use crate::data::plane::holds::{self, Scope};
@@ -44,7 +44,7 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     ("stats", "Stats", stats),
     ("replication", "Replication", replication),
     ("cpu", "CPU", cpu),
-    ("modules", "Modules", |_, _, _| {}),
+    ("modules", "Modules", |out, _, _| modules::write_info(out)),
     ("commandstats", "Commandstats", |out, _, report| report.commands.info(command_name, out)),
     ("errorstats", "Errorstats", |out, _, report| report.errors.info(out)),
     ("latencystats", "Latencystats", |out, node, report| {

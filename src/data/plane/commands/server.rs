@@ -3,8 +3,8 @@
 
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::number;
-use crate::data::command::help;
 use crate::data::command::keyspace::{self, FlushMode, KeyBatch};
+use crate::data::command::{help, modules};
 use crate::data::plane::Plane;
 use crate::data::plane::client::SCRIPT_CLIENT;
 use crate::data::plane::commands::info;
@@ -215,9 +215,8 @@ fn time(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     Ok(Flow::Done)
 }
 
-/// Replies with an empty list. Modules are not supported, but some tools send MODULE LIST when they connect.
 fn module_list(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    plane.respond(at, |reply| reply.array(0))
+    plane.respond(at, modules::write_list)
 }
 
 fn module_help(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

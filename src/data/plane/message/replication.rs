@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub struct ApplyBatch {
     /// The replication stream window that they belong to.
     pub window: u64,
+    /// Whether Valkey wrote the stream.
+    pub from_valkey: bool,
     /// The part of the stream that contains them.
     pub stream: Bytes,
     /// Argument ranges in `stream`.

@@ -63,9 +63,10 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
     let is_data_directive =
         |name: &&[u8]| DATA_DIRECTIVES.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
     Ok(match name {
-        "mget" | "del" | "unlink" | "exists" | "touch" => Plan::Split(1),
+        "mget" | "json.mget" | "del" | "unlink" | "exists" | "touch" => Plan::Split(1),
         "mset" if args.len() % 2 == 1 => Plan::Split(2),
-        "mset" => return Err(Error::Arity(name.into())),
+        "json.mset" if args.len() % 3 == 1 => Plan::Split(3),
+        "mset" | "json.mset" => return Err(Error::Arity(name.into())),
         "dbsize" => Plan::Primaries(Merge::Sum, Kind::Read),
         "keys" | "pubsub|shardchannels" => Plan::Primaries(Merge::Union, Kind::Read),
         "randomkey" => Plan::Primaries(Merge::Random, Kind::Read),
@@ -268,6 +269,8 @@ impl Relay<'_> {
 
     fn split(&mut self, forwarder: &mut Forwarder, command: &Command, args: &[&[u8]], step: usize, kind: Kind) {
         let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::default(), Vec::new());
+        // Every part of JSON.MGET ends with the path.
+        let (args, suffix) = args.split_at(args.len() - usize::from(command.spec.full_name() == "json.mget"));
         for of_key in args[1..].chunks(step) {
             let slot = Slot::of_key(of_key[0]);
             let index = *places.entry(slot).or_insert_with(|| {
@@ -277,9 +280,10 @@ impl Relay<'_> {
             parts[index].2.extend(of_key);
             order.push(index as u32);
         }
+        parts.iter_mut().for_each(|part| part.2.extend(suffix));
         let merge = match command.spec.full_name() {
-            "mget" => Merge::Values(order),
-            "mset" => Merge::All,
+            "mget" | "json.mget" => Merge::Values(order),
+            "mset" | "json.mset" => Merge::All,
             _ => Merge::Sum,
         };
         self.gather(forwarder, merge, &parts);

@@ -73,6 +73,7 @@ impl Plane {
             store.clock.at_zero = self.now.unix_ms;
         }
         self.replication.applying = true;
+        self.effects.from_valkey = batch.from_valkey;
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
         let mut arena = Bump::with_capacity(ARENA);
         for commands in batch.commands.chunks(AHEAD) {

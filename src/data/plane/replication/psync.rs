@@ -105,6 +105,11 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             }
         }
     }
+    let info = plane.clients[at].session.replica_info.as_ref();
+    if info.is_some_and(|info| info.reads_any_format && info.valkey_version > 0) && !plane.role.state().relays_valkey {
+        // A coreslot replica takes a plain OK to mean that the stream comes from Valkey.
+        return plane.respond(at, |reply| reply.simple("OK coreslot"));
+    }
     plane.ok(at)
 }
 

@@ -33,7 +33,7 @@ fn content(store: &Store) -> Content {
                 Value::Set(set) => Object::Set(set.clone()),
                 Value::Hash(hash) => Object::Hash(hash.clone()),
                 // Normalize by dump and restore: a stream's memory usage and a sorted set's encoding depend on their history.
-                Value::Stream(_) | Value::Zset(_) => read_again(store.value(handle)),
+                Value::Stream(_) | Value::Zset(_) | Value::Json(_) | Value::Bloom(_) => read_again(store.value(handle)),
             };
             content.insert((db, key.to_vec()), (value, store.deadline(handle)));
         });

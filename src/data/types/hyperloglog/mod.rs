@@ -188,7 +188,8 @@ fn place(element: &[u8]) -> (usize, u8) {
 }
 
 /// MurmurHash2, 64-bit variant A. Every implementation of this format must use the same hash.
-fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
+#[inline]
+pub(super) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);

@@ -5,6 +5,7 @@ use crate::base::digest::Digest;
 use crate::base::heap::Defrag;
 use crate::data::codec::Style;
 use crate::data::codec::batch::Batch;
+use crate::data::codec::module::ModuleId;
 use crate::data::codec::version::Version;
 
 /// A value with more heap bytes than this is freed in the background.
@@ -66,6 +67,11 @@ pub trait ValueType {
 
     /// Returns a decoder if `rdb_type` is an encoding of this type.
     fn decoder(rdb_type: u8) -> Option<Decoder>;
+
+    /// Returns a decoder for the fields after `id`, if Redis implements this type as a module and that is one of its IDs.
+    fn module_decoder(_id: ModuleId) -> Option<Decoder> {
+        None
+    }
 }
 
 /// Holds a `T` in a slab, where the default value marks a vacant entry. The methods return `None` only for a vacant entry.

@@ -4,6 +4,7 @@
 //! rows. Names, types, defaults and bounds follow Redis 7.0.15. A row that has no effect gives the reason in `without_effect`;
 //! remove that call when implementing the directive.
 
+mod bloom;
 mod clients;
 mod cluster;
 mod cores;
@@ -29,13 +30,14 @@ pub struct Group {
 }
 
 /// All rows, in the order of help and reference.
-pub static GROUPS: [Group; 13] = [
+pub static GROUPS: [Group; 14] = [
     Group { title: "Cores", rows: cores::ROWS },
     Group { title: "Network", rows: network::ROWS },
     Group { title: "Process and log", rows: process::ROWS },
     Group { title: "Clients and access", rows: clients::ROWS },
     Group { title: "Memory and expiry", rows: memory::ROWS },
     Group { title: "Encodings", rows: encodings::ROWS },
+    Group { title: "Bloom filters", rows: bloom::ROWS },
     Group { title: "Cluster", rows: cluster::ROWS },
     Group { title: "Replication", rows: replication::ROWS },
     Group { title: "Persistence", rows: persistence::ROWS },

@@ -10,6 +10,7 @@ use crate::data::load::{Facts, Loaded, Plan};
 use crate::data::plane::message::GlobalOp;
 use crate::data::plane::message::stats::LoadFacts;
 use crate::data::plane::registry::Registry;
+use crate::data::rdb::reports_unsupported;
 use crate::node::aof::directory::{Directory, Names};
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
@@ -398,6 +399,7 @@ impl LoadState {
         let text = match self.reload {
             Some((Reload::Rdb { .. }, _)) => "ERR Error trying to load the RDB dump",
             Some((Reload::Aof, _)) => "ERR Error trying to load the AOF files, check server logs",
+            None if reports_unsupported(reason) => return Err(format!("{reason}. {FATAL}")),
             None if config.flag(key!("appendonly")) => {
                 return Err(format!("{reason}. {FATAL} (redis-check-aof locates the corruption.)"));
             }

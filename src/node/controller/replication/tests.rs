@@ -127,7 +127,7 @@ pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
         if together {
             node.settle();
         }
-        let mut messages = spread(number, window);
+        let mut messages = spread(number, window, false);
         if let Some(share) = (cores > 1).then(|| make_round(number, &mut messages)).flatten() {
             log.expect(share, next_moment());
         }

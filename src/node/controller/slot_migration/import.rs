@@ -179,7 +179,8 @@ impl Imports {
                 Ok(Some(window)) => {
                     self.last += 1;
                     let id = self.last | FOR_SLOTS;
-                    import.windows().send(id, spread(id, window), false, outgoing);
+                    let messages = spread(id, window, cluster.is_valkey(import.job.source));
+                    import.windows().send(id, messages, false, outgoing);
                 }
                 Err(reason) => self.fail(number, &reason, cores, outgoing),
             }

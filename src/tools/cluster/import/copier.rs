@@ -22,13 +22,24 @@ pub struct Origin {
     pub node: Member,
     has_expiry_times: bool,
     is_coreslot: bool,
+    is_valkey: bool,
 }
 
 impl Origin {
     pub fn new(node: &Member) -> Result<Origin> {
         let info = node.info()?;
         let major = info.text("redis_version").split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
-        Ok(Origin { node: node.clone(), has_expiry_times: major >= 7, is_coreslot: info.is_coreslot() })
+        Ok(Origin {
+            node: node.clone(),
+            has_expiry_times: major >= 7,
+            is_coreslot: info.is_coreslot(),
+            is_valkey: info.is_valkey(),
+        })
+    }
+
+    /// Returns whether the command `name` can have another effect on this server than on coreslot.
+    pub fn differs_in(&self, name: &str) -> bool {
+        self.is_valkey && (name.starts_with("json.") || name.starts_with("bf."))
     }
 
     pub fn offset(&self) -> Result<u64> {

@@ -180,7 +180,9 @@ impl Follower {
                         (args.len() == 1).then_some(Check::Deletion),
                     )
                 }),
-                None if is_replayable(command, &keys) => self.replay(keys[0], &command.args, Some(Check::Value)),
+                None if is_replayable(command, &keys) && !self.origin.differs_in(name) => {
+                    self.replay(keys[0], &command.args, Some(Check::Value))
+                }
                 None => keys.iter().for_each(|key| self.mark_stale(self.db, key)),
             },
         }

@@ -11,8 +11,20 @@ use crate::nodes::round::TAGS;
 use crate::nodes::samples::Keys;
 use coreslot::base::random::Random;
 
-const GROUPS: [&str; 10] =
-    ["string", "bitmap", "list", "set", "hash", "sorted-set", "geo", "hyperloglog", "stream", "generic"];
+const GROUPS: [&str; 12] = [
+    "string",
+    "bitmap",
+    "list",
+    "set",
+    "hash",
+    "sorted-set",
+    "geo",
+    "hyperloglog",
+    "stream",
+    "json",
+    "bloom",
+    "generic",
+];
 
 /// Calls that a script only sometimes makes, so that it first looks confined to its keys. `ARGV[1]` is a key of another slot.
 const DETOURS: [&str; 5] = [

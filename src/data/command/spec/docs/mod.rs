@@ -4,12 +4,14 @@
 //! generated from either server is the same.
 
 pub(super) mod bitmap;
+pub(super) mod bloom;
 pub(super) mod cluster;
 pub(super) mod connection;
 pub(super) mod generic;
 pub(super) mod geo;
 pub(super) mod hash;
 pub(super) mod hyperloglog;
+pub(super) mod json;
 pub(super) mod list;
 pub(super) mod pubsub;
 pub(super) mod scripting;

@@ -1,12 +1,14 @@
 //! The rows of the command table, one file for each group of Redis's documentation.
 
 pub(crate) mod bitmap;
+pub(crate) mod bloom;
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod generic;
 pub(crate) mod geo;
 pub(crate) mod hash;
 pub(crate) mod hyperloglog;
+pub(crate) mod json;
 pub(crate) mod list;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
@@ -39,6 +41,8 @@ pub(super) const GROUPS: &[Group] = &[
     Group { name: "bitmap", rows: bitmap::ROWS, docs: docs::bitmap::DOCS },
     Group { name: "hyperloglog", rows: hyperloglog::ROWS, docs: docs::hyperloglog::DOCS },
     Group { name: "geo", rows: geo::ROWS, docs: docs::geo::DOCS },
+    Group { name: "json", rows: json::ROWS, docs: docs::json::DOCS },
+    Group { name: "bloom", rows: bloom::ROWS, docs: docs::bloom::DOCS },
     Group { name: "pubsub", rows: pubsub::ROWS, docs: docs::pubsub::DOCS },
     Group { name: "transactions", rows: transactions::ROWS, docs: docs::transactions::DOCS },
     Group { name: "scripting", rows: scripting::ROWS, docs: docs::scripting::DOCS },

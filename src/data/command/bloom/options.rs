@@ -1,0 +1,117 @@
+//! The parameters of a new filter. Parsing is as lenient as in Redis, which replicates these commands verbatim.
+
+use crate::base::double;
+use crate::base::number::parse_i64;
+use crate::contract::settings::BloomSettings;
+use crate::data::exec::Exec;
+use crate::data::types::bloom::{Bloom, Refusal};
+use crate::resp::Error;
+
+/// Higher error rates are lowered to this one.
+const MAX_ERROR_RATE: f64 = 0.25;
+
+/// What a command specifies. The `bf-*` directives supply the rest.
+#[derive(Default)]
+pub struct Options {
+    capacity: Option<u64>,
+    error: Option<f64>,
+    expansion: Option<u32>,
+    is_non_scaling: bool,
+    must_exist: bool,
+}
+
+impl Options {
+    /// Parses BF.RESERVE. Like Redis, ignores unknown words and finds keywords in any position, even that of the key.
+    pub fn of_reserve(exec: &Exec<'_>, args: &[&[u8]]) -> Result<Options, Error> {
+        if args.len() > 7 {
+            return Err(Error::Arity("bf.reserve".into()));
+        }
+        let error = double::parse(args[2]).ok_or(Error::new("ERR bad error rate"))?;
+        let error = valid_error(error).ok_or(Error::new("ERR error rate must be in the range (0.000000, 1.000000)"))?;
+        let capacity = parse_i64(args[3]).ok_or(Error::new("ERR bad capacity"))?;
+        let capacity =
+            valid_capacity(capacity).ok_or(Error::new("ERR capacity must be in the range [1, 1073741824]"))?;
+        let find = |word: &[u8]| args.iter().position(|arg| arg.eq_ignore_ascii_case(word));
+        let is_non_scaling = find(b"NONSCALING").is_some() || forbids_scaling(exec);
+        let mut expansion = None;
+        if let Some(at) = find(b"EXPANSION") {
+            let factor = args.get(at + 1).ok_or(Error::new("ERR no expansion"))?;
+            let factor = parse_i64(factor).ok_or(Error::new("ERR bad expansion"))?;
+            if is_non_scaling && factor != 0 {
+                return Err(Error::new("Nonscaling filters cannot expand"));
+            }
+            expansion =
+                Some(valid_expansion(factor).ok_or(Error::new("ERR expansion must be in the range [0, 32768]"))?);
+        }
+        Ok(Options { capacity: Some(capacity), error: Some(error), expansion, is_non_scaling, must_exist: false })
+    }
+
+    /// Parses BF.INSERT, and also returns the index of the first item. Like Redis, reads only the letters that tell keywords apart.
+    pub fn of_insert(args: &[&[u8]]) -> Result<(Options, usize), Error> {
+        let (mut options, mut rest) = (Options::default(), args[2..].iter());
+        let mut next = || rest.next().copied().ok_or_else(|| Error::Arity("bf.insert".into()));
+        loop {
+            let word = next()?;
+            match [0usize, 1, 2].map(|at| word.get(at).map_or(0, u8::to_ascii_uppercase)) {
+                [b'I', ..] => break,
+                [b'C', ..] => {
+                    options.capacity =
+                        Some(parse_i64(next()?).and_then(valid_capacity).ok_or(Error::new("Bad capacity"))?)
+                }
+                [b'E', b'R', _] => {
+                    options.error =
+                        Some(double::parse(next()?).and_then(valid_error).ok_or(Error::new("Bad error rate"))?)
+                }
+                [b'E', ..] => {
+                    options.expansion =
+                        Some(parse_i64(next()?).and_then(valid_expansion).ok_or(Error::new("Bad expansion"))?)
+                }
+                [b'N', _, b'C'] => options.must_exist = true,
+                [b'N', ..] => options.is_non_scaling = true,
+                _ => return Err(Error::new("Unknown argument received")),
+            }
+        }
+        // At least one item must follow.
+        next()?;
+        Ok((options, args.len() - rest.len() - 1))
+    }
+
+    /// Creates the filter for a missing key.
+    pub fn create(&self, exec: &Exec<'_>) -> Result<Bloom, Error> {
+        if self.must_exist {
+            return Err(Error::new(super::NOT_FOUND));
+        }
+        let defaults = &exec.settings.bloom;
+        let capacity = self.capacity.unwrap_or(defaults.capacity);
+        let error = self.error.unwrap_or(defaults.error_rate).min(MAX_ERROR_RATE);
+        let expansion = self.expansion.unwrap_or(defaults.expansion);
+        let scales = expansion > 0 && !self.is_non_scaling && !forbids_scaling(exec);
+        Bloom::new(capacity, error, expansion, scales, size_limit(exec)).map_err(|refusal| match refusal {
+            Refusal::TooLarge => Error::new(super::NO_MEMORY),
+            _ => Error::new("ERR could not create filter"),
+        })
+    }
+}
+
+/// Returns the bitmap bytes to which this command can grow a filter.
+pub fn size_limit(exec: &Exec<'_>) -> u64 {
+    let limit = |bytes: u64| if bytes == 0 || exec.is_applying() { u64::MAX } else { bytes };
+    limit(exec.settings.maxmemory).min(limit(exec.settings.bloom.usable_memory))
+}
+
+/// `bf-expansion-factor 0` overrides the EXPANSION of a client.
+fn forbids_scaling(exec: &Exec<'_>) -> bool {
+    exec.settings.bloom.expansion == 0 && !exec.is_applying()
+}
+
+fn valid_error(rate: f64) -> Option<f64> {
+    (rate > 0.0 && rate < 1.0).then_some(rate)
+}
+
+fn valid_capacity(items: i64) -> Option<u64> {
+    u64::try_from(items).ok().filter(|items| (1..=BloomSettings::MAX_CAPACITY).contains(items))
+}
+
+fn valid_expansion(factor: i64) -> Option<u32> {
+    u32::try_from(factor).ok().filter(|factor| *factor <= BloomSettings::MAX_EXPANSION)
+}

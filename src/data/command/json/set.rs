@@ -1,0 +1,209 @@
+//! JSON.SET, JSON.MSET and JSON.MERGE.
+
+use super::write::{Rules, edit, path_to, report, value_at};
+use super::{Done, parse_value};
+use crate::base::notify::Class;
+use crate::data::exec::Exec;
+use crate::data::key::Key;
+use crate::data::store::Deadline;
+use crate::data::types::json::parse::{Parsed, Precision};
+use crate::data::types::json::path::{Step, is_root};
+use crate::data::types::json::select::{Dialect, Selector};
+use crate::data::types::json::{Edit, Json, Member, Node};
+use crate::data::types::value::Object;
+use crate::resp::Error;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+const NOT_AT_ROOT: &str = "ERR new objects must be created at the root";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Set,
+    /// NX.
+    Create,
+    /// XX.
+    Replace,
+    Merge,
+}
+
+/// `JSON.SET key path value [NX | XX] [FPHA precision]`
+pub fn set(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
+    set_one(exec, args, "json.set", Mode::Set)
+}
+
+/// `JSON.MERGE key path patch`
+pub fn merge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
+    set_one(exec, args, "json.merge", Mode::Merge)
+}
+
+fn parse_options(options: &[&[u8]], command: &'static str, mut mode: Mode) -> Done<(Mode, Option<Precision>)> {
+    let (mut options, mut precision) = (options.iter().map(|option| option.to_ascii_lowercase()), None);
+    while let Some(option) = options.next() {
+        let mut operand = || options.next().ok_or_else(|| Error::Arity(command.into()));
+        match option.as_slice() {
+            b"nx" if mode == Mode::Set => mode = Mode::Create,
+            b"xx" if mode == Mode::Set => mode = Mode::Replace,
+            b"format" if matches!(&*operand()?, b"json" | b"string") => {}
+            b"format" => return Err(Error::new("ERR wrong format")),
+            b"fpha" if mode != Mode::Merge => {
+                precision = Some(match &*operand()? {
+                    b"fp16" => Precision::F16,
+                    b"bf16" => Precision::Bf16,
+                    b"fp32" => Precision::F32,
+                    b"fp64" => Precision::F64,
+                    _ => return Err(Error::new("ERR invalid FPHA type")),
+                })
+            }
+            _ => return Err(Error::Syntax),
+        }
+    }
+    Ok((mode, precision))
+}
+
+/// Returns the document at `key`, without counting a hit.
+fn peek<'e>(exec: &'e mut Exec<'_>, key: &Key<'_>) -> Done<Option<&'e Json>> {
+    let store = exec.stores.of(key.slot);
+    let Some(handle) = store.peek(exec.db, key, exec.now) else { return Ok(None) };
+    Ok(Some(store.collection(handle)?))
+}
+
+fn store(exec: &mut Exec<'_>, key: &Key<'_>, json: Json, is_new: bool, expiry: Deadline) {
+    exec.stores.of(key.slot).set_object(exec.db, key, Object::Json(json), expiry, exec.now);
+    if is_new {
+        exec.notify(Class::NEW, "new", key);
+    }
+}
+
+/// Returns what replacing the whole document does to the key's TTL.
+fn expiry_after_replacement(rules: Rules) -> Deadline {
+    if rules.is_valkey() { Deadline::Clear } else { Deadline::Keep }
+}
+
+fn set_one(exec: &mut Exec<'_>, args: &[&[u8]], command: &'static str, mode: Mode) -> Done {
+    let ((mode, precision), key, rules) =
+        (parse_options(&args[4..], command, mode)?, exec.key(args[1]), Rules::of(exec));
+    let exists = peek(exec, &key)?.is_some();
+    let value = parse_value(args[3], precision)?;
+    let is_set = match (exists, is_root(args[2]), mode) {
+        (false, _, Mode::Replace) | (true, true, Mode::Create) => false,
+        (false, false, _) => return Err(Error::new(NOT_AT_ROOT)),
+        (true, false, _) | (true, true, Mode::Merge) => {
+            let steps = rules.steps(args[2])?;
+            let change = |json: &mut Json| assign(json, &steps, &value, mode, rules).map(|is_set| (is_set, is_set));
+            edit(exec, &key, args[2], command, change)? == Some(true)
+        }
+        (_, true, _) => {
+            rules.check_depth(0, &value)?;
+            store(exec, &key, Json::new(value.node()), !exists, expiry_after_replacement(rules));
+            report(exec, &key, args[2], command);
+            true
+        }
+    };
+    if is_set {
+        exec.reply.ok()
+    } else {
+        exec.reply.null()
+    }
+    Ok(())
+}
+
+/// Returns an error if a path that matches nothing cannot create a value either.
+fn check_creatable(steps: &[Step<'_>], has_match: bool) -> Done {
+    if !steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(_))) {
+        Err(Error::new("Err wrong static path"))
+    } else if !has_match && matches!(steps.last(), Some(Step::Index(_))) {
+        Err(Error::new("ERR array index out of range"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Replaces or patches the matches, or adds the member that the path names. Returns whether it did either.
+fn assign(json: &mut Json, steps: &[Step<'_>], value: &Parsed, mode: Mode, rules: Rules) -> Done<bool> {
+    let mut matches = rules.select(json, steps)?;
+    // Valkey also adds the member to several objects at once, and next to existing matches.
+    let creates = mode != Mode::Replace && (matches.is_empty() || mode == Mode::Create || rules.is_valkey());
+    if creates && !rules.is_valkey() {
+        check_creatable(steps, !matches.is_empty())?;
+    }
+    if mode == Mode::Create && !matches.is_empty() {
+        return Ok(false);
+    }
+    let (mut parents, mut label) = (Vec::new(), Vec::new());
+    if creates
+        && let [steps @ .., Step::Name(name)] = steps
+        && !steps.iter().any(|step| matches!(step, Step::Descendants))
+    {
+        let lacks_member = |object: Node<'_>| object.is_object() && object.find(name).is_none();
+        parents.extend(rules.select(json, steps)?.into_iter().filter(|parent| lacks_member(value_at(json, parent))));
+        label = [b"\"", &**name, b"\":"].concat();
+    }
+    let levels = matches.iter().map(|address| address.len()).chain(parents.iter().map(|address| address.len() + 1));
+    let Some(level) = levels.max() else { return Ok(false) };
+    rules.check_depth(level, value)?;
+    rules.check_growth(json, label.len() + value.node().size(), matches.len() + parents.len())?;
+    for parent in parents {
+        json.edit(&parent, &Edit::Append(&[Member { label: &label, value: value.node() }]));
+    }
+    if mode == Mode::Merge && matches.len() > 1 {
+        // Redis patches the outer matches first, which can move or remove the inner ones.
+        let original = json.clone();
+        for address in matches {
+            let current =
+                Selector::unlimited(json.root(), Dialect::Redis).addresses(&path_to(original.root(), &address))?;
+            current.iter().for_each(|address| json.merge(address, value.node()));
+        }
+    } else if mode == Mode::Merge {
+        matches.iter().for_each(|address| json.merge(address, value.node()));
+    } else {
+        // Replacing the deepest matches first keeps the other addresses valid.
+        matches.sort_by_key(|address| Reverse(address.len()));
+        matches.iter().for_each(|address| json.edit(address, &Edit::Replace(value.node())));
+    }
+    Ok(true)
+}
+
+/// `JSON.MSET key path value [key path value ...]`. It edits copies, so that an error changes no key.
+pub fn mset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
+    let (triples, []) = args[1..].as_chunks::<3>() else { return Err(Error::Arity("json.mset".into())) };
+    let (rules, mut copies) = (Rules::of(exec), BTreeMap::new());
+    for [name, path, text] in triples {
+        let original = peek(exec, &exec.key(name))?;
+        if is_root(path) {
+            let value = parse_value(text, None)?;
+            rules.check_depth(0, &value)?;
+            copies.insert(name, (Json::new(value.node()), original.is_none(), expiry_after_replacement(rules)));
+            continue;
+        }
+        let (original, steps) = (original.ok_or_else(|| Error::new(NOT_AT_ROOT))?, rules.steps(path)?);
+        let (value, (copy, ..)) =
+            (parse_value(text, None)?, copies.entry(name).or_insert_with(|| (original.clone(), false, Deadline::Keep)));
+        if rules.is_valkey() {
+            assign(copy, &steps, &value, Mode::Set, rules)?;
+            continue;
+        }
+        // Redis evaluates all paths on the documents as they were before the command.
+        let mut matches = rules.select(original, &steps)?;
+        rules.check_growth(copy, value.node().size(), matches.len())?;
+        if matches.is_empty() {
+            check_creatable(&steps, false)?;
+            if !rules.select(original, &steps[..steps.len() - 1])?.is_empty() {
+                assign(copy, &steps, &value, Mode::Create, rules)?;
+            }
+        }
+        matches.sort_by_key(|address| Reverse(address.len()));
+        for address in matches {
+            assign(copy, &path_to(original.root(), &address), &value, Mode::Replace, rules)?;
+        }
+    }
+    for [name, ..] in triples {
+        let key = exec.key(name);
+        if let Some((json, is_new, expiry)) = copies.remove(name) {
+            store(exec, &key, json, is_new, expiry);
+        }
+        report(exec, &key, b"$", "json.mset");
+    }
+    exec.reply.ok();
+    Ok(())
+}

@@ -1,0 +1,249 @@
+//! The steps that all writes share: finding the matches, enforcing the limits, and reporting the change.
+
+use super::{Done, NO_KEY};
+use crate::base::notify::Class;
+use crate::data::exec::Exec;
+use crate::data::key::Key;
+use crate::data::types::json::parse::Parsed;
+use crate::data::types::json::path::{self, Step, Steps, is_legacy};
+use crate::data::types::json::select::{Address, Dialect, Selector, TooExpensive};
+use crate::data::types::json::{Json, MAX_DEPTH, MAX_SIZE, Node};
+use crate::resp::{Error, Reply};
+use smallvec::SmallVec;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// The size up to which a document is cheap to log whole.
+const SMALL_DOCUMENT: usize = 1024;
+
+/// The semantics and limits of a write, which depend on its origin.
+#[derive(Clone, Copy)]
+pub struct Rules {
+    dialect: Dialect,
+    is_applying: bool,
+    maxmemory: u64,
+}
+
+impl Rules {
+    pub fn of(exec: &Exec<'_>) -> Rules {
+        Rules {
+            dialect: if exec.is_from_valkey() { Dialect::Valkey } else { Dialect::Redis },
+            is_applying: exec.is_applying(),
+            maxmemory: exec.settings.maxmemory,
+        }
+    }
+
+    pub fn is_valkey(self) -> bool {
+        self.dialect == Dialect::Valkey
+    }
+
+    /// Parses the path of a write.
+    #[inline]
+    pub fn steps(self, path: &[u8]) -> Done<Steps<'_>> {
+        if self.is_valkey() && path.starts_with(b"$") && is_legacy(path) {
+            return Err(Error::new("ERR this path has another meaning in Valkey; write a dot after '$'"));
+        }
+        Ok(path::steps(path)?)
+    }
+
+    /// Returns the addresses of the matches.
+    pub fn select(self, json: &Json, steps: &[Step<'_>]) -> Done<SmallVec<[Address; 1]>> {
+        let mut selector =
+            if self.is_applying { Selector::unlimited(json.root(), self.dialect) } else { Selector::new(json.root()) };
+        Ok(selector.addresses(steps)?)
+    }
+
+    /// Checks that `value` fits below `level` containers. Clients get Redis's limit, so that Redis can load the document.
+    pub fn check_depth(self, level: usize, value: &Parsed) -> Done {
+        match level + value.depth() < MAX_DEPTH + usize::from(self.is_applying) {
+            true => Ok(()),
+            false => Err(Error::new("ERR recursion limit exceeded: a JSON document can have at most 127 levels")),
+        }
+    }
+
+    /// Checks that a document can grow by `size` bytes at each of `matches` places.
+    pub fn check_growth(self, json: &Json, size: usize, matches: usize) -> Done {
+        match size.saturating_mul(matches) {
+            _ if self.is_applying => Ok(()),
+            growth if growth > MAX_SIZE.saturating_sub(json.root().size()) => {
+                Err(Error::new("ERR the JSON document would exceed 2 GiB; split it across keys"))
+            }
+            // Many matches can multiply a small request.
+            growth if matches > 1 && (1..growth as u64).contains(&self.maxmemory) => Err(Error::OutOfMemory),
+            _ => Ok(()),
+        }
+    }
+
+    /// Bounds the copying of a value that a path such as `$[0,0,0]` grows again and again.
+    fn check_repetitions(self, addresses: &[Address], growth: usize) -> Done {
+        if self.is_applying || growth == 0 {
+            return Ok(());
+        }
+        let repetitions = addresses.len() - BTreeSet::from_iter(addresses).len();
+        if repetitions.saturating_pow(2).saturating_mul(growth) > MAX_SIZE { Err(TooExpensive.into()) } else { Ok(()) }
+    }
+}
+
+/// Runs `change` on the document at `key`, if there is one. It returns a result and whether the document has changed. It must
+/// not change the document if it fails.
+#[inline]
+pub fn edit<T>(
+    exec: &mut Exec<'_>,
+    key: &Key<'_>,
+    path: &[u8],
+    event: &'static str,
+    change: impl FnOnce(&mut Json) -> Done<(T, bool)>,
+) -> Done<Option<T>> {
+    let result = exec.stores.of(key.slot).edit(exec.db, key, exec.now, |json| {
+        let result = change(json);
+        let is_changed = matches!(result, Ok((_, true)));
+        (result, is_changed)
+    });
+    let Some((result, is_changed)) = result?.transpose()? else { return Ok(None) };
+    if is_changed {
+        report(exec, key, path, event);
+    }
+    Ok(Some(result))
+}
+
+/// Replicates a write and publishes its keyspace event.
+pub fn report(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &'static str) {
+    exec.changed(1);
+    exec.notify(Class::MODULE, event, key);
+    if exec.is_from_valkey() && exec.effects.logged {
+        log_result(exec, key, path, event);
+    }
+}
+
+/// Logs the result of a write from Valkey if the AOF, which is replayed with Redis's semantics, could otherwise get another one.
+#[cold]
+fn log_result(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &str) {
+    let steps = path::steps(path).expect("the write has parsed it");
+    let is_static = steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(0..)));
+    let store = exec.stores.of(key.slot);
+    let handle = store.peek(exec.db, key, exec.now).expect("the key was just written");
+    let root = store.collection::<Json>(handle).expect("the key holds a document").root();
+    let (path, steps) = match event {
+        "json.del" if steps.is_empty() => return,
+        // A replay changes only the order of members, which does not justify logging a large document.
+        "json.del" if is_static && root.size() > SMALL_DOCUMENT => return,
+        "json.arrappend" | "json.arrpop" | "json.strappend" if is_static => return,
+        _ if is_static && event != "json.del" => (path, &steps[..]),
+        _ => (&b"$"[..], &[][..]),
+    };
+    let value = Selector::new(root).values(steps).expect("a static path is cheap")[0].to_text();
+    let persists = steps.is_empty() && store.deadline(handle).is_none();
+    exec.replicate_as(&[b"JSON.SET", key.bytes, path, &value]);
+    if persists {
+        exec.replicate_as(&[b"PERSIST", key.bytes]);
+    }
+}
+
+/// Returns the value at an address that no earlier edit has invalidated.
+pub fn value_at<'a>(json: &'a Json, address: &[u32]) -> Node<'a> {
+    json.root().at(address).expect("edits keep the remaining addresses valid")
+}
+
+/// Returns the path of names and indexes that leads to `address`.
+pub fn path_to(mut node: Node<'_>, address: &[u32]) -> Steps<'static> {
+    let step = |index: &u32| {
+        let member = node.member(*index as usize).expect("the address is valid");
+        let is_array = std::mem::replace(&mut node, member.value).is_array();
+        if is_array { Step::Index((*index).into()) } else { Step::Name(member.name().to_vec().into()) }
+    };
+    address.iter().map(step).collect()
+}
+
+/// Returns a key that sorts matches as Redis does: descendants first, and siblings by ascending name or descending index.
+fn edit_order<'a>(mut node: Node<'a>, address: &[u32]) -> Reverse<Vec<(Reverse<&'a [u8]>, u32)>> {
+    let level = |index: &u32| {
+        let member = node.member(*index as usize).expect("the address is valid");
+        node = member.value;
+        (Reverse(member.label), *index)
+    };
+    Reverse(address.iter().map(level).collect())
+}
+
+/// Edits the value at an address. Returns `None`, and changes nothing, if the value has another type.
+type Change<'a, T> = &'a dyn Fn(&mut Json, &[u32]) -> Done<Option<T>>;
+
+/// A command that edits each match of one type.
+pub struct Update<'a> {
+    pub event: &'static str,
+    pub key: &'a [u8],
+    pub path: &'a [u8],
+    /// The most bytes that it adds to one match.
+    pub growth: usize,
+    /// Whether an edit moves or removes members. Descendants are then edited first, so that the other addresses stay valid.
+    pub moves_members: bool,
+}
+
+/// The result for each match, or `None` if it has another type.
+pub struct Results<T> {
+    pub all: SmallVec<[Option<T>; 1]>,
+    /// The position of the last result that was computed.
+    last: Option<usize>,
+    is_legacy: bool,
+}
+
+impl<'a> Update<'a> {
+    /// Describes a command whose first arguments are a key and a path.
+    pub fn new(event: &'static str, args: &[&'a [u8]]) -> Update<'a> {
+        Update { event, key: args[1], path: super::path_at(args, 2), growth: 0, moves_members: false }
+    }
+
+    /// Runs `change` for each match. If any call fails, the document stays as it was.
+    pub fn run<T>(self, exec: &mut Exec<'_>, change: Change<'_, T>) -> Done<Results<T>> {
+        let rules = Rules::of(exec);
+        let results = edit(exec, &exec.key(self.key), self.path, self.event, |json| {
+            let addresses = rules.select(json, &rules.steps(self.path)?)?;
+            rules.check_growth(json, self.growth, addresses.len())?;
+            let (all, last) = if let [only] = &addresses[..] {
+                let result = change(json, only)?;
+                let last = result.as_ref().map(|_| 0);
+                (SmallVec::from_buf([result]), last)
+            } else {
+                rules.check_repetitions(&addresses, self.growth)?;
+                let mut order = Vec::from_iter(0..addresses.len());
+                if self.moves_members {
+                    order.sort_by_cached_key(|index| edit_order(json.root(), &addresses[*index]));
+                }
+                let (mut copy, mut all) =
+                    (json.clone(), SmallVec::<[Option<T>; 1]>::from_iter(order.iter().map(|_| None)));
+                for &index in &order {
+                    all[index] = change(&mut copy, &addresses[index])?;
+                }
+                *json = copy;
+                let last = order.into_iter().rfind(|index| all[*index].is_some());
+                (all, last)
+            };
+            Ok((Results { all, last, is_legacy: is_legacy(self.path) }, last.is_some()))
+        })?;
+        results.ok_or_else(|| Error::new(NO_KEY))
+    }
+}
+
+impl<T> Results<T> {
+    /// Replies with all results. A legacy path gets the last one, or the error `no_match`.
+    pub fn reply(&self, reply: &mut Reply<'_>, no_match: &'static str, write: impl Fn(&mut Reply<'_>, &T)) -> Done {
+        let shown = match self.last {
+            Some(last) if self.is_legacy => &self.all[last..=last],
+            None if self.is_legacy => return Err(Error::new(no_match)),
+            _ => {
+                reply.array(self.all.len());
+                &self.all
+            }
+        };
+        for result in shown {
+            match result {
+                Some(result) => write(reply, result),
+                None => reply.null(),
+            }
+        }
+        Ok(())
+    }
+}
+
+pub fn write_length(reply: &mut Reply<'_>, length: &usize) {
+    reply.int(*length as i64);
+}

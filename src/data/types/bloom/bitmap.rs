@@ -1,0 +1,199 @@
+//! A bitmap of fixed length. A large one is a two-level tree of copy-on-write pieces, each allocated by its first write.
+
+use crate::base::heap::{Defrag, Relocator, rounded, rounded_arc};
+use crate::base::prefetch::prefetch;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Bytes per piece. With its reference counts, a piece fills a size class of the allocator.
+pub const PIECE: usize = 8192 - 16;
+/// Pieces per branch, which also fills a size class.
+const BRANCH: usize = 255;
+
+static ZEROS: [u8; PIECE] = [0; PIECE];
+
+/// In both, `None` stands for zeros.
+type Piece = Option<Arc<[u8]>>;
+type Branch = Option<Arc<[Piece]>>;
+
+#[derive(Clone, Debug)]
+pub enum Bitmap {
+    /// At most one piece.
+    Small(Box<[u8]>),
+    Large(Box<Tree>),
+}
+
+#[derive(Clone, Debug)]
+pub struct Tree {
+    branches: Vec<Branch>,
+    bytes: usize,
+}
+
+impl Tree {
+    #[inline]
+    fn piece(&self, number: usize) -> Option<&[u8]> {
+        self.branches[number / BRANCH].as_ref()?[number % BRANCH].as_deref()
+    }
+
+    #[inline]
+    fn piece_mut(&mut self, number: usize) -> &mut [u8] {
+        let (bytes, index) = (self.bytes, number / BRANCH);
+        let branch = self.branches[index]
+            .get_or_insert_with(|| vec![None; BRANCH.min(bytes.div_ceil(PIECE) - index * BRANCH)].into());
+        let piece = &mut Arc::make_mut(branch)[number % BRANCH];
+        Arc::make_mut(piece.get_or_insert_with(|| Arc::from(&ZEROS[..PIECE.min(bytes - number * PIECE)])))
+    }
+
+    #[inline]
+    fn byte(&self, at: usize) -> &u8 {
+        self.piece(at / PIECE).map_or(&0, |piece| &piece[at % PIECE])
+    }
+}
+
+impl Bitmap {
+    pub fn zeroed(bytes: usize) -> Bitmap {
+        if bytes <= PIECE {
+            return Bitmap::Small(vec![0; bytes].into());
+        }
+        Bitmap::Large(Box::new(Tree { branches: vec![None; bytes.div_ceil(PIECE * BRANCH)], bytes }))
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Bitmap::Small(bytes) => bytes.len(),
+            Bitmap::Large(tree) => tree.bytes,
+        }
+    }
+
+    /// Returns the heap usage once every piece is allocated, so that `maxmemory` covers a filter from its creation.
+    pub fn heap_bytes(&self) -> usize {
+        let Bitmap::Large(tree) = self else { return rounded(self.bytes()) };
+        let split =
+            |total: usize, each: usize| (total - 1) / each * rounded_arc(each) + rounded_arc((total - 1) % each + 1);
+        let root = size_of::<Tree>() + rounded(tree.branches.len() * size_of::<Branch>());
+        root + split(self.pieces() * size_of::<Piece>(), BRANCH * size_of::<Piece>()) + split(tree.bytes, PIECE)
+    }
+
+    /// Returns whether all bits are set. A probe is the offset of a byte and the mask of a bit.
+    #[inline]
+    pub fn has_all(&self, mut probes: impl Iterator<Item = (usize, u8)>) -> bool {
+        match self {
+            Bitmap::Small(bytes) => probes.all(|(at, mask)| bytes[at] & mask != 0),
+            Bitmap::Large(tree) => probes.all(|(at, mask)| *tree.byte(at) & mask != 0),
+        }
+    }
+
+    /// Sets all bits, and returns whether any was clear.
+    #[inline]
+    pub fn set_all(&mut self, probes: impl Iterator<Item = (usize, u8)> + Clone) -> bool {
+        let mut is_changed = false;
+        match self {
+            Bitmap::Small(bytes) => {
+                for (at, mask) in probes {
+                    is_changed |= bytes[at] & mask == 0;
+                    bytes[at] |= mask;
+                }
+            }
+            Bitmap::Large(tree) => {
+                // The atomic operations of copy-on-write would otherwise serialize the cache misses.
+                probes.clone().for_each(|(at, _)| prefetch(tree.byte(at)));
+                for (at, mask) in probes {
+                    if *tree.byte(at) & mask == 0 {
+                        tree.piece_mut(at / PIECE)[at % PIECE] |= mask;
+                        is_changed = true;
+                    }
+                }
+            }
+        }
+        is_changed
+    }
+
+    pub fn pieces(&self) -> usize {
+        self.bytes().div_ceil(PIECE)
+    }
+
+    pub fn piece(&self, number: usize) -> &[u8] {
+        match self {
+            Bitmap::Small(bytes) => bytes,
+            Bitmap::Large(tree) => tree.piece(number).unwrap_or(&ZEROS[..PIECE.min(tree.bytes - number * PIECE)]),
+        }
+    }
+
+    /// Returns a piece unless it is all zeros.
+    pub fn nonzero_piece(&self, number: usize) -> Option<&[u8]> {
+        let piece = match self {
+            Bitmap::Small(bytes) => &bytes[..],
+            Bitmap::Large(tree) => tree.piece(number)?,
+        };
+        (*piece != ZEROS[..piece.len()]).then_some(piece)
+    }
+
+    pub fn read(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        spans(range).map(move |(number, span)| &self.piece(number)[span])
+    }
+
+    /// Overwrites bytes from offset `at`, without allocating or copying the pieces that stay the same.
+    pub fn write(&mut self, at: usize, mut data: &[u8]) {
+        for (number, span) in spans(at..at + data.len()) {
+            let (part, rest) = data.split_at(span.len());
+            data = rest;
+            if self.piece(number)[span.clone()] != *part {
+                let piece = match self {
+                    Bitmap::Small(bytes) => &mut bytes[..],
+                    Bitmap::Large(tree) => tree.piece_mut(number),
+                };
+                piece[span].copy_from_slice(part);
+            }
+        }
+    }
+
+    /// Frees about `budget` pieces. Returns false if none were left. Afterwards the bitmap cannot be read.
+    pub fn release(&mut self, budget: usize) -> bool {
+        let Bitmap::Large(tree) = self else { return false };
+        let mut spent = 0;
+        while spent < budget.max(1)
+            && let Some(branch) = tree.branches.pop()
+        {
+            spent += branch.filter(|pieces| Arc::strong_count(pieces) == 1).map_or(1, |pieces| pieces.len());
+        }
+        spent > 0
+    }
+}
+
+/// Splits a range of bytes into piece numbers and ranges within those pieces.
+fn spans(range: Range<usize>) -> impl Iterator<Item = (usize, Range<usize>)> {
+    let Range { start, end } = range;
+    (start / PIECE..end.div_ceil(PIECE))
+        .map(move |number| (number, start.saturating_sub(number * PIECE)..PIECE.min(end - number * PIECE)))
+}
+
+impl PartialEq for Bitmap {
+    fn eq(&self, other: &Bitmap) -> bool {
+        self.bytes() == other.bytes()
+            && (0..self.pieces()).all(|number| self.nonzero_piece(number) == other.nonzero_piece(number))
+    }
+}
+
+impl Defrag for Bitmap {
+    /// A part is one piece.
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Bitmap::Small(bytes) => relocator.slice(bytes),
+            Bitmap::Large(tree) => {
+                if part == 0 {
+                    relocator.boxed(tree);
+                    relocator.vec(&mut tree.branches);
+                }
+                if let Some(Some(branch)) = tree.branches.get_mut(part / BRANCH) {
+                    let index = part % BRANCH;
+                    let pieces = if index == 0 { relocator.arc_slice(branch) } else { Arc::get_mut(branch) };
+                    if let Some(Some(piece)) = pieces.and_then(|pieces| pieces.get_mut(index)) {
+                        relocator.arc_slice(piece);
+                    }
+                }
+            }
+        }
+        part + 1 < self.pieces()
+    }
+}

@@ -1,0 +1,254 @@
+//! Evaluates paths, within a budget of work.
+
+use super::Node;
+use super::path::{Filter, Operator, Step, Term};
+use super::pattern::Pattern;
+use smallvec::SmallVec;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+/// A command's paths may do this much work, plus `WORK_PER_BYTE` for each byte of the document. Visiting a value costs 1.
+const BASE_WORK: usize = 20_000_000;
+const WORK_PER_BYTE: usize = 16;
+/// A command may hold this many matches, plus one for each byte of the document.
+const BASE_MATCHES: usize = 1_000_000;
+/// Scanning this many bytes of text costs 1.
+const SCANNED_BYTES: usize = 16;
+/// Bounds the stack. Only nested filters that restart at the root can recurse deeper than twice the document's depth.
+const MAX_RECURSION: usize = 512;
+
+/// The server whose semantics apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// For all commands of clients.
+    Redis,
+    /// For writes that are replicated from Valkey.
+    Valkey,
+}
+
+/// The index of a member for each level below the root.
+pub type Address = SmallVec<[u32; 6]>;
+
+/// The budget is spent.
+#[derive(Debug, thiserror::Error)]
+#[error("the JSON path is too expensive; use fewer recursive descents, filters or regular expressions")]
+pub struct TooExpensive;
+
+type Done<T = ()> = Result<T, TooExpensive>;
+type Visit<'v, 'd> = &'v mut dyn FnMut(&Address, Node<'d>);
+
+/// Evaluates paths on one document.
+pub struct Selector<'d> {
+    root: Node<'d>,
+    dialect: Dialect,
+    budget: usize,
+    matches_left: usize,
+    recursion: usize,
+    address: Address,
+    /// The regular expressions so far; `None` for an invalid one.
+    patterns: BTreeMap<Vec<u8>, Option<Box<Pattern>>>,
+}
+
+impl<'d> Selector<'d> {
+    /// Creates a selector for a client's command.
+    #[inline]
+    pub fn new(root: Node<'d>) -> Selector<'d> {
+        Selector {
+            budget: BASE_WORK + WORK_PER_BYTE * root.size(),
+            matches_left: BASE_MATCHES + root.size(),
+            ..Selector::unlimited(root, Dialect::Redis)
+        }
+    }
+
+    /// Creates a selector for a write that a primary has accepted.
+    #[inline]
+    pub fn unlimited(root: Node<'d>, dialect: Dialect) -> Selector<'d> {
+        Selector {
+            root,
+            dialect,
+            budget: usize::MAX,
+            matches_left: usize::MAX,
+            recursion: 0,
+            address: Address::new(),
+            patterns: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the matching values.
+    #[inline]
+    pub fn values(&mut self, steps: &[Step<'_>]) -> Done<SmallVec<[Node<'d>; 2]>> {
+        self.values_from(self.root, steps)
+    }
+
+    /// Returns the addresses of the matching values.
+    #[inline]
+    pub fn addresses(&mut self, steps: &[Step<'_>]) -> Done<SmallVec<[Address; 1]>> {
+        let mut addresses = SmallVec::<[Address; 1]>::new();
+        self.walk(self.root, steps, &mut |address, _| addresses.push(Address::from_slice(address)))?;
+        if self.dialect == Dialect::Valkey {
+            addresses.sort_unstable();
+            addresses.dedup();
+        }
+        Ok(addresses)
+    }
+
+    #[inline]
+    fn values_from(&mut self, node: Node<'d>, steps: &[Step<'_>]) -> Done<SmallVec<[Node<'d>; 2]>> {
+        let mut values = SmallVec::new();
+        self.walk(node, steps, &mut |_, value| values.push(value))?;
+        Ok(values)
+    }
+
+    #[inline]
+    fn charge(&mut self, work: usize) -> Done {
+        self.budget = self.budget.checked_sub(work).ok_or(TooExpensive)?;
+        Ok(())
+    }
+
+    fn walk(&mut self, node: Node<'d>, steps: &[Step<'_>], visit: Visit<'_, 'd>) -> Done {
+        if let Some((step, rest)) = steps.split_first() {
+            return self.step(node, step, rest, visit);
+        }
+        self.matches_left = self.matches_left.checked_sub(1).ok_or(TooExpensive)?;
+        visit(&self.address, node);
+        // Commands read or rewrite the text of each match.
+        self.charge(
+            1 + self.address.len() / 4 + if let Node::Text(text) = node { text.len() / SCANNED_BYTES } else { 0 },
+        )
+    }
+
+    /// Runs `work` with the address of the child `index`.
+    #[inline(always)]
+    fn in_child(&mut self, index: usize, work: impl FnOnce(&mut Self) -> Done) -> Done {
+        self.address.push(index as u32);
+        work(self)?;
+        self.address.pop();
+        Ok(())
+    }
+
+    fn step(&mut self, node: Node<'d>, step: &Step<'_>, rest: &[Step<'_>], visit: Visit<'_, 'd>) -> Done {
+        let scanned = if matches!(node, Node::Text(_)) && node.is_container() { node.size() } else { 0 };
+        self.recursion += 1;
+        if self.recursion > MAX_RECURSION {
+            return Err(TooExpensive);
+        }
+        self.charge(1 + scanned / SCANNED_BYTES)?;
+        let from_start = |index: i64| if index < 0 { index + node.count() as i64 } else { index };
+        let mut descend = |it: &mut Self, index, child| it.in_child(index, |it| it.walk(child, rest, visit));
+        match step {
+            Step::Name(name) => {
+                self.charge(name.len() / SCANNED_BYTES)?;
+                node.find(name).map_or(Ok(()), |(index, child)| descend(self, index, child))?;
+            }
+            Step::Index(_) | Step::Slice(..) if !node.is_array() => {}
+            Step::Index(index) => {
+                // Redis treats an index before the start as 0.
+                let index = from_start(*index).max(if self.dialect == Dialect::Redis { 0 } else { i64::MIN }) as usize;
+                node.member(index).map_or(Ok(()), |member| descend(self, index, member.value))?;
+            }
+            Step::Slice(start, end, stride) => {
+                let range = from_start(*start).max(0) as usize..from_start(*end).max(0) as usize;
+                for (number, member) in node.range(range.clone()).enumerate() {
+                    if number % stride == 0 {
+                        descend(self, range.start + number, member.value)?
+                    } else {
+                        self.charge(1)?
+                    }
+                }
+            }
+            Step::All => {
+                node.members().enumerate().try_for_each(|(index, member)| descend(self, index, member.value))?
+            }
+            // Valkey filters only the elements of arrays, and tests any other value itself.
+            Step::Filter(filter) if self.dialect == Dialect::Valkey && !node.is_array() => {
+                if self.test(node, filter)? {
+                    self.walk(node, rest, visit)?;
+                }
+            }
+            Step::Filter(filter) => {
+                for (index, member) in node.members().enumerate() {
+                    if self.test(member.value, filter)? {
+                        descend(self, index, member.value)?;
+                    }
+                }
+            }
+            Step::Union(steps) => steps.iter().try_for_each(|step| self.step(node, step, rest, visit))?,
+            Step::Descendants => {
+                self.walk(node, rest, visit)?;
+                for (index, member) in node.members().enumerate() {
+                    self.in_child(index, |it| it.step(member.value, step, rest, visit))?;
+                }
+            }
+        }
+        self.recursion -= 1;
+        Ok(())
+    }
+
+    fn test(&mut self, node: Node<'d>, filter: &Filter<'_>) -> Done<bool> {
+        self.charge(1)?;
+        match filter {
+            Filter::Any(filters) => filters.iter().try_fold(false, |holds, it| Ok(holds || self.test(node, it)?)),
+            Filter::All(filters) => filters.iter().try_fold(true, |holds, it| Ok(holds && self.test(node, it)?)),
+            Filter::Exists(term) => Ok(!self.term(node, term)?.is_empty()),
+            Filter::Compare(left, operator, right) => {
+                // In Redis, `!=` holds if no pair is equal, even if a side is missing.
+                let is_negated = *operator == Operator::NotEqual && self.dialect == Dialect::Redis;
+                let (left, right) = (self.term(node, left)?, self.term(node, right)?);
+                for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right))) {
+                    if self.compare(left, if is_negated { Operator::Equal } else { *operator }, right)? {
+                        return Ok(!is_negated);
+                    }
+                }
+                Ok(is_negated)
+            }
+        }
+    }
+
+    fn term<'t>(&mut self, node: Node<'d>, term: &'t Term<'_>) -> Done<SmallVec<[Node<'t>; 2]>>
+    where
+        'd: 't,
+    {
+        let values = match term {
+            Term::Literal(text) => return Ok(SmallVec::from_slice(&[Node::Text(text)])),
+            Term::Relative(steps) => self.values_from(node, steps)?,
+            Term::Absolute(steps) => self.values_from(self.root, steps)?,
+        };
+        // The values of a term are dropped after its comparison.
+        self.matches_left += values.len();
+        Ok(SmallVec::from_slice(&values))
+    }
+
+    fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Done<bool> {
+        let is_same_type = left.first_byte() == right.first_byte();
+        self.charge(1 + if is_same_type { (left.size() + right.size()) / SCANNED_BYTES } else { 0 })?;
+        let holds = match operator {
+            Operator::Matches
+                if is_same_type && let Some((text, pattern)) = left.as_string().zip(right.as_string()) =>
+            {
+                return self.search(&text, &pattern);
+            }
+            Operator::Matches => return Ok(false),
+            Operator::Equal if left.is_container() => return Ok(left.equals(right)),
+            Operator::Equal => Ordering::is_eq,
+            Operator::NotEqual => Ordering::is_ne,
+            Operator::LessOrEqual => Ordering::is_le,
+            Operator::GreaterOrEqual => Ordering::is_ge,
+            Operator::Less => Ordering::is_lt,
+            Operator::Greater => Ordering::is_gt,
+        };
+        Ok(left.compare(right).is_some_and(holds))
+    }
+
+    /// Returns whether a regular expression occurs in `text`. An invalid one matches nothing.
+    fn search(&mut self, text: &[u8], pattern: &[u8]) -> Done<bool> {
+        if !self.patterns.contains_key(pattern) {
+            // A few bytes of a pattern can expand to a large Unicode class.
+            self.charge(64 * pattern.len() + 4096 * pattern.iter().filter(|byte| b"\\[".contains(byte)).count())?;
+            let (compiled, work) = Pattern::compile(&String::from_utf8_lossy(pattern));
+            self.charge(work)?;
+            self.patterns.insert(pattern.to_vec(), compiled);
+        }
+        let Some(Some(pattern)) = self.patterns.get_mut(pattern) else { return Ok(false) };
+        pattern.search(text, &mut self.budget).ok_or(TooExpensive)
+    }
+}

@@ -1,0 +1,169 @@
+//! Tests documents against serde_json's values as the reference model.
+
+use super::parse::parse;
+use super::select::Selector;
+use super::*;
+use proptest::prelude::*;
+use serde_json::Value;
+
+fn values() -> impl Strategy<Value = Value> {
+    let strings = || prop_oneof![20 => "[a-c\"\\\\\\[\\]{},:\né]{0,20}", 1 => (300..1500_usize).prop_map(|length| "x".repeat(length))];
+    let scalars = prop_oneof![
+        Just(Value::Null),
+        any::<i16>().prop_map(Value::from),
+        any::<f64>().prop_map(Value::from),
+        strings().prop_map(Value::from)
+    ];
+    let wide =
+        (0..150).prop_map(|count| Value::Object((0..count).map(|it| (format!("name{it}"), it.into())).collect()));
+    let long = (0..800).prop_map(|count| Value::from_iter(0..count));
+    prop_oneof![20 => scalars, 1 => wide, 1 => long].prop_recursive(3, 60, 8, move |inner| {
+        prop_oneof![
+            prop::collection::vec(inner.clone(), 0..10).prop_map(Value::from),
+            prop::collection::vec((strings(), inner), 0..10).prop_map(Value::from_iter),
+        ]
+    })
+}
+
+fn document(text: &str) -> Json {
+    Json::new(parse(text.as_bytes(), None).unwrap().node())
+}
+
+/// Converts a value through its accessors, so that offsets, sizes and name indexes are checked.
+fn model_of(node: Node<'_>) -> Value {
+    assert_eq!((node.size(), node.count()), (node.to_text().len(), node.members().count()));
+    let member = |(index, member): (usize, Member<'_>)| {
+        assert_eq!(node.find(member.name()).unwrap().0, index);
+        (name_of(member), model_of(member.value))
+    };
+    match node.first_byte() {
+        b'[' => node.members().map(|member| model_of(member.value)).collect(),
+        b'{' => node.members().enumerate().map(member).collect(),
+        _ => serde_json::from_slice(&node.to_text()).unwrap(),
+    }
+}
+
+fn name_of(member: Member<'_>) -> String {
+    String::from_utf8(scalar::unescape(member.name()).into()).unwrap()
+}
+
+/// Applies the same edit to both. `route` leads to the value, and `choice` selects the edit.
+fn edit_both(json: &mut Json, mut model: &mut Value, route: &[usize], choice: usize, new: Value) {
+    let (mut node, mut address, value) = (json.root(), Vec::new(), document(&new.to_string()));
+    for turn in route {
+        let Some(index) = turn.checked_rem(node.count()) else { break };
+        let member = node.member(index).unwrap();
+        model = if node.is_array() { &mut model[index] } else { &mut model[name_of(member)] };
+        node = member.value;
+        address.push(index as u32);
+    }
+    let (count, index) = (node.count(), choice / 8 % (node.count() + 1));
+    match (model, choice % 8) {
+        (Value::Array(elements), 0..7) => {
+            let (range, added) = (index..count.min(index + [0, 0, 1, 1, 2, 9, 500][choice % 8]), choice % 3);
+            elements.splice(range.clone(), vec![new; added]);
+            json.edit(&address, &Edit::Splice(range, &vec![Member::element(value.root()); added]));
+        }
+        (Value::Object(members), kind @ 0..4) if index < count => {
+            members.remove(&name_of(node.member(index).unwrap()));
+            if kind == 0 {
+                json.edit(&address, &Edit::Splice(index..index + 1, &[]))
+            } else {
+                json.swap_remove(&address, index)
+            }
+        }
+        (Value::Object(members), 0..7) if !members.contains_key(&choice.to_string()) => {
+            members.insert(choice.to_string(), new);
+            let label = format!("\"{choice}\":");
+            json.edit(&address, &Edit::Append(&[Member { label: label.as_bytes(), value: value.root() }]));
+        }
+        (model, _) => {
+            *model = new;
+            json.edit(&address, &Edit::Replace(value.root()));
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 48 }, ..Default::default() })]
+
+    #[test]
+    fn edits_match_the_model_and_leave_copies_alone(
+        mut model in values(),
+        edits in prop::collection::vec((prop::collection::vec(0..999_usize, 0..3), 0..99_999_usize, values()), 0..12),
+    ) {
+        let mut json = document(&format!("{model:#}"));
+        let (copy, text) = (json.clone(), json.root().to_text());
+        for (route, choice, new) in edits {
+            edit_both(&mut json, &mut model, &route, choice, new);
+            (0..).take_while(|part| json.defrag(*part, &mut Relocator::default())).count();
+            prop_assert_eq!(&model_of(json.root()), &model);
+        }
+        prop_assert!(json.root().equals(document(&model.to_string()).root()));
+        while json.release(2) {}
+        prop_assert_eq!(&copy.root().to_text(), &text);
+        if let Node::Tree(tree) = copy.root() {
+            let (mut cursor, mut pieces) = (Cursor::default(), Vec::new());
+            while cursor.write_next(tree, &mut pieces) {}
+            prop_assert_eq!(pieces, text);
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn paths_parse_consistently(
+        path in r#"\$?(\.a|\.b|\.\.a|\.\*|\[-?[0-3]?:?[0-3]?\]|\['a',"1"\]|\[\?\(?[@$](\.a)?(==|<|=~|&&)(1|"b"|@)\)?\]|.){0,4}"#,
+    ) {
+        checks::parses_consistently(path.as_bytes());
+    }
+
+    #[test]
+    fn damaged_cbor_parses_consistently(changes in prop::collection::vec((0..CBOR.len(), any::<u8>()), 1..3)) {
+        let mut bytes = CBOR.to_vec();
+        changes.into_iter().for_each(|(at, byte)| bytes[at] = byte);
+        checks::parses_consistently(&bytes);
+    }
+}
+
+const CBOR: &[u8] = b"\xa2\x61a\xd8\x4d\x44\xff\xff\x00\x01\x61\"\x84\xf6\x21\xf9\x3e\x00\xd8\x54\x42\xb1\x5c";
+
+#[test]
+fn cbor_has_typed_arrays() {
+    assert_eq!(cbor::to_text(CBOR).unwrap(), br#"{"a":[-1,256],"\"":[null,-2,1.5,[300.25]]}"#);
+    assert!((0..CBOR.len()).all(|length| cbor::to_text(&CBOR[..length]).is_none()));
+    assert_eq!(cbor::to_text(&[0x81; 100_000]), None);
+}
+
+#[test]
+fn text_is_canonical() {
+    let text = document(r#" {"a":1, "\/":[1e2,-0,1e16,"\u00e9\u000a"], "\u0061":{}} "#).root().to_text();
+    assert_eq!(str::from_utf8(&text), Ok(r#"{"a":{},"/":[100.0,-0.0,1e16,"é\n"]}"#));
+}
+
+#[test]
+fn nesting_and_work_are_bounded() {
+    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+    assert!(parse(nested(MAX_DEPTH + 1).as_bytes(), None).is_err());
+    assert!(path::steps(format!("$[?{}", "(".repeat(100_000)).as_bytes()).is_err());
+    let json = document(&nested(MAX_DEPTH));
+    let count =
+        |path: &str| Selector::new(json.root()).values(&path::steps(path.as_bytes()).unwrap()).map(|it| it.len());
+    assert_eq!(count("$..*").ok(), Some(MAX_DEPTH - 1));
+    assert!(count("$..*..*..*..*..*").is_err());
+}
+
+#[test]
+fn memory_stays_close_to_the_text_under_edits() {
+    let mut json = document("[]");
+    let item = [Member::element(Node::Text(br#"{"sku":"0123456789ab","qty":1}"#))];
+    for count in 0..3000 {
+        let index = count * 7919 % 1009 % (count + 1);
+        json.edit(&[], &Edit::Splice(index..index, &item));
+    }
+    assert!(json.heap_bytes() < json.root().size() * 3 / 2, "{}", json.heap_bytes());
+    for index in (0..3000).rev().filter(|index| index % 20 > 0) {
+        json.edit(&[], &Edit::Splice(index..index + 1, &[]));
+    }
+    assert!(json.heap_bytes() < json.root().size() * 2, "{}", json.heap_bytes());
+}
