@@ -12,13 +12,11 @@ mod shard;
 mod splitter;
 
 use crate::base::ids::Db;
-use crate::base::user_data;
 use crate::contract::settings::Settings;
 use crate::data::key::KeyHasher;
 use crate::data::rdb::Error;
 use crate::data::rdb::parser::Parser;
 use crate::data::rdb::read::Leniency;
-use crate::data::rdb::shown;
 use crate::data::store::Store;
 use crate::slot::owner::OwnerMap;
 pub use batch::Batch;
@@ -55,14 +53,6 @@ pub fn leniency(settings: &Settings) -> Leniency {
 
 fn parser(plan: &Plan, settings: &Settings) -> Parser {
     Parser::new(settings.encodings, plan.hasher).lenient(leniency(settings))
-}
-
-/// Counts an unsupported key, and logs the first few.
-fn count_skipped(count: &mut u64, db: Db, key: &[u8], what: &str) {
-    *count += 1;
-    if *count <= KEYS_LOGGED {
-        log::warn!("Skipped key '{}' in DB {db}: it is {what}", user_data::show(shown(key)));
-    }
 }
 
 /// The result of a load.

@@ -7,11 +7,11 @@ use crate::base::ids::Db;
 use crate::base::{escape, user_data};
 use crate::contract::settings::Settings;
 use crate::data::key::Key;
-use crate::data::rdb::Error;
 use crate::data::rdb::head::{Attributes, Head};
 use crate::data::rdb::parser::Parser;
 use crate::data::rdb::read::{Item, Record};
 use crate::data::rdb::value::Built;
+use crate::data::rdb::{Error, shown};
 use crate::data::store::{Deadline, Handle, Store, StoreOptions};
 use crate::data::types::value::Object;
 use arrayvec::ArrayVec;
@@ -76,7 +76,10 @@ impl ShardLoader {
                 match self.carry.step(&mut rest, |input| self.parser.step(input))? {
                     Some(Some(Item::Record(record))) => self.insert_record(record)?,
                     Some(Some(Item::Skipped(db, key, what))) => {
-                        super::count_skipped(&mut self.skipped, db, &key, &what)
+                        self.skipped += 1;
+                        if self.skipped <= KEYS_LOGGED {
+                            log::warn!("Skipped key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
+                        }
                     }
                     Some(_) => {}
                     None => break,

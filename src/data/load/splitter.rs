@@ -167,8 +167,8 @@ impl Splitter {
         match item {
             Item::Aux(name, value) => self.loaded.facts.learn(&name, &value),
             Item::Function(source) => self.loaded.functions.push(source),
-            Item::Skipped(db, key, what) => super::count_skipped(&mut self.loaded.skipped, db, &key, &what),
-            Item::Record(_) | Item::End => {}
+            // The shard counts skipped keys, because some are recognized only when their value is built.
+            Item::Skipped(..) | Item::Record(_) | Item::End => {}
         }
     }
 }
