@@ -155,13 +155,13 @@ pub fn path_to(mut node: Node<'_>, address: &[u32]) -> Steps<'static> {
 }
 
 /// Returns a key that sorts matches as Redis does: descendants first, and siblings by ascending name or descending index.
-fn edit_order<'a>(mut node: Node<'a>, address: &[u32]) -> Reverse<Vec<(Reverse<&'a [u8]>, u32)>> {
+fn edit_order<'a>(mut node: Node<'a>, address: &[u32]) -> impl Ord + use<'a> {
     let level = |index: &u32| {
         let member = node.member(*index as usize).expect("the address is valid");
         node = member.value;
         (Reverse(member.label), *index)
     };
-    Reverse(address.iter().map(level).collect())
+    Reverse(Vec::from_iter(address.iter().map(level)))
 }
 
 /// Edits the value at an address. Returns `None`, and changes nothing, if the value has another type.
