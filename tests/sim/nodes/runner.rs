@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 /// The seeds of a run without `SIM_FIRST` and `SIM_MINUTES`. They were picked to reach every rare path.
-const FIXED_SEEDS: &[u64] = &[780_006, 780_065, 780_004, 780_056, 780_124, 780_021, 780_142];
+const FIXED_SEEDS: &[u64] = &[790_231, 800_006, 800_002, 790_331, 800_005, 790_093, 790_241];
 /// The maximum number of further seeds to run until every rare path is reached. Code changes can make the fixed seeds miss some.
 const EXTRA_SEEDS: u64 = 100;
 /// Seeds with short runs, because the determinism test runs each three times.
-const DETERMINISM_SEEDS: [u64; 2] = [780_004, 780_181];
+const DETERMINISM_SEEDS: [u64; 2] = [790_241, 790_093];
 /// The CPU time limit for one seed. A run that exceeds it is assumed to be in a livelock, and is killed.
 const CPU_SECONDS: u64 = 300;
 /// A run stops after this many failures.
