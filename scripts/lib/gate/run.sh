@@ -35,28 +35,49 @@ nextest() {
   results nextest "$log" && return $status
 }
 
-# run_steps DIRECTORY STEP...: calls the function step_STEP for each, logs to DIRECTORY, and prints the summary.
-run_steps() {
-  local logs=$1 step began status verdict report=() failed=() files=()
-  mkdir -p "$logs"
-  for step in "${@:2}"; do
-    export TEST_RESULTS=$logs/$step.results
-    # Running a step twice would overwrite its first result.
-    [[ " ${files[*]} " != *" $TEST_RESULTS "* ]] || continue
-    files+=("$TEST_RESULTS") began=$SECONDS verdict=ok
-    : >"$TEST_RESULTS"
-    printf '\n=== %s\n' "$step"
-    # Not in a condition, where bash would ignore `set -e` inside the step.
-    set +e
-    (
-      set -e
-      "step_${step//-/_}"
-    ) 2>&1 | tee "$logs/$step"
-    status=${PIPESTATUS[0]}
+# run_step DIRECTORY STEP: calls the function step_STEP. Writes its log, results and duration to DIRECTORY.
+run_step() {
+  local log=$1/$2 began=$SECONDS status
+  export TEST_RESULTS=$log.results
+  # Running a step twice would overwrite its first result.
+  [[ ! -e $TEST_RESULTS ]] || return 0
+  : >"$TEST_RESULTS"
+  printf '\n=== %s\n' "$2"
+  # Not in a condition, where bash would ignore `set -e` inside the step.
+  set +e
+  (
     set -e
-    ((status == 0)) || record failed "$step" "the step aborted with exit status $status"
+    "step_${2//-/_}"
+  ) 2>&1 | tee "$log"
+  status=${PIPESTATUS[0]}
+  set -e
+  ((status == 0)) || record failed "$2" "the step aborted with exit status $status"
+  echo $((SECONDS - began)) >"$log.seconds"
+}
+
+# run_group DIRECTORY GROUP: in a group such as `a,b+c`, the steps a and b run in order, while c runs concurrently.
+run_group() {
+  local step
+  if [[ $2 == *+* ]]; then
+    # Unlike background jobs, a pipeline stops on Ctrl-C.
+    { run_group "$1" "${2%%+*}" >&3 3>&- | run_group "$1" "${2#*+}" </dev/null 3>&-; } 3>&1
+  else
+    for step in ${2//,/ }; do run_step "$1" "$step"; done
+  fi
+}
+
+# run_steps DIRECTORY GROUP...: runs the steps or groups in order, and prints the summary.
+run_steps() {
+  local logs=$1 all=${*:2} step group verdict report=() failed=() files=()
+  mkdir -p "$logs"
+  for step in ${all//[,+]/ }; do rm -f "$logs/$step.results"; done
+  for group in "${@:2}"; do run_group "$logs" "$group"; done
+  for step in ${all//[,+]/ }; do
+    TEST_RESULTS=$logs/$step.results verdict=ok
+    [[ " ${files[*]} " != *" $TEST_RESULTS "* ]] || continue
+    files+=("$TEST_RESULTS")
     [[ -s $TEST_RESULTS && $(count_failures) == 0 ]] || verdict=FAILED failed+=("$step")
-    report+=("$(printf '%-8s%s (%d s)' "$verdict" "$step" $((SECONDS - began)))")
+    report+=("$(printf '%-8s%s (%d s)' "$verdict" "$step" "$(<"$logs/$step.seconds")")")
   done
   for step in "${failed[@]}"; do
     printf '\n=== end of %s\n' "$logs/$step"

@@ -98,10 +98,10 @@ class Exemptions(GateTest):
 
 
 class Counting(GateTest):
-    def run_steps(self, *bodies: str) -> tuple[int, str]:
+    def run_steps(self, *bodies: str, group: str = "") -> tuple[int, str]:
         steps = "".join(f"step_{number}() {{ {body}; }}\n" for number, body in enumerate(bodies))
         script = f'set -euo pipefail; source lib/shell.sh; source lib/gate/run.sh\n{steps}run_steps "$0" "$@"'
-        command = ["bash", "-c", script, str(self.folder), *map(str, range(len(bodies)))]
+        command = ["bash", "-c", script, str(self.folder), *([group] if group else map(str, range(len(bodies))))]
         done = subprocess.run(command, cwd=SCRIPTS, capture_output=True, text=True)
         return done.returncode, done.stdout.splitlines()[-1]
 
@@ -123,6 +123,12 @@ class Counting(GateTest):
         ):
             with self.subTest(body):
                 self.assertEqual(self.run_steps(body, "check true"), (1, "1 passed, 1 failed, 0 skipped"))
+
+    def test_steps_of_a_group_run_concurrently_and_count_once(self) -> None:
+        # Each of these two steps passes only if the other one runs at the same time.
+        meet = """touch "$0/{}"; TEST_TIMEOUT=60 check sh -c 'until [ -e "$0/{}" ]; do sleep 0.05; done' "$0" """
+        found = self.run_steps("false; check true", meet.format("a", "b"), meet.format("b", "a"), group="0,1,1,++2,")
+        self.assertEqual(found, (1, "2 passed, 1 failed, 0 skipped"))
 
     def test_nextest_output(self) -> None:
         output = """

@@ -8,7 +8,8 @@ units() {
   runner scripts/check/redis-suite --ci --mode "$1" --cores "$2" "${names[@]/#/--unit=}"
 }
 
-cluster_files() { runner scripts/check/redis-cluster-suite --ci "${@/#/--single=}"; }
+# These ports and their bus ports are below 20000, where the concurrent `units` start to look for free ones.
+cluster_files() { runner scripts/check/redis-cluster-suite --ci --baseport 8700 "${@/#/--single=}"; }
 
 step_suite_smoke() {
   use_debug_build
