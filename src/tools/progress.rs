@@ -21,17 +21,25 @@ pub fn print(line: impl AsRef<str>) {
 }
 
 /// Prints a status every few seconds.
-pub struct Progress(Instant);
+pub struct Progress {
+    last_report: Instant,
+    output: fn(String),
+}
 
 impl Progress {
     pub fn start() -> Progress {
-        Progress(Instant::now())
+        Progress { last_report: Instant::now(), output: print }
+    }
+
+    /// Reports on standard error, for a tool whose standard output is read by programs.
+    pub fn on_stderr() -> Progress {
+        Progress { output: |line| _ = writeln!(std::io::stderr(), "{}", escape::line(&line)), ..Progress::start() }
     }
 
     pub fn report(&mut self, status: &str) {
-        if self.0.elapsed() >= REPORT_INTERVAL {
-            self.0 = Instant::now();
-            print(format!("  {status}"));
+        if self.last_report.elapsed() >= REPORT_INTERVAL {
+            self.last_report = Instant::now();
+            (self.output)(format!("  {status}"));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `coreslot cluster`. The wrapper scripts are tested in `moving_in` and `slot_migration`.
 
 mod backup;
+mod compare;
 mod fleet;
 mod import;
 mod membership;

@@ -42,7 +42,11 @@ fn fill(client: &mut Client, tag: &str) {
 fn assert_same(expected: &Node, found: &Node) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/compare");
     let address = |node: &Node| format!("127.0.0.1:{}", node.port());
-    let output = Command::new(script).args([address(expected), address(found)]).output().expect("python3");
+    let output = Command::new(script)
+        .env("CORESLOT", crate::common::program())
+        .args([address(expected), address(found)])
+        .output()
+        .expect("python3");
     let printed = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && !printed.starts_with("0 keys"), "{output:?}");
 }

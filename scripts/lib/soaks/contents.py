@@ -1,19 +1,25 @@
-"""Records a node's per-key digests, for comparison with another node or after a restart. `lib.values` reads the values."""
+"""Records a node's per-key digests, so that a soak can check them after a restart or on another node."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
 
-from lib.node import Connection
-from lib.soaks.client import REPLY_SECONDS, Client
-from lib.values import read_keys
+from lib.soaks.client import Client
 
 SOON_MS = 3000  # a key with a shorter TTL may have expired on only one of the nodes
+READ_COMMANDS = {
+    b"string": "GET",
+    b"list": "LRANGE 0 -1",
+    b"set": "SMEMBERS",
+    b"zset": "ZRANGE 0 -1 WITHSCORES",
+    b"hash": "HGETALL",
+    b"stream": "XRANGE - +",
+    b"ReJSON-RL": "JSON.GET",
+}
 
 
 @dataclass
@@ -72,8 +78,11 @@ def describe_differences(primary: int, replica: int, databases: int) -> Iterator
 
 
 def value_of(port: int, database: int, name: str) -> Any:
-    """The value of a key, in an order that does not depend on the node."""
-    with closing(Connection(port, REPLY_SECONDS, errors="backslashreplace")) as node:
-        node.pipeline([("READONLY",), ("SELECT", database)])
-        value = read_keys(node, [name])[0].value
-    return sorted(value.items()) if isinstance(value, dict) else value
+    """Reads a key for a failure report. Sets and hashes are sorted, because their order differs between nodes."""
+    with Client(port) as client:
+        kind = client.pipeline([["READONLY"], ["SELECT", database], ["TYPE", name]])[2]
+        command, *arguments = READ_COMMANDS.get(kind, "DUMP").split()
+        value = client.ask(command, name, *arguments)
+    if kind == b"hash":
+        return sorted(zip(value[::2], value[1::2], strict=True))
+    return sorted(value) if kind == b"set" else value

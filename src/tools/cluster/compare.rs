@@ -4,6 +4,7 @@
 //! element is kept. A key that differs is read again until it matches, or has clearly stopped changing.
 
 mod json;
+pub mod servers;
 
 use super::Result;
 use super::capacity::read_groups;
@@ -15,6 +16,7 @@ use crate::base::checksum::Checksum;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
@@ -137,6 +139,22 @@ pub struct Comparison {
     selection: Selection,
     /// Commands that one of the servers lacks.
     unsupported: Vec<&'static [u8]>,
+    /// The number of matching keys whose type is unknown to coreslot, so that only their type and TTL were compared.
+    unreadable: usize,
+}
+
+/// A key that still differs after allowing for replication lag.
+pub struct Difference<'k> {
+    db: u32,
+    key: &'k [u8],
+    /// Whether the original changed during the comparison, in which case the copy may only be behind.
+    is_changing: bool,
+}
+
+impl fmt::Display for Difference<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "key \"{}\" in database {}", self.key.escape_ascii(), self.db)
+    }
 }
 
 /// Compares a primary with its replica. Returns the number of keys, or an error that names a difference.
@@ -147,10 +165,11 @@ pub fn compare(primary: &Member, replica: &Member) -> Result<usize> {
     if primary.libraries().unwrap_or_default() != replica.libraries().unwrap_or_default() {
         return Err(mismatch("FUNCTION LIST"));
     }
-    Comparison::new([primary, replica].map(Router::single), Selection::default())?.walk(|comparison, db, keys| {
-        for (key, is_changing) in comparison.lasting_differences(db, keys)? {
-            if !is_changing {
-                return Err(mismatch(&key));
+    let mut comparison = Comparison::new([primary, replica].map(Router::single), Selection::default())?;
+    comparison.walk(Progress::start(), |comparison, db, keys| {
+        for key in comparison.lasting_differences(db, keys)? {
+            if !key.is_changing {
+                return Err(mismatch(&key.to_string()));
             }
             print(format!("  {key} changes too quickly to be verified"));
         }
@@ -168,13 +187,17 @@ impl Comparison {
                 }
             }
         }
-        Ok(Comparison { sides, selection, unsupported })
+        Ok(Comparison { sides, selection, unsupported, unreadable: 0 })
     }
 
     /// Visits the keys of the original, then those that only the copy has. Returns the original's key count.
-    pub fn walk(&mut self, mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result) -> Result<usize> {
+    pub fn walk(
+        &mut self,
+        mut progress: Progress,
+        mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result,
+    ) -> Result<usize> {
         let ([original, copy], selection) = (self.sides.clone(), self.selection.clone());
-        let (mut count, mut progress) = (0, Progress::start());
+        let mut count = 0;
         for node in original.primaries() {
             for (db, _) in node.info()?.databases().filter(|(db, _)| selection.target_db(*db).is_some()) {
                 node.scan(db, |keys| {
@@ -211,14 +234,14 @@ impl Comparison {
                 (expected.matches(&found), hash((expected.elements, expected.document, expected.expiry)), expected.kind)
             }));
         }
+        self.unreadable += digests.iter().filter(|(matches, _, kind)| *matches && !is_supported(kind)).count();
         let is_skipped = |kind: &str| self.selection.skips_unsupported && !is_supported(kind);
         let differing = keys.iter().zip(digests).filter(|(_, (matches, _, kind))| !matches && !is_skipped(kind));
         Ok(differing.map(|(key, (_, version, _))| (*key, version)).collect())
     }
 
-    /// Describes the keys that still differ after `MAX_LAG`. Each comes with a flag that is true if the original changed
-    /// meanwhile.
-    pub fn lasting_differences(&mut self, db: u32, mut keys: Vec<&[u8]>) -> Result<Vec<(String, bool)>> {
+    /// Returns the keys that still differ after `MAX_LAG`.
+    pub fn lasting_differences<'k>(&mut self, db: u32, mut keys: Vec<&'k [u8]>) -> Result<Vec<Difference<'k>>> {
         let (mut start, mut history) = (None, std::collections::HashMap::<_, BTreeSet<u64>>::new());
         while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
             for (key, version) in self.differences(db, &std::mem::take(&mut keys))? {
@@ -230,9 +253,7 @@ impl Comparison {
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
-        let describe =
-            |key: &[u8]| (format!("key \"{}\" in database {db}", key.escape_ascii()), history[key].len() > 1);
-        Ok(keys.into_iter().map(describe).collect())
+        Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: history[key].len() > 1 }).collect())
     }
 
     /// Executes a batch on one side. Fails on error replies, except those caused by a concurrently deleted or replaced key.
@@ -244,7 +265,9 @@ impl Comparison {
                 && !["no such key", "ERR not found", "wrong Redis type"].iter().any(|text| error.contains(text))
             {
                 let node = &self.sides[side].primaries()[0];
-                return Err(format!("cannot read the keys of {node}: {error}. Fix that, or use --no-compare"));
+                return Err(format!(
+                    "cannot read the keys of {node}: {error}. Fix that; an import or move-in can also use --no-compare"
+                ));
             }
         }
         Ok(replies)

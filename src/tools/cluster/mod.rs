@@ -38,6 +38,7 @@ type Subcommand = (fn() -> Command, fn(&ArgMatches, &Access) -> Result);
 const SUBCOMMANDS: &[Subcommand] = &[
     (create::command, create::run),
     (check::command, check::run),
+    (compare::servers::command, compare::servers::run),
     (add::command, add::run),
     (remove::command, remove::run),
     (replace::command, replace::run),

@@ -66,7 +66,7 @@ impl<'a> Live<'a> {
     /// Compares all keys. Returns those that still differ after catching up, possibly because of concurrent writes.
     pub fn compare_all(&mut self, comparison: &mut Comparison) -> Result<Suspects> {
         let mut suspects = Suspects::new();
-        let count = comparison.walk(|comparison, db, keys| {
+        let count = comparison.walk(Progress::start(), |comparison, db, keys| {
             let keys = Vec::from_iter(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| key));
             if !keys.is_empty() || self.caught_up.elapsed() > CHECK_INTERVAL {
                 self.catch_up()?;
@@ -92,7 +92,7 @@ impl<'a> Live<'a> {
         for names in suspects.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(COMPARED_AT_ONCE)) {
             self.catch_up()?;
             let keys = names.iter().map(|(_, key)| &key[..]).collect();
-            if let Some((key, _)) = comparison.lasting_differences(names[0].0, keys)?.first() {
+            if let Some(key) = comparison.lasting_differences(names[0].0, keys)?.first() {
                 return Err(format!("{key} differs from the source: make sure that nothing writes to either side"));
             }
         }
