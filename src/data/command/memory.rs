@@ -13,8 +13,8 @@ pub const HANDLERS: &[(&str, Handler)] = &[("memory|help", help), ("memory|usage
 /// SAMPLES is validated but ignored, because every value tracks its own size.
 fn usage(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut options = &args[3..];
-    while let [word, count, rest @ ..] = options {
-        if !word.eq_ignore_ascii_case(b"SAMPLES") {
+    while let [option, count, rest @ ..] = options {
+        if !option.eq_ignore_ascii_case(b"SAMPLES") {
             return Err(Error::Syntax);
         }
         if parse_i64(count).ok_or_else(|| Error::NotAnInteger)? < 0 {

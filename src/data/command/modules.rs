@@ -1,11 +1,12 @@
-//! The built-in types that Redis implements as modules. They are listed under Redis's names, by which clients detect them.
+//! The built-in types that Redis implements as modules. They are reported under Redis's module names, because clients use those
+//! names to detect support.
 
 use crate::resp::Reply;
 use std::fmt::Write;
 
 /// The name and command group of each module.
 const MODULES: [(&str, &str); 2] = [("ReJSON", "json"), ("bf", "bloom")];
-/// Redis 8.8.0, whose commands they have.
+/// The version reported for every module. The built-in types implement the commands of Redis 8.8.0.
 const VERSION: i64 = 80_800;
 
 /// Returns the command group of the module `name`, ignoring case.
@@ -13,7 +14,7 @@ pub fn group(name: &[u8]) -> Option<&'static str> {
     MODULES.into_iter().find(|(module, _)| name.eq_ignore_ascii_case(module.as_bytes())).map(|(_, group)| group)
 }
 
-/// Writes the list for MODULE LIST and HELLO.
+/// Writes the module list for MODULE LIST and HELLO.
 pub fn write_list(reply: &mut Reply<'_>) {
     reply.array(MODULES.len());
     for (name, _) in MODULES {

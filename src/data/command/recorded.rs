@@ -29,17 +29,16 @@ fn perform(bench: &mut Bench, line: &str) -> Vec<String> {
         bench.db = Db(index.parse().unwrap());
         return vec!["< +OK\\r\\n".to_string()];
     }
-    let mut happened = vec![format!("< {}", escape(&run(bench, line)))];
+    let mut output = vec![format!("< {}", escape(&run(bench, line)))];
     let effects = &bench.effects;
-    happened
-        .extend(effects.events.iter().map(|event| format!("! {} {} {}", event.db, event.event, escape(&event.key))));
+    output.extend(effects.events.iter().map(|event| format!("! {} {} {}", event.db, event.event, escape(&event.key))));
     if effects.changed > 0 {
         let as_sent = words(line).join(&b' ');
         let rewritten = effects.rewritten.iter().map(|command| command.join(&b' '));
         let commands = if effects.rewritten.is_empty() { vec![as_sent] } else { rewritten.collect() };
-        happened.extend(commands.iter().map(|command| format!("= {}", escape(command))));
+        output.extend(commands.iter().map(|command| format!("= {}", escape(command))));
     }
-    happened
+    output
 }
 
 fn escape(bytes: &[u8]) -> String {
@@ -53,9 +52,9 @@ fn expected(recorded: &str, now: u64) -> Vec<String> {
 
 /// Replaces each `now+...` in `line` with the absolute time.
 fn with_times(line: &str, now: u64) -> String {
-    let time = |word: &str| match word.strip_prefix("now+") {
+    let time = |token: &str| match token.strip_prefix("now+") {
         Some(offset) => (now + offset.parse::<u64>().unwrap()).to_string(),
-        None => word.to_string(),
+        None => token.to_string(),
     };
     line.split(' ').map(time).collect::<Vec<_>>().join(" ")
 }

@@ -30,9 +30,9 @@ pub fn redacted<'a>(spec: &Spec, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     Some(args.iter().enumerate().map(shown).collect())
 }
 
-/// Returns whether `args[at]` is one of the `count` values after the keyword `word`. Keywords before index `first` are ignored.
-fn follows(args: &[&[u8]], at: usize, word: &[u8], count: usize, first: usize) -> bool {
-    (1..=count).any(|back| at >= first + back && args[at - back].eq_ignore_ascii_case(word))
+/// Returns whether `args[at]` is one of the `count` values after `keyword`. Keywords before index `first` are ignored.
+fn follows(args: &[&[u8]], at: usize, keyword: &[u8], count: usize, first: usize) -> bool {
+    (1..=count).any(|back| at >= first + back && args[at - back].eq_ignore_ascii_case(keyword))
 }
 
 fn is_secret_directive(name: &[u8]) -> bool {

@@ -20,7 +20,7 @@ const SHUFFLE_RATIO: usize = 3;
 #[derive(Clone, Copy)]
 pub struct Wanted {
     count: u64,
-    /// Whether the elements must be distinct, which a non-negative count requests.
+    /// Whether the elements must be distinct. True unless the count is negative.
     unique: bool,
 }
 
@@ -49,14 +49,14 @@ impl Wanted {
         }
     }
 
-    /// Parses `[count [keyword]]`, where `pairs` is the keyword: WITHVALUES or WITHSCORES. Returns the count and whether
-    /// the keyword is present.
-    pub fn parse_in_pairs(words: &[&[u8]], pairs: &str) -> Result<Option<(Wanted, bool)>, Error> {
-        let [count, options @ ..] = words else { return Ok(None) };
+    /// Parses `[count [keyword]]`, where `keyword` is WITHVALUES or WITHSCORES. Returns the count and whether the keyword is
+    /// present, or `None` if `args` is empty.
+    pub fn parse_in_pairs(args: &[&[u8]], keyword: &str) -> Result<Option<(Wanted, bool)>, Error> {
+        let [count, options @ ..] = args else { return Ok(None) };
         let wanted = Wanted::parse(count)?;
         match options {
             [] => Ok(Some((wanted, false))),
-            [word] if word.eq_ignore_ascii_case(pairs.as_bytes()) => Ok(Some((wanted.in_pairs()?, true))),
+            [option] if option.eq_ignore_ascii_case(keyword.as_bytes()) => Ok(Some((wanted.in_pairs()?, true))),
             _ => Err(Error::Syntax),
         }
     }
@@ -167,9 +167,9 @@ impl Source for Zset {
     }
 }
 
-/// Replies to a sampling command on a missing key. `counted` is true if the command has a count argument.
-pub fn draw_none(exec: &mut Exec<'_>, key: &Key<'_>, counted: bool) {
-    if counted {
+/// Replies to a sampling command on a missing key. `has_count` is true if the command has a count argument.
+pub fn draw_none(exec: &mut Exec<'_>, key: &Key<'_>, has_count: bool) {
+    if has_count {
         exec.reply.array(0);
     } else {
         exec.reply.null();
@@ -177,7 +177,8 @@ pub fn draw_none(exec: &mut Exec<'_>, key: &Key<'_>, counted: bool) {
     missed(exec, key);
 }
 
-/// Passes [`Wanted::of`] random elements to `write`. If repeats are allowed, stops early when `write` returns false.
+/// Calls `write` with each element of a random sample, whose size is given by [`Wanted::of`]. If repeats are allowed, stops early
+/// when `write` returns false.
 pub fn sample<'s, S: Source>(
     source: &'s S,
     wanted: Wanted,

@@ -1,4 +1,4 @@
-//! HSCAN, SSCAN and ZSCAN: one step over a collection.
+//! The shared implementation of HSCAN, SSCAN and ZSCAN.
 
 use super::collection::{missed, read};
 use super::keyspace::{ScanOptions, parse_cursor};
@@ -58,12 +58,12 @@ pub fn scan<C: Collection>(
 
 /// Returns the arguments of a scan command without the flag `option`, such as NOVALUES.
 pub fn without<'a>(args: &[&'a [u8]], option: &[u8]) -> Vec<&'a [u8]> {
-    let (mut words, mut rest) = (args[..3].to_vec(), &args[3..]);
-    // Every other option has a value. Copy both together, so that a value is never mistaken for `option`.
-    while let [word, ..] = rest {
-        let taken = if word.eq_ignore_ascii_case(option) { 0 } else { rest.len().min(2) };
-        words.extend(&rest[..taken]);
+    let (mut filtered, mut rest) = (args[..3].to_vec(), &args[3..]);
+    // All other options take a value. Copy each option with its value, so that a value is never mistaken for `option`.
+    while let [arg, ..] = rest {
+        let taken = if arg.eq_ignore_ascii_case(option) { 0 } else { rest.len().min(2) };
+        filtered.extend(&rest[..taken]);
         rest = &rest[taken.max(1)..];
     }
-    words
+    filtered
 }

@@ -11,33 +11,33 @@ use crate::mesh::shared_stats::Sequence;
 use crate::resp::{Error, Reply};
 use std::collections::VecDeque;
 
-/// One slow command.
+/// One logged command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The entry ID, sequential across the node.
     pub id: u64,
-    /// When it was logged, Unix milliseconds.
+    /// The time at which the command was logged, in Unix milliseconds.
     pub at: u64,
     /// The duration in microseconds, or the size in bytes of a large request or reply.
     pub amount: u64,
-    /// The command, shortened.
+    /// The command's arguments, truncated to the configured number and length.
     pub args: Box<[Box<[u8]>]>,
     /// The client's address.
     pub peer: Box<str>,
-    /// The client's name, empty for none.
+    /// The client's name, or empty if it has none.
     pub name: Box<[u8]>,
 }
 
 /// One core's slow log.
 pub struct SlowLog {
     newest_first: VecDeque<Entry>,
-    numbers: Sequence,
+    id_sequence: Sequence,
 }
 
 impl SlowLog {
-    /// Creates an empty log that takes its entry IDs from the shared sequence `numbers`.
-    pub fn new(numbers: Sequence) -> SlowLog {
-        SlowLog { newest_first: VecDeque::new(), numbers }
+    /// Creates an empty log that takes its entry IDs from `id_sequence`, which all cores share.
+    pub fn new(id_sequence: Sequence) -> SlowLog {
+        SlowLog { newest_first: VecDeque::new(), id_sequence }
     }
 
     /// Returns whether a duration reaches the slow log threshold.
@@ -45,30 +45,30 @@ impl SlowLog {
         u64::try_from(settings.slowlog_log_slower_than).is_ok_and(|threshold| microseconds >= threshold)
     }
 
-    /// Logs a command from the client at `peer`, and truncates the log to the newest `most` entries.
+    /// Logs a command from the client at `peer`, and truncates the log to the newest `max_entries` entries.
     pub fn record(
         &mut self,
         args: &[&[u8]],
         amount: u64,
         (peer, name): (&str, &[u8]),
         now: u64,
-        most: usize,
+        max_entries: usize,
         limits: EntryLimits,
     ) {
-        if most == 0 {
+        if max_entries == 0 {
             return self.reset();
         }
-        let (args, id) = (shorten(args, limits), self.numbers.take());
+        let (args, id) = (shorten(args, limits), self.id_sequence.take());
         self.newest_first.push_front(Entry { id, at: now, amount, args, peer: peer.into(), name: name.into() });
-        self.newest_first.truncate(most);
+        self.newest_first.truncate(max_entries);
     }
 
-    /// The newest `limit` entries, newest first.
+    /// Returns the newest `limit` entries, newest first.
     pub fn entries(&self, limit: usize) -> impl ExactSizeIterator<Item = &Entry> {
         self.newest_first.iter().take(limit)
     }
 
-    /// SLOWLOG RESET.
+    /// Removes all entries.
     pub fn reset(&mut self) {
         self.newest_first.clear();
     }
@@ -83,19 +83,19 @@ fn shorten(args: &[&[u8]], limits: EntryLimits) -> Box<[Box<[u8]>]> {
     args[..kept].iter().map(|arg| shorten_arg(arg, limits.arg_bytes)).chain([rest]).collect()
 }
 
-fn shorten_arg(arg: &[u8], most: usize) -> Box<[u8]> {
-    if arg.len() <= most {
+fn shorten_arg(arg: &[u8], max_bytes: usize) -> Box<[u8]> {
+    if arg.len() <= max_bytes {
         return arg.into();
     }
-    let rest = format!("... ({} more bytes)", arg.len() - most);
-    [&arg[..most], rest.as_bytes()].concat().into()
+    let rest = format!("... ({} more bytes)", arg.len() - max_bytes);
+    [&arg[..max_bytes], rest.as_bytes()].concat().into()
 }
 
-/// Merges the logs of all cores and returns up to `most` entries, newest first.
-pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, most: usize) -> Vec<Entry> {
+/// Merges the logs of all cores and returns up to `max_entries` entries, newest first.
+pub fn merge(logs: impl IntoIterator<Item = Vec<Entry>>, max_entries: usize) -> Vec<Entry> {
     let mut merged: Vec<Entry> = logs.into_iter().flatten().collect();
     merged.sort_by_key(|entry| std::cmp::Reverse(entry.id));
-    merged.truncate(most);
+    merged.truncate(max_entries);
     merged
 }
 
@@ -146,8 +146,8 @@ pub enum Kind {
 
 impl Kind {
     /// Parses the type argument of COMMANDLOG.
-    pub fn parse(word: &[u8]) -> Result<Kind, Error> {
-        match word.to_ascii_lowercase().as_slice() {
+    pub fn parse(arg: &[u8]) -> Result<Kind, Error> {
+        match arg.to_ascii_lowercase().as_slice() {
             b"slow" => Ok(Kind::Slow),
             b"large-request" => Ok(Kind::LargeRequest),
             b"large-reply" => Ok(Kind::LargeReply),
@@ -234,8 +234,8 @@ mod tests {
 
     #[test]
     fn logs_merge_newest_first() {
-        let numbers = Sequence::default();
-        let mut logs = [SlowLog::new(numbers.clone()), SlowLog::new(numbers)];
+        let id_sequence = Sequence::default();
+        let mut logs = [SlowLog::new(id_sequence.clone()), SlowLog::new(id_sequence)];
         for (core, time) in [(0, 10), (1, 20), (1, 20), (0, 20)] {
             logs[core].record(&[b"GET"], 1, CLIENT, time, 9, EntryLimits::default());
         }

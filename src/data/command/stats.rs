@@ -1,7 +1,7 @@
 //! Command and error statistics: INFO commandstats, latencystats, errorstats and LATENCY HISTOGRAM.
 //!
-//! Each core has its own non-atomic counters, which are merged on request. They are indexed by the dense ID from the
-//! command table, where subcommands have their own IDs.
+//! Each core has its own non-atomic counters, which are merged on request. The command counters are indexed by the command's ID
+//! in the command table. Subcommands have their own IDs.
 
 use super::histogram::Histogram;
 use crate::base::escape;
@@ -9,10 +9,11 @@ use crate::resp::Reply;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The counts of all commands.
+/// The call counters and latency histograms of all commands.
 #[derive(Clone, Debug)]
 pub struct CommandStats {
-    /// Allocated on first use, because few commands are ever called and each query copies the rows.
+    /// One row per command ID. A row is allocated on first use, because most commands are never called and each request for
+    /// statistics copies all allocated rows.
     rows: Box<[Option<Box<Row>>]>,
 }
 
@@ -35,7 +36,8 @@ impl CommandStats {
         self.rows[usize::from(id)].get_or_insert_default()
     }
 
-    /// Counts `calls` of command `id` that took `nanoseconds` each; `track` is the setting `latency-tracking`.
+    /// Records `calls` executions of command `id` that took `nanoseconds` each. If `track` (`latency-tracking`) is set, also adds
+    /// them to the latency histogram.
     pub fn called(&mut self, id: u16, calls: u64, nanoseconds: u64, failed: bool, track: bool) {
         let row = self.row(id);
         row.calls += calls;
@@ -58,7 +60,7 @@ impl CommandStats {
 
     /// Adds another core's counts.
     pub fn merge(&mut self, other: &CommandStats) {
-        for (id, theirs) in other.numbered() {
+        for (id, theirs) in other.rows_with_ids() {
             let mine = self.row(id);
             mine.calls += theirs.calls;
             mine.nanoseconds += theirs.nanoseconds;
@@ -75,9 +77,9 @@ impl CommandStats {
         self.rows.fill(None);
     }
 
-    /// Appends INFO's commandstats lines. `name` gives the full name of an id, as in `config|get`.
+    /// Appends INFO's commandstats lines. `name` maps a command ID to its full name, such as `config|get`.
     pub fn info<'n>(&self, name: impl Fn(u16) -> &'n str, text: &mut String) {
-        for (id, row) in self.numbered() {
+        for (id, row) in self.rows_with_ids() {
             if row.calls + row.rejected + row.failed > 0 {
                 let usec = row.nanoseconds / 1000;
                 let per_call = if row.calls == 0 { 0.0 } else { row.nanoseconds as f64 / 1000.0 / row.calls as f64 };
@@ -89,9 +91,9 @@ impl CommandStats {
         }
     }
 
-    /// Appends INFO's latencystats lines for `percentiles`, the setting `latency-tracking-info-percentiles`.
+    /// Appends INFO's latencystats lines for the given `percentiles` (`latency-tracking-info-percentiles`).
     pub fn info_latency<'n>(&self, percentiles: &[f64], name: impl Fn(u16) -> &'n str, text: &mut String) {
-        for (id, times) in self.numbered().filter_map(|(id, row)| Some((id, row.times.as_deref()?))) {
+        for (id, times) in self.rows_with_ids().filter_map(|(id, row)| Some((id, row.times.as_deref()?))) {
             let fields = percentiles
                 .iter()
                 .map(|percent| format!("p{percent}={:.3}", times.percentile(*percent) as f64 / 1000.0));
@@ -102,7 +104,7 @@ impl CommandStats {
 
     /// Writes the LATENCY HISTOGRAM reply for `ids`, or for all commands if `None`. Omits commands without samples.
     pub fn histograms<'n>(&self, ids: Option<&[u16]>, name: impl Fn(u16) -> &'n str, reply: &mut Reply<'_>) {
-        let counted = self.numbered().filter_map(|(id, row)| Some((id, row.times.as_deref()?)));
+        let counted = self.rows_with_ids().filter_map(|(id, row)| Some((id, row.times.as_deref()?)));
         let wanted: Vec<_> = counted.filter(|(id, _)| ids.is_none_or(|ids| ids.contains(id))).collect();
         reply.map(wanted.len());
         for (id, times) in wanted {
@@ -120,7 +122,7 @@ impl CommandStats {
         }
     }
 
-    fn numbered(&self) -> impl Iterator<Item = (u16, &Row)> {
+    fn rows_with_ids(&self) -> impl Iterator<Item = (u16, &Row)> {
         (0..).zip(&self.rows).filter_map(|(id, row)| Some((id, row.as_deref()?)))
     }
 }
@@ -133,10 +135,10 @@ pub struct ErrorStats {
 }
 
 impl ErrorStats {
-    /// The maximum number of distinct codes tracked. Scripts can create any number of them.
+    /// The maximum number of distinct error codes tracked. A limit is needed because scripts can return arbitrary codes.
     pub const MAX_CODES: usize = 128;
 
-    /// Counts an error reply, given its line without the `-`.
+    /// Counts an error reply. `line` is the reply without its leading `-`.
     pub fn replied(&mut self, line: &[u8]) {
         self.add(code(line), 1);
     }
@@ -151,7 +153,7 @@ impl ErrorStats {
         *self = ErrorStats::default();
     }
 
-    /// All error replies: INFO's total_error_replies.
+    /// Returns the total number of error replies, for `total_error_replies` in INFO.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -172,18 +174,18 @@ impl ErrorStats {
             return;
         }
         // Always track ERR, the most common code, even if codes invented by scripts have filled the table.
-        let room = self.by_code.len() - usize::from(self.by_code.contains_key(&b"ERR"[..])) < Self::MAX_CODES
+        let has_room = self.by_code.len() - usize::from(self.by_code.contains_key(&b"ERR"[..])) < Self::MAX_CODES
             || code == b"ERR";
-        let code = if room { code } else { b"ERRORSTATS_OVERFLOW" };
+        let code = if has_room { code } else { b"ERRORSTATS_OVERFLOW" };
         *self.by_code.entry(code.into()).or_default() += count;
     }
 }
 
 /// Returns the code of an error line: its first word, or `ERR` if that word is too long or is the whole line.
 fn code(line: &[u8]) -> &[u8] {
-    const LONGEST: usize = 30; // Redis looks for the space in 32 bytes, `-` included
+    const MAX_CODE_LEN: usize = 30; // Redis searches 32 bytes, which include the leading `-` and the space.
     match memchr::memchr3(b' ', b'\r', b'\n', line.strip_suffix(b"\r\n").unwrap_or(line)) {
-        Some(end @ ..=LONGEST) => &line[..end],
+        Some(end @ ..=MAX_CODE_LEN) => &line[..end],
         _ => b"ERR",
     }
 }

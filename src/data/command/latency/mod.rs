@@ -1,7 +1,7 @@
 //! LATENCY: records events whose duration reaches `latency-monitor-threshold`.
 //!
-//! Each core has its own [`Monitor`], and they are merged on request. A series keeps the highest latency of each second,
-//! up to 160 samples.
+//! Each core has its own [`Monitor`], and the monitors are merged on request. Each event has a series of up to 160 samples, and
+//! each sample is the highest latency within one second.
 
 pub mod doctor;
 pub mod graph;
@@ -10,13 +10,13 @@ use super::help;
 use crate::resp::{Error, Reply};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The most samples a series keeps. Source: Redis 7.0 `LATENCY_TS_LEN`.
+/// The maximum number of samples in a series. Source: Redis 7.0 `LATENCY_TS_LEN`.
 pub const MAX_SAMPLES: usize = 160;
 
 /// The highest latency within one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Unix seconds.
+    /// The time of the sample, in Unix seconds.
     pub at: u64,
     /// The latency.
     pub milliseconds: u64,
@@ -61,7 +61,7 @@ impl Series {
     }
 }
 
-/// The events of one core, or of all after merging.
+/// The latency events of one core, or of all cores after merging.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Monitor {
     events: BTreeMap<&'static str, Series>,
@@ -82,7 +82,7 @@ impl Monitor {
         }
     }
 
-    /// The events by name.
+    /// Returns the name and series of each event, sorted by name.
     pub fn events(&self) -> impl ExactSizeIterator<Item = (&'static str, &Series)> {
         self.events.iter().map(|(event, series)| (*event, series))
     }

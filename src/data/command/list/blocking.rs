@@ -3,7 +3,7 @@
 //! A blocked command is retried for the key that became ready. If that key holds another type by then, the command stays
 //! blocked instead of failing, as in Redis.
 
-use super::pop::{ManyPop, take_one};
+use super::pop::{MultiPop, take_one};
 use super::transfer::{Ends, transfer};
 use super::{Done, exists, pop_name};
 use crate::data::command::timeout;
@@ -40,11 +40,11 @@ fn pop(exec: &mut Exec<'_>, args: &[&[u8]], end: End) -> Done {
 
 /// `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`
 pub fn blmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let many = ManyPop::parse(&args[2..])?;
+    let request = MultiPop::parse(&args[2..])?;
     let deadline = timeout::in_seconds(args[1], exec.now)?;
-    match first_list(exec, many.keys)? {
-        Some(key) => drop(many.take(exec, &key)?),
-        None if exec.may_block => exec.block(Block::on(many.keys, deadline, TimeoutReply::NullArray)),
+    match first_list(exec, request.keys)? {
+        Some(key) => drop(request.take(exec, &key)?),
+        None if exec.may_block => exec.block(Block::on(request.keys, deadline, TimeoutReply::NullArray)),
         None => exec.reply.null_array(),
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The list commands. They run on the core that owns the key's slot.
 //!
-//! A handler validates its arguments in Redis's order, since a client can see which error comes first.
+//! Handlers validate their arguments in the same order as Redis, so that a command with several errors gets the same reply.
 
 mod blocking;
 mod modify;
@@ -47,7 +47,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 type Done = Result<(), Error>;
 
-/// Returns whether `key` holds a list, without counting a hit or a miss.
+/// Returns whether `key` holds a list, without counting a keyspace hit or miss.
 fn exists(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
     let (db, now) = (exec.db, exec.now);
     let store = exec.store(key.slot);
@@ -86,25 +86,25 @@ fn push(exec: &mut Exec<'_>, key: &Key<'_>, end: End, elements: &[&[u8]]) -> Res
 }
 
 /// Emits the pop event for `key`, and deletes the key if the list is now empty.
-fn popped(exec: &mut Exec<'_>, key: &Key<'_>, end: End, left: usize) {
+fn finish_pop(exec: &mut Exec<'_>, key: &Key<'_>, end: End, remaining: usize) {
     exec.notify(Class::LIST, if end == End::Head { "lpop" } else { "rpop" }, key);
-    if left == 0 {
+    if remaining == 0 {
         remove_emptied(exec, key);
     }
 }
 
 /// Parses `LEFT` or `RIGHT`.
-fn parse_end(word: &[u8]) -> Result<End, Error> {
-    if word.eq_ignore_ascii_case(b"left") {
+fn parse_end(arg: &[u8]) -> Result<End, Error> {
+    if arg.eq_ignore_ascii_case(b"left") {
         Ok(End::Head)
-    } else if word.eq_ignore_ascii_case(b"right") {
+    } else if arg.eq_ignore_ascii_case(b"right") {
         Ok(End::Tail)
     } else {
         Err(Error::Syntax)
     }
 }
 
-/// Returns the command name with which a pop from `end` is replicated.
+/// Returns the name of the command that replicates a pop from `end`.
 fn pop_name(end: End) -> &'static [u8] {
     if end == End::Head { b"LPOP" } else { b"RPOP" }
 }

@@ -31,16 +31,16 @@ pub fn lset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// `LINSERT key BEFORE|AFTER pivot element`
 pub fn linsert(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let behind = match args[2] {
-        word if word.eq_ignore_ascii_case(b"after") => 1,
-        word if word.eq_ignore_ascii_case(b"before") => 0,
+    let offset = match args[2] {
+        arg if arg.eq_ignore_ascii_case(b"after") => 1,
+        arg if arg.eq_ignore_ascii_case(b"before") => 0,
         _ => return Err(Error::Syntax),
     };
     let key = exec.key(args[1]);
     let limits = limits(exec, &key);
     let length = edit(exec, &key, |list, _| {
         let Some(pivot) = list.find(args[3]) else { return (-1, false) };
-        list.insert(pivot + behind, args[4], &limits);
+        list.insert(pivot + offset, args[4], &limits);
         (list.len() as i64, true)
     })?
     .unwrap_or(0);
@@ -58,7 +58,7 @@ pub fn lrem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
     let from = if count < 0 { End::Tail } else { End::Head };
     let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let (removed, left) = edit(exec, &key, |list, _| {
+    let (removed, remaining) = edit(exec, &key, |list, _| {
         let removed = list.delete_equal(from, args[3], limit);
         ((removed, list.len()), removed > 0)
     })?
@@ -66,7 +66,7 @@ pub fn lrem(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if removed > 0 {
         exec.changed(removed as u64);
         exec.notify(Class::LIST, "lrem", &key);
-        if left == 0 {
+        if remaining == 0 {
             remove_emptied(exec, &key);
         }
     }
@@ -82,14 +82,14 @@ pub fn ltrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let trimmed = edit(exec, &key, |list, _| {
         let length = list.len();
         let (first, count) = range(start, stop, length);
-        let dead = [list.delete(first + count, length), list.delete(0, first)];
-        ((length - count, count, dead), true)
+        let removed_nodes = [list.delete(first + count, length), list.delete(0, first)];
+        ((length - count, count, removed_nodes), true)
     })?;
-    if let Some((deleted, left, dead)) = trimmed {
-        dead.into_iter().for_each(|list| exec.store(key.slot).free_later(Object::List(list)));
+    if let Some((deleted, remaining, removed_nodes)) = trimmed {
+        removed_nodes.into_iter().for_each(|list| exec.store(key.slot).free_later(Object::List(list)));
         exec.changed(deleted as u64);
         exec.notify(Class::LIST, "ltrim", &key);
-        if left == 0 {
+        if remaining == 0 {
             remove_emptied(exec, &key);
         }
     }

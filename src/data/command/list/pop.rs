@@ -1,7 +1,7 @@
 //! LPOP, RPOP, LMPOP.
 
 use super::read::{not_negative, write};
-use super::{Done, edit, exists, parse_end, pop_name, popped};
+use super::{Done, edit, exists, finish_pop, parse_end, pop_name};
 use crate::base::number::parse_i64;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
@@ -38,15 +38,15 @@ fn pop(exec: &mut Exec<'_>, args: &[&[u8]], end: End, name: &'static str) -> Don
 
 /// Pops one element and writes it to the reply. Returns false if the key is missing.
 pub(super) fn take_one(exec: &mut Exec<'_>, key: &Key<'_>, end: End) -> Result<bool, Error> {
-    let left = edit(exec, key, |list, reply| {
+    let remaining = edit(exec, key, |list, reply| {
         list.pop(end, |element| write(reply, element));
         (list.len(), true)
     })?;
-    if let Some(left) = left {
-        popped(exec, key, end, left);
+    if let Some(remaining) = remaining {
+        finish_pop(exec, key, end, remaining);
         exec.changed(1);
     }
-    Ok(left.is_some())
+    Ok(remaining.is_some())
 }
 
 /// Pops up to `count` elements and writes them as an array. Returns the number popped, or `None` if the key is missing.
@@ -55,7 +55,7 @@ pub(super) fn take_some(exec: &mut Exec<'_>, key: &Key<'_>, end: End, count: u64
         let length = list.len();
         let count = length.min(usize::try_from(count).unwrap_or(usize::MAX));
         reply.array(count);
-        let dead = match end {
+        let removed_nodes = match end {
             End::Head => {
                 list.each(end, 0..count, |element| write(reply, element));
                 list.delete(0, count)
@@ -65,25 +65,25 @@ pub(super) fn take_some(exec: &mut Exec<'_>, key: &Key<'_>, end: End, count: u64
                 list.delete(length - count, count)
             }
         };
-        ((count, list.len(), dead), true)
+        ((count, list.len(), removed_nodes), true)
     })?;
-    let Some((taken, left, dead)) = taken else { return Ok(None) };
-    exec.store(key.slot).free_later(Object::List(dead));
-    popped(exec, key, end, left);
+    let Some((taken, remaining, removed_nodes)) = taken else { return Ok(None) };
+    exec.store(key.slot).free_later(Object::List(removed_nodes));
+    finish_pop(exec, key, end, remaining);
     exec.changed(taken as u64);
     Ok(Some(taken))
 }
 
 /// The parsed arguments of LMPOP and BLMPOP.
-pub(super) struct ManyPop<'a> {
+pub(super) struct MultiPop<'a> {
     pub keys: &'a [&'a [u8]],
     pub end: End,
     pub count: u64,
 }
 
-impl<'a> ManyPop<'a> {
+impl<'a> MultiPop<'a> {
     /// `numkeys key [key ...] LEFT|RIGHT [COUNT count]`
-    pub fn parse(args: &'a [&'a [u8]]) -> Result<ManyPop<'a>, Error> {
+    pub fn parse(args: &'a [&'a [u8]]) -> Result<MultiPop<'a>, Error> {
         let at_least_one = |text: &[u8], error| match parse_i64(text) {
             Some(number @ 1..) => Ok(number as u64),
             _ => Err(Error::new(error)),
@@ -91,8 +91,8 @@ impl<'a> ManyPop<'a> {
         let number = at_least_one(args[0], "ERR numkeys should be greater than 0")?;
         let keys =
             usize::try_from(number).ok().and_then(|number| args.get(1..1 + number)).ok_or_else(|| Error::Syntax)?;
-        let (word, mut options) = args[1 + keys.len()..].split_first().ok_or_else(|| Error::Syntax)?;
-        let end = parse_end(word)?;
+        let (direction, mut options) = args[1 + keys.len()..].split_first().ok_or_else(|| Error::Syntax)?;
+        let end = parse_end(direction)?;
         let mut count = None;
         while let [option, value, rest @ ..] = options
             && count.is_none()
@@ -101,7 +101,7 @@ impl<'a> ManyPop<'a> {
             count = Some(at_least_one(value, "ERR count should be greater than 0")?);
             options = rest;
         }
-        if options.is_empty() { Ok(ManyPop { keys, end, count: count.unwrap_or(1) }) } else { Err(Error::Syntax) }
+        if options.is_empty() { Ok(MultiPop { keys, end, count: count.unwrap_or(1) }) } else { Err(Error::Syntax) }
     }
 
     /// Pops from `key`, and replies with the key and the elements. Returns false if the key is missing.
@@ -120,10 +120,10 @@ impl<'a> ManyPop<'a> {
 
 /// `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`
 pub fn lmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let many = ManyPop::parse(&args[1..])?;
-    for bytes in many.keys {
+    let request = MultiPop::parse(&args[1..])?;
+    for bytes in request.keys {
         let key = exec.key(bytes);
-        if many.take(exec, &key)? {
+        if request.take(exec, &key)? {
             return Ok(());
         }
     }

@@ -120,12 +120,12 @@ struct Search {
     /// COUNT: the maximum number of matches to return, or 0 for all.
     count: Option<u64>,
     /// MAXLEN: the maximum number of elements to compare, or 0 for all.
-    elements: u64,
+    max_len: u64,
 }
 
 impl Search {
     fn parse(mut options: &[&[u8]]) -> Result<Search, Error> {
-        let mut search = Search { skip: 0, backwards: false, count: None, elements: 0 };
+        let mut search = Search { skip: 0, backwards: false, count: None, max_len: 0 };
         while let [option, value, rest @ ..] = options {
             if option.eq_ignore_ascii_case(b"rank") {
                 let rank = parse_i64(value).ok_or_else(|| Error::NotAnInteger)?;
@@ -144,7 +144,7 @@ impl Search {
             } else if option.eq_ignore_ascii_case(b"count") {
                 search.count = Some(not_negative(value, "ERR COUNT can't be negative")?);
             } else if option.eq_ignore_ascii_case(b"maxlen") {
-                search.elements = not_negative(value, "ERR MAXLEN can't be negative")?;
+                search.max_len = not_negative(value, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(Error::Syntax);
             }
@@ -153,9 +153,9 @@ impl Search {
         if options.is_empty() { Ok(search) } else { Err(Error::Syntax) }
     }
 
-    /// The indexes of the matches, in the order in which they are found.
+    /// Returns the indexes of the elements that equal `text`, in search order.
     fn run(&self, list: &List, text: &[u8]) -> Vec<usize> {
-        let look_at = if self.elements == 0 { usize::MAX } else { self.elements as usize };
+        let max_compared = if self.max_len == 0 { usize::MAX } else { self.max_len as usize };
         let limit = match self.count {
             None => 1,
             Some(0) => usize::MAX,
@@ -168,15 +168,19 @@ impl Search {
             Entry::Bytes(bytes) => bytes == text,
         };
         let from = if self.backwards { End::Tail } else { End::Head };
-        let (mut looked_at, mut skip, mut found) = (0, self.skip, Vec::new());
+        let (mut compared, mut skip, mut found) = (0, self.skip, Vec::new());
         list.each_until(from, 0, |element| {
             if matches(element) && skip > 0 {
                 skip -= 1;
             } else if matches(element) {
-                found.push(if self.backwards { list.len() - 1 - looked_at } else { looked_at });
+                found.push(if self.backwards { list.len() - 1 - compared } else { compared });
             }
-            looked_at += 1;
-            if looked_at < look_at && found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            compared += 1;
+            if compared < max_compared && found.len() < limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         });
         found
     }

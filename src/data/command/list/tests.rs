@@ -1,4 +1,4 @@
-//! Replies, events and replicated commands, as redis-server 7.0.15 gives them.
+//! Checks that replies, keyspace events and replicated commands match redis-server 7.0.15.
 
 use super::HANDLERS;
 use crate::data::command::generic;

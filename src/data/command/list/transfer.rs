@@ -1,6 +1,6 @@
 //! LMOVE and RPOPLPUSH: move an element between two lists, or within one list.
 
-use super::{Done, edit, exists, parse_end, popped, push};
+use super::{Done, edit, exists, finish_pop, parse_end, push};
 use crate::base::notify::Class;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
@@ -49,14 +49,14 @@ pub(super) fn transfer(exec: &mut Exec<'_>, source: &Key<'_>, target: &Key<'_>, 
     }
     exists(exec, target)?;
     let taken = edit(exec, source, |list, _| ((list.pop(ends.from, |element| element.to_vec()), list.len()), true))?;
-    let Some((Some(element), mut left)) = taken else { return Ok(false) };
+    let Some((Some(element), mut remaining)) = taken else { return Ok(false) };
     let length = push(exec, target, ends.to, &[&element])?;
     if source.bytes == target.bytes {
-        left = length;
+        remaining = length;
     }
     exec.notify(Class::LIST, if ends.to == End::Head { "lpush" } else { "rpush" }, target);
     exec.reply.bulk(&element);
-    popped(exec, source, ends.from, left);
+    finish_pop(exec, source, ends.from, remaining);
     exec.changed(1);
     Ok(true)
 }

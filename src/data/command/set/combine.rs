@@ -33,9 +33,9 @@ pub fn sintercard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::new("ERR Number of keys can't be greater than number of args"));
     };
     let mut limit = 0;
-    while let [word, rest @ ..] = options {
+    while let [option, rest @ ..] = options {
         let [number, rest @ ..] = rest else { return Err(Error::Syntax) };
-        if !word.eq_ignore_ascii_case(b"LIMIT") {
+        if !option.eq_ignore_ascii_case(b"LIMIT") {
             return Err(Error::Syntax);
         }
         let number = parse_i64(number).filter(|&number| number >= 0);
@@ -120,7 +120,7 @@ impl Sets {
         Ok(Sets(found.collect()))
     }
 
-    /// The sets, in the order of their keys.
+    /// Returns the set of each input key, in order, with `None` for a missing key.
     fn read<'s>(&self, stores: &'s Stores) -> Vec<Option<&'s Set>> {
         let set = |&(slot, handle)| stores.see(slot).collection(handle).ok();
         self.0.iter().map(|found| found.as_ref().and_then(set)).collect()
@@ -154,11 +154,11 @@ fn difference(sets: &[Option<&Set>], encoding: EncodingConfig<'_>) -> Set {
     if others.iter().any(|other| std::ptr::eq(*other, *first)) {
         return result;
     }
-    // Either look up each member in the other sets, or copy the first set and remove their members. Lookups are faster
-    // when the sets overlap, so their estimated cost is halved.
-    let one_by_one = first.len() * (others.len() + 1) / 2;
-    let all = first.len() + others.iter().map(|other| other.len()).sum::<usize>();
-    if one_by_one <= all {
+    // Choose the cheaper algorithm: look up each member of the first set in the other sets, or copy the first set and remove the
+    // other sets' members from the copy. Lookups are faster when the sets overlap, so the lookup cost is halved.
+    let lookup_cost = first.len() * (others.len() + 1) / 2;
+    let removal_cost = first.len() + others.iter().map(|other| other.len()).sum::<usize>();
+    if lookup_cost <= removal_cost {
         others.sort_by_key(|other| std::cmp::Reverse(other.len()));
         for member in first.iter().filter(|&member| !others.iter().any(|other| other.has(member))) {
             result.insert_entry(member, encoding);

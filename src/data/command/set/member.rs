@@ -1,4 +1,4 @@
-//! Single members: SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS.
+//! Basic set commands: SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS.
 
 use crate::base::notify::Class;
 use crate::data::command::collection::{edit_or_create, missed, read, remove_emptied, write_entry};
@@ -58,13 +58,13 @@ fn remove(exec: &mut Exec<'_>, key: &Key<'_>, members: &[&[u8]]) -> Result<u64, 
 /// `SMOVE source destination member`
 pub fn smove(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (from, to, member) = (exec.key(args[1]), exec.key(args[2]), args[3]);
-    let Some(is_in) = look(exec, &from, |set| set.contains(member))? else {
+    let Some(is_member) = inspect(exec, &from, |set| set.contains(member))? else {
         exec.reply.int(0);
         return Ok(());
     };
-    look(exec, &to, |_| ())?;
-    exec.reply.int(i64::from(is_in));
-    if is_in && from.bytes != to.bytes {
+    inspect(exec, &to, |_| ())?;
+    exec.reply.int(i64::from(is_member));
+    if is_member && from.bytes != to.bytes {
         remove(exec, &from, &[member])?;
         let added = insert(exec, &to, &[member])?;
         exec.changed(1 + added);
@@ -72,24 +72,24 @@ pub fn smove(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Inspects the set at `key` for a write command, without counting a hit or a miss.
-fn look<R>(exec: &mut Exec<'_>, key: &Key<'_>, look: impl FnOnce(&Set) -> R) -> Result<Option<R>, Error> {
+/// Inspects the set at `key` for a write command, without counting a keyspace hit or miss.
+fn inspect<R>(exec: &mut Exec<'_>, key: &Key<'_>, visit: impl FnOnce(&Set) -> R) -> Result<Option<R>, Error> {
     let (db, now) = (exec.db, exec.now);
-    Ok(exec.store(key.slot).edit(db, key, now, |set: &mut Set| (look(set), false))?)
+    Ok(exec.store(key.slot).edit(db, key, now, |set: &mut Set| (visit(set), false))?)
 }
 
 /// `SISMEMBER key member`
 pub fn sismember(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    number_of(exec, args[1], |set| usize::from(set.contains(args[2])))
+    reply_with_number(exec, args[1], |set| usize::from(set.contains(args[2])))
 }
 
 /// `SCARD key`
 pub fn scard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    number_of(exec, args[1], Set::len)
+    reply_with_number(exec, args[1], Set::len)
 }
 
 /// Replies with `number(set)`, or 0 if the key is missing.
-fn number_of(exec: &mut Exec<'_>, key: &[u8], number: impl FnOnce(&Set) -> usize) -> Result<(), Error> {
+fn reply_with_number(exec: &mut Exec<'_>, key: &[u8], number: impl FnOnce(&Set) -> usize) -> Result<(), Error> {
     let key = exec.key(key);
     let set = read::<Set>(exec.stores, exec.db, &key, exec.now)?;
     let is_missing = set.is_none();

@@ -34,7 +34,8 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 ///
-/// A set that Redis 7.2 would keep in a listpack is returned whole, as clients expect.
+/// If the set is small enough for Redis 7.2 to encode it as a listpack, the first call returns all members. Redis does the same,
+/// and clients expect it.
 pub fn sscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (entries, bytes) = (exec.settings.small_set_entries, exec.settings.small_set_value);
     super::scan::scan(exec, args, |set: &Set, cursor, visit| {

@@ -10,7 +10,8 @@ use crate::data::types::EncodingConfig;
 use crate::data::types::set::Set;
 use crate::resp::Error;
 
-/// If SPOP removes at least this many times as many members as it keeps, it is faster to pick the members to keep.
+/// If the ratio of removed to remaining members reaches this value, SPOP builds a new set from randomly chosen members to keep.
+/// That is faster than removing members one by one.
 const REBUILD_RATIO: usize = 5;
 
 /// `SPOP key [count]`
@@ -66,12 +67,12 @@ fn pop(set: &mut Set, count: usize, random: &mut Random, encoding: EncodingConfi
     if count >= size {
         return std::mem::take(set).iter().map(|member| member.to_vec()).collect();
     }
-    let left = size - count;
-    if left.saturating_mul(REBUILD_RATIO) > count {
+    let remaining = size - count;
+    if remaining.saturating_mul(REBUILD_RATIO) > count {
         return draw(set, count, random);
     }
     let mut rest = Set::new();
-    draw(set, left, random).iter().for_each(|member| _ = rest.insert(member, encoding));
+    draw(set, remaining, random).iter().for_each(|member| _ = rest.insert(member, encoding));
     std::mem::replace(set, rest).iter().map(|member| member.to_vec()).collect()
 }
 

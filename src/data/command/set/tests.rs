@@ -23,7 +23,7 @@ fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
 
 /// Extracts the strings from an array reply.
 fn members(reply: &str) -> Vec<String> {
-    reply.split(' ').skip(1).filter(|word| !word.starts_with('$')).map(String::from).collect()
+    reply.split(' ').skip(1).filter(|token| !token.starts_with('$')).map(String::from).collect()
 }
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";

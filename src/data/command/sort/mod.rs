@@ -1,7 +1,7 @@
 //! SORT and SORT_RO: sort the elements of a list, set or sorted set, by value or by external keys.
 //!
-//! On a standalone node with several cores, [`crate::data::route`] locks every shard for a command with a pattern,
-//! because the keys it expands to are known only during execution.
+//! On a standalone node with several cores, [`crate::data::route`] locks every shard for a command with a BY or GET pattern,
+//! because the keys that the pattern refers to are known only during execution.
 
 mod options;
 mod pattern;
@@ -101,12 +101,12 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
         (By::Element, true) => elements.sort_by(|one, other| directed(one.cmp(other))),
         (By::Pattern(pattern), true) => {
             let weigh = |element: Vec<u8>| (look_up(exec, pattern, &element), element);
-            let mut weighed: Vec<_> = elements.drain(..).map(weigh).collect();
-            weighed.sort_by(|one, other| directed(one.cmp(other)));
-            elements.extend(weighed.into_iter().map(|(_, element)| element));
+            let mut weighted: Vec<_> = elements.drain(..).map(weigh).collect();
+            weighted.sort_by(|one, other| directed(one.cmp(other)));
+            elements.extend(weighted.into_iter().map(|(_, element)| element));
         }
         (by, false) => {
-            let mut weighed = Vec::with_capacity(elements.len());
+            let mut weighted = Vec::with_capacity(elements.len());
             for element in elements.drain(..) {
                 let weight = match by {
                     By::Pattern(pattern) => look_up(exec, pattern, &element).map_or(Some(0.0), |text| number(&text)),
@@ -114,12 +114,12 @@ fn sort_elements(exec: &mut Exec<'_>, elements: &mut Vec<Vec<u8>>, options: &Opt
                 };
                 let weight =
                     weight.ok_or_else(|| Error::new("ERR One or more scores can't be converted into double"))?;
-                weighed.push((weight, element));
+                weighted.push((weight, element));
             }
             // No weight is NaN, so `partial_cmp` always succeeds.
             let order = |one: &f64, other: &f64| one.partial_cmp(other).unwrap_or(Ordering::Equal);
-            weighed.sort_by(|one, other| directed(order(&one.0, &other.0).then_with(|| one.1.cmp(&other.1))));
-            elements.extend(weighed.into_iter().map(|(_, element)| element));
+            weighted.sort_by(|one, other| directed(order(&one.0, &other.0).then_with(|| one.1.cmp(&other.1))));
+            elements.extend(weighted.into_iter().map(|(_, element)| element));
         }
     }
     Ok(())

@@ -47,7 +47,7 @@ impl<'a> Options<'a> {
             start: 0,
             count: -1,
         };
-        let leaves_slot = |pattern| cluster && slot_of_pattern(pattern) != Some(Slot::of_key(args[1]).index());
+        let may_cross_slots = |pattern| cluster && slot_of_pattern(pattern) != Some(Slot::of_key(args[1]).index());
         for parsed in SortOption::scan(args) {
             let Parsed { option, values, .. } = parsed?;
             match option {
@@ -61,13 +61,13 @@ impl<'a> Options<'a> {
                 SortOption::Store if may_store => options.store = Some(values[0]),
                 SortOption::Store => return Err(Error::Syntax),
                 SortOption::By if !values[0].contains(&b'*') => options.by = By::Nothing,
-                SortOption::By if leaves_slot(values[0]) => {
+                SortOption::By if may_cross_slots(values[0]) => {
                     return Err(Error::new("ERR BY option of SORT denied in Cluster mode."));
                 }
-                // As in Redis, a later pattern does not turn sorting back on.
+                // As in Redis, once a BY pattern without `*` has disabled sorting, later BY patterns are ignored.
                 SortOption::By if options.by == By::Nothing => {}
                 SortOption::By => options.by = By::Pattern(values[0]),
-                SortOption::Get if values[0] != b"#" && leaves_slot(values[0]) => {
+                SortOption::Get if values[0] != b"#" && may_cross_slots(values[0]) => {
                     return Err(Error::new("ERR GET option of SORT denied in Cluster mode."));
                 }
                 SortOption::Get => options.get.push(values[0]),

@@ -13,8 +13,8 @@ fn bench() -> Bench {
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
         let reply = String::from_utf8(run(bench, line)).unwrap();
-        let words = reply.split("\r\n").filter(|word| !word.starts_with(['*', '$']) || *word == "$-1");
-        assert_eq!(words.collect::<Vec<_>>().join(" ").trim_end(), *expected, "{line}");
+        let items = reply.split("\r\n").filter(|item| !item.starts_with(['*', '$']) || *item == "$-1");
+        assert_eq!(items.collect::<Vec<_>>().join(" ").trim_end(), *expected, "{line}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 /// The documentation of one command or subcommand.
 pub struct Doc {
-    /// The command's full name, as in its row.
+    /// The command's full name, which must match its row in the command table.
     pub name: &'static str,
     /// The Redis version that introduced the command.
     pub since: &'static str,
@@ -10,19 +10,19 @@ pub struct Doc {
     pub summary: &'static str,
     /// The time complexity, or empty if unspecified.
     pub complexity: &'static str,
-    /// Whether only servers send it.
+    /// Whether the command is sent only by servers.
     pub internal: bool,
     /// The version that deprecated the command, and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
-    /// What changed in which version.
+    /// The change history, as pairs of version and description.
     pub history: &'static [(&'static str, &'static str)],
-    /// Its arguments.
+    /// The argument grammar.
     pub args: &'static [Arg],
-    /// The documentation of its subcommands.
+    /// The documentation of the subcommands.
     pub subcommands: &'static [Doc],
 }
 
-/// The documentation of a command without arguments.
+/// Creates a command's documentation, with all optional fields empty.
 pub const fn doc(name: &'static str, since: &'static str, summary: &'static str) -> Doc {
     Doc {
         name,
@@ -63,7 +63,7 @@ impl Doc {
         Doc { args, ..self }
     }
 
-    /// Documents its subcommands.
+    /// Sets the documentation of the subcommands.
     pub const fn subcommands(self, subcommands: &'static [Doc]) -> Doc {
         Doc { subcommands, ..self }
     }
@@ -71,32 +71,32 @@ impl Doc {
 
 /// One argument, or a group of them.
 pub struct Arg {
-    /// Its name.
+    /// The argument's name.
     pub name: &'static str,
     /// The type name shown by COMMAND DOCS.
     pub kind: &'static str,
     /// The index of the key spec that locates this argument.
     pub key_spec: Option<u8>,
-    /// The keyword that precedes the argument or, for a pure token, is the argument.
+    /// The keyword that precedes the argument. A `pure-token` argument consists of this keyword alone.
     pub token: Option<&'static str>,
     /// The version that introduced the argument.
     pub since: Option<&'static str>,
     /// The version that deprecated the argument.
     pub deprecated_since: Option<&'static str>,
-    /// `OPTIONAL`, `MULTIPLE`, `MULTIPLE_TOKEN`.
+    /// A bit mask of `OPTIONAL`, `MULTIPLE` and `MULTIPLE_TOKEN`.
     pub flags: u8,
     /// The members of a group.
     pub members: &'static [Arg],
 }
 
-/// The argument may be left out.
+/// The argument may be omitted.
 pub const OPTIONAL: u8 = 1 << 0;
 /// The argument may be repeated.
 pub const MULTIPLE: u8 = 1 << 1;
 /// The argument may be repeated, each time with its token.
 pub const MULTIPLE_TOKEN: u8 = 1 << 2;
 
-/// Names of the flags, in the order of replies.
+/// The argument flags and their names, in the order in which COMMAND DOCS lists them.
 pub const ARG_FLAG_NAMES: &[(u8, &str)] =
     &[(OPTIONAL, "optional"), (MULTIPLE, "multiple"), (MULTIPLE_TOKEN, "multiple_token")];
 

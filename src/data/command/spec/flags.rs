@@ -10,25 +10,25 @@ pub mod flag {
     pub const READONLY: u32 = 1 << 1;
     /// Rejected when memory use exceeds `maxmemory`.
     pub const DENYOOM: u32 = 1 << 2;
-    /// For administrators.
+    /// An administrative command.
     pub const ADMIN: u32 = 1 << 3;
     /// Part of publish/subscribe.
     pub const PUBSUB: u32 = 1 << 4;
-    /// Not to be called by scripts.
+    /// Not allowed in scripts.
     pub const NOSCRIPT: u32 = 1 << 5;
     /// May block its client.
     pub const BLOCKING: u32 = 1 << 6;
     /// Allowed while the data set is being loaded.
     pub const LOADING: u32 = 1 << 7;
-    /// Allowed on a replica that has lost its primary and serves no stale data.
+    /// Allowed on a replica that is disconnected from its primary, even with `replica-serve-stale-data no`.
     pub const STALE: u32 = 1 << 8;
     /// Not shown to MONITOR.
     pub const SKIP_MONITOR: u32 = 1 << 9;
-    /// Not entered in the slow log.
+    /// Not recorded in the slow log.
     pub const SKIP_SLOWLOG: u32 = 1 << 10;
     /// Runs on an importing slot as if ASKING came before it.
     pub const ASKING: u32 = 1 << 11;
-    /// Constant or logarithmic time.
+    /// Runs in constant or logarithmic time.
     pub const FAST: u32 = 1 << 12;
     /// Allowed before authentication.
     pub const NO_AUTH: u32 = 1 << 13;
@@ -36,20 +36,20 @@ pub mod flag {
     pub const MAY_REPLICATE: u32 = 1 << 14;
     /// May be called without keys (EVAL).
     pub const NO_MANDATORY_KEYS: u32 = 1 << 15;
-    /// Off unless a setting allows it (DEBUG, MODULE). Not shown in replies.
+    /// Disabled unless a setting enables it (DEBUG, MODULE). Not shown in replies.
     pub const PROTECTED: u32 = 1 << 16;
     /// Rejected while a replica loads a new data set and still serves the old one.
     pub const NO_ASYNC_LOADING: u32 = 1 << 17;
     /// Refused inside MULTI.
     pub const NO_MULTI: u32 = 1 << 18;
-    /// Its keys are not all in one fixed range; computed from the key specs.
+    /// The keys are not all in one fixed argument range. This flag is computed from the key specs.
     pub const MOVABLE_KEYS: u32 = 1 << 19;
     /// Allowed while a script is running past its time limit.
     pub const ALLOW_BUSY: u32 = 1 << 20;
     /// Touches keys that are not arguments (SCAN, RANDOMKEY). Not shown in replies.
     pub const TOUCHES_ARBITRARY_KEYS: u32 = 1 << 21;
 
-    /// The flags COMMAND INFO shows, in its order.
+    /// The flags that COMMAND INFO reports and their names, in reply order.
     pub const NAMES: &[(u32, &str)] = &[
         (WRITE, "write"),
         (READONLY, "readonly"),
@@ -73,8 +73,8 @@ pub mod flag {
     ];
 }
 
-/// The categories ACL rules name with `@`.
-#[expect(missing_docs, reason = "each constant is the category of its name")]
+/// Command categories, written as `@name` in ACL rules.
+#[expect(missing_docs, reason = "each constant is named after its category")]
 pub mod acl {
     pub const KEYSPACE: u32 = 1 << 0;
     pub const READ: u32 = 1 << 1;
@@ -155,13 +155,13 @@ pub mod acl {
     }
 }
 
-/// What a command does with a key.
+/// Key access flags, which describe how a command uses a key.
 pub mod access {
-    /// Reads the value, does not change it.
+    /// Reads the value without changing it.
     pub const RO: u16 = 1 << 0;
     /// Changes the value.
     pub const RW: u16 = 1 << 1;
-    /// Replaces the value, whatever it was.
+    /// Overwrites the value, regardless of its previous content.
     pub const OW: u16 = 1 << 2;
     /// Deletes the key.
     pub const RM: u16 = 1 << 3;
@@ -169,7 +169,7 @@ pub mod access {
     pub const ACCESS: u16 = 1 << 4;
     /// Changes data in the value.
     pub const UPDATE: u16 = 1 << 5;
-    /// Adds data without changing what is there.
+    /// Adds data without changing existing data.
     pub const INSERT: u16 = 1 << 6;
     /// Explicitly deletes data from the value.
     pub const DELETE: u16 = 1 << 7;
@@ -180,7 +180,7 @@ pub mod access {
     /// The access flags depend on other arguments.
     pub const VARIABLE_FLAGS: u16 = 1 << 10;
 
-    /// Every access bit, in the order of replies.
+    /// All access flags and their names, in the order in which replies list them.
     pub const NAMES: &[(u16, &str)] = &[
         (RO, "RO"),
         (RW, "RW"),

@@ -1,6 +1,6 @@
 //! The replies of COMMAND and its subcommands.
 //!
-//! The `visible` predicate limits them to the commands available on this node.
+//! The `visible` predicate limits the replies to the commands available on this node.
 
 use super::doc::{ARG_FLAG_NAMES, Arg};
 use super::keys::key_positions;
@@ -18,7 +18,7 @@ pub fn command(args: &[&[u8]], reply: &mut Reply<'_>, visible: impl Fn(&Spec) ->
         return Ok(());
     };
     match name.to_ascii_lowercase().as_slice() {
-        b"count" => reply.int(shown(visible).count() as i64),
+        b"count" => reply.int(visible_commands(visible).count() as i64),
         b"info" if args.is_empty() => infos(reply, visible),
         b"info" => infos_of(args, reply, visible),
         b"docs" => docs(args, reply, visible),
@@ -63,27 +63,27 @@ pub fn help(container: &str, lines: &[&str], reply: &mut Reply<'_>) {
 
 type Visible<'v> = &'v dyn Fn(&Spec) -> bool;
 
-fn shown(visible: Visible<'_>) -> impl Iterator<Item = &'static Spec> {
+fn visible_commands(visible: Visible<'_>) -> impl Iterator<Item = &'static Spec> {
     commands().iter().filter(move |spec| visible(spec))
 }
 
-fn shown_below<'s>(spec: &Spec, visible: Visible<'s>) -> impl Iterator<Item = &'static Spec> + use<'s> {
+fn visible_subcommands<'s>(spec: &Spec, visible: Visible<'s>) -> impl Iterator<Item = &'static Spec> + use<'s> {
     spec.subcommands().iter().filter(move |spec| visible(spec))
 }
 
-fn shown_by_name(name: &[u8], visible: Visible<'_>) -> Option<&'static Spec> {
+fn find_visible(name: &[u8], visible: Visible<'_>) -> Option<&'static Spec> {
     find_full(name).filter(|spec| visible(spec))
 }
 
 fn infos(reply: &mut Reply<'_>, visible: Visible<'_>) {
-    reply.array(shown(visible).count());
-    shown(visible).for_each(|spec| info(spec, reply, visible));
+    reply.array(visible_commands(visible).count());
+    visible_commands(visible).for_each(|spec| info(spec, reply, visible));
 }
 
 fn infos_of(wanted: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) {
     reply.array(wanted.len());
     for name in wanted {
-        match shown_by_name(name, visible) {
+        match find_visible(name, visible) {
             Some(spec) => info(spec, reply, visible),
             None => reply.null(),
         }
@@ -104,11 +104,11 @@ fn info(spec: &Spec, reply: &mut Reply<'_>, visible: Visible<'_>) {
     spec.tips().iter().for_each(|tip| text(tip, reply));
     reply.set(spec.key_specs().len());
     spec.key_specs().iter().for_each(|keys| key_spec(keys, reply));
-    match shown_below(spec, visible).count() {
+    match visible_subcommands(spec, visible).count() {
         0 => reply.set(0),
         count => reply.array(count),
     }
-    shown_below(spec, visible).for_each(|sub| info(sub, reply, visible));
+    visible_subcommands(spec, visible).for_each(|sub| info(sub, reply, visible));
 }
 
 fn categories(spec: &Spec, reply: &mut Reply<'_>) {
@@ -174,8 +174,8 @@ fn typed_head(kind: &str, fields: usize, reply: &mut Reply<'_>) {
 
 fn docs(wanted: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) {
     let specs: Vec<&Spec> = match wanted {
-        [] => shown(visible).collect(),
-        _ => wanted.iter().filter_map(|name| shown_by_name(name, visible)).collect(),
+        [] => visible_commands(visible).collect(),
+        _ => wanted.iter().filter_map(|name| find_visible(name, visible)).collect(),
     };
     reply.map(specs.len());
     for spec in specs {
@@ -186,7 +186,7 @@ fn docs(wanted: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) {
 
 fn doc(spec: &Spec, reply: &mut Reply<'_>, visible: Visible<'_>) {
     let doc = spec.doc();
-    let subcommands = shown_below(spec, visible).count();
+    let subcommands = visible_subcommands(spec, visible).count();
     let texts =
         [("summary", doc.summary), ("since", doc.since), ("group", spec.group()), ("complexity", doc.complexity)];
     let texts = texts.iter().filter(|(_, value)| !value.is_empty());
@@ -227,7 +227,7 @@ fn doc(spec: &Spec, reply: &mut Reply<'_>, visible: Visible<'_>) {
     if subcommands > 0 {
         text("subcommands", reply);
         reply.map(subcommands);
-        for sub in shown_below(spec, visible) {
+        for sub in visible_subcommands(spec, visible) {
             text(sub.full_name(), reply);
             self::doc(sub, reply, visible);
         }
@@ -267,8 +267,8 @@ fn argument(arg: &Arg, reply: &mut Reply<'_>) {
 
 fn list(options: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) -> Result<(), Error> {
     let filter = Filter::parse(options)?;
-    let with_subcommands = |spec| std::iter::once(spec).chain(shown_below(spec, visible));
-    let listed = || shown(visible).flat_map(with_subcommands).filter(|spec| filter.accepts(spec));
+    let with_subcommands = |spec| std::iter::once(spec).chain(visible_subcommands(spec, visible));
+    let listed = || visible_commands(visible).flat_map(with_subcommands).filter(|spec| filter.accepts(spec));
     reply.array(listed().count());
     listed().for_each(|spec| text(spec.full_name(), reply));
     Ok(())
@@ -277,7 +277,7 @@ fn list(options: &[&[u8]], reply: &mut Reply<'_>, visible: Visible<'_>) -> Resul
 /// The FILTERBY option of COMMAND LIST.
 enum Filter<'a> {
     All,
-    /// The module's command group.
+    /// The module's command group, or `None` for an unknown module.
     Module(Option<&'static str>),
     Category(Option<u32>),
     Pattern(&'a [u8]),
@@ -286,10 +286,10 @@ enum Filter<'a> {
 impl<'a> Filter<'a> {
     /// Parses the optional `FILTERBY kind value`.
     fn parse(options: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
-        let [word, kind, value] = options else {
+        let [keyword, kind, value] = options else {
             return if options.is_empty() { Ok(Filter::All) } else { Err(Error::Syntax) };
         };
-        if !word.eq_ignore_ascii_case(b"filterby") {
+        if !keyword.eq_ignore_ascii_case(b"filterby") {
             return Err(Error::Syntax);
         }
         match kind.to_ascii_lowercase().as_slice() {
@@ -310,7 +310,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// COMMAND GETKEYS and GETKEYSANDFLAGS: `write` writes a key and its access bits.
+/// Executes COMMAND GETKEYS or GETKEYSANDFLAGS. `write` receives each key and its access flags, and writes one reply element.
 fn keys(
     command: &[&[u8]],
     reply: &mut Reply<'_>,
@@ -357,8 +357,8 @@ mod tests {
     use super::*;
     use crate::resp::Proto;
 
-    /// The reply to a command line, its lines joined by spaces.
-    fn ask(proto: Proto, line: &str, visible: impl Fn(&Spec) -> bool) -> String {
+    /// Runs `line` and returns the reply, with each CRLF replaced by a space.
+    fn run(proto: Proto, line: &str, visible: impl Fn(&Spec) -> bool) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, proto);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     fn reply_to(line: &str) -> String {
-        ask(Proto::Resp2, line, |_| true)
+        run(Proto::Resp2, line, |_| true)
     }
 
     #[test]
@@ -383,7 +383,7 @@ mod tests {
         let keys3 = "%3 $5 flags ~2 +RO +access $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 \
                      $9 find_keys %2 $4 type $5 range $4 spec %3 $7 lastkey :0 $7 keystep :1 $5 limit :0";
         assert_eq!(
-            ask(Proto::Resp3, "COMMAND INFO get nope", |_| true),
+            run(Proto::Resp3, "COMMAND INFO get nope", |_| true),
             format!("*2 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~3 +@read +@string +@fast ~0 ~1 {keys3} ~0 _")
         );
     }
@@ -392,7 +392,7 @@ mod tests {
     fn docs_omits_unknown_commands() {
         let summary = "Discards the queued commands of a transaction.";
         assert_eq!(
-            ask(Proto::Resp3, "COMMAND DOCS discard nope", |_| true),
+            run(Proto::Resp3, "COMMAND DOCS discard nope", |_| true),
             format!(
                 "%1 $7 discard %4 $7 summary ${} {summary} $5 since $5 2.0.0 $5 group $12 transactions \
                  $10 complexity $45 O(N), when N is the number of queued commands",
@@ -431,12 +431,15 @@ mod tests {
     #[test]
     fn hidden_commands_are_omitted() {
         let visible = |spec: &Spec| ["get", "config", "config|get"].contains(&spec.full_name());
-        let ask = |line| ask(Proto::Resp2, line, visible);
-        assert_eq!(ask("COMMAND COUNT"), ":2");
-        assert_eq!(ask("COMMAND LIST"), "*3 $3 get $6 config $10 config|get");
-        assert_eq!(ask("COMMAND INFO set config|set"), "*2 $-1 $-1");
-        assert!(ask("COMMAND INFO config").ends_with("*0 *0 *0"), "the only subcommand comes last and has none");
-        assert_eq!(ask("COMMAND GETKEYS set a b"), "-ERR Invalid command specified");
+        let run = |line| run(Proto::Resp2, line, visible);
+        assert_eq!(run("COMMAND COUNT"), ":2");
+        assert_eq!(run("COMMAND LIST"), "*3 $3 get $6 config $10 config|get");
+        assert_eq!(run("COMMAND INFO set config|set"), "*2 $-1 $-1");
+        assert!(
+            run("COMMAND INFO config").ends_with("*0 *0 *0"),
+            "the only subcommand must come last and have no subcommands"
+        );
+        assert_eq!(run("COMMAND GETKEYS set a b"), "-ERR Invalid command specified");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Which arguments of a command are keys, and what it does with them.
+//! Key extraction: finds the key arguments of a command and their access flags.
 //!
 //! [`key_positions`] is the single source of truth: routing, ACL, COMMAND GETKEYS and the proxy all use it. It follows the
-//! command's key specs, or calls its key extraction function if the keys depend on options. It rejects nothing: it may find no
-//! keys in a malformed command, whose handler then reports the error without accessing any key.
+//! command's key specs, or calls the command's key extraction function if the keys depend on options. It never fails, but may
+//! return no keys for a malformed command. The handler then reports the error without accessing any key.
 
 use super::Spec;
 use super::flags::access::{ACCESS, DELETE, OW, RM, RO, RW, UPDATE};
@@ -37,7 +37,7 @@ pub fn key_positions(spec: &Spec, args: &[&[u8]]) -> KeyUses {
     found
 }
 
-/// Returns the arguments that one key spec selects, or `None` if it does not fit `args`.
+/// Returns the argument indexes that one key spec selects, or `None` if the key spec cannot be applied to `args`.
 fn positions(spec: &KeySpec, args: &[&[u8]]) -> Option<impl Iterator<Item = usize>> {
     let Begin::Index(begin) = spec.begin else { return None };
     let begin = begin as usize;
@@ -70,19 +70,19 @@ fn leading_integer(text: &[u8]) -> i64 {
     if negative { -value } else { value }
 }
 
-/// SORT_RO: only the source key. The keys that BY and GET read cannot be determined from the arguments.
+/// Extracts the source key of SORT_RO. The keys that BY and GET read cannot be determined from the arguments.
 pub(super) fn sort_ro(_: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: RO | ACCESS });
 }
 
-/// SORT: the source key as in [`sort_ro`], and the destination of the last STORE.
+/// Extracts the keys of SORT: the source, as in [`sort_ro`], and the destination of the last STORE option.
 pub(super) fn sort(args: &[&[u8]], out: &mut KeyUses) {
     sort_ro(args, out);
     let store = SortOption::scan(args).flatten().filter(|parsed| parsed.option == SortOption::Store).last();
     out.extend(store.map(|store| KeyUse { position: store.index, access: OW | UPDATE }));
 }
 
-/// Returns whether SORT's BY or GET name keys by a pattern.
+/// Returns whether a SORT command has a BY or GET pattern that contains `*`, and therefore reads other keys.
 pub fn has_sort_pattern(args: &[&[u8]]) -> bool {
     let mut options = SortOption::scan(args).flatten();
     options.any(|parsed| matches!(parsed.option, SortOption::By | SortOption::Get) && parsed.values[0].contains(&b'*'))
@@ -104,7 +104,7 @@ pub fn sort_reach(spec: &Spec, args: &[&[u8]]) -> Option<&'static str> {
     None
 }
 
-/// MIGRATE: argument 3, or all that follows KEYS if that argument is empty.
+/// Extracts the keys of MIGRATE: all arguments after KEYS if that option is present, or `args[3]` otherwise.
 pub(super) fn migrate(args: &[&[u8]], out: &mut KeyUses) {
     let keys = match MigrateOption::scan(args).flatten().find(|parsed| parsed.option == MigrateOption::Keys) {
         None => 3..4,
@@ -115,13 +115,13 @@ pub(super) fn migrate(args: &[&[u8]], out: &mut KeyUses) {
     out.extend(keys.map(|position| KeyUse { position, access: RW | ACCESS | DELETE }));
 }
 
-/// GEORADIUS and GEORADIUSBYMEMBER: the source, and the last STORE or STOREDIST.
+/// Extracts the keys of GEORADIUS and GEORADIUSBYMEMBER: the source, and the destination of the last STORE or STOREDIST option.
 pub(super) fn georadius<const FIRST_OPTION: usize>(args: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: RO | ACCESS });
     out.extend(georadius_destination(args, FIRST_OPTION).map(|position| KeyUse { position, access: OW | UPDATE }));
 }
 
-/// XREAD and XREADGROUP: the first half of what follows STREAMS.
+/// Extracts the keys of XREAD and XREADGROUP: the first half of the arguments after STREAMS.
 pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
     let streams = XreadOption::scan(args).map_while(Result::ok).find(|parsed| parsed.option == XreadOption::Streams);
     if let Some(streams) = streams.filter(|streams| streams.values.len().is_multiple_of(2)) {
@@ -130,26 +130,26 @@ pub(super) fn xread(args: &[&[u8]], out: &mut KeyUses) {
     }
 }
 
-/// SET: the GET option adds read access.
+/// Extracts the key of SET. The GET option adds read access.
 pub(super) fn set(args: &[&[u8]], out: &mut KeyUses) {
     let reads = args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"get"));
     out.push(KeyUse { position: 1, access: if reads { RW | ACCESS | UPDATE } else { OW | UPDATE } });
 }
 
-/// DELEX: with a condition, the value is compared before the deletion, so the key is flagged RW instead of RM.
+/// Extracts the key of DELEX. A conditional DELEX compares the value before deleting it, so its key is flagged RW instead of RM.
 pub(super) fn delex(args: &[&[u8]], out: &mut KeyUses) {
     out.push(KeyUse { position: 1, access: if args.len() > 2 { RW | DELETE } else { RM | DELETE } });
 }
 
-/// BITFIELD: read-only if every operation is a GET.
+/// Extracts the key of BITFIELD. Access is read-only if every operation is a GET.
 pub(super) fn bitfield(args: &[&[u8]], out: &mut KeyUses) {
     let mut at = 2;
     let only_reads = loop {
         let Some(arg) = args.get(at) else { break true };
-        let left = args.len() - at - 1;
-        at += if arg.eq_ignore_ascii_case(b"get") && left >= 2 {
+        let remaining = args.len() - at - 1;
+        at += if arg.eq_ignore_ascii_case(b"get") && remaining >= 2 {
             3
-        } else if arg.eq_ignore_ascii_case(b"overflow") && left >= 1 {
+        } else if arg.eq_ignore_ascii_case(b"overflow") && remaining >= 1 {
             2
         } else {
             break false;
@@ -165,12 +165,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn words(line: &str) -> Vec<&[u8]> {
-        line.split(' ').map(|word| if word == "_" { b"" } else { word.as_bytes() }).collect()
+    fn split_args(line: &str) -> Vec<&[u8]> {
+        line.split(' ').map(|arg| if arg == "_" { b"" } else { arg.as_bytes() }).collect()
     }
 
     fn found(line: &str) -> Vec<(usize, u16)> {
-        let out = key_positions(lookup(&words(line)).expect(line), &words(line));
+        let out = key_positions(lookup(&split_args(line)).expect(line), &split_args(line));
         out.iter().map(|key| (key.position, key.access)).collect()
     }
 
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn first_key_position() {
-        let first = |line| first_key(lookup(&words(line)).expect(line), &words(line));
+        let first = |line| first_key(lookup(&split_args(line)).expect(line), &split_args(line));
         assert_eq!(first("GET a"), Some(1));
         assert_eq!(first("OBJECT ENCODING a"), Some(2));
         assert_eq!(first("EVAL s 1 a"), Some(3));

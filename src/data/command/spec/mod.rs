@@ -4,8 +4,8 @@
 //! combines them at compile time and looks up commands by name. [`keys`] finds the keys among a command's arguments, and
 //! [`introspect`] implements COMMAND. All of it is constant data and pure functions, usable from any thread.
 //!
-//! The metadata matches COMMAND INFO and COMMAND DOCS of Redis 7.0.15. Routing tips match current Redis and Valkey,
-//! because clients act on them.
+//! The metadata matches COMMAND INFO and COMMAND DOCS of Redis 7.0.15. The command tips for routing match current Redis and
+//! Valkey instead, because clients use them to route commands.
 
 pub mod doc;
 mod docs;
@@ -23,7 +23,7 @@ pub use row::{Begin, Find, KeyRange, KeySpec, KeyUse, KeyUses, Keys};
 pub use table::{COUNT, TOP_LEVEL, all, commands, find, find_full};
 
 use crate::resp::Error;
-use row::{FEW_KEYS, Row};
+use row::{INLINE_KEYS, Row};
 use smallvec::SmallVec;
 use std::fmt;
 use table::Folded;
@@ -47,8 +47,8 @@ pub struct Spec {
 
 impl Spec {
     const fn new(row: &'static Row, doc: &'static Doc, group: &'static str, id: usize) -> Spec {
-        assert!(same(row.name, doc.name), "a group's docs must be in the same order as its rows");
-        let name = after_bar(row.name);
+        assert!(str_eq(row.name, doc.name), "a group's docs must be in the same order as its rows");
+        let name = short_name(row.name);
         let (range, movable) = KeyRange::of(row.keys);
         Spec {
             folded: Folded::of(name.as_bytes()).expect("names have at most 24 bytes"),
@@ -72,7 +72,7 @@ impl Spec {
     }
 
     /// Marks this as a subcommand of `container`.
-    const fn below(self, container: &Spec) -> Spec {
+    const fn with_container(self, container: &Spec) -> Spec {
         Spec { container: Some(container.id), ..self }
     }
 
@@ -83,8 +83,8 @@ impl Spec {
         if first > 0 && first == last && !self.has_movable_keys() { first as u8 } else { 0 }
     }
 
-    /// Returns the indexes of all its keys in `args`.
-    pub fn key_indexes(&self, args: &[&[u8]]) -> SmallVec<[usize; FEW_KEYS]> {
+    /// Returns the indexes of all keys in `args`.
+    pub fn key_indexes(&self, args: &[&[u8]]) -> SmallVec<[usize; INLINE_KEYS]> {
         keys::key_positions(self, args).iter().map(|key| key.position).collect()
     }
 
@@ -113,12 +113,12 @@ impl Spec {
         self.row.name
     }
 
-    /// Returns the lower-case name without the container: `get` for both GET and CONFIG GET.
+    /// Returns the lower-case name without the parent command: `get` for both GET and CONFIG GET.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Returns how many arguments it takes, name included; negative means at least that many.
+    /// Returns the number of arguments, including the command name. A negative value `-n` means at least `n`.
     pub fn arity(&self) -> i8 {
         self.arity
     }
@@ -129,7 +129,7 @@ impl Spec {
         self.flags
     }
 
-    /// Returns whether it has any of these [`flag`] bits.
+    /// Returns whether the command has any of the given [`flag`] bits.
     #[inline]
     pub fn is(&self, flags: u32) -> bool {
         self.flags & flags != 0
@@ -156,7 +156,7 @@ impl Spec {
         self.is(flag::MOVABLE_KEYS)
     }
 
-    /// Returns whether the command can have keys. Shard channels do not count.
+    /// Returns whether the command can have keys. Shard channels are not considered keys.
     pub fn has_keys(&self) -> bool {
         self.row.get_keys.is_some() || self.row.keys.iter().any(|keys| keys.access & access::NOT_KEY == 0)
     }
@@ -166,12 +166,12 @@ impl Spec {
         self.row.get_keys
     }
 
-    /// Hints for clients and proxies.
+    /// Returns the command tips, which are hints for clients and proxies.
     pub fn tips(&self) -> &'static [&'static str] {
         self.row.tips
     }
 
-    /// The group of commands it belongs to.
+    /// Returns the name of the command's group, such as `string`.
     pub fn group(&self) -> &'static str {
         self.group
     }
@@ -198,7 +198,7 @@ impl Spec {
         self.container.map(|id| &all()[usize::from(id)])
     }
 
-    /// Returns whether `argc` is a valid argument count. It includes the command and subcommand names.
+    /// Returns whether `argc` is a valid argument count. The count includes the command and subcommand names.
     #[inline]
     pub fn arity_fits(&self, argc: usize) -> bool {
         argc as isize == isize::from(self.arity) || self.arity < 0 && argc >= usize::from(self.arity.unsigned_abs())
@@ -244,8 +244,8 @@ fn unknown(args: &[&[u8]], visible: &impl Fn(&Spec) -> bool) -> Error {
     }
 }
 
-/// The last part of a full name.
-const fn after_bar(full_name: &str) -> &str {
+/// Returns the part of `full_name` after `|`, or the whole name if there is no `|`.
+const fn short_name(full_name: &str) -> &str {
     let bytes = full_name.as_bytes();
     let mut start = bytes.len();
     while start > 0 && bytes[start - 1] != b'|' {
@@ -255,7 +255,7 @@ const fn after_bar(full_name: &str) -> &str {
 }
 
 /// Compares two strings in a const context.
-const fn same(a: &str, b: &str) -> bool {
+const fn str_eq(a: &str, b: &str) -> bool {
     let (a, b) = (a.as_bytes(), b.as_bytes());
     let mut i = 0;
     while i < a.len() && i < b.len() && a[i] == b[i] {
@@ -268,7 +268,7 @@ const fn same(a: &str, b: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn refusal(line: &str) -> String {
+    fn resolve_error(line: &str) -> String {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         resolve(&args, |_| true).err().map(|error| error.to_string()).unwrap_or_default()
     }
@@ -283,15 +283,15 @@ mod tests {
 
     #[test]
     fn arity_error_uses_full_name() {
-        assert_eq!(refusal("GET"), "ERR wrong number of arguments for 'get' command");
-        assert_eq!(refusal("CONFIG GET"), "ERR wrong number of arguments for 'config|get' command");
-        assert_eq!(refusal("CONFIG"), "ERR wrong number of arguments for 'config' command");
+        assert_eq!(resolve_error("GET"), "ERR wrong number of arguments for 'get' command");
+        assert_eq!(resolve_error("CONFIG GET"), "ERR wrong number of arguments for 'config|get' command");
+        assert_eq!(resolve_error("CONFIG"), "ERR wrong number of arguments for 'config' command");
     }
 
     #[test]
     fn unknown_command_and_subcommand_errors() {
-        assert_eq!(refusal("foo a"), "ERR unknown command 'foo', with args beginning with: 'a' ");
-        assert_eq!(refusal("config foo"), "ERR unknown subcommand 'foo'. Try CONFIG HELP.");
+        assert_eq!(resolve_error("foo a"), "ERR unknown command 'foo', with args beginning with: 'a' ");
+        assert_eq!(resolve_error("config foo"), "ERR unknown subcommand 'foo'. Try CONFIG HELP.");
     }
 
     #[test]

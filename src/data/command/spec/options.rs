@@ -1,11 +1,12 @@
 //! Option grammars of the commands whose keys are found by parsing their options.
 //!
-//! The handler and key extraction both read options through [`scan`]. An option that is missing here is a syntax error to the
-//! handler, so the two cannot disagree about which argument is a key.
+//! A command's handler and its key extraction function both parse options with [`scan`], so they cannot disagree about which
+//! arguments are keys. The handler rejects any option that is not listed here with a syntax error.
 
 use crate::resp::Error;
 
-/// A command's options: the keyword, its meaning, and the number of values after it.
+/// A command's options. Each entry has the keyword, the value that identifies the option, and the number of arguments after the
+/// keyword.
 type Grammar<T> = &'static [(&'static str, T, usize)];
 
 /// The value count of an option that takes all remaining arguments.
@@ -13,11 +14,11 @@ const REST: usize = usize::MAX;
 
 /// One option of a command.
 pub struct Parsed<'s, 'a, T> {
-    /// Which option it is.
+    /// The option that the keyword selects.
     pub option: T,
-    /// The argument index of its first value.
+    /// The argument index of the option's first value.
     pub index: usize,
-    /// Its values.
+    /// The option's values.
     pub values: &'s [&'a [u8]],
 }
 
@@ -39,7 +40,7 @@ pub fn scan<'s, 'a, T: Copy>(
     })
 }
 
-/// Declares an enum of options, whose `scan` reads them from the given argument index on.
+/// Declares an enum of options, with a `scan` function that parses them starting at argument index `$first`.
 macro_rules! grammar {
     ($(#[$doc:meta])* $name:ident from $first:literal { $($option:ident: $values:expr),* }) => {
         $(#[$doc])*
@@ -76,7 +77,8 @@ grammar! {
     MigrateOption from 6 { Copy: 0, Replace: 0, Auth: 1, Auth2: 2, Keys: REST }
 }
 
-/// Returns the index of the destination of GEORADIUS or GEORADIUSBYMEMBER, whose options start at `first`. The last one wins.
+/// Returns the argument index of the destination key of GEORADIUS or GEORADIUSBYMEMBER. The options start at index `first`. If
+/// there are several STORE or STOREDIST options, the last one applies.
 pub fn georadius_destination(args: &[&[u8]], first: usize) -> Option<usize> {
     scan(&[("store", (), 1), ("storedist", (), 1)], args, first).flatten().last().map(|store| store.index)
 }

@@ -3,13 +3,13 @@
 use smallvec::SmallVec;
 
 /// The number of keys that a key list holds without allocating.
-pub const FEW_KEYS: usize = 10;
+pub const INLINE_KEYS: usize = 10;
 
 /// The keys of a command.
-pub type Keys<'a> = SmallVec<[&'a [u8]; FEW_KEYS]>;
+pub type Keys<'a> = SmallVec<[&'a [u8]; INLINE_KEYS]>;
 
 /// The positions and access flags of a command's keys.
-pub type KeyUses = SmallVec<[KeyUse; FEW_KEYS]>;
+pub type KeyUses = SmallVec<[KeyUse; INLINE_KEYS]>;
 
 /// One argument that is a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,18 +20,19 @@ pub struct KeyUse {
     pub access: u16,
 }
 
-/// Adds a command's keys to a list.
+/// A key extraction function. It receives a command's arguments, and appends the position and access flags of each key to the
+/// list.
 pub type GetKeys = fn(&[&[u8]], &mut KeyUses);
 
-/// One command or subcommand as its group's file declares it.
+/// The declaration of one command or subcommand.
 pub struct Row {
     /// The full name, lower case: `get`, `config|get`.
     pub name: &'static str,
-    /// How many arguments, name included; negative means at least that many.
+    /// The number of arguments, including the command name. A negative value `-n` means at least `n`.
     pub arity: i8,
     /// [`flag`](super::flag) bits.
     pub flags: u32,
-    /// [`acl`](super::acl) bits beyond those the flags imply.
+    /// The explicit [`acl`](super::acl) categories. The command also belongs to the categories that `flags` implies.
     pub categories: u32,
     /// The key specs.
     pub keys: &'static [KeySpec],
@@ -39,11 +40,11 @@ pub struct Row {
     pub get_keys: Option<GetKeys>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
-    /// Its subcommands, which make it a container.
+    /// The subcommands. A command with subcommands is called a container.
     pub subcommands: &'static [Row],
 }
 
-/// A command that has no keys and belongs to no category beyond those its flags imply.
+/// Declares a command without keys or explicit ACL categories.
 pub const fn row(name: &'static str, arity: i8, flags: u32) -> Row {
     Row { name, arity, flags, categories: 0, keys: &[], get_keys: None, tips: &[], subcommands: &[] }
 }
@@ -84,9 +85,9 @@ impl Row {
 pub struct KeySpec {
     /// [`access`](super::access) bits.
     pub access: u16,
-    /// Where the search begins.
+    /// The position at which the search for keys begins.
     pub begin: Begin,
-    /// Which arguments from there are keys.
+    /// The rule that selects the keys, starting at `begin`.
     pub find: Find,
     /// A human-readable note, or empty.
     pub note: &'static str,
@@ -96,7 +97,8 @@ pub struct KeySpec {
 pub enum Begin {
     /// At a fixed argument index.
     Index(i8),
-    /// After a keyword. The search for it starts at the given index, and runs backwards from the end if that is negative.
+    /// After a keyword. The search for the keyword starts at the given index. A negative index counts from the end of the
+    /// command, and the search then runs backwards.
     Keyword(&'static str, i8),
     /// Cannot be expressed as a key spec.
     Unknown,
@@ -136,7 +138,7 @@ pub const fn from(index: i8, access: u16) -> KeySpec {
     range(index, -1, 1, access)
 }
 
-/// Keys from `index` to `last`, every `step` arguments.
+/// Keys every `step` arguments, from `index` to `index + last`. A negative `last` counts from the end of the command.
 pub const fn range(index: i8, last: i8, step: u8, access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, note: "" }
 }
@@ -147,7 +149,8 @@ pub const fn counted(index: i8, access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Index(index), find, note: "" }
 }
 
-/// `last + 1` keys after `keyword`. The search for the keyword begins at index `start`.
+/// `last + 1` keys after `keyword`, or all remaining arguments if `last` is -1. The search for the keyword begins at index
+/// `start`.
 pub const fn after(keyword: &'static str, start: i8, last: i8, access: u16) -> KeySpec {
     KeySpec { access, begin: Begin::Keyword(keyword, start), find: Find::Range { last, step: 1, limit: 0 }, note: "" }
 }

@@ -3,7 +3,7 @@
 use super::Spec;
 use super::groups::{GROUPS, Group};
 
-/// The number of top-level commands. Their IDs precede those of subcommands.
+/// The number of top-level commands. Their IDs are lower than all subcommand IDs.
 pub const TOP_LEVEL: usize = count(false);
 /// The number of commands and subcommands, and the exclusive upper bound of [`Spec::id`].
 pub const COUNT: usize = count(true);
@@ -37,7 +37,7 @@ const fn build() -> [Spec; COUNT] {
             assert!(row.subcommands.len() == doc.subcommands.len(), "every subcommand is documented");
             let mut s = 0;
             while s < row.subcommands.len() {
-                table[sub] = Spec::new(&row.subcommands[s], &doc.subcommands[s], name, sub).below(&table[top]);
+                table[sub] = Spec::new(&row.subcommands[s], &doc.subcommands[s], name, sub).with_container(&table[top]);
                 sub += 1;
                 s += 1;
             }
@@ -49,12 +49,12 @@ const fn build() -> [Spec; COUNT] {
     table
 }
 
-/// All commands, without their subcommands.
+/// Returns all top-level commands.
 pub fn commands() -> &'static [Spec] {
     &TABLE[..TOP_LEVEL]
 }
 
-/// All commands and subcommands; each one's index is its id.
+/// Returns all commands and subcommands, indexed by ID.
 pub fn all() -> &'static [Spec] {
     &TABLE
 }
@@ -113,7 +113,8 @@ impl Folded {
     }
 }
 
-/// Loads up to 8 bytes as a little-endian `u64`. The two 4-byte loads may overlap, which is harmless with OR.
+/// Loads up to 8 bytes as a little-endian `u64`. The two 4-byte loads may overlap, because ORing a byte with itself does not
+/// change it.
 #[inline]
 const fn word(bytes: &[u8]) -> u64 {
     if let (Some(first), Some(last)) = (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
@@ -133,8 +134,8 @@ const fn word(bytes: &[u8]) -> u64 {
 const fn lower(word: u64) -> u64 {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGH: u64 = ONES * 0x80;
-    // Clear each byte's high bit, so that additions cannot carry into the next byte. The high bits of the two sums then
-    // mark the bytes that are at least 'A', and those greater than 'Z'.
+    // Clear each byte's high bit, so that additions cannot carry into the next byte. A byte's high bit is then set in `from_a` if
+    // the byte is at least 'A', and in `beyond_z` if it is greater than 'Z'.
     let low = word & !HIGH;
     let from_a = low + ONES * (0x80 - b'A' as u64);
     let beyond_z = low + ONES * (0x7f - b'Z' as u64);
@@ -142,7 +143,7 @@ const fn lower(word: u64) -> u64 {
     word | capitals >> 2
 }
 
-/// At least four buckets per command, so that most lookups need one probe.
+/// The size of `INDEX`. There are at least four buckets per command, so that most lookups need one probe.
 const BUCKETS: usize = 2048;
 const _: () = assert!(BUCKETS.is_power_of_two() && BUCKETS >= 4 * TOP_LEVEL);
 
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn command_count() {
-        // Newer hash, string and stream commands, then CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS and WAITAOF.
+        // Commands added since Redis 7.0: hash, string and stream commands, then CLUSTERSCAN, COMMANDLOG, HOTKEYS, TRIMSLOTS and
+        // WAITAOF.
         let newer = 12 + 5 + 5 + 5;
         // Newer subcommands of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS and SCRIPT.
         let subcommands = 6 + 8 + 4 + 5 + 1;
@@ -194,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_dense_and_subcommands_know_their_container() {
+    fn ids_are_dense_and_subcommands_link_to_their_container() {
         for (index, spec) in all().iter().enumerate() {
             assert_eq!(spec.id(), index);
             for sub in spec.subcommands() {

@@ -12,15 +12,15 @@ use crate::resp::Error;
 use smallvec::SmallVec;
 
 /// The maximum number of expired idempotent IDs that one XADD frees.
-const EXPIRED_PER_ADD: usize = 8;
+const MAX_EXPIRED_PER_ADD: usize = 8;
 
 /// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let limits = limits(exec);
     let options = args::options(args, true, limits.entries)?;
-    let pairs = options.id.map(|(_, place)| &args[place + 1..]).unwrap_or_default();
-    let Some((new, place)) = options.id.filter(|_| pairs.len() >= 2 && pairs.len() % 2 == 0) else {
+    let pairs = options.id.map(|(_, id_index)| &args[id_index + 1..]).unwrap_or_default();
+    let Some((new, id_index)) = options.id.filter(|_| pairs.len() >= 2 && pairs.len() % 2 == 0) else {
         return Err(Error::Arity("xadd".into()));
     };
     if new == NewId::Given(Id::ZERO) {
@@ -46,7 +46,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         };
         stream.push(id, pairs, limits);
         if let Some(state) = &mut stream.idempotency {
-            state.expire(wall_clock, EXPIRED_PER_ADD);
+            state.expire(wall_clock, MAX_EXPIRED_PER_ADD);
         }
         if let Some(trim) = options.trim {
             trimmed = Deleted::by_trim(stream, trim, options.references);
@@ -77,10 +77,10 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let mut digits = itoa::Buffer::new();
     let mut command = SmallVec::<[&[u8]; 16]>::new();
     if options.trim.is_some_and(|trim| trim.about) {
-        // A replica may split the stream into nodes differently, so an approximate trim replicates as an exact one.
+        // A replica may split the stream into nodes differently, so an approximate trim is replicated as an exact one.
         command.extend([args[0], key.bytes, b"MAXLEN", b"=", digits.format(length).as_bytes()]);
     } else {
-        command.extend_from_slice(&args[..place]);
+        command.extend_from_slice(&args[..id_index]);
     }
     command.push(id.as_bytes());
     command.extend_from_slice(pairs);
@@ -94,9 +94,9 @@ pub fn limits(exec: &Exec<'_>) -> NodeLimits {
     NodeLimits { bytes: limits.stream_node_bytes, entries: limits.stream_node_entries }
 }
 
-/// The id of a new entry.
+/// Returns the ID for a new entry, or an error if that ID would not be greater than the stream's last ID.
 fn next_id(stream: &Stream, new: NewId, now: u64) -> Result<Id, Error> {
-    const SMALL: &str = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+    const ID_TOO_SMALL: &str = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
     let last = stream.last_id;
     if last == Id::MAX {
         return Err(Error::new("ERR The stream has exhausted the last possible ID, unable to add more items"));
@@ -108,5 +108,5 @@ fn next_id(stream: &Stream, new: NewId, now: u64) -> Result<Id, Error> {
         NewId::InMillisecond(ms) => Some(Id { ms, seq: 0 }),
         NewId::Given(id) => Some(id),
     };
-    id.filter(|id| *id > last).ok_or_else(|| Error::new(SMALL))
+    id.filter(|id| *id > last).ok_or_else(|| Error::new(ID_TOO_SMALL))
 }

@@ -13,21 +13,21 @@ fn parse_u64(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0, add).filter(|_| !text.is_empty())
 }
 
-/// Parses `ms-seq` or `ms`. The sequence number defaults to `missing`.
-pub fn id(text: &[u8], missing: u64) -> Result<Id, Error> {
+/// Parses `ms-seq` or `ms`. The sequence number defaults to `default_seq`.
+pub fn id(text: &[u8], default_seq: u64) -> Result<Id, Error> {
     let parsed = match memchr::memchr(b'-', text) {
         Some(at) => parse_u64(&text[..at]).zip(parse_u64(&text[at + 1..])),
-        None => parse_u64(text).map(|ms| (ms, missing)),
+        None => parse_u64(text).map(|ms| (ms, default_seq)),
     };
     parsed.filter(|_| text.len() < 128).map(|(ms, seq)| Id { ms, seq }).ok_or_else(|| BAD_ID)
 }
 
 /// Parses an ID, also accepting `-` for the minimum and `+` for the maximum.
-pub fn id_or_end(text: &[u8], missing: u64) -> Result<Id, Error> {
+pub fn id_or_end(text: &[u8], default_seq: u64) -> Result<Id, Error> {
     match text {
         b"-" => Ok(Id::ZERO),
         b"+" => Ok(Id::MAX),
-        text => id(text, missing),
+        text => id(text, default_seq),
     }
 }
 
@@ -69,18 +69,18 @@ pub struct Trim {
     pub limit: u64,
 }
 
-/// The options of XADD, up to its id, and of XTRIM.
+/// The parsed options of XADD or XTRIM. For XADD, they include the entry ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options<'a> {
     /// The trimming options.
     pub trim: Option<Trim>,
-    /// NOMKSTREAM.
+    /// NOMKSTREAM: do not create the stream if the key is missing.
     pub no_new: bool,
     /// KEEPREF, DELREF or ACKED, if given.
     pub references: Option<References>,
-    /// The producer of IDMP or IDMPAUTO.
+    /// The producer ID given with IDMP or IDMPAUTO.
     pub producer: Option<&'a [u8]>,
-    /// The idempotent ID of IDMP.
+    /// The idempotent ID given with IDMP.
     pub iid: Option<&'a [u8]>,
     /// XADD's ID and its argument index.
     pub id: Option<(NewId, usize)>,
@@ -100,8 +100,8 @@ impl<'a> Options<'a> {
 }
 
 /// Parses KEEPREF, DELREF or ACKED. Returns `None` for any other argument.
-pub fn references(word: &[u8]) -> Option<References> {
-    match to_lower(word).as_slice() {
+pub fn references(keyword: &[u8]) -> Option<References> {
+    match to_lower(keyword).as_slice() {
         b"keepref" => Some(References::Keep),
         b"delref" => Some(References::Delete),
         b"acked" => Some(References::Respect),
@@ -109,79 +109,84 @@ pub fn references(word: &[u8]) -> Option<References> {
     }
 }
 
-/// Parses the options of XADD (if `adds`) or XTRIM. The default LIMIT is derived from `node_entries`, the capacity of a
+/// Parses the options of XADD (if `is_xadd`) or XTRIM. The default LIMIT is derived from `node_entries`, the capacity of a
 /// stream node.
-pub fn options<'a>(args: &[&'a [u8]], adds: bool, node_entries: usize) -> Result<Options<'a>, Error> {
+pub fn options<'a>(args: &[&'a [u8]], is_xadd: bool, node_entries: usize) -> Result<Options<'a>, Error> {
     let mut options = Options::default();
     let mut limit = None;
-    let mut place = 2;
-    while place < args.len() {
-        let more = args.len() - 1 - place;
-        match to_lower(args[place]).as_slice() {
-            b"*" if adds => {
-                options.id = Some((NewId::Auto, place));
+    let mut index = 2;
+    while index < args.len() {
+        let remaining = args.len() - 1 - index;
+        match to_lower(args[index]).as_slice() {
+            b"*" if is_xadd => {
+                options.id = Some((NewId::Auto, index));
                 break;
             }
-            word @ (b"maxlen" | b"minid") if more > 0 => {
+            keyword @ (b"maxlen" | b"minid") if remaining > 0 => {
                 if options.trim.is_some() {
                     return Err(Error::new(
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
-                let sign = args[place + 1];
-                let signed = more >= 2 && matches!(sign, b"~" | b"=");
-                place += 1 + usize::from(signed);
-                let keep = if word == b"maxlen" {
-                    let length = parse_i64(args[place]).ok_or_else(|| Error::NotAnInteger)?;
+                let operator = args[index + 1];
+                let has_operator = remaining >= 2 && matches!(operator, b"~" | b"=");
+                index += 1 + usize::from(has_operator);
+                let keep = if keyword == b"maxlen" {
+                    let length = parse_i64(args[index]).ok_or_else(|| Error::NotAnInteger)?;
                     let length = u64::try_from(length);
                     Keep::Length(length.map_err(|_| Error::new("ERR The MAXLEN argument must be >= 0."))?)
                 } else {
-                    Keep::From(id(args[place], 0)?)
+                    Keep::From(id(args[index], 0)?)
                 };
-                options.trim = Some(Trim { keep, about: signed && sign == b"~", limit: 0 });
+                options.trim = Some(Trim { keep, about: has_operator && operator == b"~", limit: 0 });
             }
-            b"limit" if more > 0 => {
-                place += 1;
-                let number = parse_i64(args[place]).ok_or_else(|| Error::NotAnInteger)?;
+            b"limit" if remaining > 0 => {
+                index += 1;
+                let number = parse_i64(args[index]).ok_or_else(|| Error::NotAnInteger)?;
                 let number = u64::try_from(number);
                 limit = Some(number.map_err(|_| Error::new("ERR The LIMIT argument must be >= 0."))?);
             }
-            b"idmp" if adds && more > 1 => {
-                options.set_producer(args[place + 1], Some(args[place + 2]))?;
-                place += 2;
+            b"idmp" if is_xadd && remaining > 1 => {
+                options.set_producer(args[index + 1], Some(args[index + 2]))?;
+                index += 2;
             }
-            b"idmpauto" if adds && more > 0 => {
-                options.set_producer(args[place + 1], None)?;
-                place += 1;
+            b"idmpauto" if is_xadd && remaining > 0 => {
+                options.set_producer(args[index + 1], None)?;
+                index += 1;
             }
-            b"nomkstream" if adds => options.no_new = true,
-            word if references(word).is_some() => {
-                if std::mem::replace(&mut options.references, references(word)).is_some() {
+            b"nomkstream" if is_xadd => options.no_new = true,
+            keyword if references(keyword).is_some() => {
+                if std::mem::replace(&mut options.references, references(keyword)).is_some() {
                     return Err(Error::Syntax);
                 }
             }
-            _ if adds => {
-                let text = args[place];
+            _ if is_xadd => {
+                let text = args[index];
                 let new = match text.strip_suffix(b"-*") {
                     Some(ms) => NewId::InMillisecond(parse_u64(ms).ok_or_else(|| BAD_ID)?),
                     None => NewId::Given(id(text, 0)?),
                 };
-                options.id = Some((new, place));
+                options.id = Some((new, index));
                 break;
             }
             _ => return Err(Error::Syntax),
         }
-        place += 1;
+        index += 1;
     }
-    finish(options, limit, adds, node_entries)
+    finish(options, limit, is_xadd, node_entries)
 }
 
-fn finish(mut options: Options<'_>, limit: Option<u64>, adds: bool, node_entries: usize) -> Result<Options<'_>, Error> {
+fn finish(
+    mut options: Options<'_>,
+    limit: Option<u64>,
+    is_xadd: bool,
+    node_entries: usize,
+) -> Result<Options<'_>, Error> {
     match &mut options.trim {
         None if limit.is_some_and(|limit| limit > 0) => {
             Err(Error::new("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"))
         }
-        None if !adds => Err(Error::new("ERR syntax error, XTRIM must be called with a trimming strategy")),
+        None if !is_xadd => Err(Error::new("ERR syntax error, XTRIM must be called with a trimming strategy")),
         None => Ok(options),
         Some(trim) => {
             match limit {

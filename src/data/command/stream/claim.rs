@@ -26,7 +26,7 @@ struct Claim<'a> {
 enum Outcome {
     /// The entry was claimed and written to the reply.
     Claimed(Claimed),
-    /// The entry was deleted from the stream. Holds its former pending state.
+    /// The entry no longer exists in the stream, so it was removed from the pending entries list. Holds the removed state.
     Deleted(Claimed),
     /// The entry was not claimed.
     Skipped,
@@ -64,8 +64,8 @@ impl Claim<'_> {
     }
 }
 
-fn number(text: &[u8], wrong: &'static str) -> Result<i64, Error> {
-    parse_i64(text).ok_or_else(|| Error::new(wrong))
+fn number(text: &[u8], error_message: &'static str) -> Result<i64, Error> {
+    parse_i64(text).ok_or_else(|| Error::new(error_message))
 }
 
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]
@@ -81,28 +81,28 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let mut claim =
         Claim { consumer: args[3], min_idle, delivered: now, seen, retries: None, force: false, just_id: false };
     let (mut time, mut last_id) = (None, None);
-    let mut words = args[5 + count..].iter();
-    while let Some(word) = words.next() {
-        let lower = word.to_ascii_lowercase();
-        match (lower.as_slice(), words.len() > 0) {
+    let mut options = args[5 + count..].iter();
+    while let Some(option) = options.next() {
+        let lower = option.to_ascii_lowercase();
+        match (lower.as_slice(), options.len() > 0) {
             (b"force", _) => claim.force = true,
             (b"justid", _) => claim.just_id = true,
             (b"idle", true) => {
-                let idle = number(next(&mut words), "ERR Invalid IDLE option argument for XCLAIM")?;
+                let idle = number(next(&mut options), "ERR Invalid IDLE option argument for XCLAIM")?;
                 time = Some((now as i64).saturating_sub(idle));
             }
-            (b"time", true) => time = Some(number(next(&mut words), "ERR Invalid TIME option argument for XCLAIM")?),
+            (b"time", true) => time = Some(number(next(&mut options), "ERR Invalid TIME option argument for XCLAIM")?),
             (b"retrycount", true) => {
-                let count = number(next(&mut words), "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
+                let count = number(next(&mut options), "ERR Invalid RETRYCOUNT option argument for XCLAIM")?;
                 claim.retries = u64::try_from(count).ok();
             }
-            (b"lastid", true) => last_id = Some(args::id(next(&mut words), 0)?),
-            _ => return Err(Error::Bytes([b"ERR Unrecognized XCLAIM option '", *word, b"'"].concat())),
+            (b"lastid", true) => last_id = Some(args::id(next(&mut options), 0)?),
+            _ => return Err(Error::Bytes([b"ERR Unrecognized XCLAIM option '", *option, b"'"].concat())),
         }
     }
     // Replicated commands run with `now == 0`, and skip the check for a time in the future.
-    let in_time = |time: &i64| *time >= 0 && (now == 0 || *time as u64 <= now);
-    claim.delivered = time.filter(in_time).map_or(now, |time| time as u64);
+    let is_valid_time = |time: &i64| *time >= 0 && (now == 0 || *time as u64 <= now);
+    claim.delivered = time.filter(is_valid_time).map_or(now, |time| time as u64);
     ensure_consumer(exec, &key, args)?;
     let (claimed, written, moved) = claim_all(exec, args, &claim, &ids, last_id)?;
     exec.reply.array(written.1);
@@ -114,7 +114,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// Creates the claiming consumer if its group exists, even if it will get no entry.
+/// Creates the claiming consumer if the group exists. The consumer is created even if the command claims no entries.
 fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
     let now = exec.wall_clock(key);
     let created = edit(exec, key, |stream, _| {
@@ -127,11 +127,12 @@ fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-fn next<'a>(words: &mut std::slice::Iter<'_, &'a [u8]>) -> &'a [u8] {
-    words.next().copied().unwrap_or_default()
+fn next<'a>(options: &mut std::slice::Iter<'_, &'a [u8]>) -> &'a [u8] {
+    options.next().copied().unwrap_or_default()
 }
 
-/// The changes to replicate; the encoded reply items and their count; and the group's new position, if it advanced.
+/// The result of `claim_all`, in three parts: the changes to replicate; the encoded reply items and their count; and the group's
+/// new `last_id` and `entries_read`, if LASTID advanced the group.
 type AllClaimed = (Vec<Claimed>, (Vec<u8>, usize), Option<(Id, Option<u64>)>);
 
 fn claim_all(
@@ -144,14 +145,14 @@ fn claim_all(
     let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
     // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID. A replicated command (`now == 0`)
     // of that form must therefore also advance the group's read counter.
-    let is_read = now == 0;
+    let is_replicated = now == 0;
     let all = edit(exec, &key, |stream, _| {
         let mut moved = None;
         if let Some(last) = last_id
             && let Some(mut group) = stream.groups.remove(args[2])
         {
             if last > group.last_id {
-                if is_read && ids == [last] {
+                if is_replicated && ids == [last] {
                     group.entries_read = stream.entries_read(&group, last);
                 }
                 group.last_id = last;
@@ -179,20 +180,20 @@ fn claim_all(
 
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    /// At most COUNT times this many pending entries are examined.
-    const ATTEMPTS: usize = 10;
+    /// The command examines at most `COUNT * ATTEMPTS_FACTOR` pending entries.
+    const ATTEMPTS_FACTOR: usize = 10;
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?.max(0) as u64;
     let start = args::start(args[5])?;
     let (mut count, mut just_id) = (100, false);
-    let mut words = args[6..].iter();
-    while let Some(word) = words.next() {
-        if word.eq_ignore_ascii_case(b"count") && words.len() > 0 {
-            let most = i64::MAX / 16;
-            count = match parse_i64(next(&mut words)) {
-                Some(count) if (1..=most).contains(&count) => count as usize,
+    let mut options = args[6..].iter();
+    while let Some(option) = options.next() {
+        if option.eq_ignore_ascii_case(b"count") && options.len() > 0 {
+            let max_count = i64::MAX / 16;
+            count = match parse_i64(next(&mut options)) {
+                Some(count) if (1..=max_count).contains(&count) => count as usize,
                 _ => return Err(Error::new("ERR COUNT must be > 0")),
             };
-        } else if word.eq_ignore_ascii_case(b"justid") {
+        } else if option.eq_ignore_ascii_case(b"justid") {
             just_id = true;
         } else {
             return Err(Error::Syntax);
@@ -207,14 +208,15 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             Ok(group) => group,
             Err(error) => return (Err(error), false),
         };
-        let attempts = count.saturating_mul(ATTEMPTS);
+        let attempts = count.saturating_mul(ATTEMPTS_FACTOR);
         let pending: Vec<Id> =
             group.pending().range(start..).take(attempts.saturating_add(1)).map(|(id, _)| *id).collect();
-        let (mut claimed, mut gone, mut bytes, mut taken, mut looked) = (Vec::new(), Vec::new(), Vec::new(), 0, 0);
+        let (mut claimed, mut deleted_ids, mut bytes, mut taken, mut examined) =
+            (Vec::new(), Vec::new(), Vec::new(), 0, 0);
         let mut reply = Reply::new(&mut bytes, proto);
-        while looked < pending.len().min(attempts) && taken + gone.len() < count {
-            let id = pending[looked];
-            looked += 1;
+        while examined < pending.len().min(attempts) && taken + deleted_ids.len() < count {
+            let id = pending[examined];
+            examined += 1;
             match claim.take(stream, args[2], id, now, &mut reply) {
                 Outcome::Claimed(one) => {
                     claimed.push(one);
@@ -222,22 +224,22 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
                 }
                 Outcome::Deleted(one) => {
                     claimed.push(one);
-                    gone.push(id);
+                    deleted_ids.push(id);
                 }
                 Outcome::Skipped => {}
             }
         }
-        let cursor = pending.get(looked).copied().unwrap_or(Id::ZERO);
+        let cursor = pending.get(examined).copied().unwrap_or(Id::ZERO);
         let changed = !claimed.is_empty();
-        (Ok((claimed, gone, bytes, taken, cursor)), changed)
+        (Ok((claimed, deleted_ids, bytes, taken, cursor)), changed)
     })?;
-    let (claimed, gone, bytes, taken, cursor) = all.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
+    let (claimed, deleted_ids, bytes, taken, cursor) = all.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
     exec.reply.array(3);
     write_id(&mut exec.reply, cursor);
     exec.reply.array(taken);
     exec.reply.raw(&bytes);
-    exec.reply.array(gone.len());
-    gone.iter().for_each(|id| write_id(&mut exec.reply, *id));
+    exec.reply.array(deleted_ids.len());
+    deleted_ids.iter().for_each(|id| write_id(&mut exec.reply, *id));
     pending_changed(exec, &key, args[2], &claimed);
     Ok(())
 }

@@ -17,15 +17,15 @@ fn no_group(group: &[u8], key: &[u8]) -> Error {
     Error::Bytes([b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"].concat())
 }
 
-/// Parses MKSTREAM and ENTRIESREAD. MKSTREAM is allowed only if `create` is set.
+/// Parses the options. Returns the MKSTREAM flag and the ENTRIESREAD value. MKSTREAM is allowed only if `create` is set.
 fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
-    let (mut make, mut read) = (false, None);
-    let mut words = args[5..].iter();
-    while let Some(word) = words.next() {
-        match to_lower(word).as_slice() {
-            b"mkstream" if create => make = true,
-            b"entriesread" if words.len() > 0 => {
-                let number = words.next().and_then(|number| parse_i64(number)).ok_or_else(|| Error::NotAnInteger)?;
+    let (mut mkstream, mut read) = (false, None);
+    let mut rest = args[5..].iter();
+    while let Some(option) = rest.next() {
+        match to_lower(option).as_slice() {
+            b"mkstream" if create => mkstream = true,
+            b"entriesread" if rest.len() > 0 => {
+                let number = rest.next().and_then(|number| parse_i64(number)).ok_or_else(|| Error::NotAnInteger)?;
                 read = match number {
                     -1 => None,
                     ..-1 => return Err(Error::new("ERR value for ENTRIESREAD must be positive or -1")),
@@ -35,20 +35,20 @@ fn options(args: &[&[u8]], create: bool) -> Result<(bool, Option<u64>), Error> {
             _ => return Err(syntax_error(args)),
         }
     }
-    Ok((make, read))
+    Ok((mkstream, read))
 }
 
-/// Parses an ID. Returns `None` for `$`, the stream's last ID.
+/// Parses an ID. Returns `None` for `$`, which means the stream's last ID.
 fn id_or_last(text: &[u8]) -> Result<Option<Id>, Error> {
     if text == b"$" { Ok(None) } else { args::id_or_end(text, 0).map(Some) }
 }
 
 /// `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]`
 pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let (make, read) = options(args, true)?;
+    let (mkstream, read) = options(args, true)?;
     let key = exec.key(args[2]);
     let exists = edit(exec, &key, |_, _| ((), false))?.is_some();
-    if !exists && !make {
+    if !exists && !mkstream {
         return Err(Error::new(NO_KEY));
     }
     let id = if args[4] == b"$" { None } else { Some(args::id(args[4], 0)?) };

@@ -1,7 +1,7 @@
 //! Duplicate detection: XCFGSET, XIDMPRECORD, and the IDMP options of XADD.
 //!
-//! Only a primary decides what is a duplicate. It replicates a plain XADD followed by XIDMPRECORD, so a replica's clock and
-//! settings cannot make it drop an entry.
+//! Only a primary detects duplicates. It replicates each new entry as a plain XADD followed by XIDMPRECORD, so that a replica
+//! with a different clock or different settings never drops the entry as a duplicate.
 
 use super::args::{self, NewId};
 use super::{Done, edit, write_id};
@@ -15,7 +15,7 @@ use crate::data::types::stream::{Id, Idempotency, Stream};
 use crate::resp::Error;
 use std::borrow::Cow;
 
-/// Identifies a message across retries.
+/// A producer ID and an idempotent ID (IID), which together identify a message across retries.
 pub(super) struct Token<'a> {
     producer: &'a [u8],
     iid: Cow<'a, [u8]>,
@@ -53,14 +53,14 @@ pub(super) fn reply_if_duplicate(
     })?;
     let Some(original) = original.flatten() else { return Ok(false) };
     write_id(&mut exec.reply, original);
-    // Replicate the unchanged limits to make the retry count as a write. WAIT, `appendfsync always` and `ack-policy` then wait
-    // for that write, and thus for the original entry too.
+    // Replicate an XCFGSET with the current limits, so that the retry is treated as a write. WAIT, `appendfsync always` and
+    // `ack-policy` then wait for that write, and thus for the original entry too.
     let limits = limits_of(exec, key)?.unwrap_or_default();
     replicate_limits(exec, key, limits);
     Ok(true)
 }
 
-/// Records and replicates that `token` added the entry `id`.
+/// Records `id` as the stream entry for `token`, and replicates the mapping as XIDMPRECORD.
 pub(super) fn record(exec: &mut Exec<'_>, key: &Key<'_>, token: &Token<'_>, id: Id) -> Done {
     let limits = exec.settings.encodings.stream_idempotency;
     let is_first = edit(exec, key, |stream, _| {
@@ -156,7 +156,7 @@ fn parse_limits(options: &[&[u8]], old: IdempotencyLimits) -> Result<Idempotency
     Ok(IdempotencyLimits { seconds: seconds.unwrap_or(old.seconds), max_size: max_size.unwrap_or(old.max_size) })
 }
 
-/// Replicates the limits as XCFGSET. Both are always included, because a replica may have different defaults.
+/// Replicates the limits as XCFGSET. Both limits are always included, because a replica may have different defaults.
 fn replicate_limits(exec: &mut Exec<'_>, key: &Key<'_>, limits: IdempotencyLimits) {
     let (seconds, max_size) = (limits.seconds.to_string(), limits.max_size.to_string());
     exec.replicate_as(&[

@@ -10,7 +10,7 @@ use crate::resp::{Error, Reply};
 
 const ALL: (Id, Id) = (Id::ZERO, Id::MAX);
 
-/// Builds the reply with `write` in a temporary buffer, because the stream borrows `exec`.
+/// Calls `write` with the stream at `args[2]` and the current time to build the reply. A missing key is an error.
 fn reply_of(exec: &mut Exec<'_>, args: &[&[u8]], write: impl FnOnce(&Stream, u64, &mut Reply<'_>) -> Done) -> Done {
     let mut bytes = Vec::new();
     let proto = exec.reply.proto();
@@ -29,8 +29,8 @@ pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     reply_of(exec, args, |stream, now, reply| {
         let full = match &args[3..] {
             [] => None,
-            [word] if word.eq_ignore_ascii_case(b"full") => Some(10),
-            [word, count, number] if word.eq_ignore_ascii_case(b"full") && count.eq_ignore_ascii_case(b"count") => {
+            [option] if option.eq_ignore_ascii_case(b"full") => Some(10),
+            [option, count, number] if option.eq_ignore_ascii_case(b"full") && count.eq_ignore_ascii_case(b"count") => {
                 let count = parse_i64(number).ok_or_else(|| Error::NotAnInteger)?;
                 Some(usize::try_from(count).unwrap_or(10))
             }
@@ -59,8 +59,8 @@ pub fn stream(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             reply.int(value as i64);
         }
         match full {
-            None => ends(stream, reply),
-            Some(count) => whole(stream, count, reply),
+            None => write_summary(stream, reply),
+            Some(count) => write_full(stream, count, reply),
         }
         Ok(())
     })
@@ -78,19 +78,19 @@ fn idempotency_fields(state: &Idempotency, now: u64) -> [(&'static str, u64); 6]
     ]
 }
 
-fn ends(stream: &Stream, reply: &mut Reply<'_>) {
+fn write_summary(stream: &Stream, reply: &mut Reply<'_>) {
     reply.bulk(b"groups");
     reply.int(stream.groups.len() as i64);
-    for (name, back) in [("first-entry", false), ("last-entry", true)] {
+    for (name, reverse) in [("first-entry", false), ("last-entry", true)] {
         reply.bulk(name.as_bytes());
-        if write_entries(reply, stream, ALL, 1, back) == 0 {
+        if write_entries(reply, stream, ALL, 1, reverse) == 0 {
             reply.null();
         }
     }
 }
 
-fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
-    let most = if count == 0 { usize::MAX } else { count };
+fn write_full(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
+    let limit = if count == 0 { usize::MAX } else { count };
     reply.bulk(b"entries");
     write_array(reply, stream, ALL, count, false);
     reply.bulk(b"groups");
@@ -99,12 +99,12 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
         reply.map(7);
         reply.bulk(b"name");
         reply.bulk(name);
-        progress(stream, group, reply);
+        write_progress(stream, group, reply);
         reply.bulk(b"pel-count");
         reply.int(group.pending().len() as i64);
         reply.bulk(b"pending");
-        reply.array(group.pending().len().min(most));
-        for (id, pending) in group.pending().iter().take(most) {
+        reply.array(group.pending().len().min(limit));
+        for (id, pending) in group.pending().iter().take(limit) {
             reply.array(4);
             write_id(reply, *id);
             reply.bulk(&group.consumer(pending.consumer).name);
@@ -124,8 +124,8 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
             reply.bulk(b"pel-count");
             reply.int(consumer.pending.len() as i64);
             reply.bulk(b"pending");
-            reply.array(consumer.pending.len().min(most));
-            for id in consumer.pending.iter().take(most) {
+            reply.array(consumer.pending.len().min(limit));
+            for id in consumer.pending.iter().take(limit) {
                 let pending = group.pending().get(id);
                 reply.array(3);
                 write_id(reply, *id);
@@ -137,7 +137,7 @@ fn whole(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
 }
 
 /// Writes a group's `last-delivered-id`, `entries-read` and `lag`.
-fn progress(stream: &Stream, group: &Group, reply: &mut Reply<'_>) {
+fn write_progress(stream: &Stream, group: &Group, reply: &mut Reply<'_>) {
     reply.bulk(b"last-delivered-id");
     write_id(reply, group.last_id);
     reply.bulk(b"entries-read");
@@ -164,7 +164,7 @@ pub fn groups(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             reply.int(group.consumers().len() as i64);
             reply.bulk(b"pending");
             reply.int(group.pending().len() as i64);
-            progress(stream, group, reply);
+            write_progress(stream, group, reply);
         }
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! Documentation of the commands on JSON documents. The versions are those of RedisJSON.
+//! Documentation of the commands on JSON documents. Version numbers refer to RedisJSON releases.
 
 use super::super::doc::{Arg, Doc, block, doc, double, integer, key, one_of, string, word};
 

@@ -1,4 +1,5 @@
-//! The data for COMMAND DOCS: one file per command group, in the same order as the group's rows.
+//! The data for COMMAND DOCS, with one file per command group. Each file lists its commands in the same order as the
+//! corresponding file in `groups/`.
 //!
 //! The summaries are our own. Complexity, history and notes are verbatim from Redis 7.0.15's replies, so that a reference
 //! generated from either server is the same.

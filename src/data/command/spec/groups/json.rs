@@ -1,4 +1,5 @@
-//! Commands on JSON documents. Every read needs `ACCESS`, because a filter in its path can reveal any value.
+//! Commands on JSON documents. Every read command has the `ACCESS` flag, because a JSONPath filter can reveal any value in the
+//! document.
 
 use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::data::command::spec::flags::acl;

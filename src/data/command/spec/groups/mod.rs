@@ -1,4 +1,4 @@
-//! The rows of the command table, one file for each group of Redis's documentation.
+//! The rows of the command table, with one file for each command group in Redis's documentation.
 
 pub(crate) mod bitmap;
 pub(crate) mod bloom;
