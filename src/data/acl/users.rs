@@ -69,7 +69,7 @@ impl Users {
         self.put(user);
     }
 
-    /// Deletes a user other than the default user (ACL DELUSER). Returns whether it did.
+    /// Deletes a user (ACL DELUSER). Returns false if the user does not exist or is the default user, which cannot be deleted.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         name != DEFAULT && self.by_name.remove(name).is_some()
     }
@@ -110,16 +110,17 @@ impl Users {
         Ok(())
     }
 
-    /// Parses the ACL file named `file`, and returns the table that replaces this one, or all errors. A user keeps its identity,
-    /// and so its connections, unless it loses a credential.
+    /// Parses `text`, the contents of the ACL file named `file`. Returns the table that replaces this one, or a message that
+    /// lists the errors. An existing user keeps its identity, so its clients stay connected, unless the file disables the user or
+    /// removes one of its credentials.
     pub fn read(&self, file: &str, text: &[u8], all_channels: bool) -> Result<Users, String> {
         let mut users = Users { by_name: SharedMap::default(), next_generation: self.next_generation };
         let mut errors = String::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if !line.is_empty() && !line.starts_with(b"#") {
-                let place = format!("{file}:{}", index + 1);
-                users.read_line(&place, index + 1, line, all_channels, &mut errors);
+                let location = format!("{file}:{}", index + 1);
+                users.read_line(&location, index + 1, line, all_channels, &mut errors);
             }
         }
         if !errors.is_empty() {
@@ -140,7 +141,8 @@ impl Users {
         Ok(users)
     }
 
-    /// Restores the default user of `before` if clients would otherwise no longer have to authenticate. Returns whether it did.
+    /// Prevents this table from turning authentication off. If the default user requires authentication in `before` but not in
+    /// this table, restores the default user from `before` and returns true.
     pub fn keep_authentication_of(&mut self, before: &Users) -> bool {
         let opens = self.default_user().is_open() && !before.default_user().is_open();
         if opens {
@@ -149,15 +151,15 @@ impl Users {
         opens
     }
 
-    fn read_line(&mut self, place: &str, number: usize, line: &[u8], all_channels: bool, errors: &mut String) {
-        let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-        let [b"user", name, rules @ ..] = words.as_slice() else {
-            errors.push_str(&format!("{place} should start with user keyword followed by the username. "));
+    fn read_line(&mut self, location: &str, number: usize, line: &[u8], all_channels: bool, errors: &mut String) {
+        let tokens: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+        let [b"user", name, rules @ ..] = tokens.as_slice() else {
+            errors.push_str(&format!("{location} should start with user keyword followed by the username. "));
             return;
         };
         let display_name = String::from_utf8_lossy(name);
         if has_blanks(name) {
-            errors.push_str(&format!("'{place}: username '{display_name}' contains invalid characters. "));
+            errors.push_str(&format!("'{location}: username '{display_name}' contains invalid characters. "));
             return;
         }
         if self.get(name).is_some() {
@@ -167,7 +169,7 @@ impl Users {
         let born = if *name == DEFAULT { 0 } else { self.next_generation };
         let mut user = User::new(name, born, all_channels);
         let Ok(rules) = merge_selectors(rules) else {
-            errors.push_str(&format!("{place}: Unmatched parenthesis in selector definition."));
+            errors.push_str(&format!("{location}: Unmatched parenthesis in selector definition."));
             return;
         };
         let mut syntax_reported = false;
@@ -178,10 +180,10 @@ impl Users {
                 // This rule is safe to quote: it names a command, not a password.
                 Err(error @ RuleError::UnknownCommand) => {
                     let rule = String::from_utf8_lossy(rule);
-                    errors.push_str(&format!("{place}: Error in applying operation '{rule}': {error}. "));
+                    errors.push_str(&format!("{location}: Error in applying operation '{rule}': {error}. "));
                 }
                 Err(error) if !syntax_reported => {
-                    errors.push_str(&format!("{place}: {error}. "));
+                    errors.push_str(&format!("{location}: {error}. "));
                     syntax_reported = true;
                 }
                 Err(_) => {}
@@ -191,7 +193,8 @@ impl Users {
     }
 }
 
-/// Rejoins each selector that was split at spaces into one rule. The error is the index of an unclosed selector.
+/// Joins the arguments of each parenthesized selector into one rule, because a selector may have been split at spaces. If a
+/// selector is not closed, the error is the index of its first argument.
 pub fn merge_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     let mut merged: Vec<Vec<u8>> = Vec::with_capacity(rules.len());
     let mut open: Option<(usize, Vec<u8>)> = None;

@@ -2,8 +2,8 @@
 
 use crate::resp::{Proto, Reply};
 
-/// Elements that one command adds. Source: Redis 7.0 `AOF_REWRITE_ITEMS_PER_CMD`.
-const ELEMENTS: usize = 64;
+/// The maximum number of elements that one command adds. Source: Redis 7.0 `AOF_REWRITE_ITEMS_PER_CMD`.
+const MAX_ELEMENTS_PER_COMMAND: usize = 64;
 
 /// Writes one command.
 pub fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
@@ -16,10 +16,10 @@ pub fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
 pub struct Batch<'a> {
     out: &'a mut Vec<u8>,
     key: &'a [u8],
-    /// The length of the output at which the budget is spent.
+    /// The output length at which the batch is full: the initial length of `out` plus the byte budget.
     limit: usize,
     name: &'static [u8],
-    /// The encoded arguments after the key, and their number.
+    /// The encoded arguments that follow the key in the command being built. `count` is the number of these arguments.
     arguments: Vec<u8>,
     count: usize,
     /// Commands to write after the one that is being built.
@@ -27,7 +27,8 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Starts writing about `budget` bytes of commands for `key`. [`flush`](Self::flush) must follow.
+    /// Creates a batch that appends about `budget` bytes of commands for `key` to `out`. The caller must call
+    /// [`flush`](Self::flush) after the last element.
     pub fn new(out: &'a mut Vec<u8>, key: &'a [u8], budget: usize) -> Batch<'a> {
         let limit = out.len().saturating_add(budget);
         Batch { out, key, limit, name: b"", arguments: Vec::new(), count: 0, followers: Vec::new() }
@@ -37,17 +38,17 @@ impl<'a> Batch<'a> {
         self.key
     }
 
-    /// Returns the length of the output at which the budget is spent.
+    /// Returns the output length at which the batch has used up its byte budget.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Returns whether the budget is spent.
+    /// Returns whether the written and pending commands have used up the byte budget.
     pub fn is_full(&self) -> bool {
         self.out.len() + self.arguments.len() + self.followers.len() >= self.limit
     }
 
-    /// Returns the output, for writing whole commands.
+    /// Flushes the command being built and returns the output buffer, so that the caller can append complete commands.
     pub fn output(&mut self) -> &mut Vec<u8> {
         self.flush();
         self.out
@@ -68,12 +69,12 @@ impl<'a> Batch<'a> {
         let mut encoder = Reply::new(&mut self.arguments, Proto::Resp2);
         arguments.iter().for_each(|argument| encoder.bulk(argument));
         (self.name, self.count) = (name, self.count + arguments.len());
-        if self.count == ELEMENTS * arguments.len() {
+        if self.count == MAX_ELEMENTS_PER_COMMAND * arguments.len() {
             self.flush();
         }
     }
 
-    /// Ends the command that is being built.
+    /// Writes the command being built to the output, followed by the commands queued with `follow_with`.
     pub fn flush(&mut self) {
         if self.count > 0 {
             let mut encoder = Reply::new(self.out, Proto::Resp2);

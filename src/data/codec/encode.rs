@@ -16,14 +16,15 @@ pub const INT_16: u8 = 1;
 pub const INT_32: u8 = 2;
 pub const LZF: u8 = 3;
 
-/// The minimum length for compression, which must also save `LEAST_SAVED` bytes. Redis starts at 21 bytes, but the LZF library
-/// clears 256 KiB per string (35 us), which would add minutes for a store of short strings.
-const SHORTEST_COMPRESSED: usize = 1024;
-const LEAST_SAVED: usize = 4;
+/// A string is compressed only if it is at least this long and compression saves at least `MIN_BYTES_SAVED` bytes. Redis
+/// compresses strings of 21 bytes or more. The threshold is higher here because the LZF library takes 35 us to clear 256 KiB for
+/// each string, which would add minutes to saving a store of short strings.
+const MIN_LEN_TO_COMPRESS: usize = 1024;
+const MIN_BYTES_SAVED: usize = 4;
 /// The fixed cost of compressing a string, as the number of bytes that could be written in that time.
-const COMPRESSING: usize = 8 * 1024;
+const COMPRESSION_COST: usize = 8 * 1024;
 /// The longest text that can be a 32-bit integer.
-const LONGEST_INT: usize = 11;
+const MAX_INT_LEN: usize = 11;
 
 /// Writes a length.
 pub fn put_length(out: &mut Vec<u8>, length: u64) {
@@ -41,20 +42,25 @@ pub fn put_length(out: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Estimates the cost, in uncompressed bytes, of writing strings with a total length of `bytes` and a maximum of `longest`.
-/// Compression takes time even if its output is small.
+/// Estimates the cost of writing several strings, as the number of uncompressed bytes that could be written in the same time.
+/// `bytes` is the total length of the strings, and `longest` is the length of the longest one. The estimate ignores the output
+/// size, because compression takes time even if its output is small.
 pub fn work_of(bytes: usize, longest: usize, compressed: bool) -> usize {
-    if compressed && longest >= SHORTEST_COMPRESSED { bytes + COMPRESSING * bytes.div_ceil(longest) } else { bytes }
+    if compressed && longest >= MIN_LEN_TO_COMPRESS {
+        bytes + COMPRESSION_COST * bytes.div_ceil(longest)
+    } else {
+        bytes
+    }
 }
 
 /// Writes a string, as an integer if possible. With `compressed`, a long string is compressed if that saves space.
 pub fn put_string(out: &mut Vec<u8>, text: &[u8], compressed: bool) {
-    if text.len() <= LONGEST_INT
+    if text.len() <= MAX_INT_LEN
         && let Some(value) = small_int(text)
     {
         return put_small_int(out, value);
     }
-    if compressed && text.len() >= SHORTEST_COMPRESSED && put_compressed(out, text) {
+    if compressed && text.len() >= MIN_LEN_TO_COMPRESS && put_compressed(out, text) {
         return;
     }
     put_length(out, text.len() as u64);
@@ -82,9 +88,9 @@ fn put_small_int(out: &mut Vec<u8>, value: i32) {
 
 /// Writes `text` compressed. Returns false and writes nothing if that would save too little.
 fn put_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
-    let mut room = vec![0; text.len() - LEAST_SAVED];
-    let Ok(length) = compress(text, &mut room) else { return false };
-    put_lzf(out, &room[..length], text.len());
+    let mut buffer = vec![0; text.len() - MIN_BYTES_SAVED];
+    let Ok(length) = compress(text, &mut buffer) else { return false };
+    put_lzf(out, &buffer[..length], text.len());
     true
 }
 
@@ -105,8 +111,8 @@ mod tests {
         let text = [b'x'; 4096];
         let mut out = Vec::new();
         put_string(&mut out, &text, true);
-        assert!(out.len() < 100 && work_of(text.len(), text.len(), true) == text.len() + COMPRESSING);
-        assert_eq!(work_of(4 * 4096, 4096, true), 4 * (4096 + COMPRESSING));
+        assert!(out.len() < 100 && work_of(text.len(), text.len(), true) == text.len() + COMPRESSION_COST);
+        assert_eq!(work_of(4 * 4096, 4096, true), 4 * (4096 + COMPRESSION_COST));
         assert_eq!((work_of(4096, 100, true), work_of(4096, 4096, false)), (4096, 4096));
     }
 }

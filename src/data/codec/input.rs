@@ -6,14 +6,14 @@ use std::borrow::Cow;
 
 /// The maximum string length in bytes. A longer string is corrupt, because Redis could not have stored it. Source: the limit of
 /// `proto-max-bulk-len`, and the range of LZF's offsets.
-const LONGEST: u64 = 1 << 32;
+const MAX_STRING_LEN: u64 = 1 << 32;
 /// The maximum expansion ratio of LZF: a 3-byte back reference yields up to 264 bytes.
-const MOST_EXPANDED: u64 = 88;
+const MAX_LZF_EXPANSION: u64 = 88;
 
 /// The reason that a read failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The input is incomplete. This many bytes are needed, counted from its start.
+    /// The input is incomplete. The value is the number of bytes needed, counted from the start of the input.
     Short(usize),
     /// The input is invalid.
     Bad(Error),
@@ -48,16 +48,16 @@ impl<'b> Input<'b> {
         self.at = position;
     }
 
-    /// Returns whether nothing is left.
+    /// Returns whether all input has been consumed.
     pub fn is_at_end(&self) -> bool {
         self.at == self.bytes.len()
     }
 
     /// Skips up to `bytes` bytes, and returns the number skipped.
     pub fn pass(&mut self, bytes: u64) -> u64 {
-        let passed = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.bytes.len() - self.at);
-        self.at += passed;
-        passed as u64
+        let skipped = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.bytes.len() - self.at);
+        self.at += skipped;
+        skipped as u64
     }
 
     /// Reads `length` bytes.
@@ -88,7 +88,7 @@ impl<'b> Input<'b> {
     /// Reads a length.
     #[inline(always)]
     pub fn length(&mut self) -> Result<u64, Fault> {
-        match self.length_or_form()? {
+        match self.length_or_encoding()? {
             Ok(length) => Ok(length),
             Err(_) => Err(Error::Corrupt("expected a length, found a string encoding").into()),
         }
@@ -96,7 +96,7 @@ impl<'b> Input<'b> {
 
     /// Reads a length (inner `Ok`) or a special string encoding (inner `Err`).
     #[inline(always)]
-    fn length_or_form(&mut self) -> Result<Result<u64, u8>, Fault> {
+    fn length_or_encoding(&mut self) -> Result<Result<u64, u8>, Fault> {
         let first = self.byte()?;
         let low = first & 0x3f;
         Ok(match (first >> 6, first) {
@@ -112,14 +112,14 @@ impl<'b> Input<'b> {
     /// Reads a string in any encoding.
     #[inline(always)]
     pub fn string(&mut self) -> Result<Cow<'b, [u8]>, Fault> {
-        match self.length_or_form()? {
-            Ok(length) => Ok(Cow::Borrowed(self.take(checked(length)?)?)),
-            Err(form) => self.encoded(form).map(Cow::Owned),
+        match self.length_or_encoding()? {
+            Ok(length) => Ok(Cow::Borrowed(self.take(checked_length(length)?)?)),
+            Err(encoding) => self.encoded(encoding).map(Cow::Owned),
         }
     }
 
-    fn encoded(&mut self, form: u8) -> Result<Vec<u8>, Fault> {
-        let value = match form {
+    fn encoded(&mut self, encoding: u8) -> Result<Vec<u8>, Fault> {
+        let value = match encoding {
             LZF => return self.compressed(),
             INT_8 => i32::from(i8::from_le_bytes(self.array()?)),
             INT_16 => i32::from(i16::from_le_bytes(self.array()?)),
@@ -132,14 +132,14 @@ impl<'b> Input<'b> {
     /// Reads a string's header, and returns the number of encoded bytes that follow.
     #[inline(always)]
     pub fn text_length(&mut self) -> Result<u64, Fault> {
-        Ok(match self.length_or_form()? {
-            Ok(length) => checked(length)? as u64,
+        Ok(match self.length_or_encoding()? {
+            Ok(length) => checked_length(length)? as u64,
             Err(INT_8) => 1,
             Err(INT_16) => 2,
             Err(INT_32) => 4,
             Err(LZF) => {
                 let (packed, _) = (self.length()?, self.length()?);
-                checked(packed)? as u64
+                checked_length(packed)? as u64
             }
             Err(_) => return Err(Error::Corrupt("Unknown RDB string encoding type").into()),
         })
@@ -148,11 +148,11 @@ impl<'b> Input<'b> {
     fn compressed(&mut self) -> Result<Vec<u8>, Fault> {
         const INVALID: Error = Error::Corrupt("Invalid LZF compressed string");
         let (packed, length) = (self.length()?, self.length()?);
-        if length > checked(packed)? as u64 * MOST_EXPANDED {
+        if length > checked_length(packed)? as u64 * MAX_LZF_EXPANSION {
             return Err(INVALID.into());
         }
         let bytes = self.take(packed as usize)?;
-        lzf_rust::decompress_into_vec(bytes, checked(length)?).map_err(|_| INVALID.into())
+        lzf_rust::decompress_into_vec(bytes, checked_length(length)?).map_err(|_| INVALID.into())
     }
 
     /// Reads an expiry time in milliseconds. -1 means no expiry. Other negative times become 0, which is already expired.
@@ -187,8 +187,12 @@ impl<'b> Input<'b> {
 
 /// Validates a string length.
 #[inline(always)]
-fn checked(length: u64) -> Result<usize, Error> {
-    if length > LONGEST { Err(Error::Corrupt("a string exceeds the maximum length")) } else { Ok(length as usize) }
+fn checked_length(length: u64) -> Result<usize, Error> {
+    if length > MAX_STRING_LEN {
+        Err(Error::Corrupt("a string exceeds the maximum length"))
+    } else {
+        Ok(length as usize)
+    }
 }
 
 #[cfg(test)]
@@ -222,11 +226,11 @@ mod tests {
 
     #[test]
     fn bogus_length_does_not_allocate() {
-        // The first claims 2^40 bytes; the second claims that 3 compressed bytes expand to 2^31.
+        // The first input declares a length of 2^40 bytes. The second declares that 3 compressed bytes expand to 2^31.
         assert!(matches!(Input::new(&[BITS_64, 0, 0, 1, 0, 0, 0, 0, 0]).string(), Err(Fault::Bad(_))));
         let bomb = [ENCODED << 6 | LZF, 3, BITS_32, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0];
         assert!(matches!(Input::new(&bomb).string(), Err(Fault::Bad(_))));
-        // A plausible length waits for more input without allocating.
+        // If the length is plausible, the decoder asks for more input without allocating.
         assert_eq!(Input::new(&[BITS_32, 0x20, 0, 0, 0]).string(), Err(Fault::Short(5 + 0x2000_0000)));
     }
 

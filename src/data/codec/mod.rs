@@ -1,4 +1,4 @@
-//! The building blocks of the RDB format, which value types use to serialize themselves. Whole files are the subject of
+//! The building blocks of the RDB format, which value types use to serialize themselves. Whole files are handled by
 //! [`rdb`](crate::data::rdb).
 
 pub mod batch;
@@ -67,7 +67,7 @@ pub mod kind {
     pub const HASH_EXPIRING: u8 = 24;
     pub const HASH_LISTPACK_EXPIRING: u8 = 25;
     pub const STREAM_4: u8 = 26;
-    /// Source of these two: the output of redis-server 8.8.0.
+    /// Source of `STREAM_5` and `ARRAY`: the output of redis-server 8.8.0.
     pub const STREAM_5: u8 = 27;
     pub const ARRAY: u8 = 28;
     /// The compact hashes of Redis 8.10.
@@ -79,12 +79,12 @@ pub mod kind {
 
     /// An internal flag for Valkey's own type numbers, which conflict with Redis's.
     pub const OF_VALKEY: u8 = 0x80;
-    /// The first conflicting type number.
-    const FIRST_OF_VALKEY: u8 = 22;
+    /// The lowest type number that has different meanings in Redis and Valkey.
+    const FIRST_VALKEY_TYPE: u8 = 22;
 
-    /// Returns the type that `byte` denotes in a file of this version.
+    /// Returns the type that `byte` denotes in a file of the given RDB version.
     pub fn of(byte: u8, version: super::version::Version) -> u8 {
-        if version.is_valkey() && byte >= FIRST_OF_VALKEY { byte | OF_VALKEY } else { byte }
+        if version.is_valkey() && byte >= FIRST_VALKEY_TYPE { byte | OF_VALKEY } else { byte }
     }
 
     /// The node types of a [`QUICKLIST_2`]: one large element, or a listpack.
@@ -94,14 +94,14 @@ pub mod kind {
 
 /// Truncates and escapes a key for logging.
 pub fn shown(key: &[u8]) -> String {
-    const LONGEST: usize = 200;
-    escape::line(&key[..key.len().min(LONGEST)]).into_owned()
+    const MAX_LEN: usize = 200;
+    escape::line(&key[..key.len().min(MAX_LEN)]).into_owned()
 }
 
 /// The suffix of the error message for an unsupported key type.
 pub const NOT_HERE: &str = "which coreslot does not have; 'rdb-skip-unsupported-keys yes' leaves such keys out";
 
-/// Returns whether an error message is about valid data that coreslot cannot load, rather than about damage.
+/// Returns whether an error message is about valid data that coreslot cannot load, rather than about corruption.
 pub fn reports_unsupported(message: &str) -> bool {
     message.contains(", which coreslot does not ")
 }
@@ -142,7 +142,7 @@ pub enum Error {
     /// A database number is out of range.
     #[error("Data file was created with a Redis server configured to handle more than {0} databases")]
     Databases(usize),
-    /// The same key twice.
+    /// A key occurs twice in one database.
     #[error("RDB has duplicated key '{}' in DB {db}", user_data::show(escape::line(key)))]
     Duplicate {
         /// The database.
@@ -161,11 +161,11 @@ pub enum Error {
 /// Serialization options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Style {
-    /// Long strings are compressed (`rdbcompression`).
+    /// Whether long strings are compressed (`rdbcompression`).
     pub compressed: bool,
     /// The eviction metadata to write.
     pub usage: Usage,
-    /// Hashes with field TTLs and streams with idempotent IDs are written so that Valkey can read them.
+    /// Whether hashes with field TTLs and streams with idempotent IDs are written so that Valkey can read them.
     pub for_valkey: bool,
 }
 
@@ -180,7 +180,7 @@ impl Style {
 /// The eviction metadata saved with each key. It depends on `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Usage {
-    /// Nothing.
+    /// No metadata is saved.
     #[default]
     None,
     /// The LRU idle time.

@@ -11,7 +11,7 @@ const UNSIGNED: u8 = 2;
 const DOUBLE: u8 = 4;
 const STRING: u8 = 5;
 
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
 /// A type name of nine 6-bit characters, followed by the version of its encoding.
@@ -24,7 +24,7 @@ impl ModuleId {
         let (mut id, mut index) = (0, 0);
         while index < name.len() {
             let mut code = 0;
-            while LETTERS[code] != name.as_bytes()[index] {
+            while ALPHABET[code] != name.as_bytes()[index] {
                 code += 1;
             }
             (id, index) = (id << 6 | code as u64, index + 1);
@@ -33,14 +33,14 @@ impl ModuleId {
     }
 
     pub fn name(self) -> String {
-        (0..9).map(|index| char::from(LETTERS[(self.0 >> (58 - 6 * index)) as usize & 0x3f])).collect()
+        (0..9).map(|index| char::from(ALPHABET[(self.0 >> (58 - 6 * index)) as usize & 0x3f])).collect()
     }
 
     pub fn version(self) -> u64 {
         self.0 % (1 << VERSION_BITS)
     }
 
-    /// Writes the start of a value.
+    /// Writes this ID, which is the first part of a module value.
     pub fn put(self, out: &mut Vec<u8>) {
         put_length(out, self.0);
     }
@@ -86,7 +86,8 @@ pub fn read_bytes<'b>(input: &mut Input<'b>) -> Result<Cow<'b, [u8]>, Fault> {
     input.string()
 }
 
-/// Reads the length of an uncompressed string field, whose bytes follow. Any other encoding is an error.
+/// Reads the header of an uncompressed string field and returns the string's length. The caller then reads the bytes. A
+/// compressed or integer-encoded string is an error.
 pub fn read_bytes_head(input: &mut Input<'_>) -> Result<u64, Fault> {
     expect_tag(input, STRING)?;
     input.length()

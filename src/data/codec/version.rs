@@ -1,18 +1,18 @@
-//! RDB versions. Redis's start at 1, and Valkey's own at 80.
+//! RDB versions. Redis numbers its versions from 1, and Valkey-specific versions start at 80.
 //!
 //! Type numbers and opcodes from 22 up can have different meanings in Redis and Valkey.
 
 use super::Error;
 
-/// A version.
+/// An RDB format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u16);
 
-/// Bytes of a header.
+/// The length in bytes of an RDB file header: the magic string and the version.
 pub(crate) const HEADER: usize = 9;
-/// Valkey's first own version.
+/// The first Valkey-specific version.
 const VALKEY: u16 = 80;
-/// The newest versions that are known: those of Redis 8.10 and Valkey 9.1.
+/// The newest supported Redis and Valkey versions, which Redis 8.10 and Valkey 9.1 write.
 const NEWEST: [u16; 2] = [15, 80];
 
 impl Version {
@@ -40,11 +40,11 @@ impl Version {
         self.0 >= 5
     }
 
-    /// Reads a header.
+    /// Parses an RDB file header and returns its version.
     ///
     /// # Errors
-    /// If the header is invalid, or if its version is unknown and `any` is false.
-    pub(crate) fn of_header(header: &[u8], any: bool) -> Result<Version, Error> {
+    /// If the header is invalid, or if its version is unknown and `allow_unknown` is false.
+    pub(crate) fn of_header(header: &[u8], allow_unknown: bool) -> Result<Version, Error> {
         let (digits, valkey) = match (header.strip_prefix(b"REDIS"), header.strip_prefix(b"VALKEY")) {
             (Some(digits), _) => (digits, false),
             (_, Some(digits)) => (digits, true),
@@ -53,8 +53,12 @@ impl Version {
         let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u16>().ok());
         let number = number.filter(|number| *number > 0).ok_or(Error::Signature)?;
         let version = Version(number);
-        let fits = version.is_valkey() == valkey;
-        if fits && (any || version.is_known()) { Ok(version) } else { Err(Error::Version(number.into())) }
+        let matches_magic = version.is_valkey() == valkey;
+        if matches_magic && (allow_unknown || version.is_known()) {
+            Ok(version)
+        } else {
+            Err(Error::Version(number.into()))
+        }
     }
 }
 

@@ -59,7 +59,7 @@ const PATHS: &[&str] =
 /// Valid and invalid JSON values.
 const DOCUMENTS: &[&str] = &["1", "1e308", "null", "true", r#""x""#, "[]", "[1.5,2.5]", r#"{"a":{"a":null}}"#, "[1,"];
 
-/// Integer arguments, mostly boundary values. None requests a reply that would take long to produce.
+/// Integer arguments, mostly boundary values. The values are chosen so that no reply takes long to produce.
 const INTEGERS: &[&str] = &[
     "1",
     "0",
@@ -168,23 +168,23 @@ const STRINGS: &[&str] = &[
 
 /// Generates a call of the command `spec`.
 pub fn call(spec: &Spec, choices: &mut Choices<'_>) -> Vec<Vec<u8>> {
-    let mut words: Vec<Vec<u8>> = spec.full_name().split('|').map(|word| word.as_bytes().to_vec()).collect();
-    let name = words.len();
-    arguments(spec.doc().args, choices, &mut words);
+    let mut argv: Vec<Vec<u8>> = spec.full_name().split('|').map(|part| part.as_bytes().to_vec()).collect();
+    let name_len = argv.len();
+    arguments(spec.doc().args, choices, &mut argv);
     // Half of the calls are not mutated.
     for _ in 0..choices.pick(&[0, 0, 0, 1, 2, 5]) {
-        mutate(&mut words, name, choices);
+        mutate(&mut argv, name_len, choices);
     }
-    words
+    argv
 }
 
-/// Picks one of the commands for which `has` returns true.
-pub fn command(has: impl Fn(&Spec) -> bool, choices: &mut Choices<'_>) -> &'static Spec {
-    let available: Vec<&Spec> = spec::all().iter().filter(|spec| has(spec)).collect();
+/// Picks one of the commands for which `is_available` returns true.
+pub fn command(is_available: impl Fn(&Spec) -> bool, choices: &mut Choices<'_>) -> &'static Spec {
+    let available: Vec<&Spec> = spec::all().iter().filter(|spec| is_available(spec)).collect();
     choices.pick(&available)
 }
 
-fn arguments(args: &[Arg], choices: &mut Choices<'_>, words: &mut Vec<Vec<u8>>) {
+fn arguments(args: &[Arg], choices: &mut Choices<'_>, argv: &mut Vec<Vec<u8>>) {
     for arg in args {
         if arg.flags & doc::OPTIONAL != 0 && choices.draw(2) == 0 {
             continue;
@@ -192,15 +192,15 @@ fn arguments(args: &[Arg], choices: &mut Choices<'_>, words: &mut Vec<Vec<u8>>) 
         let times = if arg.flags & doc::MULTIPLE != 0 { choices.pick(&[1, 1, 2, 3, 20]) } else { 1 };
         for time in 0..times {
             let token = arg.token.filter(|_| time == 0 || arg.flags & doc::MULTIPLE_TOKEN != 0);
-            words.extend(token.map(|token| token.as_bytes().to_vec()));
+            argv.extend(token.map(|token| token.as_bytes().to_vec()));
             match arg.kind {
                 "pure-token" => {}
                 "oneof" => {
-                    arguments(std::slice::from_ref(&arg.members[choices.draw(arg.members.len())]), choices, words)
+                    arguments(std::slice::from_ref(&arg.members[choices.draw(arg.members.len())]), choices, argv)
                 }
-                "block" => arguments(arg.members, choices, words),
-                "string" if matches!(arg.name, "path" | "json") => words.push(value(arg.name, choices).into()),
-                kind => words.push(value(kind, choices).into()),
+                "block" => arguments(arg.members, choices, argv),
+                "string" if matches!(arg.name, "path" | "json") => argv.push(value(arg.name, choices).into()),
+                kind => argv.push(value(kind, choices).into()),
             }
         }
     }
@@ -220,14 +220,14 @@ fn value(kind: &str, choices: &mut Choices<'_>) -> &'static str {
 }
 
 /// Removes, duplicates, replaces or inserts one argument.
-fn mutate(words: &mut Vec<Vec<u8>>, name: usize, choices: &mut Choices<'_>) {
-    let at = name + choices.draw(words.len() - name + 1);
+fn mutate(argv: &mut Vec<Vec<u8>>, name_len: usize, choices: &mut Choices<'_>) {
+    let at = name_len + choices.draw(argv.len() - name_len + 1);
     let kind = choices.pick(&["string", "integer", "double", "key"]);
     let new = value(kind, choices).into();
     match choices.draw(4) {
-        0 if at < words.len() => drop(words.remove(at)),
-        1 if at < words.len() => words.insert(at, words[at].clone()),
-        2 if at < words.len() => words[at] = new,
-        _ => words.insert(at, new),
+        0 if at < argv.len() => drop(argv.remove(at)),
+        1 if at < argv.len() => argv.insert(at, argv[at].clone()),
+        2 if at < argv.len() => argv[at] = new,
+        _ => argv.insert(at, new),
     }
 }

@@ -33,7 +33,7 @@ pub fn object_line(store: &mut Store, db: Db, key: &Key<'_>, settings: &Settings
     ))
 }
 
-/// Redis keeps the time of the last access in 24 bits of seconds.
+/// The maximum value of Redis's LRU clock, which stores the time of the last access in seconds, in 24 bits.
 const LRU_CLOCK_MAX: u64 = (1 << 24) - 1;
 
 /// Returns the size of a value in an RDB file, in bytes.
@@ -45,11 +45,11 @@ fn serialized_length(value: Value<'_>, style: Style) -> usize {
 
 fn list_details(list: &List, settings: &Settings) -> String {
     let (nodes, fill) = (list.node_count(), settings.encodings.list_size);
-    let each = list.len() as f64 / nodes as f64;
+    let average = list.len() as f64 / nodes as f64;
     let compressed = u8::from(settings.encodings.list_compress_depth > 0);
     let bytes: usize = list.nodes().map(|node| node.size()).sum();
     format!(
-        " ql_nodes:{nodes} ql_avg_node:{each:.2} ql_listpack_max:{fill} ql_compressed:{compressed} \
+        " ql_nodes:{nodes} ql_avg_node:{average:.2} ql_listpack_max:{fill} ql_compressed:{compressed} \
          ql_uncompressed_size:{bytes}"
     )
 }
@@ -71,13 +71,13 @@ pub fn listpack_text(store: &mut Store, db: Db, key: &Key<'_>) -> Result<String,
 
 fn describe_listpack(pack: &Listpack) -> String {
     /// The maximum number of bytes shown per value.
-    const SHOWN: usize = 40;
+    const MAX_SHOWN_BYTES: usize = 40;
     let mut text = format!("{{total bytes {}}} {{num entries {}}}", pack.as_bytes().len(), pack.len());
     for (index, raw) in pack.raw_entries().enumerate() {
         let (bytes, value) = (&pack.as_bytes()[raw.entry.clone()], raw.value.to_vec());
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}|")).collect();
-        let shown = value[..value.len().min(SHOWN)].escape_ascii();
-        let more = if value.len() > SHOWN { "..." } else { "" };
+        let shown = value[..value.len().min(MAX_SHOWN_BYTES)].escape_ascii();
+        let more = if value.len() > MAX_SHOWN_BYTES { "..." } else { "" };
         // Writing to a `String` cannot fail.
         let _ = write!(
             text,
@@ -90,32 +90,35 @@ fn describe_listpack(pack: &Listpack) -> String {
     text + "\n{end}"
 }
 
-/// Formats `DEBUG HTSTATS`. `lines[n]` is the number of buckets with `n` entries, and `deadlines` the number of keys with a TTL.
-pub fn table_text(lines: &[u64], deadlines: u64) -> String {
+/// Formats the reply to `DEBUG HTSTATS`. `histogram[n]` is the number of buckets with `n` entries.
+pub fn table_text(histogram: &[u64], keys_with_ttl: u64) -> String {
     const EMPTY: &str = "No stats available for empty dictionaries\n";
     let mut text = "[Dictionary HT]\nHash table 0 stats (main hash table):\n".to_owned();
-    let (size, entries) = (lines.iter().sum::<u64>(), (0..).zip(lines).map(|(each, count)| each * count).sum::<u64>());
+    let (size, entries) = (
+        histogram.iter().sum::<u64>(),
+        (0..).zip(histogram).map(|(chain_length, count)| chain_length * count).sum::<u64>(),
+    );
     if entries == 0 {
         text += EMPTY;
     } else {
-        let used = size - lines[0];
+        let used = size - histogram[0];
         let average = entries as f64 / used as f64;
-        let longest = lines.iter().rposition(|count| *count > 0).unwrap_or(0);
+        let longest = histogram.iter().rposition(|count| *count > 0).unwrap_or(0);
         let _ = write!(
             text,
             " table size: {size}\n number of elements: {entries}\n different slots: {used}\n max chain length: {longest}\n \
              avg chain length (counted): {average:.2}\n avg chain length (computed): {average:.2}\n Chain length \
              distribution:\n"
         );
-        for (each, count) in lines.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let _ = writeln!(text, "   {each}: {count} ({:.2}%)", *count as f64 / size as f64 * 100.0);
+        for (chain_length, count) in histogram.iter().enumerate().filter(|(_, count)| **count > 0) {
+            let _ = writeln!(text, "   {chain_length}: {count} ({:.2}%)", *count as f64 / size as f64 * 100.0);
         }
     }
     text += "[Expires HT]\nHash table 0 stats (main hash table):\n";
-    match deadlines {
+    match keys_with_ttl {
         0 => text + EMPTY,
         // Expiry times are not kept in a hash table, so there are no chain statistics.
-        _ => text + &format!(" number of elements: {deadlines}\n"),
+        _ => text + &format!(" number of elements: {keys_with_ttl}\n"),
     }
 }
 

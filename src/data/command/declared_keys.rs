@@ -1,12 +1,13 @@
-//! Debug builds only: asserts that a handler uses no key other than those its command was routed and authorised for.
+//! Debug builds only: asserts that a handler uses only the keys declared in the command table. Routing and ACL checks rely on
+//! these declarations.
 
 use super::spec::Spec;
 use crate::base::hash::HashSet;
 use std::cell::OnceCell;
 
-/// Returns a function that panics on any key which the command table does not find in `args`.
+/// Returns a function that panics if it is called with a key that `spec` does not declare for `args`.
 pub fn assertion(spec: &Spec, args: &[&[u8]]) -> impl Fn(&[u8]) {
-    // Computed on first use: most handlers use only the key that routing has hashed.
+    // The set is built lazily, because most handlers use only the key that was hashed for routing, which needs no check.
     let keys = OnceCell::<HashSet<&[u8]>>::new();
     move |key| {
         assert!(

@@ -1,10 +1,12 @@
-//! DEBUG DIGEST and DIGEST-VALUE: a fingerprint of the data that does not depend on its encoding, and equals Redis's.
+//! DEBUG DIGEST and DIGEST-VALUE: a fingerprint of the data that does not depend on its encoding. Redis computes the same digest
+//! for the same data.
 
 pub use crate::base::digest::{Digest, mix, xor};
 use crate::base::ids::Db;
 use crate::data::store::{Handle, Store};
 
-/// Returns the digest of one store's part of a database, unless it is empty. The digests of all stores combine by XOR.
+/// Returns the digest of the keys that `store` holds in `db`, or `None` if there are none. The XOR of the results for all stores
+/// is the digest of the whole database.
 pub fn database(store: &Store, db: Db) -> Option<Digest> {
     let mut sum = Digest::default();
     // Pass time 0 so that expired keys are included.

@@ -19,7 +19,7 @@ pub enum Unit {
 pub enum Base {
     /// The time of the command.
     Now,
-    /// 1970: the argument is a Unix time.
+    /// The Unix epoch: the argument is a Unix time.
     Epoch,
 }
 
@@ -46,8 +46,8 @@ impl<'a> Expiry<'a> {
     pub fn read(&mut self, options: &[&'a [u8]]) -> Result<usize, Error> {
         let [option, rest @ ..] = options else { return Err(Error::Syntax) };
         let (unit, base) = match option.len() {
-            7 if option.eq_ignore_ascii_case(b"KEEPTTL") => return self.mark(Expiry::Keep),
-            7 if option.eq_ignore_ascii_case(b"PERSIST") => return self.mark(Expiry::Persist),
+            7 if option.eq_ignore_ascii_case(b"KEEPTTL") => return self.set_flag(Expiry::Keep),
+            7 if option.eq_ignore_ascii_case(b"PERSIST") => return self.set_flag(Expiry::Persist),
             2 if option.eq_ignore_ascii_case(b"EX") => (Unit::Seconds, Base::Now),
             2 if option.eq_ignore_ascii_case(b"PX") => (Unit::Milliseconds, Base::Now),
             4 if option.eq_ignore_ascii_case(b"EXAT") => (Unit::Seconds, Base::Epoch),
@@ -64,11 +64,11 @@ impl<'a> Expiry<'a> {
         Ok(2)
     }
 
-    fn mark(&mut self, meant: Expiry<'a>) -> Result<usize, Error> {
-        if *self != Expiry::Unsaid && *self != meant {
+    fn set_flag(&mut self, option: Expiry<'a>) -> Result<usize, Error> {
+        if *self != Expiry::Unsaid && *self != option {
             return Err(Error::Syntax);
         }
-        *self = meant;
+        *self = option;
         Ok(1)
     }
 }

@@ -21,8 +21,9 @@ impl Foreign {
     }
 }
 
-/// Returns a suffix for an "unknown command" message that names the key and its unsupported type, or an empty string.
-pub fn explain(words: &[&[u8]]) -> String {
-    let (Some(Foreign(what)), Some(key)) = (Foreign::of(words[0]), words.get(1)) else { return String::new() };
+/// Returns a suffix for an "unknown command" message. The suffix names the key and its unsupported type. It is empty if the
+/// command has no arguments or is not known to write an unsupported type.
+pub fn explain(args: &[&[u8]]) -> String {
+    let (Some(Foreign(what)), Some(key)) = (Foreign::of(args[0]), args.get(1)) else { return String::new() };
     format!(". Key '{}' is {what}, {}", user_data::show(rdb::shown(key)), rdb::NOT_HERE)
 }

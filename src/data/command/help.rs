@@ -2,7 +2,8 @@
 
 use crate::resp::{Error, Reply};
 
-/// Writes the help of `container` (upper case): the usage line, its own `lines`, and HELP itself.
+/// Writes the HELP reply of the command `container`, whose name must be in upper case. The reply consists of a usage line,
+/// `lines`, and an entry for the HELP subcommand.
 pub fn write(reply: &mut Reply<'_>, container: &str, lines: &[&str]) {
     reply.array(lines.len() + 3);
     reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
@@ -15,8 +16,8 @@ pub fn write(reply: &mut Reply<'_>, container: &str, lines: &[&str]) {
 
 /// Returns the error for a subcommand with invalid arguments. `args` is the whole command.
 pub fn syntax_error(args: &[&[u8]]) -> Error {
-    const LONGEST: usize = 128;
-    let text = |index: usize| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(LONGEST)]));
+    const MAX_ARG_LEN: usize = 128;
+    let text = |index: usize| args.get(index).map(|arg| String::from_utf8_lossy(&arg[..arg.len().min(MAX_ARG_LEN)]));
     let (container, subcommand) = (text(0).unwrap_or_default().to_uppercase(), text(1).unwrap_or_default());
     Error::new(format!("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP."))
 }

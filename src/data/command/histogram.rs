@@ -1,12 +1,13 @@
 //! A latency histogram, with buckets (*cells*) of at most 1 % relative width, from 1 ns to about 1 s.
 //!
-//! The cells are those of Redis's HDR histograms with two digits, so that percentiles and LATENCY HISTOGRAM
-//! come out the same. Times up to 127 ns have a cell each; each higher power of two (*octave*) has 128 cells:
+//! The cell boundaries match Redis's HDR histograms, which have two significant digits, so percentiles and LATENCY HISTOGRAM give
+//! the same results as in Redis. Each duration up to 127 ns has its own cell. Above that, each range between consecutive powers
+//! of two (an *octave*) is divided into 128 cells:
 //!
 //! ```text
 //! octave   0            1            2            3   ...   23
 //! times    0..128       128..256     256..512     ..        2^29..2^30 ns
-//! cell     1 ns         1 ns         2 ns         4 ns      4 us
+//! width    1 ns         1 ns         2 ns         4 ns      4 ms
 //! ```
 //!
 //! An octave is allocated on first use, because a command's latencies span only a few octaves.
@@ -16,9 +17,9 @@ const CELL_BITS: u32 = CELLS.ilog2();
 const OCTAVES: usize = 24;
 
 /// Longer durations are clamped to this value. Source: Redis 7.0 `LATENCY_HISTOGRAM_MAX_VALUE`.
-const LONGEST: u64 = 1_000_000_000;
+const MAX_NANOSECONDS: u64 = 1_000_000_000;
 
-/// The upper bound of LATENCY HISTOGRAM's first bucket, in nanoseconds. Each further bucket doubles it.
+/// The upper bound of LATENCY HISTOGRAM's first bucket, in nanoseconds. The bound doubles with each following bucket.
 const FIRST_LEVEL: u64 = 1024;
 
 /// The latency distribution of one command.
@@ -29,9 +30,9 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Counts calls that took `nanoseconds` each.
+    /// Records a number of calls that took `nanoseconds` each.
     pub fn record(&mut self, calls: u64, nanoseconds: u64) {
-        let (octave, cell) = place(nanoseconds.clamp(1, LONGEST));
+        let (octave, cell) = locate(nanoseconds.clamp(1, MAX_NANOSECONDS));
         self.octaves[octave].get_or_insert_with(|| Box::new([0; CELLS]))[cell] += calls;
         self.count += calls;
     }
@@ -46,7 +47,7 @@ impl Histogram {
         self.count += other.count;
     }
 
-    /// Returns how many calls were counted.
+    /// Returns the number of recorded calls.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -99,11 +100,11 @@ fn upper_bound(level: u64) -> u64 {
     if level >= end {
         return end - 1;
     }
-    let (octave, cell) = place(level);
+    let (octave, cell) = locate(level);
     highest(octave, cell)
 }
 
-fn place(nanoseconds: u64) -> (usize, usize) {
+fn locate(nanoseconds: u64) -> (usize, usize) {
     let shift = (nanoseconds | 1).ilog2().saturating_sub(CELL_BITS);
     match nanoseconds {
         0..128 => (0, nanoseconds as usize),
@@ -154,8 +155,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cell_bounds_and_precision(nanoseconds in 1..=LONGEST) {
-            let (octave, cell) = place(nanoseconds);
+        fn cell_bounds_and_precision(nanoseconds in 1..=MAX_NANOSECONDS) {
+            let (octave, cell) = locate(nanoseconds);
             prop_assert!(octave < OCTAVES && cell < CELLS);
             let (low, high) = (lowest(octave, cell), highest(octave, cell));
             prop_assert!(low <= nanoseconds && nanoseconds <= high);

@@ -1,7 +1,8 @@
 //! HOTKEYS: finds the keys that account for the most CPU time and network traffic.
 //!
-//! Each core tracks the commands it executes, and the results are merged on request. A core tracks at most [`KEPT`] keys,
-//! and evicts the colder half when it reaches that limit. A key's total is therefore too low if it was evicted earlier.
+//! Each core tracks the commands it executes, and the results are merged on request. A core tracks at most [`KEPT`] keys, and
+//! evicts the colder half when it reaches that limit. An evicted key loses its accumulated cost, so the total reported for it can
+//! be too low.
 
 use super::help;
 use crate::base::hash::HashMap;
@@ -32,8 +33,8 @@ pub struct Plan {
     /// The slots to track, or `None` for all.
     pub slots: Option<SlotSet>,
     /// The start and end of tracking, in Unix milliseconds.
-    began: u64,
-    ends: u64,
+    start_ms: u64,
+    end_ms: u64,
 }
 
 /// A request to change the tracking state.
@@ -47,44 +48,46 @@ pub enum Order {
     Reset,
 }
 
-fn positive(text: &[u8], most: usize, wrong: &'static str) -> Result<usize, Error> {
+fn parse_positive(text: &[u8], max: usize, message: &'static str) -> Result<usize, Error> {
     parse_i64(text)
         .map(|number| number as usize)
-        .filter(|number| (1..=most).contains(number))
-        .ok_or_else(|| Error::new(wrong))
+        .filter(|number| (1..=max).contains(number))
+        .ok_or_else(|| Error::new(message))
 }
 
 impl Plan {
     /// Parses `METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot ...]`.
-    pub fn parse(words: &[&[u8]], in_cluster: bool, now: u64) -> Result<Plan, Error> {
-        let mut plan = Plan { metrics: [false; 2], count: 10, ratio: 1, slots: None, began: now, ends: u64::MAX };
-        let mut words = plan.read_metrics(words)?;
-        while let [word, value, rest @ ..] = words {
-            words = rest;
-            match word.to_ascii_lowercase().as_slice() {
-                b"count" => plan.count = positive(value, MAX_COUNT, "ERR COUNT must be between 1 and 64")?,
-                b"sample" => plan.ratio = positive(value, i32::MAX as usize, "ERR SAMPLE ratio must be positive")?,
+    pub fn parse(args: &[&[u8]], in_cluster: bool, now: u64) -> Result<Plan, Error> {
+        let mut plan = Plan { metrics: [false; 2], count: 10, ratio: 1, slots: None, start_ms: now, end_ms: u64::MAX };
+        let mut args = plan.read_metrics(args)?;
+        while let [option, value, rest @ ..] = args {
+            args = rest;
+            match option.to_ascii_lowercase().as_slice() {
+                b"count" => plan.count = parse_positive(value, MAX_COUNT, "ERR COUNT must be between 1 and 64")?,
+                b"sample" => {
+                    plan.ratio = parse_positive(value, i32::MAX as usize, "ERR SAMPLE ratio must be positive")?
+                }
                 b"duration" => {
-                    plan.ends =
-                        now + 1000 * positive(value, 1_000_000, "ERR DURATION must be between 1 and 1000000")? as u64;
+                    plan.end_ms = now
+                        + 1000 * parse_positive(value, 1_000_000, "ERR DURATION must be between 1 and 1000000")? as u64;
                 }
                 b"slots" if !in_cluster => {
                     return Err(Error::new("ERR SLOTS parameter cannot be used in non-cluster mode"));
                 }
                 b"slots" if plan.slots.is_some() => return Err(Error::new("ERR SLOTS parameter already specified")),
-                b"slots" => words = plan.read_slots(value, rest)?,
+                b"slots" => args = plan.read_slots(value, rest)?,
                 _ => return Err(Error::Syntax),
             }
         }
-        if words.is_empty() { Ok(plan) } else { Err(Error::Syntax) }
+        if args.is_empty() { Ok(plan) } else { Err(Error::Syntax) }
     }
 
-    fn read_metrics<'a, 'b>(&mut self, words: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
-        let (count, rest) = match words {
-            [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"METRICS") => (count, rest),
+    fn read_metrics<'a, 'b>(&mut self, args: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
+        let (count, rest) = match args {
+            [option, count, rest @ ..] if option.eq_ignore_ascii_case(b"METRICS") => (count, rest),
             _ => return Err(Error::new("ERR METRICS parameter is required")),
         };
-        let split = rest.split_at_checked(positive(count, 2, "ERR METRICS count must be > 0 and <= 2")?);
+        let split = rest.split_at_checked(parse_positive(count, 2, "ERR METRICS count must be > 0 and <= 2")?);
         let (names, rest) =
             split.ok_or_else(|| Error::new("ERR METRICS count does not match number of metric types provided"))?;
         for (wanted, metric) in self.metrics.iter_mut().zip(["CPU", "NET"]) {
@@ -99,8 +102,8 @@ impl Plan {
             .ok_or_else(|| Error::new("ERR METRICS no valid metrics passed. Supported: CPU|NET"))
     }
 
-    fn read_slots<'a, 'b>(&mut self, count: &[u8], words: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
-        let split = words.split_at_checked(positive(count, 16384, "ERR SLOTS count must be between 1 and 16384")?);
+    fn read_slots<'a, 'b>(&mut self, count: &[u8], args: &'a [&'b [u8]]) -> Result<&'a [&'b [u8]], Error> {
+        let split = args.split_at_checked(parse_positive(count, 16384, "ERR SLOTS count must be between 1 and 16384")?);
         let (numbers, rest) = split.ok_or_else(|| Error::new("ERR not enough slot numbers provided"))?;
         for number in numbers {
             if !self.slots.get_or_insert_default().insert(super::keyspace::parse_slot(number)?) {
@@ -133,7 +136,7 @@ impl Tracker {
         let (sums, keys) = Default::default();
         Tracker {
             is_active: true,
-            until: plan.began,
+            until: plan.start_ms,
             cpu_ns: (cpu_ns, 0),
             sums,
             keys,
@@ -145,12 +148,12 @@ impl Tracker {
     /// Updates the elapsed and CPU times, and stops tracking once DURATION has passed.
     pub fn pass(&mut self, now: u64, cpu_clock: fn() -> u64) {
         if self.is_active {
-            (self.until, self.cpu_ns.1) = (now.min(self.plan.ends), cpu_clock().saturating_sub(self.cpu_ns.0));
-            self.is_active = now < self.plan.ends;
+            (self.until, self.cpu_ns.1) = (now.min(self.plan.end_ms), cpu_clock().saturating_sub(self.cpu_ns.0));
+            self.is_active = now < self.plan.end_ms;
         }
     }
 
-    /// Counts a command; its keys share the cost.
+    /// Records the cost of a command. If the command is sampled, its cost is divided equally among `keys`.
     pub fn note(&mut self, slot: Slot, keys: &[&[u8]], cost: Cost) {
         let is_selected = self.plan.slots.as_ref().is_none_or(|slots| slots.has(slot));
         let is_sampled = is_selected && self.random.index(self.plan.ratio) == 0;
@@ -200,11 +203,12 @@ impl Tracker {
         self
     }
 
-    /// Writes the reply of HOTKEYS GET, for a node that serves these slots.
+    /// Writes the reply to HOTKEYS GET. `served` is the set of slots that the node serves, which is reported if SLOTS was not
+    /// given.
     pub fn write(&self, served: &SlotSet, reply: &mut Reply<'_>) {
         let (plan, [sampled, selected, all]) = (&*self.plan, self.sums);
         let ([cpu, net], has_slots) = (plan.metrics, plan.slots.is_some());
-        let figures = [
+        let fields = [
             ("tracking-active", u64::from(self.is_active), true),
             ("sample-ratio", plan.ratio as u64, true),
             ("sampled-commands-selected-slots-us", sampled[0] / 1000, has_slots && plan.ratio > 1),
@@ -213,19 +217,19 @@ impl Tracker {
             ("net-bytes-sampled-commands-selected-slots", sampled[1], has_slots && plan.ratio > 1),
             ("net-bytes-all-commands-selected-slots", selected[1], has_slots),
             ("net-bytes-all-commands-all-slots", all[1], true),
-            ("collection-start-time-unix-ms", plan.began, true),
-            ("collection-duration-ms", self.until.saturating_sub(plan.began), true),
+            ("collection-start-time-unix-ms", plan.start_ms, true),
+            ("collection-duration-ms", self.until.saturating_sub(plan.start_ms), true),
             // The per-core CPU clock does not distinguish user time from system time, so report all of it as user time.
             ("total-cpu-time-user-ms", self.cpu_ns.1 / 1_000_000, cpu),
             ("total-cpu-time-sys-ms", 0, cpu),
             ("total-net-bytes", sampled[1], net),
         ];
-        let figures = figures.into_iter().filter(|(.., is_shown)| *is_shown);
+        let fields = fields.into_iter().filter(|(.., is_shown)| *is_shown);
         reply.array(1);
-        reply.map(figures.clone().count() + 1 + usize::from(cpu) + usize::from(net));
-        for (name, figure, _) in figures {
+        reply.map(fields.clone().count() + 1 + usize::from(cpu) + usize::from(net));
+        for (name, value, _) in fields {
             reply.bulk(name.as_bytes());
-            reply.int(figure as i64);
+            reply.int(value as i64);
             if name == "sample-ratio" {
                 write_slots(plan.slots.as_ref().unwrap_or(served), reply);
             }
@@ -248,9 +252,9 @@ fn write_slots(slots: &SlotSet, reply: &mut Reply<'_>) {
     reply.bulk(b"selected-slots");
     reply.array(ranges.len());
     for (first, last) in ranges {
-        let ends = &[first, last][usize::from(first == last)..];
-        reply.array(ends.len());
-        ends.iter().for_each(|slot| reply.int(slot.number().into()));
+        let bounds = &[first, last][usize::from(first == last)..];
+        reply.array(bounds.len());
+        bounds.iter().for_each(|slot| reply.int(slot.number().into()));
     }
 }
 

@@ -39,14 +39,14 @@ impl KeyBatch {
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.bulks.as_slice();
         std::iter::from_fn(move || {
-            let (head, behind) = rest.split_at(memchr::memchr(b'\n', rest)? + 1);
+            let (head, body) = rest.split_at(memchr::memchr(b'\n', rest)? + 1);
             let length = parse_i64(&head[1..head.len() - 2])? as usize;
-            rest = &behind[length + 2..];
-            Some(&behind[..length])
+            rest = &body[length + 2..];
+            Some(&body[..length])
         })
     }
 
-    /// Returns how many keys there are.
+    /// Returns the number of keys in the batch.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -98,7 +98,7 @@ pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
 pub struct ScanOptions<'a> {
     /// MATCH: only keys that match this pattern.
     pub pattern: Option<&'a [u8]>,
-    /// COUNT: about how many keys to look at in one step.
+    /// COUNT: the approximate number of keys to examine in one step.
     pub count: usize,
     /// TYPE: only keys of this type. An unknown type name matches no key.
     pub type_filter: Option<&'a [u8]>,
@@ -110,8 +110,8 @@ impl<'a> ScanOptions<'a> {
         const DEFAULT_COUNT: usize = 10;
         let mut options = ScanOptions { pattern: None, count: DEFAULT_COUNT, type_filter: None };
         for pair in args.chunks(2) {
-            let [word, value] = *pair else { return Err(Error::Syntax) };
-            match to_lower(word).as_slice() {
+            let [option, value] = *pair else { return Err(Error::Syntax) };
+            match to_lower(option).as_slice() {
                 b"match" => options.pattern = Some(value),
                 b"type" => options.type_filter = Some(value),
                 b"count" => options.count = scan_count(value)?,
@@ -121,7 +121,7 @@ impl<'a> ScanOptions<'a> {
         Ok(options)
     }
 
-    fn wants(&self, key: &[u8], type_name: impl FnOnce() -> &'static str) -> bool {
+    fn accepts(&self, key: &[u8], type_name: impl FnOnce() -> &'static str) -> bool {
         self.pattern.is_none_or(|pattern| matches(pattern, key, Case::Sensitive))
             && self.type_filter.is_none_or(|wanted| wanted.eq_ignore_ascii_case(type_name().as_bytes()))
     }
@@ -166,25 +166,25 @@ pub fn scan(
     options: &ScanOptions<'_>,
     now: u64,
 ) -> (u64, KeyBatch) {
-    let (mut batch, mut dead) = (KeyBatch::default(), Vec::new());
+    let (mut batch, mut expired) = (KeyBatch::default(), Vec::new());
     let (cursor, end) = match options.pattern.and_then(slot_of_pattern) {
         Some(slot) if slot > slot_of_cursor(cursor) => (cursor_at(slot), end.min(slot + 1)),
         Some(slot) => (cursor, end.min(slot + 1)),
         None => (cursor, end),
     };
     let stretch = Stretch { cursor, end, count: options.count };
-    let cursor = store.scan(db, stretch, now, &mut dead, |key, handle| {
-        if options.wants(key, || store.kind(handle).name()) {
+    let cursor = store.scan(db, stretch, now, &mut expired, |key, handle| {
+        if options.accepts(key, || store.kind(handle).name()) {
             batch.push(key);
         }
     });
     if !store.policy.keep_expired {
-        dead.into_iter().for_each(|handle| store.expire_now(db, handle));
+        expired.into_iter().for_each(|handle| store.expire_now(db, handle));
     }
     (cursor, batch)
 }
 
-/// `RANDOMKEY`: returns this store's key count and one of its keys at random.
+/// `RANDOMKEY`: returns this store's key count and one of its keys at random, or `None` if no key is found.
 pub fn random_key(store: &mut Store, db: Db, now: u64) -> Option<(usize, Box<[u8]>)> {
     let handle = store.random_key(db, now)?;
     Some((store.len(db), store.key_of(handle).into()))
@@ -219,8 +219,8 @@ impl FlushMode {
         match args {
             [] if settings.lazyfree_user_flush => Ok(FlushMode::Async),
             [] => Ok(FlushMode::Sync),
-            [word] if word.eq_ignore_ascii_case(b"SYNC") => Ok(FlushMode::Sync),
-            [word] if word.eq_ignore_ascii_case(b"ASYNC") => Ok(FlushMode::Async),
+            [option] if option.eq_ignore_ascii_case(b"SYNC") => Ok(FlushMode::Sync),
+            [option] if option.eq_ignore_ascii_case(b"ASYNC") => Ok(FlushMode::Async),
             _ => Err(Error::Syntax),
         }
     }
@@ -278,8 +278,8 @@ impl KeyspaceCounts {
         if self.keys > 0 {
             let average = self.ttl_sum.checked_div(self.expires).unwrap_or(0);
             text.push_str(&format!("db{db}:keys={},expires={},avg_ttl={average}", self.keys, self.expires));
-            // Report the count under both Valkey's and Redis's field name. Omit it if it is 0, so that the line matches Redis
-            // 7.0.
+            // Valkey and Redis use different field names for the number of hashes with field TTLs, so report both. Omit both
+            // fields if the number is 0, so that the line matches Redis 7.0.
             if self.expiring_hashes > 0 {
                 text.push_str(&format!(",keys_with_volatile_items={0},subexpiry={0}", self.expiring_hashes));
             }
@@ -295,7 +295,7 @@ mod tests {
     use crate::data::command::string;
     use crate::data::command::testing::{Bench, run};
 
-    fn words(line: &str) -> Vec<&[u8]> {
+    fn split_args(line: &str) -> Vec<&[u8]> {
         line.split_whitespace().map(str::as_bytes).collect()
     }
 
@@ -370,16 +370,16 @@ mod tests {
     fn scan_option_parsing() {
         let default = ScanOptions { pattern: None, count: 10, type_filter: None };
         assert_eq!(ScanOptions::parse(&[]), Ok(default));
-        let options = words("match a* COUNT 5 Type hash count 7");
+        let options = split_args("match a* COUNT 5 Type hash count 7");
         let expected = ScanOptions { pattern: Some(b"a*"), count: 7, type_filter: Some(b"hash") };
         assert_eq!(ScanOptions::parse(&options), Ok(expected));
-        let huge = words("COUNT 9223372036854775807");
+        let huge = split_args("COUNT 9223372036854775807");
         assert_eq!(ScanOptions::parse(&huge), Ok(ScanOptions { count: MAX_SCAN_COUNT, ..default }));
     }
 
     #[test]
     fn rejects_invalid_scan_options() {
-        let refused = |line| ScanOptions::parse(&words(line)).unwrap_err();
+        let refused = |line| ScanOptions::parse(&split_args(line)).unwrap_err();
         for line in ["COUNT 0", "COUNT -5", "MATCH", "COUNT", "foo", "foo 1", "MATCH a TYPE"] {
             assert_eq!(refused(line), Error::Syntax, "{line}");
         }
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn flush_mode_defaults_to_config() {
         let mut settings = Settings::default();
-        let parse = |line, settings: &Settings| FlushMode::parse(&words(line), settings);
+        let parse = |line, settings: &Settings| FlushMode::parse(&split_args(line), settings);
         assert_eq!(parse("", &settings), Ok(FlushMode::Sync));
         assert_eq!(parse("async", &settings), Ok(FlushMode::Async));
         settings.lazyfree_user_flush = true;

@@ -21,8 +21,8 @@ enum Operation {
 }
 
 impl Operation {
-    fn parse(word: &[u8]) -> Result<Operation, Error> {
-        match to_lower(word).as_slice() {
+    fn parse(arg: &[u8]) -> Result<Operation, Error> {
+        match to_lower(arg).as_slice() {
             b"and" => Ok(Operation::And),
             b"or" => Ok(Operation::Or),
             b"xor" => Ok(Operation::Xor),
@@ -37,18 +37,18 @@ impl Operation {
 
     /// Checks that the number of source keys is valid for this operation.
     fn check_count(self, strings: usize) -> Result<(), Error> {
-        let wanted = match self {
+        let message = match self {
             Operation::Not if strings != 1 => "ERR BITOP NOT must be called with a single source key.",
             Operation::Diff if strings < 2 => "ERR BITOP DIFF must be called with at least two source keys.",
             Operation::Diff1 if strings < 2 => "ERR BITOP DIFF1 must be called with at least two source keys.",
             Operation::AndOr if strings < 2 => "ERR BITOP ANDOR must be called with at least two source keys.",
             _ => return Ok(()),
         };
-        Err(Error::new(wanted))
+        Err(Error::new(message))
     }
 
     /// Returns whether the operation was added in Redis 8.2.
-    fn is_new(self) -> bool {
+    fn is_since_redis_8_2(self) -> bool {
         matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One)
     }
 }
@@ -58,7 +58,7 @@ impl Operation {
 struct Combined {
     result: Vec<u8>,
     /// For DIFF1 and ANDOR, the first source string. For ONE, the bits that are set in more than one source.
-    aside: Vec<u8>,
+    auxiliary: Vec<u8>,
 }
 
 impl Combined {
@@ -67,12 +67,12 @@ impl Combined {
             (Operation::And | Operation::Or | Operation::Xor | Operation::Diff, 0) => {
                 self.result.extend_from_slice(text)
             }
-            (Operation::Diff1 | Operation::AndOr, 0) => self.aside.extend_from_slice(text),
+            (Operation::Diff1 | Operation::AndOr, 0) => self.auxiliary.extend_from_slice(text),
             (Operation::Diff1 | Operation::AndOr, _) => self.apply(text, |byte, other| byte | other),
             (Operation::One, _) => {
-                self.aside.resize(self.result.len().max(text.len()), 0);
+                self.auxiliary.resize(self.result.len().max(text.len()), 0);
                 let seen = self.result.iter().zip(text).map(|(byte, other)| byte & other);
-                self.aside.iter_mut().zip(seen).for_each(|(byte, twice)| *byte |= twice);
+                self.auxiliary.iter_mut().zip(seen).for_each(|(byte, twice)| *byte |= twice);
                 self.apply(text, |byte, other| byte | other);
             }
             (Operation::And, _) => self.apply(text, |byte, other| byte & other),
@@ -97,10 +97,10 @@ impl Combined {
     }
 
     fn finish(mut self, operation: Operation) -> Vec<u8> {
-        let aside = std::mem::take(&mut self.aside);
+        let auxiliary = std::mem::take(&mut self.auxiliary);
         match operation {
-            Operation::AndOr => self.apply(&aside, |byte, other| byte & other),
-            Operation::Diff1 | Operation::One => self.apply(&aside, |byte, other| byte & !other),
+            Operation::AndOr => self.apply(&auxiliary, |byte, other| byte & other),
+            Operation::Diff1 | Operation::One => self.apply(&auxiliary, |byte, other| byte & !other),
             _ => {}
         }
         self.result
@@ -126,7 +126,7 @@ pub fn bitop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (db, now, length) = (exec.db, exec.now, result.len());
     if length > 0 {
         exec.notify_replacing(&key, Kind::String);
-        if operation.is_new() {
+        if operation.is_since_redis_8_2() {
             exec.replicate_as(&[b"SET", key.bytes, &result]);
         }
         exec.store(key.slot).set_string_owned(db, &key, result, Deadline::Clear, now);
@@ -135,7 +135,7 @@ pub fn bitop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     } else if exec.store(key.slot).remove(db, &key, now) {
         exec.changed(1);
         exec.notify(Class::GENERIC, "del", &key);
-        if operation.is_new() {
+        if operation.is_since_redis_8_2() {
             exec.replicate_as(&[b"DEL", key.bytes]);
         }
     }

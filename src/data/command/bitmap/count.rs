@@ -57,8 +57,8 @@ pub fn bitpos(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let position = bits.and_then(|bits| {
         // Without an explicit end, the string is treated as padded with zeros on the right.
-        let behind = (!wanted && !has_end).then_some(8 * value.len() as u64);
-        find(value, bits, wanted).or(behind)
+        let first_padding_bit = (!wanted && !has_end).then_some(8 * value.len() as u64);
+        find(value, bits, wanted).or(first_padding_bit)
     });
     exec.reply.int(position.map_or(-1, |position| position as i64));
     Ok(())
@@ -72,8 +72,8 @@ fn number(text: &[u8]) -> Result<i64, Error> {
 fn by_bit(unit: &[&[u8]]) -> Result<bool, Error> {
     match unit {
         [] => Ok(false),
-        [word, ..] if word.eq_ignore_ascii_case(b"bit") => Ok(true),
-        [word, ..] if word.eq_ignore_ascii_case(b"byte") => Ok(false),
+        [arg, ..] if arg.eq_ignore_ascii_case(b"bit") => Ok(true),
+        [arg, ..] if arg.eq_ignore_ascii_case(b"byte") => Ok(false),
         _ => Err(Error::Syntax),
     }
 }
@@ -100,8 +100,8 @@ fn count(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
     count += u64::from(ones(words.remainder()));
     // Subtract the bits of the first and last bytes that are outside the range.
     let before = whole[0] & !(0xFF >> (start & 7));
-    let behind = whole[whole.len() - 1] & !(0xFFu16 << (7 - (end & 7))) as u8;
-    count - u64::from(before.count_ones()) - u64::from(behind.count_ones())
+    let after = whole[whole.len() - 1] & !(0xFFu16 << (7 - (end & 7))) as u8;
+    count - u64::from(before.count_ones()) - u64::from(after.count_ones())
 }
 
 /// Counts the set bits in up to eight bytes.
@@ -115,21 +115,21 @@ fn ones(bytes: &[u8]) -> u32 {
 fn find(bytes: &[u8], bits: RangeInclusive<u64>, wanted: bool) -> Option<u64> {
     const STRIDE: usize = 64;
     let (start, end) = (*bits.start(), *bits.end());
-    let passed = if wanted { 0 } else { 0xFF };
-    let is = |bit: &u64| (bytes[(bit >> 3) as usize] & mask(*bit) != 0) == wanted;
+    let skipped_byte = if wanted { 0 } else { 0xFF };
+    let is_match = |bit: &u64| (bytes[(bit >> 3) as usize] & mask(*bit) != 0) == wanted;
     // Check single bits up to a byte boundary, then skip whole blocks that cannot match.
-    let border = (start.next_multiple_of(8)).min(end + 1);
-    if let Some(bit) = (start..border).find(is) {
+    let boundary = (start.next_multiple_of(8)).min(end + 1);
+    if let Some(bit) = (start..boundary).find(is_match) {
         return Some(bit);
     }
     let last = (end >> 3) as usize + 1;
-    let mut byte = (border >> 3) as usize;
-    while byte + STRIDE <= last && bytes[byte..byte + STRIDE].iter().all(|byte| *byte == passed) {
+    let mut byte = (boundary >> 3) as usize;
+    while byte + STRIDE <= last && bytes[byte..byte + STRIDE].iter().all(|byte| *byte == skipped_byte) {
         byte += STRIDE;
     }
-    byte += bytes[byte.min(last)..last].iter().position(|byte| *byte != passed).unwrap_or(last);
+    byte += bytes[byte.min(last)..last].iter().position(|byte| *byte != skipped_byte).unwrap_or(last);
     let first = 8 * byte as u64;
-    (first.max(border)..(first + 8).min(end + 1)).find(is)
+    (first.max(boundary)..(first + 8).min(end + 1)).find(is_match)
 }
 
 #[cfg(test)]

@@ -62,9 +62,9 @@ struct Step {
 
 fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
     let (mut steps, mut overflow) = (SmallVec::new(), Overflow::Wrap);
-    while let [word, rest @ ..] = args {
-        let word = to_lower(word);
-        args = match (word.as_slice(), rest) {
+    while let [subcommand, rest @ ..] = args {
+        let subcommand = to_lower(subcommand);
+        args = match (subcommand.as_slice(), rest) {
             (b"get", [kind, offset, rest @ ..]) => {
                 steps.push(Step { field: Field::parse(exec, kind, offset)?, action: Action::Get, overflow });
                 rest
@@ -72,12 +72,12 @@ fn parse(exec: &Exec<'_>, mut args: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Err
             (b"set" | b"incrby", [kind, offset, value, rest @ ..]) => {
                 let field = Field::parse(exec, kind, offset)?;
                 let value = parse_i64(value).ok_or_else(|| Error::NotAnInteger)?;
-                let action = if *word == *b"set" { Action::Set(value) } else { Action::Increment(value) };
+                let action = if *subcommand == *b"set" { Action::Set(value) } else { Action::Increment(value) };
                 steps.push(Step { field, action, overflow });
                 rest
             }
-            (b"overflow", [how, rest @ ..]) => {
-                overflow = match to_lower(how).as_slice() {
+            (b"overflow", [mode, rest @ ..]) => {
+                overflow = match to_lower(mode).as_slice() {
                     b"wrap" => Overflow::Wrap,
                     b"sat" => Overflow::Saturate,
                     b"fail" => Overflow::Fail,
@@ -120,8 +120,8 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
         let changes = steps.iter().filter(|step| step.perform(bytes, grows, reply)).count();
         (changes, changes > 0 || grows)
     });
-    // The string grows even if every step overflows, so count that as a change to replicate it. Redis does not, and its replicas
-    // then differ from the primary.
+    // The string grows even if every operation overflows, so growth is recorded as a change and the command is replicated. Redis
+    // does not replicate the command in this case, so its replicas diverge from the primary.
     exec.changed(changes.max(usize::from(grows)) as u64);
     if changes > 0 {
         exec.notify(Class::STRING, "setbit", &key);
@@ -130,7 +130,8 @@ fn perform_all(exec: &mut Exec<'_>, key: &[u8], steps: &[Step]) -> Result<(), Er
 }
 
 impl Step {
-    /// Executes the operation and writes its reply. Returns whether it counts as a change.
+    /// Executes the operation and writes its reply. Returns true if the operation wrote the field, and either the value changed
+    /// or the command extended the string (`grown`).
     fn perform(&self, bytes: &mut [u8], grown: bool, reply: &mut Reply<'_>) -> bool {
         let old = self.field.get(bytes);
         let wanted = match self.action {
@@ -138,7 +139,7 @@ impl Step {
                 reply.int(old as i64);
                 return false;
             }
-            Action::Set(value) if self.field.reads_as_negative(value) => i128::from(value),
+            Action::Set(value) if self.field.treats_as_signed(value) => i128::from(value),
             Action::Set(value) => i128::from(value as u64),
             Action::Increment(by) => old + i128::from(by),
         };
@@ -197,9 +198,9 @@ impl Field {
         (8 * self.bytes() as u64 - self.offset) as u32 - self.width
     }
 
-    /// Returns whether SET treats `value` as signed. It does not for an unsigned field, or if the value is so negative
-    /// that Redis's overflow check wraps and treats it as too large.
-    fn reads_as_negative(self, value: i64) -> bool {
+    /// Returns whether SET treats `value` as signed. Returns false for an unsigned field. Also returns false if the value is so
+    /// negative that Redis's overflow check wraps around and treats the value as too large.
+    fn treats_as_signed(self, value: i64) -> bool {
         self.signed && (self.width == 64 || i128::from(value) >= (1i128 << (self.width - 1)) - 1 - i128::from(i64::MAX))
     }
 
@@ -220,7 +221,11 @@ impl Field {
 
     /// Truncates `value` to the field's width, sign-extending it if the field is signed.
     fn wrap(self, value: i128) -> i128 {
-        let above = i128::BITS - self.width;
-        if self.signed { value << above >> above } else { ((value as u128) << above >> above) as i128 }
+        let unused_bits = i128::BITS - self.width;
+        if self.signed {
+            value << unused_bits >> unused_bits
+        } else {
+            ((value as u128) << unused_bits >> unused_bits) as i128
+        }
     }
 }

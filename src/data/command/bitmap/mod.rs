@@ -35,7 +35,7 @@ fn parse_offset(exec: &Exec<'_>, text: &[u8], width: Option<u32>) -> Result<u64,
     offset.ok_or_else(|| Error::new("ERR bit offset is not an integer or out of range"))
 }
 
-/// The mask of a bit in its byte.
+/// Returns the mask that selects the bit at `offset` within its byte.
 fn mask(offset: u64) -> u8 {
     0x80 >> (offset & 7)
 }

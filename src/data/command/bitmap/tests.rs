@@ -1,6 +1,7 @@
-//! The bitmap commands against a recording of redis-server.
+//! Tests the bitmap commands against a recorded session with redis-server.
 //!
-//! The recording is amended in one respect: a BITFIELD that only grows its key is replicated, which Redis omits.
+//! The recording is amended in one respect: it expects a BITFIELD that only extends the string to be replicated. Redis does not
+//! replicate that command.
 
 use super::HANDLERS;
 use crate::data::command::recorded::replay;

@@ -1,4 +1,5 @@
-//! The parameters of a new filter. Parsing is as lenient as in Redis, which replicates these commands verbatim.
+//! Parses the parameters of a new filter. Parsing is as lenient as in Redis, because a Redis primary replicates these commands
+//! verbatim.
 
 use crate::base::double;
 use crate::base::number::parse_i64;
@@ -7,10 +8,10 @@ use crate::data::exec::Exec;
 use crate::data::types::bloom::{Bloom, Refusal};
 use crate::resp::Error;
 
-/// Higher error rates are lowered to this one.
+/// The highest false positive rate of a new filter. Higher requested rates are clamped to this value.
 const MAX_ERROR_RATE: f64 = 0.25;
 
-/// What a command specifies. The `bf-*` directives supply the rest.
+/// The filter parameters given in a command. Omitted parameters default to the `bf-*` configuration directives.
 #[derive(Default)]
 pub struct Options {
     capacity: Option<u64>,
@@ -21,7 +22,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// Parses BF.RESERVE. Like Redis, ignores unknown words and finds keywords in any position, even that of the key.
+    /// Parses the arguments of BF.RESERVE. Like Redis, ignores unknown arguments and recognizes a keyword in any argument, even
+    /// in the key name.
     pub fn of_reserve(exec: &Exec<'_>, args: &[&[u8]]) -> Result<Options, Error> {
         if args.len() > 7 {
             return Err(Error::Arity("bf.reserve".into()));
@@ -31,7 +33,7 @@ impl Options {
         let capacity = parse_i64(args[3]).ok_or(Error::new("ERR bad capacity"))?;
         let capacity =
             valid_capacity(capacity).ok_or(Error::new("ERR capacity must be in the range [1, 1073741824]"))?;
-        let find = |word: &[u8]| args.iter().position(|arg| arg.eq_ignore_ascii_case(word));
+        let find = |keyword: &[u8]| args.iter().position(|arg| arg.eq_ignore_ascii_case(keyword));
         let is_non_scaling = find(b"NONSCALING").is_some() || forbids_scaling(exec);
         let mut expansion = None;
         if let Some(at) = find(b"EXPANSION") {
@@ -46,13 +48,14 @@ impl Options {
         Ok(Options { capacity: Some(capacity), error: Some(error), expansion, is_non_scaling, must_exist: false })
     }
 
-    /// Parses BF.INSERT, and also returns the index of the first item. Like Redis, reads only the letters that tell keywords apart.
+    /// Parses the arguments of BF.INSERT. Returns the options and the index of the first item in `args`. Like Redis, checks only
+    /// the letters that are needed to distinguish the keywords.
     pub fn of_insert(args: &[&[u8]]) -> Result<(Options, usize), Error> {
         let (mut options, mut rest) = (Options::default(), args[2..].iter());
         let mut next = || rest.next().copied().ok_or_else(|| Error::Arity("bf.insert".into()));
         loop {
-            let word = next()?;
-            match [0usize, 1, 2].map(|at| word.get(at).map_or(0, u8::to_ascii_uppercase)) {
+            let keyword = next()?;
+            match [0usize, 1, 2].map(|at| keyword.get(at).map_or(0, u8::to_ascii_uppercase)) {
                 [b'I', ..] => break,
                 [b'C', ..] => {
                     options.capacity =
@@ -93,13 +96,14 @@ impl Options {
     }
 }
 
-/// Returns the bitmap bytes to which this command can grow a filter.
+/// Returns the maximum size, in bytes, to which the current command may grow a filter's bitmaps.
 pub fn size_limit(exec: &Exec<'_>) -> u64 {
     let limit = |bytes: u64| if bytes == 0 || exec.is_applying() { u64::MAX } else { bytes };
     limit(exec.settings.maxmemory).min(limit(exec.settings.bloom.usable_memory))
 }
 
-/// `bf-expansion-factor 0` overrides the EXPANSION of a client.
+/// Returns whether new filters must be non-scaling. `bf-expansion-factor 0` overrides a client's EXPANSION option, but does not
+/// affect commands from a primary or the AOF.
 fn forbids_scaling(exec: &Exec<'_>) -> bool {
     exec.settings.bloom.expansion == 0 && !exec.is_applying()
 }

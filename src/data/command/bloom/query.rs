@@ -32,7 +32,7 @@ fn with_existing(
 
 /// `BF.EXISTS key item`
 ///
-/// As in Redis, a key of another type contains nothing.
+/// As in Redis, a key of another type is treated as an empty filter instead of causing a WRONGTYPE error.
 pub fn exists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let items = &args[2..];
     let found =
@@ -64,15 +64,15 @@ pub fn info(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     with_existing(exec, args[1], |bloom, reply| {
         let all = [
             ("CAPACITY", "Capacity", Some(bloom.capacity())),
-            // The size in Redis. MEMORY USAGE reports the size here.
+            // The size that this filter would have in Redis. MEMORY USAGE reports its size in coreslot.
             ("SIZE", "Size", Some(32 + 64 * bloom.layer_count() + bloom.bitmap_bytes())),
             ("FILTERS", "Number of filters", Some(bloom.layer_count())),
             ("ITEMS", "Number of items inserted", Some(bloom.items())),
             ("EXPANSION", "Expansion rate", bloom.expansion().map(u64::from)),
         ];
         let fields = match args.get(2) {
-            Some(word) => {
-                let field = all.iter().find(|field| word.eq_ignore_ascii_case(field.0.as_bytes()));
+            Some(arg) => {
+                let field = all.iter().find(|field| arg.eq_ignore_ascii_case(field.0.as_bytes()));
                 std::slice::from_ref(field.ok_or(Error::new("Invalid information value"))?)
             }
             None => &all[..],

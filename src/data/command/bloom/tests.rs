@@ -1,4 +1,4 @@
-//! The Bloom filter commands against a recording of Redis, and their replication and limits.
+//! Tests the Bloom filter commands against a recorded session with Redis. Also tests their replication and memory limits.
 
 use super::HANDLERS;
 use crate::contract::settings::BloomSettings;
@@ -10,7 +10,7 @@ fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, string::HANDLERS])
 }
 
-/// Runs `line` on the primary, and checks that what it replicates has the same effect on the replica.
+/// Runs `line` on the primary, and checks that the replicated commands have the same effect on the replica.
 fn run_replicated(primary: &mut Bench, replica: &mut Bench, line: &str) -> Vec<u8> {
     replica.proto = primary.proto;
     let reply = run(primary, line);
@@ -44,7 +44,7 @@ fn matches_redis_recording_and_replicates() {
         };
         let (mut reply, mut expected) = (run_replicated(&mut primary, &mut replica, line), words(expected).remove(0));
         if line.starts_with("DUMP") {
-            // The RDB version and the checksum differ.
+            // Ignore the end of the payload, because the RDB version and the checksum differ from the recording.
             reply.truncate(reply.len() - 12);
             expected.truncate(expected.len() - 12);
         }

@@ -1,6 +1,7 @@
 //! BF.RESERVE, BF.ADD, BF.MADD, BF.INSERT and BF.LOADCHUNK.
 //!
-//! Replicas may have other defaults and memory limits. They therefore get a new filter as its header, and no refused items.
+//! A replica may have different defaults and memory limits. A new filter is therefore replicated as a BF.LOADCHUNK of its header,
+//! which contains all its parameters. Items that the primary rejected are not replicated.
 
 use super::options::{Options, size_limit};
 use super::{NO_MEMORY, NOT_FOUND};
@@ -45,7 +46,7 @@ pub fn add(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     })?;
     let is_new = match result {
         Some(Ok(is_new)) => is_new,
-        // Redis also replicates the additions that it has refused.
+        // A Redis primary also replicates additions that it rejected, so a rejection is not an error here.
         Some(Err(_)) if exec.is_applying() => false,
         Some(Err(refusal)) => return Err(insertion_error(refusal)),
         None => return add_items(exec, &key, &args[2..], &Options::default()).map(drop),
@@ -73,7 +74,7 @@ fn add_many(exec: &mut Exec<'_>, key: &[u8], items: &[&[u8]], options: &Options)
     Ok(())
 }
 
-/// Adds items to a filter, which it creates if needed. Returns the number of replies that it has written.
+/// Adds items to the filter at `key`, creating the filter if needed. Returns the number of replies written.
 fn add_items(exec: &mut Exec<'_>, key: &Key<'_>, items: &[&[u8]], options: &Options) -> Result<usize, Error> {
     let (limit, mut is_created) = (size_limit(exec), false);
     let tally = loop {
@@ -85,7 +86,7 @@ fn add_items(exec: &mut Exec<'_>, key: &Key<'_>, items: &[&[u8]], options: &Opti
         if let Some(tally) = tally {
             break tally;
         }
-        assert!(!is_created, "a new key exists");
+        assert!(!is_created, "the filter that was just created is missing");
         let bloom = options.create(exec)?;
         store_new(exec, key, bloom);
         is_created = true;
@@ -103,7 +104,7 @@ fn add_items(exec: &mut Exec<'_>, key: &Key<'_>, items: &[&[u8]], options: &Opti
 struct Tally {
     replies: usize,
     added: u64,
-    /// The items before the first refusal. No later one changes the filter, because it stays full.
+    /// The number of items before the first rejected item. Later items cannot change the filter, because it stays full.
     accepted: usize,
 }
 

@@ -61,12 +61,13 @@ impl Options {
         loop {
             rest = match rest {
                 [] => return Ok(options),
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"REPLACE") => {
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"REPLACE") => {
                     options.replace = true;
                     rest
                 }
-                [word, index, rest @ ..] if word.eq_ignore_ascii_case(b"DB") => {
-                    // With a single cluster database, skip the range check so that the caller reports the cluster mode error.
+                [option, index, rest @ ..] if option.eq_ignore_ascii_case(b"DB") => {
+                    // If cluster mode allows only one database, skip the range check so that the caller reports its "not allowed
+                    // in cluster mode" error instead.
                     let is_single = exec.is_kept_to_one_database();
                     let databases = if is_single { usize::MAX } else { exec.settings.databases };
                     options.target = database(index, databases)?;

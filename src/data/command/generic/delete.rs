@@ -1,6 +1,6 @@
-//! DEL, UNLINK, EXISTS and TOUCH. Each replies with the number of its keys that it found.
+//! DEL, UNLINK, EXISTS and TOUCH. Each replies with the number of given keys that existed.
 
-use super::{glance, read};
+use super::{read, read_no_touch};
 use crate::base::notify::Class;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
@@ -13,14 +13,14 @@ pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `UNLINK key [key ...]`: identical to DEL, which also frees large values in the background.
+/// `UNLINK key [key ...]`: identical to DEL, because DEL also frees large values in the background.
 pub fn unlink(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     del(exec, args)
 }
 
 /// `EXISTS key [key ...]`: a key named twice counts twice.
 pub fn exists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    count(exec, &args[1..], |exec, key| glance(exec, key).is_some());
+    count(exec, &args[1..], |exec, key| read_no_touch(exec, key).is_some());
     Ok(())
 }
 

@@ -68,10 +68,10 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     }
     let store = exec.store(key.slot);
-    let place = deadline.map_or(Deadline::Clear, Deadline::At);
+    let expiry = deadline.map_or(Deadline::Clear, Deadline::At);
     let handle = match value {
-        Object::String(bytes) => store.set_string_owned(db, &key, Arc::unwrap_or_clone(bytes), place, now),
-        object => store.set_object(db, &key, object, place, now),
+        Object::String(bytes) => store.set_string_owned(db, &key, Arc::unwrap_or_clone(bytes), expiry, now),
+        object => store.set_object(db, &key, object, expiry, now),
     };
     match (store.clock.is_lfu(), options.frequency, options.idle) {
         (true, Some(frequency), _) => store.set_frequency(handle, frequency, now),
@@ -81,8 +81,8 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if let Some(deadline) = deadline.filter(|_| !options.absolute) {
         // Replicate the absolute time, so that replication lag does not extend the TTL.
         let deadline = deadline.to_string();
-        let sent = [&[args[0], args[1], deadline.as_bytes()], &args[3..], &[b"ABSTTL"]].concat();
-        exec.replicate_as(&sent);
+        let replicated_args = [&[args[0], args[1], deadline.as_bytes()], &args[3..], &[b"ABSTTL"]].concat();
+        exec.replicate_as(&replicated_args);
     }
     exec.signal_ready(&key);
     exec.notify(Class::NEW, "new", &key);
@@ -92,7 +92,8 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns Redis's exact error for a rejected footer, which migration tools look for. The log names a newer version.
+/// Returns the error for a payload with a bad RDB version or checksum. The text must match Redis exactly, because migration tools
+/// look for it. If the payload's version is too new, that detail is therefore only logged.
 fn footer_error(payload: &[u8]) -> Error {
     if let Some(version) = dump::newer_version(payload) {
         log::warn!("Rejected a RESTORE payload: {}", rdb::Error::Version(version.into()));
@@ -123,21 +124,23 @@ impl Options {
         loop {
             rest = match rest {
                 [] => return Ok(options),
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"REPLACE") => {
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"REPLACE") => {
                     options.replace = true;
                     rest
                 }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"ABSTTL") => {
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"ABSTTL") => {
                     options.absolute = true;
                     rest
                 }
-                [word, idle, rest @ ..] if word.eq_ignore_ascii_case(b"IDLETIME") && options.frequency.is_none() => {
+                [option, idle, rest @ ..]
+                    if option.eq_ignore_ascii_case(b"IDLETIME") && options.frequency.is_none() =>
+                {
                     let idle = parse_i64(idle).ok_or_else(|| Error::NotAnInteger)?;
                     let idle = u64::try_from(idle);
                     options.idle = Some(idle.map_err(|_| Error::new("ERR Invalid IDLETIME value, must be >= 0"))?);
                     rest
                 }
-                [word, frequency, rest @ ..] if word.eq_ignore_ascii_case(b"FREQ") && options.idle.is_none() => {
+                [option, frequency, rest @ ..] if option.eq_ignore_ascii_case(b"FREQ") && options.idle.is_none() => {
                     let frequency = u8::try_from(parse_i64(frequency).ok_or_else(|| Error::NotAnInteger)?);
                     let refused = |_| Error::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
                     options.frequency = Some(frequency.map_err(refused)?);
@@ -188,8 +191,8 @@ mod tests {
     fn ttl_replicates_as_absolute_time() {
         let mut bench = bench();
         run(&mut bench, &format!("RESTORE a 5000 {HELLO} REPLACE"));
-        let sent = bench.effects.rewritten.iter().next().expect("a command").to_vec();
-        assert_eq!((sent[2], sent[5]), ((START + 5000).to_string().as_bytes(), &b"ABSTTL"[..]));
+        let replicated_args = bench.effects.rewritten.iter().next().expect("a command").to_vec();
+        assert_eq!((replicated_args[2], replicated_args[5]), ((START + 5000).to_string().as_bytes(), &b"ABSTTL"[..]));
         assert_eq!(run(&mut bench, "PTTL a"), b":5000\r\n");
         run(&mut bench, &format!("RESTORE b {} {HELLO} ABSTTL", START + 70));
         assert_eq!(bench.replicated().len(), 0);
@@ -205,13 +208,13 @@ mod tests {
     fn overflowing_ttl_leaves_key_unchanged() {
         let mut bench = bench();
         run(&mut bench, "SET a 1");
-        let most = i64::MAX as u64 - START;
+        let max_ttl = i64::MAX as u64 - START;
         let refused = b"-ERR invalid expire time in 'restore' command\r\n";
-        for ttl in [most + 1, i64::MAX as u64] {
+        for ttl in [max_ttl + 1, i64::MAX as u64] {
             assert_eq!(run(&mut bench, &format!("RESTORE a {ttl} {HELLO} REPLACE")), refused);
             assert_eq!(run(&mut bench, "GET a"), b"$1\r\n1\r\n");
         }
-        assert_eq!(run(&mut bench, &format!("RESTORE a {most} {HELLO} REPLACE")), b"+OK\r\n");
+        assert_eq!(run(&mut bench, &format!("RESTORE a {max_ttl} {HELLO} REPLACE")), b"+OK\r\n");
         assert_eq!(run(&mut bench, "PEXPIRETIME a"), format!(":{}\r\n", i64::MAX).as_bytes());
     }
 

@@ -115,7 +115,7 @@ impl Condition {
         Ok(condition)
     }
 
-    /// Returns whether the condition holds. A key without a TTL counts as having an infinite one: LT holds, GT does not.
+    /// Returns whether the condition holds. A key without a TTL is treated as having an infinite TTL: LT holds, GT does not.
     fn allows(&self, deadline: i64, current: Option<u64>) -> bool {
         match current.map(|current| current as i64) {
             None => !self.present && !self.later,

@@ -59,7 +59,7 @@ fn read(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
 }
 
 /// Looks up `key` without updating its access clock. Counts a hit or a miss, and emits `keymiss` if it is missing.
-fn glance(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
+fn read_no_touch(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let found = inspect(exec, key);
     if found.is_none() {
         exec.notify(Class::KEY_MISS, "keymiss", key);
@@ -67,7 +67,7 @@ fn glance(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     found
 }
 
-/// Like [`glance`], but does not emit `keymiss`.
+/// Like [`read_no_touch`], but does not emit `keymiss`.
 fn inspect(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     let found = peek(exec, key);
     let stats = &mut exec.store(key.slot).stats;
@@ -84,7 +84,7 @@ fn peek(exec: &mut Exec<'_>, key: &Key<'_>) -> Option<Handle> {
     exec.store(key.slot).peek(db, key, now)
 }
 
-/// [`Exec::notify`] for a key of database `db`.
+/// Like [`Exec::notify`], but for a key in `db` instead of the selected database.
 fn notify_in(exec: &mut Exec<'_>, db: Db, class: Class, event: &'static str, key: &Key<'_>) {
     let selected = std::mem::replace(&mut exec.db, db);
     exec.notify(class, event, key);

@@ -1,6 +1,6 @@
 //! TYPE and OBJECT: inspect a key's type, encoding and access statistics, without updating its access clock.
 
-use super::{glance, inspect};
+use super::{inspect, read_no_touch};
 use crate::base::number::parse_i64;
 use crate::contract::settings::EvictionPolicy;
 use crate::data::command::help;
@@ -12,7 +12,7 @@ use crate::resp::Error;
 /// `TYPE key`
 pub fn type_name(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    let name = glance(exec, &key).map_or("none", |handle| exec.store(key.slot).kind(handle).name());
+    let name = read_no_touch(exec, &key).map_or("none", |handle| exec.store(key.slot).kind(handle).name());
     exec.reply.simple(name);
     Ok(())
 }
@@ -90,7 +90,7 @@ const HELP: &[&str] = &[
     "    <key>.",
 ];
 
-/// Looks up the key of an OBJECT subcommand. Replies with null if it is missing.
+/// Looks up the key of an OBJECT subcommand. If the key is missing, replies with null and returns `None`.
 fn object<'a>(exec: &mut Exec<'_>, args: &[&'a [u8]]) -> Option<(Key<'a>, Handle)> {
     let key = exec.key(args[2]);
     let found = inspect(exec, &key);

@@ -7,20 +7,20 @@ use crate::resp::Error;
 
 /// `RENAME key newkey`
 pub fn rename(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    rename_unless(exec, args, false)?;
+    rename_key(exec, args, false)?;
     exec.reply.ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
 pub fn renamenx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let renamed = rename_unless(exec, args, true)?;
+    let renamed = rename_key(exec, args, true)?;
     exec.reply.int(i64::from(renamed));
     Ok(())
 }
 
 /// Renames a key. Returns false if the two names are equal, or if `keep_target` is set and the target exists.
-fn rename_unless(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Result<bool, Error> {
+fn rename_key(exec: &mut Exec<'_>, args: &[&[u8]], keep_target: bool) -> Result<bool, Error> {
     let (from, to) = (exec.key(args[1]), exec.key(args[2]));
     let (db, now) = (exec.db, exec.now);
     peek(exec, &from).ok_or_else(|| Error::NoSuchKey)?;

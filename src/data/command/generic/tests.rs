@@ -1,4 +1,4 @@
-//! Tests of the generic commands: a recording of redis-server, and cases that a recording cannot cover.
+//! Tests the generic commands against a recorded session with redis-server, and tests cases that a recording cannot cover.
 
 use super::HANDLERS;
 use crate::base::ids::CoreId;
@@ -96,14 +96,14 @@ fn copy_and_rename_across_cores() {
 
 #[test]
 fn any_arguments_get_exactly_one_reply() {
-    const WORDS: [&[u8]; 9] =
+    const ARGS: [&[u8]; 9] =
         [b"", b"a", b"-1", b"9223372036854775807", b"DB", b"REPLACE", b"NX", b"samples", b"\xff\0"];
     let mut bench = bench();
     for (name, _) in [HANDLERS, memory::HANDLERS].concat() {
         let command: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
         let spec = crate::data::command::spec::lookup(&command).unwrap();
-        for choice in 0..WORDS.len().pow(3) {
-            let pick = |position: u32| WORDS[choice / WORDS.len().pow(position) % WORDS.len()];
+        for choice in 0..ARGS.len().pow(3) {
+            let pick = |position: u32| ARGS[choice / ARGS.len().pow(position) % ARGS.len()];
             let args: Vec<&[u8]> = command.iter().copied().chain((0..3).map(pick)).collect();
             for count in (1..=args.len()).filter(|count| spec.arity_fits(*count)) {
                 let reply = bench.run_args(&args[..count]);

@@ -1,6 +1,6 @@
 //! TTL, PTTL, EXPIRETIME and PEXPIRETIME read a key's expiry time. PERSIST removes it.
 
-use super::{glance, peek};
+use super::{peek, read_no_touch};
 use crate::base::notify::Class;
 use crate::data::command::expiry_args::{Base, Unit};
 use crate::data::exec::Exec;
@@ -46,7 +46,7 @@ fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base) -> 
     const NO_TTL: i64 = -1;
     let key = exec.key(args[1]);
     let now = exec.now;
-    let answer = match glance(exec, &key).map(|handle| exec.store(key.slot).deadline(handle)) {
+    let answer = match read_no_touch(exec, &key).map(|handle| exec.store(key.slot).deadline(handle)) {
         None => NO_KEY,
         Some(None) => NO_TTL,
         Some(Some(deadline)) => {

@@ -12,17 +12,17 @@ pub const LATITUDES: Span = Span { min: -85.05112878, max: 85.05112878 };
 /// The latitude range of standard geohashes.
 pub const COMMON_LATITUDES: Span = Span { min: -90.0, max: 90.0 };
 
-/// Bits of the latitude.
+/// The mask of the geohash bits that encode the latitude.
 const LATITUDE_BITS: u64 = 0x5555_5555_5555_5555;
-/// Bits of the longitude.
+/// The mask of the geohash bits that encode the longitude.
 const LONGITUDE_BITS: u64 = 0xAAAA_AAAA_AAAA_AAAA;
 
 /// An interval in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Span {
-    /// The lower end.
+    /// The lower bound.
     pub min: f64,
-    /// The upper end.
+    /// The upper bound.
     pub max: f64,
 }
 
@@ -101,21 +101,22 @@ impl Cell {
         moved.moved(LATITUDE_BITS, LONGITUDE_BITS, north)
     }
 
-    /// Moves by one cell along the axis with the bit mask `own`.
-    fn moved(self, own: u64, other: u64, by: i32) -> Cell {
+    /// Returns the cell that is `by` (-1, 0 or 1) cells away along one axis. `axis_mask` selects the bits of that axis, and
+    /// `other_mask` selects the bits of the other axis.
+    fn moved(self, axis_mask: u64, other_mask: u64, by: i32) -> Cell {
         let unused = 64 - 2 * self.steps;
         // Setting all bits of the other axis lets a carry propagate through them.
-        let (mine, through) = (self.bits & own, other >> unused);
+        let (axis_bits, carry_bits) = (self.bits & axis_mask, other_mask >> unused);
         let moved = match by {
             0 => return self,
-            1.. => mine.wrapping_add(through + 1),
-            _ => (mine | through).wrapping_sub(through + 1),
+            1.. => axis_bits.wrapping_add(carry_bits + 1),
+            _ => (axis_bits | carry_bits).wrapping_sub(carry_bits + 1),
         };
-        Cell { bits: moved & (own >> unused) | self.bits & other, steps: self.steps }
+        Cell { bits: moved & (axis_mask >> unused) | self.bits & other_mask, steps: self.steps }
     }
 }
 
-/// Spreads 32 bits over the even bits of 64.
+/// Moves bit `n` of `bits` to bit `2 * n` of the result.
 fn spread(bits: u32) -> u64 {
     let mut bits = u64::from(bits);
     for (shift, mask) in [
@@ -130,7 +131,7 @@ fn spread(bits: u32) -> u64 {
     bits
 }
 
-/// Gathers the even bits.
+/// Packs the even-numbered bits of `bits` into a `u32`. This is the inverse of `spread`.
 fn gather(bits: u64) -> u32 {
     let mut bits = bits & LATITUDE_BITS;
     for (shift, mask) in [

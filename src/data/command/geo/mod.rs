@@ -1,7 +1,7 @@
 //! The geo commands, which store points as 52-bit geohashes in the scores of a sorted set. They run on the core that owns
 //! the key's slot.
 //!
-//! `cell` implements geohashes, and `shape` search areas and distances. The arithmetic follows Redis operation by
+//! `cell` implements geohashes, and `shape` implements search areas and distances. The arithmetic follows Redis operation by
 //! operation, so that results match to the last digit.
 
 pub mod cell;
@@ -33,17 +33,17 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("geosearchstore", search::geosearchstore),
 ];
 
-/// A place on the earth, in degrees.
+/// A position on the earth, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
-    /// East of Greenwich, or west if negative.
+    /// Degrees east of Greenwich, or west if negative.
     pub longitude: f64,
-    /// North of the equator, or south if negative.
+    /// Degrees north of the equator, or south if negative.
     pub latitude: f64,
 }
 
 impl Point {
-    /// Reads a longitude and a latitude.
+    /// Parses and range-checks a longitude and a latitude.
     fn parse(longitude: &[u8], latitude: &[u8]) -> Result<Point, Error> {
         let number = |text| double::parse(text).ok_or_else(|| Error::NotAFloat);
         let (longitude, latitude) = (number(longitude)?, number(latitude)?);
@@ -55,8 +55,8 @@ impl Point {
 }
 
 /// Parses a distance unit and returns its length in meters.
-fn unit(word: &[u8]) -> Result<f64, Error> {
-    match to_lower(word).as_slice() {
+fn unit(name: &[u8]) -> Result<f64, Error> {
+    match to_lower(name).as_slice() {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
         b"ft" => Ok(0.3048),

@@ -1,4 +1,4 @@
-//! Points of one key: GEOADD, GEOPOS, GEODIST, GEOHASH.
+//! Commands that add or look up individual points: GEOADD, GEOPOS, GEODIST and GEOHASH.
 
 use super::cell::{COMMON_LATITUDES, Cell, POINT_STEPS};
 use super::{Point, shape, unit, write_distance, write_point};
@@ -11,9 +11,9 @@ use crate::resp::Error;
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
 pub fn geoadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let is_option = |word: &&&[u8]| [&b"nx"[..], b"xx", b"ch"].iter().any(|name| word.eq_ignore_ascii_case(name));
+    let is_option = |arg: &&&[u8]| [&b"nx"[..], b"xx", b"ch"].iter().any(|name| arg.eq_ignore_ascii_case(name));
     let first = 2 + args[2..].iter().take_while(is_option).count();
-    let has = |name: &[u8]| args[2..first].iter().any(|word| word.eq_ignore_ascii_case(name));
+    let has = |name: &[u8]| args[2..first].iter().any(|arg| arg.eq_ignore_ascii_case(name));
     let points = &args[first..];
     if !points.len().is_multiple_of(3) || has(b"nx") && has(b"xx") {
         return Err(Error::Syntax);
@@ -43,7 +43,7 @@ pub fn geopos(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn geodist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let unit = match args[4..] {
         [] => 1.0,
-        [word] => unit(word)?,
+        [arg] => unit(arg)?,
         _ => return Err(Error::Syntax),
     };
     let key = exec.key(args[1]);
@@ -62,14 +62,14 @@ pub fn geodist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `GEOHASH key [member ...]`
 pub fn geohash(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     each_score(exec, args, |reply, score| match score {
-        Some(score) => reply.bulk(&common_geohash(Cell::of_score(score).middle())),
+        Some(score) => reply.bulk(&standard_geohash(Cell::of_score(score).middle())),
         None => reply.null(),
     })
 }
 
-/// Returns the standard geohash string, whose latitude range includes the poles. The 11th character is always `0`,
-/// because 52 bits fill only ten.
-fn common_geohash(point: Point) -> [u8; 11] {
+/// Returns the standard geohash string, whose latitude range includes the poles. The 11th character is always `0`, because 52
+/// bits fill only ten 5-bit characters.
+fn standard_geohash(point: Point) -> [u8; 11] {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = Cell::on(point, POINT_STEPS, COMMON_LATITUDES).bits;
     std::array::from_fn(|digit| match digit {

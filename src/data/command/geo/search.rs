@@ -58,7 +58,7 @@ enum Form {
 struct Query<'a> {
     center: Option<Point>,
     from_member: bool,
-    from_place: bool,
+    from_lonlat: bool,
     shape: Option<Shape>,
     /// The BYPOLYGON area. If set, `shape` is its bounding circle.
     polygon: Option<Polygon>,
@@ -74,12 +74,12 @@ struct Query<'a> {
     store_distances: bool,
 }
 
-/// A point that was found.
+/// A member that matches the search.
 struct Found<'z> {
     member: Entry<'z>,
     score: f64,
     point: Point,
-    /// Meters to the center.
+    /// The distance from the center of the search area, in meters.
     distance: f64,
 }
 
@@ -115,7 +115,7 @@ fn search(exec: &mut Exec<'_>, args: &[&[u8]], form: Form) -> Result<(), Error> 
         replicate_result(exec, &destination, &result);
     }
     store_result(exec, &destination, result, event);
-    // Redis counts one change per point. `store_result` has counted the first.
+    // Redis counts one change per point. `store_result` has already recorded one change.
     exec.changed(count.saturating_sub(1) as u64);
     Ok(())
 }
@@ -148,10 +148,11 @@ impl<'a> Query<'a> {
             query.store = georadius_destination(args, args.len() - options.len()).map(|index| args[index]);
         }
         if let Some(polygon) = &query.polygon {
-            if query.from_member || query.from_place || query.shape.is_some() {
+            if query.from_member || query.from_lonlat || query.shape.is_some() {
                 return Err(Error::Syntax);
             }
-            (query.center, query.shape, query.from_place) = (Some(polygon.center()), Some(polygon.cover()), true);
+            (query.center, query.shape, query.from_lonlat) =
+                (Some(polygon.center()), Some(polygon.bounding_circle()), true);
         }
         query.check(args[0], form)?;
         Ok(query)
@@ -160,8 +161,8 @@ impl<'a> Query<'a> {
     fn parse_options(&mut self, mut options: &[&'a [u8]], form: Form, zset: Option<&Zset>) -> Result<(), Error> {
         let is_search = matches!(form, Form::Search { .. });
         let names_destination = matches!(form, Form::Radius { stores: true, .. });
-        while let [word, rest @ ..] = options {
-            options = match (to_lower(word).as_slice(), rest) {
+        while let [option, rest @ ..] = options {
+            options = match (to_lower(option).as_slice(), rest) {
                 (b"withdist", _) => {
                     self.with_distance = true;
                     rest
@@ -200,7 +201,7 @@ impl<'a> Query<'a> {
                     self.store_distances = true;
                     rest
                 }
-                (b"frommember", [member, rest @ ..]) if is_search && !self.from_place && self.polygon.is_none() => {
+                (b"frommember", [member, rest @ ..]) if is_search && !self.from_lonlat && self.polygon.is_none() => {
                     if let Some(zset) = zset {
                         self.center = Some(point_of(zset, member)?);
                     }
@@ -209,7 +210,7 @@ impl<'a> Query<'a> {
                 }
                 (b"fromlonlat", [longitude, latitude, rest @ ..]) if is_search && !self.from_member => {
                     self.center = Some(Point::parse(longitude, latitude)?);
-                    self.from_place = true;
+                    self.from_lonlat = true;
                     rest
                 }
                 (b"byradius", [radius, unit, rest @ ..])
@@ -235,23 +236,23 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    fn set_circle(&mut self, radius: &[u8], word: &[u8]) -> Result<(), Error> {
+    fn set_circle(&mut self, radius: &[u8], unit_name: &[u8]) -> Result<(), Error> {
         let radius = double::parse(radius).ok_or_else(|| Error::new("ERR need numeric radius"))?;
         if radius < 0.0 {
             return Err(Error::new("ERR radius cannot be negative"));
         }
-        self.unit = unit(word)?;
+        self.unit = unit(unit_name)?;
         self.shape = Some(Shape::Circle(radius * self.unit));
         Ok(())
     }
 
-    fn set_box(&mut self, width: &[u8], height: &[u8], word: &[u8]) -> Result<(), Error> {
+    fn set_box(&mut self, width: &[u8], height: &[u8], unit_name: &[u8]) -> Result<(), Error> {
         let width = double::parse(width).ok_or_else(|| Error::new("ERR need numeric width"))?;
         let height = double::parse(height).ok_or_else(|| Error::new("ERR need numeric height"))?;
         if width < 0.0 || height < 0.0 {
             return Err(Error::new("ERR height or width cannot be negative"));
         }
-        self.unit = unit(word)?;
+        self.unit = unit(unit_name)?;
         self.shape = Some(Shape::Box { width: width * self.unit, height: height * self.unit });
         Ok(())
     }
@@ -265,7 +266,7 @@ impl<'a> Query<'a> {
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
-        if is_search && !self.from_member && !self.from_place {
+        if is_search && !self.from_member && !self.from_lonlat {
             return Err(Error::Bytes(
                 [b"ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ", name].concat(),
             ));
@@ -281,7 +282,7 @@ impl<'a> Query<'a> {
 
     /// Returns the matching points, sorted and limited as requested.
     fn find<'z>(&self, zset: &'z Zset, center: Point, shape: Shape) -> Vec<Found<'z>> {
-        let enough = if self.any { self.count.unwrap_or(usize::MAX) } else { usize::MAX };
+        let limit = if self.any { self.count.unwrap_or(usize::MAX) } else { usize::MAX };
         let mut found = Vec::new();
         for cell in shape.cells(center) {
             let (min, max) = cell.scores();
@@ -289,14 +290,14 @@ impl<'a> Query<'a> {
             let within = zset.range(start..end.max(start), false).filter_map(|(member, score)| {
                 let point = Cell::of_score(score).middle();
                 let distance = shape.reaches(center, point)?;
-                self.polygon.as_ref().is_none_or(|polygon| polygon.has(point)).then_some(Found {
+                self.polygon.as_ref().is_none_or(|polygon| polygon.contains(point)).then_some(Found {
                     member,
                     score,
                     point,
                     distance,
                 })
             });
-            found.extend(within.take(enough - found.len()));
+            found.extend(within.take(limit - found.len()));
         }
         // COUNT without ANY defaults to ascending order, so that it returns the nearest points.
         let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));

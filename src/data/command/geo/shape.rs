@@ -17,14 +17,14 @@ pub enum Shape {
     Circle(f64),
     /// An axis-aligned box.
     Box {
-        /// From west to east.
+        /// The extent from west to east.
         width: f64,
-        /// From south to north.
+        /// The extent from south to north.
         height: f64,
     },
 }
 
-/// The great-circle distance of two points in meters, by the haversine formula.
+/// Returns the great-circle distance between two points in meters, using the haversine formula.
 pub fn distance(one: Point, other: Point) -> f64 {
     let v = ((other.longitude * RADIANS - one.longitude * RADIANS) / 2.0).sin();
     if v == 0.0 {
@@ -59,18 +59,18 @@ impl Shape {
         let (longitudes, latitudes) = self.bounds(center);
         let mut steps = self.steps(center.latitude);
         let mut cell = Cell::of(center, steps);
-        if steps > 1 && !surrounded(cell, longitudes, latitudes) {
+        if steps > 1 && !neighbors_cover(cell, longitudes, latitudes) {
             steps -= 1;
             cell = Cell::of(center, steps);
         }
 
         // Skip the neighbors on each side where the center cell already extends past the shape.
         let (own_longitudes, own_latitudes) = cell.area();
-        let leaves = |yes: bool| steps >= 2 && yes;
-        let no_south = leaves(own_latitudes.min < latitudes.min);
-        let no_north = leaves(own_latitudes.max > latitudes.max);
-        let no_west = leaves(own_longitudes.min < longitudes.min);
-        let no_east = leaves(own_longitudes.max > longitudes.max);
+        let can_skip = |extends_past: bool| steps >= 2 && extends_past;
+        let no_south = can_skip(own_latitudes.min < latitudes.min);
+        let no_north = can_skip(own_latitudes.max > latitudes.max);
+        let no_west = can_skip(own_longitudes.min < longitudes.min);
+        let no_east = can_skip(own_longitudes.max > longitudes.max);
         const ORDER: [(i32, i32); 9] = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
         let wanted = ORDER.into_iter().filter(|&(east, north)| {
             !(north < 0 && no_south || north > 0 && no_north || east < 0 && no_west || east > 0 && no_east)
@@ -119,7 +119,7 @@ impl Shape {
 }
 
 /// Returns whether a cell's four neighbors extend to the edges of the bounding box.
-fn surrounded(cell: Cell, longitudes: Span, latitudes: Span) -> bool {
+fn neighbors_cover(cell: Cell, longitudes: Span, latitudes: Span) -> bool {
     let area = |east, north| cell.neighbor(east, north).area();
     let short = area(0, 1).1.max < latitudes.max
         || area(0, -1).1.min > latitudes.min

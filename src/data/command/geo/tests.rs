@@ -1,4 +1,4 @@
-//! The geo commands against a recording of redis-server.
+//! Tests the geo commands against a recorded session with redis-server.
 
 use super::HANDLERS;
 use crate::data::command::recorded::replay;

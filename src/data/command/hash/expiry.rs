@@ -9,7 +9,7 @@ use crate::resp::Error;
 use std::borrow::Cow;
 
 /// The latest expiry time that Redis accepts, in Unix milliseconds.
-const LATEST: u64 = (1 << 46) - 1;
+const MAX_EXPIRY_MS: u64 = (1 << 46) - 1;
 /// The reply codes for a missing field and for a field without a TTL.
 const MISSING: i64 = -2;
 const NO_TTL: i64 = -1;
@@ -23,18 +23,18 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// Seconds from now on (`EX`).
+    /// Seconds from now (`EX`).
     pub const EX: Unit = Unit { milliseconds: 1000, relative: true };
-    /// Milliseconds from now on (`PX`).
+    /// Milliseconds from now (`PX`).
     pub const PX: Unit = Unit { milliseconds: 1, relative: true };
-    /// Seconds since 1970 (`EXAT`).
+    /// Seconds since the Unix epoch (`EXAT`).
     pub const EXAT: Unit = Unit { milliseconds: 1000, relative: false };
-    /// Milliseconds since 1970 (`PXAT`).
+    /// Milliseconds since the Unix epoch (`PXAT`).
     pub const PXAT: Unit = Unit { milliseconds: 1, relative: false };
 
     /// Parses `EX`, `PX`, `EXAT` or `PXAT`.
-    pub fn of(word: &[u8]) -> Option<Unit> {
-        match word.to_ascii_uppercase().as_slice() {
+    pub fn of(keyword: &[u8]) -> Option<Unit> {
+        match keyword.to_ascii_uppercase().as_slice() {
             b"EX" => Some(Unit::EX),
             b"PX" => Some(Unit::PX),
             b"EXAT" => Some(Unit::EXAT),
@@ -50,33 +50,35 @@ impl Unit {
         let start = if self.relative { now } else { 0 };
         let deadline = number.checked_mul(self.milliseconds).and_then(|time| time.checked_add(start));
         let name = || String::from_utf8_lossy(name).to_lowercase();
-        deadline.filter(|deadline| *deadline <= LATEST).ok_or_else(|| Error::InvalidExpire(name().into()))
+        deadline.filter(|deadline| *deadline <= MAX_EXPIRY_MS).ok_or_else(|| Error::InvalidExpire(name().into()))
     }
 }
 
-/// Parses `FIELDS count field ...` and returns the fields. `wrong` is the error for a count that is not a positive integer.
-pub fn fields<'a, 'b>(words: &'a [&'b [u8]], wrong: &'static str) -> Result<&'a [&'b [u8]], Error> {
-    let [word, count, fields @ ..] = words else { return Err(Error::Syntax) };
-    if !word.eq_ignore_ascii_case(b"FIELDS") {
+/// Parses `FIELDS count field ...` and returns the fields. `count_error` is the error message for a count that is not a positive
+/// integer.
+pub fn fields<'a, 'b>(field_args: &'a [&'b [u8]], count_error: &'static str) -> Result<&'a [&'b [u8]], Error> {
+    let [keyword, count, fields @ ..] = field_args else { return Err(Error::Syntax) };
+    if !keyword.eq_ignore_ascii_case(b"FIELDS") {
         return Err(Error::new("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
     match parse_i64(count) {
         Some(count @ 1..) if count == fields.len() as i64 => Ok(fields),
         Some(1..) => Err(Error::new("ERR The `numfields` parameter must match the number of arguments")),
-        _ => Err(Error::new(wrong)),
+        _ => Err(Error::new(count_error)),
     }
 }
 
-/// Moves trailing options, which Redis allows since 8.4, in front of the FIELDS block. Each field takes `width` arguments.
+/// Returns `args` with any trailing options moved in front of the FIELDS block. Redis accepts options after that block since 8.4.
+/// `width` is the number of arguments per field.
 pub fn options_first<'a, 'b>(args: &'a [&'b [u8]], width: usize) -> Cow<'a, [&'b [u8]]> {
     const OPTIONS: [&str; 8] = ["NX", "XX", "GT", "LT", "FNX", "FXX", "KEEPTTL", "PERSIST"];
     let reordered = || {
-        let start = 2 + args[2..].iter().position(|word| word.eq_ignore_ascii_case(b"FIELDS"))?;
+        let start = 2 + args[2..].iter().position(|keyword| keyword.eq_ignore_ascii_case(b"FIELDS"))?;
         let count = usize::try_from(parse_i64(args.get(start + 1)?)?).ok()?;
         let (fields, options) = args[start..].split_at_checked(count.checked_mul(width)?.checked_add(2)?)?;
         let first = options.first()?;
         let is_option =
-            Unit::of(first).is_some() || OPTIONS.iter().any(|word| first.eq_ignore_ascii_case(word.as_bytes()));
+            Unit::of(first).is_some() || OPTIONS.iter().any(|keyword| first.eq_ignore_ascii_case(keyword.as_bytes()));
         is_option.then(|| [&args[..start], options, fields].concat())
     };
     reordered().map_or(Cow::Borrowed(args), Cow::Owned)
@@ -85,11 +87,11 @@ pub fn options_first<'a, 'b>(args: &'a [&'b [u8]], width: usize) -> Cow<'a, [&'b
 /// The error for an invalid field count. The HEXPIRE family uses a different message.
 pub const NO_COUNT: &str = "ERR Number of fields must be a positive integer";
 
-/// Replicates `words` followed by `FIELDS count field ...`, unless `fields` is empty.
-pub fn replicate(exec: &mut Exec<'_>, words: &[&[u8]], fields: &[&[u8]]) {
+/// Replicates a command that consists of `prefix` followed by `FIELDS count field ...`, unless `fields` is empty.
+pub fn replicate(exec: &mut Exec<'_>, prefix: &[&[u8]], fields: &[&[u8]]) {
     if !fields.is_empty() {
         let count = fields.len().to_string();
-        exec.replicate_as(&[words, &[b"FIELDS", count.as_bytes()], fields].concat());
+        exec.replicate_as(&[prefix, &[b"FIELDS", count.as_bytes()], fields].concat());
     }
 }
 
@@ -100,7 +102,8 @@ pub fn expire_lazily(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     exec.store(key.slot).expire_lazily(db, key, fields, now);
 }
 
-/// Counts expired fields that a command has overwritten or deleted, and emits `hexpired`.
+/// Records that a command overwrote or deleted `fields` after they had expired: adds them to the `expired_fields` statistic and
+/// emits `hexpired`.
 #[inline]
 pub fn report_expired(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if !fields.is_empty() {
@@ -120,8 +123,8 @@ enum Condition {
 }
 
 impl Condition {
-    fn of(word: &[u8]) -> Option<Condition> {
-        match word.to_ascii_uppercase().as_slice() {
+    fn of(keyword: &[u8]) -> Option<Condition> {
+        match keyword.to_ascii_uppercase().as_slice() {
             b"NX" => Some(Condition::None),
             b"XX" => Some(Condition::Some),
             b"GT" => Some(Condition::Later),
@@ -130,7 +133,7 @@ impl Condition {
         }
     }
 
-    /// Returns whether the condition holds. A field without a TTL counts as having an infinite one.
+    /// Returns whether the condition holds. A field without a TTL is treated as having an infinite TTL.
     fn allows(self, old: Option<u64>, new: u64) -> bool {
         match self {
             Condition::Always => true,
@@ -165,27 +168,27 @@ pub fn hpexpireat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn expire(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit) -> Result<(), Error> {
     let deadline = unit.deadline(args[2], exec.now, args[0])?;
     let args = &*options_first(args, 1);
-    let (condition, words) = match Condition::of(args[3]) {
+    let (condition, field_args) = match Condition::of(args[3]) {
         Some(condition) => {
             let repeats = args[3..].iter().take_while(|arg| arg.eq_ignore_ascii_case(args[3])).count();
             (condition, &args[3 + repeats..])
         }
         None => (Condition::Always, &args[3..]),
     };
-    if words.len() < 3 {
+    if field_args.len() < 3 {
         return Err(Error::Arity(String::from_utf8_lossy(args[0]).to_lowercase().into()));
     }
-    let fields = fields(words, "ERR Parameter `numFields` should be greater than 0")?;
+    let fields = fields(field_args, "ERR Parameter `numFields` should be greater than 0")?;
     let key = exec.key(args[1]);
-    let replies = set_deadlines(exec, &key, fields, deadline, condition)?;
+    let replies = set_expiry_times(exec, &key, fields, deadline, condition)?;
     exec.reply.array(fields.len());
     replies.iter().for_each(|reply| exec.reply.int(*reply));
     Ok(())
 }
 
-/// Sets the expiry time of `fields`, or deletes them if it has passed. Returns a reply code per field: 1 (set), 2
+/// Sets the expiry time of `fields`, or deletes them if that time has passed. Returns a reply code per field: 1 (set), 2
 /// (deleted), 0 (condition not met) or `MISSING`.
-fn set_deadlines(
+fn set_expiry_times(
     exec: &mut Exec<'_>,
     key: &Key<'_>,
     fields: &[&[u8]],
@@ -212,15 +215,16 @@ fn set_deadlines(
         ((replies, hash.is_empty()), changed)
     })?;
     let Some((replies, is_empty)) = replies else { return Ok(vec![MISSING; fields.len()]) };
-    let with = |wanted: i64| -> Vec<&[u8]> {
+    let fields_with_reply = |wanted: i64| -> Vec<&[u8]> {
         fields.iter().zip(&replies).filter(|(_, reply)| **reply == wanted).map(|(field, _)| *field).collect()
     };
-    tell(exec, key, &with(1), deadline, &with(2), is_empty);
+    tell(exec, key, &fields_with_reply(1), deadline, &fields_with_reply(2), is_empty);
     Ok(replies)
 }
 
-/// Emits events for and replicates an expiry change: the `set` fields got a TTL, and the `deleted` fields expired
-/// immediately. Deletes the key if the hash is now empty.
+/// Emits the keyspace events for a change of field TTLs, and replicates the change. `set` lists the fields that were given the
+/// expiry time `deadline`. `deleted` lists the fields that were deleted because that time has passed. Also deletes the key if the
+/// hash has become empty (`is_empty`).
 pub fn tell(exec: &mut Exec<'_>, key: &Key<'_>, set: &[&[u8]], deadline: u64, deleted: &[&[u8]], is_empty: bool) {
     if !set.is_empty() {
         exec.notify_fields("hexpire", key, set);
@@ -238,25 +242,25 @@ pub fn tell(exec: &mut Exec<'_>, key: &Key<'_>, set: &[&[u8]], deadline: u64, de
 
 /// `HTTL key FIELDS count field [field ...]`
 pub fn httl(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    show(exec, args, |deadline, now| (deadline.saturating_sub(now) + 500) / 1000)
+    reply_expiry(exec, args, |deadline, now| (deadline.saturating_sub(now) + 500) / 1000)
 }
 
 /// `HPTTL key FIELDS count field [field ...]`
 pub fn hpttl(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    show(exec, args, u64::saturating_sub)
+    reply_expiry(exec, args, u64::saturating_sub)
 }
 
 /// `HEXPIRETIME key FIELDS count field [field ...]`
 pub fn hexpiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    show(exec, args, |deadline, _| (deadline + 500) / 1000)
+    reply_expiry(exec, args, |deadline, _| (deadline + 500) / 1000)
 }
 
 /// `HPEXPIRETIME key FIELDS count field [field ...]`
 pub fn hpexpiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    show(exec, args, |deadline, _| deadline)
+    reply_expiry(exec, args, |deadline, _| deadline)
 }
 
-fn show(exec: &mut Exec<'_>, args: &[&[u8]], form: fn(u64, u64) -> u64) -> Result<(), Error> {
+fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u64) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
     let (key, now) = (exec.key(args[1]), exec.now);
     let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
@@ -264,7 +268,7 @@ fn show(exec: &mut Exec<'_>, args: &[&[u8]], form: fn(u64, u64) -> u64) -> Resul
     for field in fields {
         exec.reply.int(match hash.filter(|hash| hash.at(now).contains(field)) {
             None => MISSING,
-            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| form(deadline, now) as i64),
+            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| convert(deadline, now) as i64),
         });
     }
     if hash.is_none() {

@@ -47,12 +47,12 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub fn hscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (now, words) = (exec.now, super::scan::without(args, b"NOVALUES"));
-    let with_values = words.len() == args.len();
-    super::scan::scan(exec, &words, |hash: &Hash, cursor, visit| {
-        let living = hash.at(now);
+    let (now, scan_args) = (exec.now, super::scan::without(args, b"NOVALUES"));
+    let with_values = scan_args.len() == args.len();
+    super::scan::scan(exec, &scan_args, |hash: &Hash, cursor, visit| {
+        let unexpired = hash.at(now);
         hash.scan(cursor, |field, value| {
-            if !living.hides(field) {
+            if !unexpired.hides(field) {
                 visit(field, Some(value).filter(|_| with_values));
             }
         })

@@ -33,14 +33,14 @@ pub fn hmget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
     let is_missing = hash.is_none();
-    let (has_dead, hash) = (hash.is_some_and(|hash| hash.has_dead(exec.now)), hash.map(|hash| hash.at(exec.now)));
+    let (has_expired, hash) = (hash.is_some_and(|hash| hash.has_dead(exec.now)), hash.map(|hash| hash.at(exec.now)));
     exec.reply.array(args.len() - 2);
     for field in &args[2..] {
         write_or_null(&mut exec.reply, hash.and_then(|hash| hash.get(field)));
     }
     if is_missing {
         missed(exec, &key);
-    } else if has_dead {
+    } else if has_expired {
         expire_lazily(exec, &key, &args[2..]);
     }
     Ok(())
@@ -68,15 +68,15 @@ pub fn hgetall(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `HKEYS key`
 pub fn hkeys(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    one_of_each_pair(exec, args[1], |(field, _)| field)
+    reply_fields_or_values(exec, args[1], |(field, _)| field)
 }
 
 /// `HVALS key`
 pub fn hvals(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    one_of_each_pair(exec, args[1], |(_, value)| value)
+    reply_fields_or_values(exec, args[1], |(_, value)| value)
 }
 
-fn one_of_each_pair(
+fn reply_fields_or_values(
     exec: &mut Exec<'_>,
     key: &[u8],
     choose: for<'h> fn((Entry<'h>, Entry<'h>)) -> Entry<'h>,
@@ -99,31 +99,31 @@ fn one_of_each_pair(
 /// `HLEN key`
 pub fn hlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     // As in Redis and Valkey, the count includes expired fields that are not yet deleted.
-    number_of(exec, args, Hash::len)
+    reply_number(exec, args, Hash::len)
 }
 
 /// `HSTRLEN key field`
 pub fn hstrlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = exec.now;
-    number_of(exec, args, |hash| hash.at(now).get(args[2]).map_or(0, Entry::text_len))
+    reply_number(exec, args, |hash| hash.at(now).get(args[2]).map_or(0, Entry::text_len))
 }
 
 /// `HEXISTS key field`
 pub fn hexists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let now = exec.now;
-    number_of(exec, args, |hash| usize::from(hash.at(now).contains(args[2])))
+    reply_number(exec, args, |hash| usize::from(hash.at(now).contains(args[2])))
 }
 
 /// Replies with `number(hash)`, or 0 if the key is missing.
-fn number_of(exec: &mut Exec<'_>, args: &[&[u8]], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
+fn reply_number(exec: &mut Exec<'_>, args: &[&[u8]], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
     let key = exec.key(args[1]);
     let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
     let is_missing = hash.is_none();
-    let has_dead = args.len() > 2 && hash.is_some_and(|hash| hash.has_dead(exec.now));
+    let has_expired = args.len() > 2 && hash.is_some_and(|hash| hash.has_dead(exec.now));
     exec.reply.int(hash.map_or(0, number) as i64);
     if is_missing {
         missed(exec, &key);
-    } else if has_dead {
+    } else if has_expired {
         expire_lazily(exec, &key, &args[2..]);
     }
     Ok(())

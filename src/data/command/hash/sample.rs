@@ -17,8 +17,8 @@ pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match read::<Hash>(exec.stores, exec.db, &key, exec.now)? {
         Some(hash) => match hash.at(exec.now).living() {
             None => draw(&mut exec.reply, hash, wanted, end?, &mut random),
-            Some(living) => {
-                draw(&mut exec.reply, &Living(living), wanted, end?, &mut random);
+            Some(unexpired) => {
+                draw(&mut exec.reply, &Unexpired(unexpired), wanted, end?, &mut random);
                 expire_lazily(exec, &key, &[]);
             }
         },
@@ -61,9 +61,9 @@ fn draw<'s, S: Source<Item<'s> = Pair<'s>>>(
 }
 
 /// The unexpired fields of a hash that also has expired ones.
-struct Living<'h>(Vec<Pair<'h>>);
+struct Unexpired<'h>(Vec<Pair<'h>>);
 
-impl Source for Living<'_> {
+impl Source for Unexpired<'_> {
     type Item<'s>
         = Pair<'s>
     where

@@ -173,7 +173,7 @@ fn hrandfield_respects_count() {
         (0..size).for_each(|number| _ = run(bench, &format!("HSET h f{number} v{number}")));
         for (count, expected) in [(0, 0), (1, 1), (5, 5), (9, 9), (500, size.min(500)), (1000, size), (-30, 30)] {
             let reply = reply(bench, &format!("HRANDFIELD h {count}"));
-            let fields: Vec<_> = reply.split(' ').filter(|word| word.starts_with('f')).collect();
+            let fields: Vec<_> = reply.split(' ').filter(|token| token.starts_with('f')).collect();
             assert_eq!(fields.len(), expected, "{count}");
             let unique = fields.iter().collect::<std::collections::HashSet<_>>().len();
             assert!(count < 0 || unique == expected, "{count}");
@@ -212,9 +212,9 @@ fn hscan_iterates_and_filters() {
         let (mut cursor, mut found, mut steps) = (String::from("0"), Vec::new(), 0);
         loop {
             let reply = reply(bench, &format!("HSCAN h {cursor} COUNT 100"));
-            let words: Vec<_> = reply.split(' ').map(String::from).collect();
-            found.extend(words.iter().filter(|word| word.starts_with('f')).cloned());
-            cursor.clone_from(&words[2]);
+            let tokens: Vec<_> = reply.split(' ').map(String::from).collect();
+            found.extend(tokens.iter().filter(|token| token.starts_with('f')).cloned());
+            cursor.clone_from(&tokens[2]);
             steps += 1;
             if cursor == "0" {
                 break;

@@ -1,4 +1,5 @@
-//! HGETEX, HSETEX and HGETDEL: access fields and change their TTLs or delete them in one command. The errors match Redis 8.
+//! HGETEX and HSETEX read or write fields and change their TTLs in one command. HGETDEL reads fields and deletes them. The errors
+//! match Redis 8.
 
 use super::expiry::{self, NO_COUNT, Unit, fields};
 use super::write::delete_fields;
@@ -23,15 +24,15 @@ enum Change {
 /// `HGETEX key [EX seconds | PX milliseconds | EXAT ... | PXAT ... | PERSIST] FIELDS count field [field ...]`
 pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let args = &*expiry::options_first(args, 1);
-    let (change, words) = match Unit::of(args[2]) {
-        Some(unit) => (Change::until(exec, unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
+    let (change, remaining) = match Unit::of(args[2]) {
+        Some(unit) => (Change::expire_at(exec, unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
         None if args[2].eq_ignore_ascii_case(b"PERSIST") => (Change::Clear, &args[3..]),
         None => (Change::Keep, &args[2..]),
     };
-    if words.len() < 3 {
+    if remaining.len() < 3 {
         return Err(Error::Arity("hgetex".into()));
     }
-    let fields = fields(words, NO_COUNT)?;
+    let fields = fields(remaining, NO_COUNT)?;
     let (key, db, now, hasher) = (exec.key(args[1]), exec.db, exec.now, exec.hasher);
     expiry::expire_lazily(exec, &key, fields);
     let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
@@ -96,18 +97,18 @@ struct Options<'a, 'b> {
     /// True for XX (the key must exist), false for NX (it must not).
     key_exists: Option<bool>,
     change: Change,
-    /// Fields and values.
+    /// Alternating field names and values.
     pairs: &'a [&'b [u8]],
 }
 
 impl<'a, 'b> Options<'a, 'b> {
     fn parse(args: &'a [&'b [u8]], exec: &Exec<'_>) -> Result<Self, Error> {
-        const CONDITIONS: &str = "ERR Only one of FXX or FNX arguments can be specified";
-        const TIMES: &str = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
-        let (mut fields_exist, mut key_exists, mut change, mut words) = (None, None, None, &args[2..]);
+        const DUPLICATE_CONDITION: &str = "ERR Only one of FXX or FNX arguments can be specified";
+        const DUPLICATE_EXPIRY: &str = "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
+        let (mut fields_exist, mut key_exists, mut change, mut remaining) = (None, None, None, &args[2..]);
         loop {
-            words = match words {
-                [word, count, pairs @ ..] if word.eq_ignore_ascii_case(b"FIELDS") => {
+            remaining = match remaining {
+                [option, count, pairs @ ..] if option.eq_ignore_ascii_case(b"FIELDS") => {
                     let count =
                         parse_i64(count).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
                     let count = count.ok_or_else(|| Error::new("ERR invalid number of fields"))?;
@@ -116,40 +117,40 @@ impl<'a, 'b> Options<'a, 'b> {
                     }
                     return Ok(Options { fields_exist, key_exists, change: change.unwrap_or(Change::Clear), pairs });
                 }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"FNX") || word.eq_ignore_ascii_case(b"FXX") => {
-                    if fields_exist.replace(word.eq_ignore_ascii_case(b"FXX")).is_some() {
-                        return Err(Error::new(CONDITIONS));
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"FNX") || option.eq_ignore_ascii_case(b"FXX") => {
+                    if fields_exist.replace(option.eq_ignore_ascii_case(b"FXX")).is_some() {
+                        return Err(Error::new(DUPLICATE_CONDITION));
                     }
                     rest
                 }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"NX") || word.eq_ignore_ascii_case(b"XX") => {
-                    if key_exists.replace(word.eq_ignore_ascii_case(b"XX")).is_some() {
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"NX") || option.eq_ignore_ascii_case(b"XX") => {
+                    if key_exists.replace(option.eq_ignore_ascii_case(b"XX")).is_some() {
                         return Err(Error::Syntax);
                     }
                     rest
                 }
-                [word, rest @ ..] if word.eq_ignore_ascii_case(b"KEEPTTL") => {
+                [option, rest @ ..] if option.eq_ignore_ascii_case(b"KEEPTTL") => {
                     if change.replace(Change::Keep).is_some() {
-                        return Err(Error::new(TIMES));
+                        return Err(Error::new(DUPLICATE_EXPIRY));
                     }
                     rest
                 }
-                [word, time, rest @ ..] if Unit::of(word).is_some() => {
-                    let unit = Unit::of(word).unwrap_or(Unit::EX);
-                    if change.replace(Change::until(exec, unit.deadline(time, exec.now, args[0])?)).is_some() {
-                        return Err(Error::new(TIMES));
+                [option, time, rest @ ..] if Unit::of(option).is_some() => {
+                    let unit = Unit::of(option).unwrap_or(Unit::EX);
+                    if change.replace(Change::expire_at(exec, unit.deadline(time, exec.now, args[0])?)).is_some() {
+                        return Err(Error::new(DUPLICATE_EXPIRY));
                     }
                     rest
                 }
-                [word, ..] => {
-                    return Err(Error::new(format!("ERR unknown argument: {}", String::from_utf8_lossy(word))));
+                [option, ..] => {
+                    return Err(Error::new(format!("ERR unknown argument: {}", String::from_utf8_lossy(option))));
                 }
                 [] => return Err(Error::Arity("hsetex".into())),
             };
         }
     }
 
-    /// Returns whether the condition holds.
+    /// Returns whether `hash` satisfies the NX, XX, FNX and FXX options. An empty hash represents a missing key.
     fn allow(&self, hash: &Hash, now: u64) -> bool {
         let mut fields = self.pairs.iter().step_by(2);
         self.key_exists != Some(hash.is_empty())
@@ -157,13 +158,14 @@ impl<'a, 'b> Options<'a, 'b> {
     }
 }
 
-/// `HSETEX key [NX | XX] [FNX | FXX] [EX ... | PX ... | EXAT ... | PXAT ... | KEEPTTL] FIELDS count field value [field value ...]`
+/// `HSETEX key [NX | XX] [FNX | FXX] [EX ... | PX ... | EXAT ... | PXAT ... | KEEPTTL] FIELDS count field value ...`
 pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
     let args = &*expiry::options_first(args, 2);
     let options = Options::parse(args, exec)?;
     let Options { change, pairs, .. } = options;
-    // Expired fields count as new, so KEEPTTL does not apply to them.
+    // `new` collects the pairs that replace an expired field, and `old` all other pairs. An expired field is treated as missing,
+    // so KEEPTTL does not apply to it.
     let (mut new, mut old): (Vec<&[u8]>, Vec<&[u8]>) = (Vec::new(), Vec::new());
     let (is_set, is_emptied) = edit_or_create(exec, &key, |hash: &mut Hash| {
         let was_empty = hash.is_empty();
@@ -212,7 +214,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 impl Change {
-    fn until(exec: &Exec<'_>, time: u64) -> Change {
+    fn expire_at(exec: &Exec<'_>, time: u64) -> Change {
         // Use at least 1, because a replica applies commands with `now == 0` and would delete a field that expires at 0.
         if exec.expires_at_once(time) { Change::Delete } else { Change::Set(time.max(1)) }
     }
@@ -231,10 +233,10 @@ impl Change {
     }
 }
 
-/// Replicates `words` followed by `FIELDS count field value ...`, unless `pairs` is empty.
-fn replicate_pairs(exec: &mut Exec<'_>, words: &[&[u8]], pairs: &[&[u8]]) {
+/// Replicates a command that consists of `prefix` followed by `FIELDS count field value ...`, unless `pairs` is empty.
+fn replicate_pairs(exec: &mut Exec<'_>, prefix: &[&[u8]], pairs: &[&[u8]]) {
     if !pairs.is_empty() {
         let count = (pairs.len() / 2).to_string();
-        exec.replicate_as(&[words, &[b"FIELDS", count.as_bytes()], pairs].concat());
+        exec.replicate_as(&[prefix, &[b"FIELDS", count.as_bytes()], pairs].concat());
     }
 }

@@ -78,7 +78,7 @@ pub fn hdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Deletes fields, calling `inspect` before each. Returns how many existed.
+/// Deletes `fields`, calling `inspect` just before each deletion. Returns the number of fields that existed and had not expired.
 pub(super) fn delete_fields(
     exec: &mut Exec<'_>,
     key: &[u8],
@@ -145,10 +145,10 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
     let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
-    let (mut keeps, mut was_expired) = (false, false);
+    let (mut has_ttl, mut was_expired) = (false, false);
     let text = edit_or_create(exec, &key, |hash: &mut Hash| {
         was_expired = hash.drop_dead(args[2], now);
-        keeps = hash.deadline(args[2]).is_some();
+        has_ttl = hash.deadline(args[2]).is_some();
         let sum = sum_with(hash, args[2], increment);
         if let Ok(text) = &sum {
             hash.set_keeping(args[2], text, encoding);
@@ -162,7 +162,7 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.notify_fields("hincrbyfloat", &key, &args[2..3]);
     exec.changed(1);
     // Replicate the result, so that floating-point differences cannot make a replica diverge.
-    match keeps {
+    match has_ttl {
         true => exec.replicate_as(&[b"HSETEX", args[1], b"KEEPTTL", b"FIELDS", b"1", args[2], &text]),
         false => exec.replicate_as(&[b"HSET", args[1], args[2], &text]),
     }

@@ -7,7 +7,7 @@ use crate::data::types::hyperloglog::{self as hll, Encoding, REGISTERS, dense, s
 use crate::resp::Error;
 
 /// The number of elements that PFSELFTEST adds. It is small so that the test does not stall other clients.
-const TESTED: u64 = 10_000;
+const SELFTEST_ELEMENTS: u64 = 10_000;
 
 /// `PFDEBUG GETREG | DECODE | ENCODING | TODENSE key`
 pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -20,21 +20,21 @@ pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         b"encoding" => exec.reply.simple(if encoding == Encoding::Dense { "dense" } else { "sparse" }),
         b"decode" if encoding == Encoding::Dense => return Err(Error::new("ERR HLL encoding is not sparse")),
         b"decode" => {
-            let mut words = Vec::new();
+            let mut opcodes = Vec::new();
             for run in sparse::runs(hll::registers(value)) {
                 let run = run?;
-                words.push(match (run.value, run.size) {
+                opcodes.push(match (run.value, run.size) {
                     (0, 1) => format!("z:{}", run.length),
                     (0, _) => format!("Z:{}", run.length),
                     (value, _) => format!("v:{value},{}", run.length),
                 });
             }
-            exec.reply.bulk(words.join(" ").as_bytes());
+            exec.reply.bulk(opcodes.join(" ").as_bytes());
         }
-        word @ (b"getreg" | b"todense") => {
+        subcommand @ (b"getreg" | b"todense") => {
             let mut bytes = value.to_vec();
             hll::make_dense(&mut bytes)?;
-            if word == b"getreg" {
+            if subcommand == b"getreg" {
                 exec.reply.array(REGISTERS);
                 let registers = hll::registers(&bytes);
                 (0..REGISTERS).for_each(|index| exec.reply.int(i64::from(dense::get(registers, index))));
@@ -51,22 +51,22 @@ pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// `PFSELFTEST`: checks that both encodings give the same estimate, within the error bound. Redis's version adds ten
-/// million elements.
+/// `PFSELFTEST`: checks that both encodings give the same estimate, within the error bound. It adds far fewer elements than the
+/// ten million that Redis uses.
 pub fn pfselftest(exec: &mut Exec<'_>, _args: &[&[u8]]) -> Result<(), Error> {
     let failed = |what: &'static str| Error::new(format!("ERR TESTFAILED {what}"));
-    let (mut one, mut wide) = (hll::new(), hll::new());
-    hll::make_dense(&mut wide)?;
+    let (mut sparse_hll, mut dense_hll) = (hll::new(), hll::new());
+    hll::make_dense(&mut dense_hll)?;
     let mut checkpoint = 1;
-    for number in 1..=TESTED {
+    for number in 1..=SELFTEST_ELEMENTS {
         let element = (number ^ exec.now << 24).to_le_bytes();
-        hll::add(&mut one, &element, exec.settings.encodings.hll_sparse_bytes)?;
-        hll::add_dense(&mut wide, &element);
+        hll::add(&mut sparse_hll, &element, exec.settings.encodings.hll_sparse_bytes)?;
+        hll::add_dense(&mut dense_hll, &element);
         if number < checkpoint {
             continue;
         }
-        let count = hll::count(&one)?;
-        if count != hll::count(&wide)? {
+        let count = hll::count(&sparse_hll)?;
+        if count != hll::count(&dense_hll)? {
             return Err(failed("dense/sparse disagree"));
         }
         // Allow six times the standard error of 1.04 / sqrt(16384), rounded up so that small counts may be off by one.

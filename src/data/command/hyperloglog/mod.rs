@@ -1,4 +1,4 @@
-//! The HyperLogLog commands: they keep their data in a string. They run on the core that owns the key's slot.
+//! The HyperLogLog commands, which store a HyperLogLog as a string value. They run on the core that owns the key's slot.
 
 pub mod debug;
 
@@ -101,8 +101,8 @@ pub fn pfcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             // Caching the count modifies the string, so the command must be replicated.
             let (count, length) = (hll::count(value)?, value.len());
             let (db, now) = (exec.db, exec.now);
-            let remember = |bytes: &mut [u8]| hll::set_cached_count(bytes, count);
-            exec.store(key.slot).edit_string(db, &key, length, now, remember);
+            let cache_count = |bytes: &mut [u8]| hll::set_cached_count(bytes, count);
+            exec.store(key.slot).edit_string(db, &key, length, now, cache_count);
             exec.changed(1);
             count
         }

@@ -1,4 +1,4 @@
-//! The hyperloglog commands against a recording of redis-server.
+//! Tests the HyperLogLog commands against a recorded session with redis-server.
 
 use super::HANDLERS;
 use crate::data::command::recorded::replay;

@@ -15,7 +15,7 @@ fn length_at(json: &Json, address: &[u32]) -> Option<usize> {
     value.is_array().then(|| value.count())
 }
 
-/// Converts an index that may count from the end.
+/// Converts a negative index, which is relative to the end of the array, to an offset from the start.
 fn from_start(index: i64, length: usize) -> i64 {
     if index < 0 { index + length as i64 } else { index }
 }
@@ -58,7 +58,8 @@ fn add(exec: &mut Exec<'_>, update: Update<'_>, index: Option<i64>, texts: &[&[u
 /// `JSON.ARRPOP key [FORMAT format] [path [index]]`. An index out of range selects the nearest element.
 pub fn pop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (format, rest) = match &args[2..] {
-        // A replica does not know the protocol of the client, and discards the reply.
+        // Ignore FORMAT in a replicated command. The option is valid only in RESP3, but a replica does not know which protocol
+        // the client used, and it discards the reply anyway.
         [option, _, rest @ ..] if option.eq_ignore_ascii_case(b"format") && exec.is_applying() => (Format::Text, rest),
         [option, name, rest @ ..] if option.eq_ignore_ascii_case(b"format") => {
             (Format::parse(name, "strings", exec.reply.proto())?, rest)

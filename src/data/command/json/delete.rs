@@ -8,7 +8,7 @@ use crate::data::types::json::select::Address;
 use crate::data::types::json::{Edit, Json, Node, path};
 use crate::resp::Error;
 
-/// `JSON.DEL key [path]`. As in Redis, the key is deleted with the last member of its root.
+/// `JSON.DEL key [path]`. As in Redis, removing the last member of the root array or object also deletes the key.
 pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (key, rules) = (exec.key(args[1]), Rules::of(exec));
     let result = edit(exec, &key, path_at(args, 2), "json.del", |json| {
@@ -16,7 +16,7 @@ pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             return Ok(((1, true), true));
         }
         let mut addresses = rules.select(json, &rules.steps(path_at(args, 2))?)?;
-        // A filter of Valkey can match the root, which it then keeps.
+        // In Valkey, a filter expression can match the root, but that match is not deleted.
         addresses.retain(|address| !address.is_empty());
         let count = remove_all(json, addresses.into_vec(), rules);
         Ok(((count, count > 0 && json.root().count() == 0 && !rules.is_valkey()), count > 0))
@@ -29,7 +29,8 @@ pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// Removes values other than the root. Returns their number, without those inside another removed value.
+/// Removes the values at `addresses`, which must not include the root. Returns the number of values removed, excluding values
+/// that were nested inside another removed value.
 fn remove_all(json: &mut Json, mut addresses: Vec<Address>, rules: Rules) -> usize {
     addresses.sort_unstable();
     addresses.dedup_by(|later, kept| later.len() > kept.len() && later.starts_with(kept));
@@ -51,7 +52,8 @@ fn remove_all(json: &mut Json, mut addresses: Vec<Address>, rules: Rules) -> usi
             }
             continue;
         }
-        // Redis removes members by ascending name, which determines the order of the remaining ones.
+        // Remove object members in ascending order of name, as Redis does. Each removal moves the last member into the gap, so
+        // the removal order determines the order of the remaining members.
         let mut names =
             Vec::from_iter(indexes.filter_map(|index| container.member(index)).map(|it| it.name().to_vec()));
         names.sort_by_cached_key(|name| unescape(name).into_owned());
@@ -64,7 +66,8 @@ fn remove_all(json: &mut Json, mut addresses: Vec<Address>, rules: Rules) -> usi
     count
 }
 
-/// `JSON.CLEAR key [path]`: empties containers and sets numbers to 0. Valkey also resets strings and booleans.
+/// `JSON.CLEAR key [path]`: empties containers and sets numbers to 0. A command replicated from Valkey also resets strings and
+/// booleans.
 pub fn clear(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if args.len() > 3 {
         return Err(Error::Arity("json.clear".into()));

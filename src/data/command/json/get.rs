@@ -19,12 +19,12 @@ pub enum Format {
     Scalars,
     /// `FORMAT EXPAND`: as RESP3 types throughout.
     Expanded,
-    /// As in JSON.RESP, where a container is an array that starts with its bracket.
+    /// As in JSON.RESP, where a JSON array or object becomes a RESP array whose first element is `[` or `{`.
     Bracketed,
 }
 
 impl Format {
-    /// Parses the argument of FORMAT. `text` is the command's name for the default.
+    /// Parses the argument of FORMAT. `text` is the keyword that selects `Format::Text`, which differs between commands.
     pub fn parse(name: &[u8], text: &str, proto: Proto) -> Done<Format> {
         let formats = [(text, Format::Text), ("expand1", Format::Scalars), ("expand", Format::Expanded)];
         match formats.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) {
@@ -95,7 +95,8 @@ fn write_path(reply: &mut Reply<'_>, root: Node<'_>, path: &[u8]) -> Done {
     Ok(())
 }
 
-/// Returns the result of the paths as minified text. Several paths yield an object, without those that are invalid.
+/// Returns the values that `paths` select, as minified JSON text. With several paths, the result is an object keyed by path, and
+/// paths with a syntax error are omitted.
 fn text_of_paths(root: Node<'_>, paths: &[&[u8]]) -> Done<Vec<u8>> {
     let (is_object, is_legacy) = (paths.len() > 1, paths.iter().all(|path| is_legacy(path)));
     let (mut selector, mut seen, mut results) = (Selector::new(root), BTreeSet::new(), Vec::new());
@@ -195,7 +196,7 @@ pub fn mget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     for key in keys {
         match read(exec, key, |reply, json| write_path(reply, json.root(), path)) {
             Ok(true) => {}
-            // An exceeded limit must not look like a missing value.
+            // Fail the whole command if a limit was exceeded, because a null reply would look like a missing value.
             Err(error) if is_valid && error != Error::new(NO_PATH) && error != Error::WrongType => {
                 return Err(error);
             }

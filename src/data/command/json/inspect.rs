@@ -1,4 +1,4 @@
-//! The commands that report a property of each match.
+//! The read-only commands that report a property, such as the type or length, of each value that a path matches.
 
 use super::get::Format;
 use super::{Done, NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, check_reply_size, integer, parse_value, path_at, read};
@@ -11,15 +11,17 @@ use crate::resp::{Error, Proto, Reply};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
-/// A command's errors. `None` stands for a null reply.
+/// The error message that a command returns in each failure case. `None` means that the command replies with null instead.
 #[derive(Default)]
 struct Errors {
-    /// For a missing key, with a JSONPath and with a legacy path.
+    /// The key is missing, and the path is a JSONPath.
     no_key: Option<&'static str>,
+    /// The key is missing, and the path is a legacy path.
     legacy_no_key: Option<&'static str>,
-    /// For a legacy path without a match, and for one whose first match has another type.
+    /// A legacy path matches nothing.
     no_match: Option<&'static str>,
-    other_type: Option<&'static str>,
+    /// The first match of a legacy path has the wrong type.
+    wrong_type: Option<&'static str>,
 }
 
 fn fail(reply: &mut Reply<'_>, error: Option<&'static str>) -> Done {
@@ -27,7 +29,8 @@ fn fail(reply: &mut Reply<'_>, error: Option<&'static str>) -> Done {
     error.map_or(Ok(()), |error| Err(Error::new(error)))
 }
 
-/// Replies with a property of the matches. `write` returns `None`, and writes nothing, for a value of another type.
+/// Replies with a property of each match or, for a legacy path, of the first match. `write` writes the property of one value. If
+/// the value has the wrong type, `write` must write nothing and return `None`.
 fn inspect(
     exec: &mut Exec<'_>,
     args: &[&[u8]],
@@ -39,7 +42,7 @@ fn inspect(
         let values = Selector::new(json.root()).values(&path::steps(path)?)?;
         if is_legacy(path) {
             let Some(first) = values.first() else { return fail(reply, errors.no_match) };
-            return write(reply, *first).map_or_else(|| fail(reply, errors.other_type), Ok);
+            return write(reply, *first).map_or_else(|| fail(reply, errors.wrong_type), Ok);
         }
         check_reply_size(values.iter().map(|value| value.size()).sum())?;
         reply.array(values.len());
@@ -75,27 +78,27 @@ pub fn resp(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 /// `JSON.STRLEN key [path]`
 pub fn strlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let errors =
-        Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), other_type: Some(NOT_A_STRING) };
+        Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), wrong_type: Some(NOT_A_STRING) };
     inspect(exec, args, errors, &|reply, value| value.as_string().map(|string| reply.int(string.len() as i64)))
 }
 
 /// `JSON.ARRLEN key [path]`
 pub fn arrlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let errors =
-        Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), other_type: Some(NO_ARRAY) };
+        Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), wrong_type: Some(NO_ARRAY) };
     inspect(exec, args, errors, &|reply, value| value.is_array().then(|| reply.int(value.count() as i64)))
 }
 
 /// `JSON.OBJLEN key [path]`
 pub fn objlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let other_type = Some("WRONGTYPE wrong type of path value - expected object");
-    let errors = Errors { no_key: Some(NO_OBJECT), other_type, ..Errors::default() };
+    let wrong_type = Some("WRONGTYPE wrong type of path value - expected object");
+    let errors = Errors { no_key: Some(NO_OBJECT), wrong_type, ..Errors::default() };
     inspect(exec, args, errors, &|reply, value| value.is_object().then(|| reply.int(value.count() as i64)))
 }
 
 /// `JSON.OBJKEYS key [path]`
 pub fn objkeys(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let errors = Errors { no_key: Some(NO_KEY), other_type: Some(NO_OBJECT), ..Errors::default() };
+    let errors = Errors { no_key: Some(NO_KEY), wrong_type: Some(NO_OBJECT), ..Errors::default() };
     inspect(exec, args, errors, &|reply, value| {
         value.is_object().then(|| {
             reply.array(value.count());
@@ -104,15 +107,15 @@ pub fn objkeys(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     })
 }
 
-/// `JSON.ARRINDEX key path value [start [end]]`. The end is exclusive, and 0 means the end of the array.
+/// `JSON.ARRINDEX key path value [start [end]]`. `end` is exclusive, and 0 means the end of the array.
 pub fn arrindex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if args.len() > 6 {
         return Err(Error::Arity("json.arrindex".into()));
     }
     let bound = |index: usize| args.get(index).map_or(Ok(0), |text| integer(text));
     let (start, end, wanted) = (bound(4)?, bound(5)?, Json::new(parse_value(args[3], None)?.node()));
-    let other_type = Some("WRONGTYPE wrong type of path value - expected array");
-    let errors = Errors { no_key: Some(NO_PATH), legacy_no_key: Some(NO_PATH), no_match: Some(NO_PATH), other_type };
+    let wrong_type = Some("WRONGTYPE wrong type of path value - expected array");
+    let errors = Errors { no_key: Some(NO_PATH), legacy_no_key: Some(NO_PATH), no_match: Some(NO_PATH), wrong_type };
     inspect(exec, args, errors, &|reply, value| {
         let count = value.is_array().then(|| value.count() as i64)?;
         let start = if start < 0 { count + start } else { start.min(count - 1) }.max(0);

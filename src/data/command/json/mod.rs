@@ -71,7 +71,7 @@ impl From<TooExpensive> for Error {
     }
 }
 
-/// Returns the optional path at `index`. The default is the legacy root.
+/// Returns the path argument at `index`. If the argument is omitted, returns `.`, the legacy path of the root.
 fn path_at<'a>(args: &[&'a [u8]], index: usize) -> &'a [u8] {
     args.get(index).copied().unwrap_or(b".")
 }
@@ -84,7 +84,7 @@ fn integer(text: &[u8]) -> Done<i64> {
     parse_i64(text).ok_or_else(|| Error::new("Couldn't parse as integer"))
 }
 
-/// Runs `reply` on the document at `key`. Returns false if there is none.
+/// Runs `reply` on the document at `key`. Returns false if the key is missing.
 #[inline(always)]
 fn read(exec: &mut Exec<'_>, key: &[u8], reply: impl FnOnce(&mut Reply<'_>, &Json) -> Done) -> Done<bool> {
     let key = exec.key(key);
@@ -97,7 +97,8 @@ fn read(exec: &mut Exec<'_>, key: &[u8], reply: impl FnOnce(&mut Reply<'_>, &Jso
     }
 }
 
-/// Rejects a reply of more than `MAX_SIZE` bytes, which overlapping matches or indentation can produce from a small document.
+/// Rejects a reply of more than `MAX_SIZE` bytes. Overlapping matches or indentation can make a reply that large even for a small
+/// document.
 fn check_reply_size(size: usize) -> Done {
     if size > MAX_SIZE { Err(Error::new("ERR the JSON reply would exceed 2 GiB; select fewer values")) } else { Ok(()) }
 }

@@ -11,7 +11,8 @@ use crate::data::types::json::{Edit, Node};
 use crate::resp::{Error, Proto};
 use smallvec::SmallVec;
 
-/// An arithmetic operation on integers, which may overflow, and on floats.
+/// The integer and floating-point versions of an arithmetic operation. The integer version returns `None` if it cannot produce an
+/// `i64`, for example on overflow.
 type Operation = (fn(i64, i64) -> Option<i64>, fn(f64, f64) -> f64);
 
 /// `JSON.NUMINCRBY key path number`
@@ -41,7 +42,7 @@ fn calculate(left: Number, right: Number, (on_integers, on_floats): Operation, r
     }
     match on_floats(left.to_f64(), right.to_f64()) {
         result if !result.is_finite() => Err(Error::new("ERR result is not a number")),
-        // Valkey stores a whole result as an integer.
+        // Valkey stores a result that has no fractional part as an integer.
         result if rules.is_valkey() && result.fract() == 0.0 && result.abs() < i64::MAX as f64 => {
             Ok(Number::Integer(result as i64))
         }
@@ -51,7 +52,7 @@ fn calculate(left: Number, right: Number, (on_integers, on_floats): Operation, r
 
 fn arithmetic(exec: &mut Exec<'_>, args: &[&[u8]], event: &'static str, operation: Operation) -> Done {
     let parse = || parse_value(args[3], None)?.node().as_number().ok_or_else(|| Error::new("bad input number"));
-    // As in Redis, an invalid operand is an error only if a number matches.
+    // As in Redis, an invalid operand is an error only if the path matches a number.
     let (operand, rules) = (parse_i64(args[3]).map_or_else(parse, |value| Ok(Number::Integer(value))), Rules::of(exec));
     let results = Update::new(event, args).run(exec, &|json, address| {
         let Some(old) = value_at(json, address).as_number() else { return Ok(None) };

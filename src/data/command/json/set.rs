@@ -20,9 +20,9 @@ const NOT_AT_ROOT: &str = "ERR new objects must be created at the root";
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Set,
-    /// NX.
+    /// NX: set the value only if the path matches nothing.
     Create,
-    /// XX.
+    /// XX: only replace existing values.
     Replace,
     Merge,
 }
@@ -61,7 +61,7 @@ fn parse_options(options: &[&[u8]], command: &'static str, mut mode: Mode) -> Do
     Ok((mode, precision))
 }
 
-/// Returns the document at `key`, without counting a hit.
+/// Returns the document at `key`, without counting a keyspace hit or miss.
 fn peek<'e>(exec: &'e mut Exec<'_>, key: &Key<'_>) -> Done<Option<&'e Json>> {
     let store = exec.stores.of(key.slot);
     let Some(handle) = store.peek(exec.db, key, exec.now) else { return Ok(None) };
@@ -75,7 +75,7 @@ fn store(exec: &mut Exec<'_>, key: &Key<'_>, json: Json, is_new: bool, expiry: D
     }
 }
 
-/// Returns what replacing the whole document does to the key's TTL.
+/// Returns the TTL change to apply when the whole document is replaced. Valkey clears the TTL, and Redis keeps it.
 fn expiry_after_replacement(rules: Rules) -> Deadline {
     if rules.is_valkey() { Deadline::Clear } else { Deadline::Keep }
 }
@@ -108,7 +108,8 @@ fn set_one(exec: &mut Exec<'_>, args: &[&[u8]], command: &'static str, mode: Mod
     Ok(())
 }
 
-/// Returns an error if a path that matches nothing cannot create a value either.
+/// Checks that a path may be used to create a value. The path must consist only of member names and array indexes. Array elements
+/// cannot be created, so a path that ends in an index is an error unless it matches an existing element (`has_match`).
 fn check_creatable(steps: &[Step<'_>], has_match: bool) -> Done {
     if !steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(_))) {
         Err(Error::new("Err wrong static path"))
@@ -119,10 +120,11 @@ fn check_creatable(steps: &[Step<'_>], has_match: bool) -> Done {
     }
 }
 
-/// Replaces or patches the matches, or adds the member that the path names. Returns whether it did either.
+/// Replaces or patches the values that `steps` match, or adds the object member that the last step names. Returns whether any
+/// value was written.
 fn assign(json: &mut Json, steps: &[Step<'_>], value: &Parsed, mode: Mode, rules: Rules) -> Done<bool> {
     let mut matches = rules.select(json, steps)?;
-    // Valkey also adds the member to several objects at once, and next to existing matches.
+    // Unlike Redis, Valkey can add the member to several objects at once, even if the path also matches existing values.
     let creates = mode != Mode::Replace && (matches.is_empty() || mode == Mode::Create || rules.is_valkey());
     if creates && !rules.is_valkey() {
         check_creatable(steps, !matches.is_empty())?;
@@ -147,7 +149,8 @@ fn assign(json: &mut Json, steps: &[Step<'_>], value: &Parsed, mode: Mode, rules
         json.edit(&parent, &Edit::Append(&[Member { label: &label, value: value.node() }]));
     }
     if mode == Mode::Merge && matches.len() > 1 {
-        // Redis patches the outer matches first, which can move or remove the inner ones.
+        // Redis patches the outer matches first, which can move or remove the inner ones. Each match is therefore looked up again
+        // by its original path.
         let original = json.clone();
         for address in matches {
             let current =
@@ -164,7 +167,8 @@ fn assign(json: &mut Json, steps: &[Step<'_>], value: &Parsed, mode: Mode, rules
     Ok(true)
 }
 
-/// `JSON.MSET key path value [key path value ...]`. It edits copies, so that an error changes no key.
+/// `JSON.MSET key path value [key path value ...]`. The command edits copies of the documents, so that an error leaves all keys
+/// unchanged.
 pub fn mset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (triples, []) = args[1..].as_chunks::<3>() else { return Err(Error::Arity("json.mset".into())) };
     let (rules, mut copies) = (Rules::of(exec), BTreeMap::new());

@@ -1,4 +1,4 @@
-//! The JSON commands against a recording of Redis 8.8, and their limits and replication from Valkey.
+//! Tests the JSON commands against a recorded session with Redis 8.8. Also tests their limits, and replication from Valkey.
 
 use super::HANDLERS;
 use crate::data::command::testing::{Bench, run};
@@ -29,7 +29,7 @@ fn other_types_are_not_overwritten() {
 }
 
 #[test]
-fn overlapping_matches_are_edited_in_the_order_of_redis() {
+fn overlapping_matches_are_edited_in_redis_order() {
     let mut bench = bench_with(r#"{"a":[1],"b":{"a":[2]}}"#);
     assert_eq!(run(&mut bench, "JSON.ARRPOP k ..a"), b"$1\r\n2\r\n");
     bench = bench_with(r#"{"a":{"b":1},"c":[1,"a"]}"#);
@@ -38,7 +38,7 @@ fn overlapping_matches_are_edited_in_the_order_of_redis() {
 }
 
 #[test]
-fn mset_needs_parents_that_existed_before_it() {
+fn mset_requires_preexisting_parents() {
     let mut bench = bench_with("{}");
     run(&mut bench, "JSON.MSET k $.q {} k $.q.r 1");
     assert_eq!(text(&mut bench), r#"{"q":{}}"#);
@@ -82,9 +82,9 @@ fn failed_writes_change_nothing() {
     }
 }
 
-/// The expected documents are those of Valkey 9.1.
+/// The expected documents are the results that Valkey 9.1 produces.
 #[test]
-fn writes_from_valkey_have_its_results_also_when_replayed() {
+fn valkey_writes_match_valkey_on_replica_and_after_replay() {
     for (document, command, expected) in [
         ("[1,2,3,4]", "JSON.ARRTRIM k $ 1 -2", "[]"),
         (r#"[1.5,"a",true]"#, "JSON.CLEAR k $[*]", r#"[0.0,"",false]"#),

@@ -13,10 +13,11 @@ use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The size up to which a document is cheap to log whole.
+/// The maximum size, in bytes, of a document that is considered cheap to write to the AOF in full.
 const SMALL_DOCUMENT: usize = 1024;
 
-/// The semantics and limits of a write, which depend on its origin.
+/// The semantics and limits of a write. A write replicated from Valkey has Valkey's semantics, and most limits apply only to
+/// client commands.
 #[derive(Clone, Copy)]
 pub struct Rules {
     dialect: Dialect,
@@ -53,7 +54,8 @@ impl Rules {
         Ok(selector.addresses(steps)?)
     }
 
-    /// Checks that `value` fits below `level` containers. Clients get Redis's limit, so that Redis can load the document.
+    /// Checks that nesting `value` inside `level` containers does not exceed the depth limit. Client commands have the same limit
+    /// as in Redis, so that Redis can load the document. Commands from a primary or the AOF may use one more level.
     pub fn check_depth(self, level: usize, value: &Parsed) -> Done {
         match level + value.depth() < MAX_DEPTH + usize::from(self.is_applying) {
             true => Ok(()),
@@ -68,13 +70,14 @@ impl Rules {
             growth if growth > MAX_SIZE.saturating_sub(json.root().size()) => {
                 Err(Error::new("ERR the JSON document would exceed 2 GiB; split it across keys"))
             }
-            // Many matches can multiply a small request.
+            // With many matches, a small request can allocate a lot of memory. Reject it if the growth alone exceeds `maxmemory`.
             growth if matches > 1 && (1..growth as u64).contains(&self.maxmemory) => Err(Error::OutOfMemory),
             _ => Ok(()),
         }
     }
 
-    /// Bounds the copying of a value that a path such as `$[0,0,0]` grows again and again.
+    /// Rejects a write that would grow the same value too many times. A path such as `$[0,0,0]` matches one value repeatedly, and
+    /// each edit may copy that value, so the cost is quadratic in the number of repetitions.
     fn check_repetitions(self, addresses: &[Address], growth: usize) -> Done {
         if self.is_applying || growth == 0 {
             return Ok(());
@@ -84,8 +87,8 @@ impl Rules {
     }
 }
 
-/// Runs `change` on the document at `key`, if there is one. It returns a result and whether the document has changed. It must
-/// not change the document if it fails.
+/// Runs `change` on the document at `key`, or returns `None` if the key is missing. `change` returns its result and whether it
+/// modified the document. If `change` fails, it must leave the document unmodified.
 #[inline]
 pub fn edit<T>(
     exec: &mut Exec<'_>,
@@ -115,17 +118,18 @@ pub fn report(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &'static s
     }
 }
 
-/// Logs the result of a write from Valkey if the AOF, which is replayed with Redis's semantics, could otherwise get another one.
+/// Logs a write from Valkey as a JSON.SET of its result. The AOF is replayed with Redis's semantics, so the original command
+/// could produce a different document. Some commands are safe to replay and are logged unchanged.
 #[cold]
 fn log_result(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &str) {
-    let steps = path::steps(path).expect("the write has parsed it");
+    let steps = path::steps(path).expect("the path was already parsed by the write");
     let is_static = steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(0..)));
     let store = exec.stores.of(key.slot);
     let handle = store.peek(exec.db, key, exec.now).expect("the key was just written");
     let root = store.collection::<Json>(handle).expect("the key holds a document").root();
     let (path, steps) = match event {
         "json.del" if steps.is_empty() => return,
-        // A replay changes only the order of members, which does not justify logging a large document.
+        // Replaying this JSON.DEL changes only the order of object members, which does not justify logging a large document.
         "json.del" if is_static && root.size() > SMALL_DOCUMENT => return,
         "json.arrappend" | "json.arrpop" | "json.strappend" if is_static => return,
         _ if is_static && event != "json.del" => (path, &steps[..]),
@@ -139,7 +143,7 @@ fn log_result(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &str) {
     }
 }
 
-/// Returns the value at an address that no earlier edit has invalidated.
+/// Returns the value at `address`. The caller must ensure that no earlier edit has invalidated the address.
 pub fn value_at<'a>(json: &'a Json, address: &[u32]) -> Node<'a> {
     json.root().at(address).expect("edits keep the remaining addresses valid")
 }
@@ -154,7 +158,8 @@ pub fn path_to(mut node: Node<'_>, address: &[u32]) -> Steps<'static> {
     address.iter().map(step).collect()
 }
 
-/// Returns a key that sorts matches as Redis does: descendants first, and siblings by ascending name or descending index.
+/// Returns a sort key for the order in which Redis edits matches: descendants before their ancestors, object members by ascending
+/// name, and array elements by descending index.
 fn edit_order<'a>(mut node: Node<'a>, address: &[u32]) -> impl Ord + use<'a> {
     let level = |index: &u32| {
         let member = node.member(*index as usize).expect("the address is valid");
@@ -164,24 +169,24 @@ fn edit_order<'a>(mut node: Node<'a>, address: &[u32]) -> impl Ord + use<'a> {
     Reverse(Vec::from_iter(address.iter().map(level)))
 }
 
-/// Edits the value at an address. Returns `None`, and changes nothing, if the value has another type.
+/// A callback that edits the value at an address. If the value has the wrong type, it changes nothing and returns `None`.
 type Change<'a, T> = &'a dyn Fn(&mut Json, &[u32]) -> Done<Option<T>>;
 
-/// A command that edits each match of one type.
+/// A write command that applies the same edit to each match of a path, and skips matches of the wrong type.
 pub struct Update<'a> {
     pub event: &'static str,
     pub key: &'a [u8],
     pub path: &'a [u8],
-    /// The most bytes that it adds to one match.
+    /// The maximum number of bytes that the command adds to one match.
     pub growth: usize,
     /// Whether an edit moves or removes members. Descendants are then edited first, so that the other addresses stay valid.
     pub moves_members: bool,
 }
 
-/// The result for each match, or `None` if it has another type.
+/// The results of an `Update`, one per match. A result is `None` if the match was skipped, for example because of its type.
 pub struct Results<T> {
     pub all: SmallVec<[Option<T>; 1]>,
-    /// The position of the last result that was computed.
+    /// The index in `all` of the match that was processed last, ignoring skipped matches.
     last: Option<usize>,
     is_legacy: bool,
 }
@@ -192,7 +197,7 @@ impl<'a> Update<'a> {
         Update { event, key: args[1], path: super::path_at(args, 2), growth: 0, moves_members: false }
     }
 
-    /// Runs `change` for each match. If any call fails, the document stays as it was.
+    /// Runs `change` for each match. If any call fails, the document is left unchanged.
     pub fn run<T>(self, exec: &mut Exec<'_>, change: Change<'_, T>) -> Done<Results<T>> {
         let rules = Rules::of(exec);
         let results = edit(exec, &exec.key(self.key), self.path, self.event, |json| {
@@ -224,7 +229,8 @@ impl<'a> Update<'a> {
 }
 
 impl<T> Results<T> {
-    /// Replies with all results. A legacy path gets the last one, or the error `no_match`.
+    /// Replies with an array of all results. For a legacy path, replies with only the last result, or returns the error
+    /// `no_match` if there is no result.
     pub fn reply(&self, reply: &mut Reply<'_>, no_match: &'static str, write: impl Fn(&mut Reply<'_>, &T)) -> Done {
         let shown = match self.last {
             Some(last) if self.is_legacy => &self.all[last..=last],

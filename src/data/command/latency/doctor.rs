@@ -5,15 +5,15 @@ use super::{Monitor, Series};
 use crate::contract::settings::Settings;
 use std::fmt::Write;
 
-/// The report on `monitor` at `now` (Unix milliseconds).
+/// Returns the report on the events that `monitor` has recorded. `now` is in Unix milliseconds.
 pub fn report(monitor: &Monitor, settings: &Settings, now: u64) -> String {
     if monitor.events().len() == 0 {
         return match settings.latency_monitor_threshold {
             0 => DISABLED.to_string(),
-            _ => NOTHING_SEEN.to_string(),
+            _ => NO_SPIKES.to_string(),
         };
     }
-    let mut text = String::from(SEEN);
+    let mut text = String::from(INTRODUCTION);
     for (number, (event, series)) in (1..).zip(monitor.events()) {
         let _ = writeln!(text, "{number}. {event}: {}", describe(series, now));
     }
@@ -75,10 +75,10 @@ fn advice(event: &str, settings: &Settings) -> Vec<String> {
 const DISABLED: &str = "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis instance. \
     You may use \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order to enable it.\n";
 
-const NOTHING_SEEN: &str =
+const NO_SPIKES: &str =
     "Dave, no latency spike was observed during the lifetime of this Redis instance, not in the slightest bit.\n";
 
-const SEEN: &str =
+const INTRODUCTION: &str =
     "Dave, I have observed latency spikes in this Redis instance. You don't mind talking about it, do you Dave?\n\n";
 
 #[cfg(test)]

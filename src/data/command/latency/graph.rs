@@ -1,4 +1,4 @@
-//! LATENCY GRAPH: a series as columns of characters.
+//! LATENCY GRAPH: draws the latency samples of one event as an ASCII bar chart.
 //!
 //! ```text
 //! command - high 500 ms, low 100 ms (all time high 500 ms)
@@ -65,7 +65,7 @@ fn height(time: u64, low: u64, high: u64) -> usize {
     step.min(STEPS - 1) as usize
 }
 
-/// Returns the character for a column of this height in `row`, counted from the bottom.
+/// Returns the character to draw in `row` for a column of the given `height`. Row 0 is the bottom row.
 fn character(height: usize, row: usize) -> char {
     match height.checked_sub(row * HEIGHTS.len()) {
         None => ' ',
