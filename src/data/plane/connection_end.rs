@@ -55,7 +55,8 @@ impl Plane {
         self.output.actions.push(Action::Close(reference));
     }
 
-    /// Returns whether the client has a command or transaction in flight. Waiting for shard locks does not count.
+    /// Returns whether the client has a command or transaction that has started and not finished. A command that is still waiting
+    /// for shard locks has not started.
     fn has_begun(&self, at: ClientSlot) -> bool {
         let client = &self.clients[at];
         let answered_later =
@@ -70,7 +71,7 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         self.close_at_next_core(at);
         self.proxy.remove_client(at);
-        self.leave_queues(at);
+        self.cancel_blocked(at);
         self.end_transaction(at);
         self.forget_watches(at);
         self.push.pubsub.remove_client(&mut self.clients[at]);
@@ -131,9 +132,10 @@ impl Plane {
         victims.iter().map(|(_, id)| id.0).collect()
     }
 
-    /// Closes a client if it exceeds `client-output-buffer-limit` with `fresh` more bytes. Returns whether it did.
-    pub fn enforce_output_limit(&mut self, at: ClientSlot, fresh: usize) -> bool {
-        let exceeds = self.clients[at].exceeds_output_limit(fresh, &self.settings, self.now.unix_ms);
+    /// Closes a client if its pending output plus `new_bytes` exceeds `client-output-buffer-limit`. Returns whether the client
+    /// was closed.
+    pub fn enforce_output_limit(&mut self, at: ClientSlot, new_bytes: usize) -> bool {
+        let exceeds = self.clients[at].exceeds_output_limit(new_bytes, &self.settings, self.now.unix_ms);
         if exceeds {
             self.stats.counters.output_buffer_limit_disconnections += 1;
             self.close(at);
@@ -141,8 +143,8 @@ impl Plane {
         exceeds
     }
 
-    /// Installs a user table, closing clients that lost their user or a subscribed channel. `author`, which made the
-    /// change, gets its reply first.
+    /// Installs new ACL users. Closes each client whose user was deleted, or may no longer access a channel that the client is
+    /// subscribed to. If `author`, the client that made the change, must be closed, it gets its reply first.
     pub fn adopt_users(&mut self, users: Arc<Users>, author: Option<ClientId>) {
         self.access.install(users, self.access.version() + 1);
         for reference in self.clients.references() {

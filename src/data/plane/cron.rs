@@ -1,7 +1,7 @@
 //! Incremental background work: expiry, eviction, lazy freeing, client timeouts and rate sampling.
 //!
-//! The driver calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at
-//! most a few hundred microseconds.
+//! The event loop calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at most a
+//! few hundred microseconds.
 
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -13,7 +13,7 @@ use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::{Plane, PlaneOptions};
 use bumpalo::Bump;
 
-/// Samples averaged per rate, as in Redis.
+/// The number of samples that each rate is averaged over, as in Redis.
 const SAMPLES: usize = 16;
 
 /// Background work state.
@@ -23,11 +23,11 @@ pub struct Cron {
     pub paused: bool,
     /// Set by DEBUG SET-ACTIVE-EXPIRE 0, which disables active expiry.
     pub keeps_expired: bool,
-    /// Whether the metrics endpoint has been scraped, which makes every tick scan the clients.
+    /// Whether the metrics endpoint has ever been scraped. If so, every tick scans the clients to keep their metrics current.
     pub(crate) is_scraped: bool,
     /// The number of times this thread was suspended.
-    stops: u64,
-    /// The request that had the shard lock at the last tick, and when it was first seen.
+    suspensions: u64,
+    /// The request that held the shard lock at the last tick, and the monotonic time (ns) of the first tick at which it did.
     locked: Option<(Holder, u64)>,
     ticks: u64,
     sampled_ns: u64,
@@ -35,7 +35,7 @@ pub struct Cron {
     rates: [[u64; SAMPLES]; 3],
     /// Whether active expiry found enough expired keys to run again soon.
     more_to_expire: bool,
-    /// Whether values wait to be freed.
+    /// Whether deleted values may still be waiting to be freed.
     more_to_free: bool,
     /// Whether background work was skipped because the shard was locked.
     maintenance_skipped: bool,
@@ -76,15 +76,15 @@ impl Plane {
     /// sends the acknowledgement.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
-            self.cron.stops += 1;
+            self.cron.suspensions += 1;
             self.hold(Reason::Suspended, holds::Scope::Writes);
-            self.outbox.notify(ThreadId::BUS, Notice::WasStopped(self.cron.stops));
+            self.outbox.notify(ThreadId::BUS, Notice::WasStopped(self.cron.suspensions));
         }
     }
 
     /// Resumes writes if the bus core has acknowledged the latest suspension.
     pub(crate) fn stop_noticed(&mut self, number: u64, bump: &Bump) {
-        if self.cron.stops == number {
+        if self.cron.suspensions == number {
             self.lift(Reason::Suspended);
             if !self.holds.is_paused() {
                 self.release_held(bump);
@@ -93,13 +93,13 @@ impl Plane {
     }
 
     /// Makes this core poll briefly for the next slot migration step instead of sleeping. A step passes through three or more
-    /// threads, and the work on each takes less time than waking a CPU.
+    /// threads, and waking a sleeping CPU would take longer than each thread's share of the work.
     pub(crate) fn expect_next_step(&mut self) {
         self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
     }
 
-    /// Publishes what this core is waiting for. `withheld_ns` is when the driver began withholding replies, and
-    /// `next_ns` is the time of its next call.
+    /// Publishes what this core is waiting for, and since when. `withheld_ns` is when the event loop began withholding the oldest
+    /// unsent replies. `next_ns` is when the next call to this function is due.
     pub fn publish_waits(&mut self, withheld_ns: Option<u64>, next_ns: u64) {
         let (now, before) = (self.now.mono_ns, self.cron.locked);
         let holder = self.cross_core.lock.holder().filter(|holder| matches!(holder, Holder::Request(..)));

@@ -40,7 +40,7 @@ impl Plane {
     pub(super) fn prefetch(&self, db: Db, requests: &[Request<'_>]) {
         self.prefetch_keys(requests.iter().filter_map(|request| Some((db, request.key?))));
         let is_of_collection = |request: &&Request<'_>| request.command.is_some_and(|command| command.is_of_collection);
-        // A pipeline usually repeats one command, so checking the last one is enough.
+        // A pipeline usually repeats one command, so the last request decides whether to prefetch collections.
         if requests.last().as_ref().is_some_and(is_of_collection) {
             let wanted = requests.iter().filter(is_of_collection);
             let members = wanted.filter_map(|request| {
@@ -247,7 +247,7 @@ impl Plane {
             Run::Keyed(_) if held.as_ref().is_some_and(|held| self.is_oom(command.spec.flags(), held)) => {
                 self.refuse(at, request, Error::OutOfMemory)
             }
-            Run::Keyed(handler) if held.is_some() => self.execute_at_once(at, request, *handler),
+            Run::Keyed(handler) if held.is_some() => self.execute_now(at, request, *handler),
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
@@ -302,7 +302,8 @@ impl Plane {
         }
         if self.role.is_restricted() {
             if self.is_redirected(at, request, command) {
-                return self.role.redirection().map_or(Ok(()), Err); // Without a redirect yet, `paused` delays it.
+                // During a role change there is no redirect yet, so admit the command. `paused` then delays it.
+                return self.role.redirection().map_or(Ok(()), Err);
             }
             self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
             if self.role.state().replica && reads_keys(command) {
@@ -312,13 +313,13 @@ impl Plane {
         admit_subscriber(&self.clients[at].session, command)
     }
 
-    /// Returns the client's reply bytes in this turn, or 0 if it is gone.
-    fn replied_to(&self, at: ClientSlot) -> usize {
+    /// Returns the number of reply bytes written for the client in this turn, or 0 if the client has been removed.
+    fn reply_bytes(&self, at: ClientSlot) -> usize {
         self.clients.at(at).map_or(0, |client| self.output.replies.bytes_of(client))
     }
 
     pub(super) fn session(&mut self, at: ClientSlot, request: &Request<'_>, handler: SessionHandler) -> Flow {
-        let (before, had) = (self.reply_mark(at), self.replied_to(at));
+        let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
         let flow = match handler(self, at, request) {
@@ -331,7 +332,7 @@ impl Plane {
         if flow == Flow::Wait {
             self.clients[at].session.start_timer(request, self.now.mono_ns);
         } else if flow == Flow::Done {
-            let bytes = self.replied_to(at).saturating_sub(had);
+            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
             self.stats.log_if_large(self.clients.at(at), (request.admitted(), request.args), bytes, self.now);
         }
         self.serve_ready(request.bump);
@@ -351,10 +352,10 @@ impl Plane {
 
     /// Resumes a suspended session command. `next` writes its reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
-        let (before, had) = (self.reply_mark(at), self.replied_to(at));
+        let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
         let result = next(self);
         if !matches!(result, Ok(Flow::Wait)) {
-            let bytes = self.replied_to(at).saturating_sub(had);
+            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
             self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
         }
         result.unwrap_or_else(|error| {
@@ -363,7 +364,7 @@ impl Plane {
         })
     }
 
-    /// Writes and counts an error reply.
+    /// Writes an error reply, and records it in the error statistics.
     pub(super) fn reply_error(&mut self, at: ClientSlot, error: &Error) {
         self.stats.count_error(error);
         self.reply(at).error(error);
@@ -417,9 +418,8 @@ impl Plane {
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         let no_touch = self.clients[at].session.library().no_touch;
-        let run = |plane: &mut Plane| {
-            plane.with_no_touch(no_touch, request, |plane| plane.execute_at_once(at, request, handler))
-        };
+        let run =
+            |plane: &mut Plane| plane.with_no_touch(no_touch, request, |plane| plane.execute_now(at, request, handler));
         match self.admit_again(at, request) {
             Err(error) => self.refuse(at, request, error),
             _ if self.is_import_source(at) => self.ignoring_expiry(run),
@@ -429,7 +429,7 @@ impl Plane {
 
     /// Executes a keyed command on the stores held by this core.
     #[inline(always)]
-    fn execute_at_once(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
+    fn execute_now(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         request.outcome.set(Outcome::Done);
         let deletes_expired = request.command.is_some_and(|command| self.deletes_expired(command));
         let client = &mut self.clients[at];
@@ -457,13 +457,14 @@ impl Plane {
         self.propagate_effects(db, request.args, Some(origin));
         if let Some(block) = self.effects.block.take() {
             request.outcome.set(Outcome::Blocked);
-            return self.wait_here(at, request, block);
+            return self.block_locally(at, request, block);
         }
         self.serve_ready(request.bump);
         Flow::Done
     }
 
-    /// Appends the command's attachment, if any, to its reply. Returns the bytes added.
+    /// Appends the command's attachment (a long string that is shared instead of copied), if any, to its reply. Returns the
+    /// number of bytes added.
     #[cold]
     fn attach_string(&mut self, at: ClientSlot) -> usize {
         let Some(string) = self.effects.attachment.take() else { return 0 };
@@ -486,7 +487,7 @@ impl Plane {
         if self.is_oom(command.spec.flags(), &[self.core()]) {
             return self.refuse(at, request, Error::OutOfMemory);
         }
-        self.execute_at_once(at, request, handler)
+        self.execute_now(at, request, handler)
     }
 
     /// Returns whether a pause applies to this command.
@@ -496,7 +497,7 @@ impl Plane {
         }) || self.is_redirected(at, request, command)
     }
 
-    /// Returns whether the client wants this command redirected to the primary.
+    /// Returns whether this command must be redirected to the primary under CLIENT CAPA REDIRECT.
     #[inline]
     fn is_redirected(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         let session = &self.clients[at].session;
@@ -526,12 +527,13 @@ impl Plane {
     }
 }
 
-/// Returns the slot to which a command is confined. For scripts and transactions that is unknown.
+/// Returns the slot of a keyed command's first key. Returns `None` for other commands, such as scripts and EXEC, because the
+/// slots that they access are not known here.
 fn only_slot(request: &Request<'_>, command: &Command) -> Option<Slot> {
     request.key.filter(|_| matches!(command.run, Run::Keyed(_))).map(|key| key.slot)
 }
 
-/// Returns whether a command's reply depends on individual keys, unlike that of a monitoring command.
+/// Returns whether a command's reply depends on individual keys. Returns false for monitoring commands, including DBSIZE.
 fn reads_keys(command: &Command) -> bool {
     matches!(command.run, Run::Keyed(_) | Run::Script)
         || command.spec.is(flag::READONLY) && command.spec.full_name() != "dbsize"

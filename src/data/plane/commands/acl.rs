@@ -1,4 +1,4 @@
-//! The ACL commands that a data core answers. The bus core executes those that change users.
+//! The ACL commands that a data core answers. The ACL commands that modify users run on the bus core instead.
 
 use crate::base::ids::ClientSlot;
 use crate::base::number;
@@ -9,7 +9,7 @@ use crate::data::plane::Plane;
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
 use crate::resp::{Error, Reply};
 
-/// Handlers that run locally.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[
     ("acl|cat", cat),
     ("acl|dryrun", dry_run),
@@ -100,9 +100,9 @@ fn dry_run(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn log(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    const SHOWN: usize = 10;
+    const DEFAULT_COUNT: usize = 10;
     let count = match request.args {
-        [_, _] => SHOWN,
+        [_, _] => DEFAULT_COUNT,
         [_, _, arg] if arg.eq_ignore_ascii_case(b"reset") => {
             return plane.update_cores(at, |plane| plane.access.denials.reset());
         }

@@ -96,8 +96,9 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not update LRU or LFU data. Scripts and
-    /// transactions call this per command, because they can be suspended, along with their stores, between commands.
+    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not update LRU or LFU data. Scripts and transactions
+    /// call this once per command, because they can be suspended between commands, and their stores are inaccessible while they
+    /// are suspended.
     #[inline(always)]
     pub(crate) fn with_no_touch<R>(
         &mut self,

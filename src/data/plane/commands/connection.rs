@@ -264,7 +264,7 @@ fn client_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let filter = Arc::new(ClientFilter::for_list(&request.args[2..], plane.asker(at))?);
+    let filter = Arc::new(ClientFilter::for_list(&request.args[2..], plane.filter_context(at))?);
     plane.ask(at, plane.all_threads(), Query::ClientList(filter), move |plane, answers| {
         let mut lines: Vec<(ClientId, String)> = answers
             .into_iter()
@@ -279,7 +279,7 @@ fn client_list(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
 }
 
 fn client_kill(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.asker(at))?;
+    let (filter, old_style) = ClientFilter::for_kill(&request.args[2..], plane.filter_context(at))?;
     plane.ask(at, plane.all_threads(), Query::ClientKill(Arc::new(filter)), move |plane, answers| {
         // Count distinct IDs, because a client that is moving between two cores is reported by both.
         let ids =
@@ -316,7 +316,8 @@ fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     broadcast_with_bus(plane, at, Query::Pause(None))
 }
 
-/// Sends a query to all threads, then replies OK. The bus core is included because it pauses the primary's stream.
+/// Sends a query to all threads, then replies OK. The bus core is included because, on a replica, it must also pause or resume
+/// applying the replication stream.
 fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
     plane.ask(at, plane.all_threads(), query, move |plane, _| plane.ok(at))
 }
@@ -340,7 +341,7 @@ impl Plane {
         self.ok(at)
     }
 
-    fn asker(&self, at: ClientSlot) -> FilterContext<'_> {
+    fn filter_context(&self, at: ClientSlot) -> FilterContext<'_> {
         let (users, databases) = (&**self.access.users(), self.settings.databases);
         FilterContext { me: self.clients[at].session.id, users, databases }
     }

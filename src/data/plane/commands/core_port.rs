@@ -1,10 +1,11 @@
 //! `core-port-shards`: each core port behaves like the shard that CLUSTER SHARDS advertises.
 //!
-//! Cluster clients send commands meant for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore
-//! cover only that port's core, and a FUNCTION change repeated on another port gets the original reply.
+//! Cluster clients send commands meant for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore cover
+//! only the core of the port that they arrive on. A FUNCTION change that is repeated on another port is not applied again, and
+//! gets the same reply as the first time.
 //!
-//! After any slot reassignment, every port covers the whole node: clients are not notified of new ports, and duplicate
-//! SCAN results are safer than missing ones.
+//! Once slots have been reassigned between cores, every port covers the whole node. Clients are not notified of new ports and
+//! could otherwise miss keys, which is worse than getting duplicate SCAN results.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
@@ -18,7 +19,7 @@ impl Plane {
         self.settings.core_port_shards && ends.is_core_port && is_advertised && !self.cross_core.has_new_owners
     }
 
-    /// Returns the cores whose keys a client counts and lists.
+    /// Returns the cores that the client's DBSIZE, KEYS and RANDOMKEY commands cover.
     pub(super) fn cores_seen_by(&self, at: ClientSlot) -> impl Iterator<Item = ThreadId> + use<> {
         let only = self.is_shard_for(at).then(|| ThreadId::from(self.core()));
         self.data_cores().filter(move |core| only.is_none_or(|only| only == *core))

@@ -27,7 +27,8 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         (b"sleep", [seconds]) => {
             let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse::<f64>().ok());
             let time = Duration::try_from_secs_f64(seconds.unwrap_or(0.0)).unwrap_or_default();
-            // The whole node blocks, as in Redis, so that peers notice. The bus core makes the data cores sleep with it.
+            // Block the whole node, as in Redis, so that its peers see it as unresponsive. The bus core sleeps, and makes the
+            // data cores sleep too.
             plane.ask(at, [ThreadId::BUS], Query::Sleep(time), move |plane, _| plane.ok(at))
         }
         (b"set-active-expire", [on]) => {
@@ -182,7 +183,7 @@ fn table_stats(plane: &mut Plane, at: ClientSlot, db: &[u8]) -> Done {
     })
 }
 
-/// Sets the size from which list elements get their own nodes.
+/// Sets the size threshold for storing a list element in a list node of its own.
 fn packed_threshold(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, size: &[u8]) -> Done {
     // Source: Redis 7.0 `quicklistisSetPackedThreshold`.
     const MAX_THRESHOLD: u64 = (1 << 32) - (1 << 20);
@@ -228,7 +229,7 @@ fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Done {
     };
     plane.on_shards(at, plane.data_cores(), by_key, move |plane, shards| {
         plane.reply(at).array(count);
-        // Only the owner has a digest. A missing key has the zero digest.
+        // Only the core that owns a key returns a digest for it. The digest of a missing key is all zeros.
         let digests = (0..count).map(|key| shards.iter().find_map(|digests| digests[key]).unwrap_or_default());
         plane.respond(at, |reply| digests.for_each(|digest| reply.simple(&digest::show(&digest))))
     })

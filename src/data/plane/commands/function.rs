@@ -28,7 +28,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 ];
 
 impl Plane {
-    /// Changes the libraries on all cores. All shards must be held.
+    /// Changes the libraries on all cores. The caller must hold all shard locks. Returns the bulk string to reply with, or an
+    /// empty string if the reply is OK.
     pub(crate) fn change_all_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
         let answer = self.scripts.change_functions(change, &self.settings)?;
         self.outbox.broadcast(|| Notice::Functions(change.clone()));

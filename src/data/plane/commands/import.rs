@@ -24,14 +24,14 @@ pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request
 }
 
 impl Plane {
-    /// Returns whether the client sees expired keys.
+    /// Returns whether the node is in import mode and the client is an import source, which sees expired keys.
     #[inline]
     pub(crate) fn is_import_source(&self, at: ClientSlot) -> bool {
         self.role.is_in_import_mode()
             && self.clients.at(at).is_some_and(|client| client.session.library().import_source)
     }
 
-    /// Runs `work` while no key in the held stores counts as expired.
+    /// Runs `work` with expiry times ignored in all stores that this core holds.
     #[cold]
     pub(crate) fn ignoring_expiry<R>(&mut self, work: impl FnOnce(&mut Plane) -> R) -> R {
         self.stores.iter_mut().for_each(|(_, store)| store.policy.ignore_expiry = true);

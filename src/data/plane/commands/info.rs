@@ -17,7 +17,7 @@ use std::fmt::Write;
 pub struct Sections(Vec<&'static str>);
 
 /// The sections that are not included by default.
-const MORE: &[&str] = &["commandstats", "latencystats", "tls"];
+const NON_DEFAULT_SECTIONS: &[&str] = &["commandstats", "latencystats", "tls"];
 
 impl Sections {
     /// Parses the arguments of INFO.
@@ -25,7 +25,7 @@ impl Sections {
         let has = |name: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
         let (all, default) = (has("all") || has("everything"), args.is_empty() || has("default"));
         let names = SECTIONS.iter().map(|(name, ..)| *name);
-        Sections(names.filter(|name| all || default && !MORE.contains(name) || has(name)).collect())
+        Sections(names.filter(|name| all || default && !NON_DEFAULT_SECTIONS.contains(name) || has(name)).collect())
     }
 
     /// Returns whether the section `name` was requested.
@@ -292,11 +292,11 @@ fn keyspace(out: &mut String, _: &NodeState, report: &StatsReport) {
 
 /// Counts how many of this node's slots (on a replica, its primary's slots) each core owns.
 fn slots_of_cores(node: &NodeState) -> Vec<usize> {
-    let (topology, is_alone) = (&node.topology, !node.settings.cluster_enabled);
+    let (topology, is_standalone) = (&node.topology, !node.settings.cluster_enabled);
     let primary = Some(topology.myself().replicaof).filter(|primary| *primary != NO_NODE).unwrap_or(topology.me);
     let mut slots = vec![0; node.owners.cores().count()];
     for (slot, owner) in Slot::all().zip(topology.owners.iter()) {
-        let is_here = is_alone || *owner == topology.me || *owner == primary;
+        let is_here = is_standalone || *owner == topology.me || *owner == primary;
         slots[node.owners.of(slot).index()] += usize::from(is_here);
     }
     slots

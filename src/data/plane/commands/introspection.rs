@@ -55,12 +55,12 @@ fn command(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         Some(b"getkeys" | b"getkeysandflags") => 2..3,
         _ => 0..0,
     };
-    let words = request.args.iter().enumerate().map(|(index, arg)| match named.contains(&index) {
+    let real_args = request.args.iter().enumerate().map(|(index, arg)| match named.contains(&index) {
         true => registry.full_name(arg).unwrap_or_default().into(),
         false => Cow::Borrowed(*arg),
     });
-    let words: Vec<Cow<'_, [u8]>> = words.collect();
-    let args: Vec<&[u8]> = words.iter().map(|arg| &**arg).collect();
+    let real_args: Vec<Cow<'_, [u8]>> = real_args.collect();
+    let args: Vec<&[u8]> = real_args.iter().map(|arg| &**arg).collect();
     spec::introspect::command(&args, &mut plane.reply(at), |spec| registry.has(spec))?;
     Ok(Flow::Done)
 }
@@ -87,7 +87,8 @@ fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
     read_log(plane, at, Kind::parse(request.args[3])?, Some(count))
 }
 
-/// Handles HOTKEYS START, STOP and RESET. The first core arbitrates concurrent requests.
+/// Handles HOTKEYS START, STOP and RESET. Core 0 applies the request first, and so decides between concurrent requests. The other
+/// cores apply it only if core 0 has accepted it.
 fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
     let apply = move |plane: &mut Plane| plane.stats.order_hotkeys(&order, plane.now);
     plane.on_cores(at, [ThreadId(0)], apply.clone(), move |plane, mut first| match first.remove(0)? {

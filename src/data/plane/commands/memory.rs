@@ -1,10 +1,10 @@
 //! INFO memory, and MEMORY STATS, DOCTOR and MALLOC-STATS.
 //!
-//! `used_memory` covers the stores and all buffers. `maxmemory` limits it, minus `mem_not_counted_for_evict`. It
-//! excludes the process's baseline memory, so that adding cores does not reduce the space for data.
+//! `used_memory` covers the stores and all buffers. It excludes the process's baseline memory, so that adding cores does not
+//! reduce the space for data. `maxmemory` applies to `used_memory` minus `mem_not_counted_for_evict`.
 //!
-//! `allocator_allocated` includes the baseline. Fragmentation ratios compare RSS with it, because against `used_memory`
-//! a nearly empty node would look badly fragmented.
+//! `allocator_allocated` includes the baseline. Fragmentation ratios are relative to this value, because a nearly empty node
+//! would look badly fragmented if its RSS were compared with `used_memory`.
 
 use crate::base::ids::ClientSlot;
 use crate::contract::settings::EvictionPolicy;
@@ -48,7 +48,8 @@ impl Sums {
         let overhead = report.census.bytes + exempt + node.link_bytes + scripts;
         let (used, resident) = (report.store.used_bytes + overhead, node.process.resident);
         let peak = used.max(report.peak_bytes + node.peak_buffers + scripts);
-        // Cap at RSS: baseline memory may have been released, and a ratio below 1 would suggest swapping.
+        // Cap the value at RSS, because part of the baseline memory may have been released. Without the cap, the fragmentation
+        // ratio could fall below 1, which wrongly suggests swapping.
         let allocated = (used + node.own_memory).min(resident.max(used));
         let active = allocated + report.store.fragmented_bytes + node.heap.fragmented;
         Sums { used, peak, allocated, active, exempt, resident, scripts, interpreters, overhead }
@@ -87,9 +88,9 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     let functions_alone = report.scripts.scripts == 0 && report.scripts.libraries > 0;
     let (of_scripts, of_functions) = if functions_alone { (0, interpreters) } else { (interpreters, 0) };
     let (total, maxmemory) = (node.facts.total_memory, node.settings.maxmemory);
-    both(out, "used_memory", used);
-    both(out, "used_memory_rss", resident);
-    both(out, "used_memory_peak", peak);
+    size_fields(out, "used_memory", used);
+    size_fields(out, "used_memory_rss", resident);
+    size_fields(out, "used_memory_peak", peak);
     field(out, "used_memory_peak_perc", percent(used, peak));
     field(out, "used_memory_overhead", overhead);
     field(out, "used_memory_startup", 0);
@@ -107,11 +108,11 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
         field(out, &format!("{name}_ratio"), format!("{:.2}", ratio(total, part)));
         field(out, &format!("{name}_bytes"), total as i64 - part as i64);
     }
-    both(out, "total_system_memory", total);
-    both(out, "used_memory_lua", of_scripts);
-    both(out, "used_memory_vm_total", interpreters);
-    both(out, "used_memory_scripts", scripts);
-    both(out, "maxmemory", maxmemory);
+    size_fields(out, "total_system_memory", total);
+    size_fields(out, "used_memory_lua", of_scripts);
+    size_fields(out, "used_memory_vm_total", interpreters);
+    size_fields(out, "used_memory_scripts", scripts);
+    size_fields(out, "maxmemory", maxmemory);
     field(out, "used_memory_vm_eval", of_scripts);
     field(out, "used_memory_scripts_eval", report.scripts.bytes);
     field(out, "number_of_cached_scripts", report.scripts.scripts);
@@ -141,7 +142,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
 }
 
 /// Writes a byte count and its `_human` variant.
-fn both(out: &mut String, name: &str, bytes: u64) {
+fn size_fields(out: &mut String, name: &str, bytes: u64) {
     field(out, name, bytes);
     field(out, &format!("{name}_human"), human(bytes));
 }

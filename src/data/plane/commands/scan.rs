@@ -1,7 +1,7 @@
 //! SCAN across cores, in slot order so that cursors survive slot reassignment.
 //!
-//! The owner of the cursor's slot is queried first, which suffices for a dense keyspace. Beyond its slot range all
-//! cores are queried in parallel, and their results are truncated at the lowest returned cursor.
+//! The owner of the cursor's slot is queried first, which suffices for a dense keyspace. If the scan continues past that core's
+//! contiguous slot range, all cores are queried in parallel, and their results are truncated at the lowest returned cursor.
 
 use crate::base::ids::{ClientSlot, Db};
 use crate::base::limits::SLOTS;
@@ -37,7 +37,7 @@ impl ScanPart {
         ScanPart { db, cursor, pattern, count: options.count, type_filter, end: SLOTS }
     }
 
-    /// Returns the task that scans a shard, and yields the next cursor and the keys.
+    /// Returns a closure that scans one shard. The closure returns the next cursor and the keys found.
     pub fn task(self) -> impl Fn(Shard<'_>) -> (u64, KeyBatch) {
         move |shard| {
             let (pattern, type_filter) = (self.pattern.as_deref(), self.type_filter.as_deref());
@@ -84,7 +84,8 @@ fn scan_all(plane: &mut Plane, at: ClientSlot, left: ScanPart, mut found: KeyBat
     })
 }
 
-/// Adds the first `count` keys and the rest of the last key's slot. Returns the next cursor, if any.
+/// Appends the cores' keys to `found` in slot order, and stops at the first slot boundary after `count` keys. Returns the next
+/// cursor, or `None` if the scan is complete.
 fn merge(answers: &[(u64, KeyBatch)], count: usize, found: &mut KeyBatch) -> Option<u64> {
     let (mut keys, mut cursors) = (Vec::new(), Vec::new());
     for (next, batch) in answers {

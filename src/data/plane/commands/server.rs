@@ -42,7 +42,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|setslot", set_slot),
 ];
 
-/// Handlers that run locally.
+/// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] =
     &[("time", time), ("lolwut", lolwut), ("module|help", module_help), ("module|list", module_list)];
 
@@ -99,27 +99,28 @@ impl Plane {
         }
     }
 
-    /// Saves after FLUSHALL and delays its reply until then, as Redis does with save points. Later replies of a
-    /// transaction, or a script's reply, wait too. Returns whether the reply is delivered asynchronously.
+    /// Requests a save after FLUSHALL and delays the reply until the save completes, as Redis does when save points are
+    /// configured. In a transaction, the later replies are delayed too. In a script, the script's own reply is delayed instead.
+    /// Returns whether the reply to FLUSHALL will be delivered later, in which case the caller must not write it.
     fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
-        let owed = if in_script {
+        let pending_reply = if in_script {
             self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.delay_replies()))
         } else {
             let client = &mut self.clients[at];
             Some((client.reference, client.reserve_reply()))
         };
-        self.reset_change_count(owed);
+        self.reset_change_count(pending_reply);
         !in_script
     }
 
-    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. `owed` is the client and
-    /// reply number that the bus core answers after saving.
-    pub(crate) fn reset_change_count(&mut self, owed: Option<(ClientRef, u32)>) {
+    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. `pending_reply` identifies, by client
+    /// and reply number, the reply that the bus core sends after saving.
+    pub(crate) fn reset_change_count(&mut self, pending_reply: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
 
         self.outbox.broadcast(|| Notice::ResetChangeCount(None));
-        self.outbox.notify(ThreadId::BUS, Notice::ResetChangeCount(owed));
+        self.outbox.notify(ThreadId::BUS, Notice::ResetChangeCount(pending_reply));
     }
 }
 

@@ -28,11 +28,12 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 
 /// `CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]`
 ///
-/// The cursor is `fingerprint-{tag}-position`. The tag routes the client to the next slot. The position is a SCAN
-/// cursor valid only in the process with that fingerprint. Any other process rescans the slot from its start.
+/// The cursor is `fingerprint-{tag}-position`. The hash tag makes a cluster client send its next call to the node that serves the
+/// next slot. The position is a SCAN cursor valid only in the process with that fingerprint. Any other process rescans the slot
+/// from its start.
 fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     cluster_only(plane)?;
-    let (mut only, mut words) = (None, Vec::new());
+    let (mut only, mut scan_args) = (None, Vec::new());
     for pair in request.args[2..].chunks(2) {
         match pair {
             [arg, number] if arg.eq_ignore_ascii_case(b"SLOT") => {
@@ -40,12 +41,12 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
                     return Err(Error::new("ERR SLOT option can only be specified once"));
                 }
             }
-            pair => words.extend(pair),
+            pair => scan_args.extend(pair),
         }
     }
-    let options = ScanOptions::parse(&words)?;
-    // SLOT, or a hash tag in the pattern, confines the scan to one slot. If they disagree, nothing matches: `SLOTS`
-    // ends the scan.
+    let options = ScanOptions::parse(&scan_args)?;
+    // SLOT, or a hash tag in the pattern, confines the scan to one slot. If they name different slots, no key can match, so use
+    // the out-of-range slot number `SLOTS`, which ends the scan.
     let wanted = match (only.map(Slot::index), options.pattern.and_then(slot_of_pattern)) {
         (Some(named), Some(tagged)) if named != tagged => Some(SLOTS),
         (named, tagged) => named.or(tagged),
@@ -63,8 +64,8 @@ fn clusterscan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         return write_found(plane, at, if wanted > cursor.slot.index() { wanted } else { SLOTS }, &KeyBatch::default());
     }
     let part = ScanPart::new(plane.clients[at].session.db, cursor.place, &options);
-    let steps = if wanted.is_some() { 0 } else { STEPS };
-    scan_on(plane, at, part, steps, KeyBatch::default())
+    let steps = if wanted.is_some() { 0 } else { MAX_SCAN_STEPS };
+    scan_ranges(plane, at, part, steps, KeyBatch::default())
 }
 
 struct Cursor {
@@ -89,12 +90,14 @@ impl Cursor {
     }
 }
 
-/// The maximum number of single-core slot ranges that one CLUSTERSCAN visits. It bounds the work spent on slots without matches.
-const STEPS: usize = 64;
+/// The maximum number of slot ranges that one CLUSTERSCAN call visits, where a range is a run of consecutive slots on one core.
+/// This bounds the work spent on slots without matches.
+const MAX_SCAN_STEPS: usize = 64;
 
-/// Scans core by core until it has enough keys or reaches a slot not served here. With `steps` at 0, scans one slot.
-fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut found: KeyBatch) -> Done {
-    let alone = steps == 0;
+/// Scans up to `steps` slot ranges, each on the core that owns it. Stops early once enough keys are found, or at a slot that this
+/// node does not serve. If `steps` is 0, scans only the cursor's slot.
+fn scan_ranges(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut found: KeyBatch) -> Done {
+    let is_single_slot = steps == 0;
     let start = slot_of_cursor(part.cursor);
     let core_of = |plane: &Plane, slot: usize| -> Option<CoreId> {
         let slot = Slot::new(slot as u16)?;
@@ -103,7 +106,7 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
     let Some(core) = Slot::new(start as u16).map(|slot| plane.routes.owners().of(slot)) else {
         return Err(Error::Syntax);
     };
-    let follows = |slot: &usize| !alone && *slot < SLOTS && core_of(plane, *slot) == Some(core);
+    let follows = |slot: &usize| !is_single_slot && *slot < SLOTS && core_of(plane, *slot) == Some(core);
     let end = (start + 1..).find(|slot| !follows(slot)).unwrap_or(SLOTS);
     let part = ScanPart { end, ..part };
     plane.on_shards(at, [core.into()], part.clone().task(), move |plane, mut parts| {
@@ -112,18 +115,18 @@ fn scan_on(plane: &mut Plane, at: ClientSlot, part: ScanPart, steps: usize, mut 
         if next != 0 {
             let tag = Slot::new(slot_of_cursor(next) as u16).map(Slot::tag).unwrap_or_default();
             write(plane, at, format!("{}-{{{tag}}}-{next}", scan_fingerprint(plane.options.hasher)), &found)
-        } else if alone || end >= SLOTS {
+        } else if is_single_slot || end >= SLOTS {
             write_found(plane, at, SLOTS, &found)
         } else if keys.len() < part.count && steps > 1 && core_of(plane, end).is_some() && plane.can_ask_stores(at) {
             let part = ScanPart { cursor: cursor_at(end), count: part.count - keys.len(), ..part };
-            scan_on(plane, at, part, steps - 1, found)
+            scan_ranges(plane, at, part, steps - 1, found)
         } else {
             write_found(plane, at, end, &found)
         }
     })
 }
 
-/// Replies with the keys and a cursor for slot `next`, or 0 after the last slot.
+/// Replies with the keys and a cursor for the start of slot `next`. The cursor is 0 if `next` is past the last slot.
 fn write_found(plane: &mut Plane, at: ClientSlot, next: usize, found: &KeyBatch) -> Done {
     let cursor = match Slot::new(next as u16).filter(|_| next < SLOTS) {
         Some(slot) => format!("0-{{{}}}-0", slot.tag()),
@@ -137,7 +140,7 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 
 /// The slot selection of CLUSTER SLOT-STATS.
 #[derive(Clone, Copy)]
-enum Wanted {
+enum SlotSelection {
     Range(Slot, Slot),
     /// The slots with the highest or lowest values of one of the [`METRICS`].
     First {
@@ -147,8 +150,8 @@ enum Wanted {
     },
 }
 
-impl Wanted {
-    fn parse(args: &[&[u8]], enabled: &[usize]) -> Result<Wanted, Error> {
+impl SlotSelection {
+    fn parse(args: &[&[u8]], enabled: &[usize]) -> Result<SlotSelection, Error> {
         let (metric, options) = match args {
             [arg, first, last] if arg.eq_ignore_ascii_case(b"SLOTSRANGE") => {
                 let (first, last) = (parse_slot(first)?, parse_slot(last)?);
@@ -157,7 +160,7 @@ impl Wanted {
                     let text = format!("ERR Start slot number {first} is greater than end slot number {last}");
                     return Err(Error::new(text));
                 }
-                return Ok(Wanted::Range(first, last));
+                return Ok(SlotSelection::Range(first, last));
             }
             [arg, metric, options @ ..] if arg.eq_ignore_ascii_case(b"ORDERBY") => {
                 let found = enabled.iter().find(|enabled| metric.eq_ignore_ascii_case(METRICS[**enabled].as_bytes()));
@@ -169,13 +172,13 @@ impl Wanted {
                 ));
             }
         };
-        Wanted::parse_order(metric, options)
+        SlotSelection::parse_order(metric, options)
     }
 
-    fn parse_order(metric: usize, mut options: &[&[u8]]) -> Result<Wanted, Error> {
+    fn parse_order(metric: usize, mut options: &[&[u8]]) -> Result<SlotSelection, Error> {
         let (mut count, mut ascending) = (None, None);
         while let [arg, rest @ ..] = options {
-            let is_twice = match (arg.to_ascii_lowercase().as_slice(), rest) {
+            let is_duplicate = match (arg.to_ascii_lowercase().as_slice(), rest) {
                 (b"limit", [number, ..]) => {
                     let limit = parse_i64(number).and_then(|limit| usize::try_from(limit).ok());
                     let limit = limit.filter(|limit| (1..=SLOTS).contains(limit)).ok_or_else(|| {
@@ -190,18 +193,18 @@ impl Wanted {
                 }
                 _ => return Err(Error::Syntax),
             };
-            if is_twice {
+            if is_duplicate {
                 return Err(Error::new("ERR Multiple filters of the same type are disallowed."));
             }
         }
-        Ok(Wanted::First { metric, count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
+        Ok(SlotSelection::First { metric, count: count.unwrap_or(SLOTS), ascending: ascending.unwrap_or(false) })
     }
 
     /// Applies the selection to the slots that this node serves.
     fn choose(self, mut slots: Vec<(Slot, [u64; 4])>) -> Vec<(Slot, [u64; 4])> {
         match self {
-            Wanted::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
-            Wanted::First { metric, count, ascending } => {
+            SlotSelection::Range(first, last) => slots.retain(|(slot, _)| (first..=last).contains(slot)),
+            SlotSelection::First { metric, count, ascending } => {
                 let order = |value: u64| if ascending { value } else { u64::MAX - value };
                 slots.sort_by_key(|(slot, metrics)| (order(metrics[metric]), *slot));
                 slots.truncate(count);
@@ -216,7 +219,7 @@ fn slot_stats(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done 
     cluster_only(plane)?;
     let [cpu, net] = plane.settings.slot_stats;
     let enabled: Vec<usize> = (0..METRICS.len()).filter(|metric| [true, cpu, net, net][*metric]).collect();
-    let wanted = Wanted::parse(&request.args[2..], &enabled)?;
+    let wanted = SlotSelection::parse(&request.args[2..], &enabled)?;
     plane.on_shards(at, plane.data_cores(), used_slots, move |plane, shards| {
         let mut slots: Vec<(Slot, [u64; 4])> = Slot::all().map(|slot| (slot, [0; 4])).collect();
         for (slot, metrics) in shards.into_iter().flatten() {
@@ -280,7 +283,7 @@ pub(crate) fn slots_to_empty(command: &Command, args: &[&[u8]]) -> Result<Arc<[S
     Ok(slots.into_iter().filter_map(Slot::new).collect())
 }
 
-/// Returns a fingerprint of the key hash, on which cursor positions depend.
+/// Returns a fingerprint of this process's key hash function. A cursor position is valid only with the same hash function.
 fn scan_fingerprint(hasher: KeyHasher) -> String {
     format!("{:08x}", hasher.hash(b"CLUSTERSCAN") as u32)
 }

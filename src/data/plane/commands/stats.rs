@@ -1,4 +1,4 @@
-//! Collects the subsystems' metrics, and sums those of all cores for INFO.
+//! Collects the metrics of one core's subsystems, and sums the metrics of all cores for INFO.
 
 use crate::base::escape;
 use crate::base::ids::{ClientSlot, CoreId};
@@ -16,7 +16,8 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
     let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
-/// The maximum number of databases whose cached INFO counts are refreshed before a shard lock is granted, to keep locking fast.
+/// The maximum number of databases whose cached INFO counts are refreshed before a shard lock is granted. The limit keeps locking
+/// fast.
 const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {
@@ -95,7 +96,7 @@ impl Plane {
         }
     }
 
-    /// Caches the store's metrics if it is present and no script is running.
+    /// Caches the metrics of this core's store, if the store is present and no script is running.
     pub(crate) fn cache_store_metrics(&mut self) {
         if let (None, Some(store)) = (&self.scripts.job, self.stores.at(self.options.core)) {
             self.stats.store.update_counts(store, QUICK_SCAN_DATABASES);

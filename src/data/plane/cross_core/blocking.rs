@@ -9,12 +9,12 @@
 //!
 //! The core that holds the store decides between a wake-up and a cancellation, so an element is never popped for a client that
 //! got another reply. No messages are needed if home and owner coincide. A *multi-core* command (standalone mode only) is queued
-//! on each of its shards, and the first shard decides whether it is still blocked. It reruns on a core that holds them all.
+//! on each of its shards, and the first shard decides whether it is still blocked. The command reruns on a core that has locked
+//! all of those shards.
 //!
-//! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other
-//! access to the store. A command that finds nothing keeps its position. To guarantee this for multi-core waiters, a
-//! write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and
-//! replies.
+//! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other access to
+//! the store. A woken command that finds no data keeps its position in the queue. To guarantee this order for multi-core waiters,
+//! a write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and replies.
 //!
 //! Keys signaled by replication or expiry are *parked*: they are served later, once all shards are locked. The same
 //! applies to a write that was already in flight when the waiter blocked. The result is as if the waiter had arrived
@@ -51,7 +51,8 @@ use std::sync::Arc;
 impl Plane {
     // Owner core: wait queues and ready keys.
 
-    /// Puts a command that has blocked into the queues of its keys. Returns the record for its home core.
+    /// Puts a command that has blocked into the queues of its keys. Returns the record that the client's core keeps while the
+    /// client is blocked.
     pub(crate) fn enqueue_waiter(
         &mut self,
         id: WaiterId,
@@ -98,8 +99,8 @@ impl Plane {
         !self.cross_core.lock.is_locked() && self.stores.home().has_ready() && self.may_wake()
     }
 
-    /// Returns whether blocked clients may be served: not during a script, and not while loading, because a replayed AOF already
-    /// contains the pops that served blocked clients.
+    /// Returns whether blocked clients may be served. They are not served during a script. Nor are they served while loading,
+    /// because a replayed AOF already contains the pops that served blocked clients.
     fn may_wake(&self) -> bool {
         self.scripts.job.is_none() && !self.role.state().loading
     }
@@ -115,7 +116,8 @@ impl Plane {
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
-                // Once the turn's arena is large, use a temporary one. Otherwise it would grow with every retry of every waiter.
+                // Once the turn's arena is large, use a temporary one. Otherwise the turn's arena would grow with every retry of
+                // every waiter.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
                 if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {
                     self.run_again(&waiter, &key, &mut position, bump);
@@ -124,8 +126,8 @@ impl Plane {
         }
     }
 
-    /// Tries the parked keys that precede `woken` in the waiter's arguments, as a new command would. Returns whether it
-    /// was served.
+    /// Tries to serve the waiter from the parked keys that precede `woken` in its arguments, because a new command would check
+    /// those keys first. Returns whether the waiter was served.
     fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, bump: &Bump) -> bool {
         waiter.keys.iter().take_while(|bytes| ***bytes != *woken.bytes).any(|bytes| {
             let key = self.options.hasher.key(bytes);
@@ -201,7 +203,7 @@ impl Plane {
         }
         let Some(reply) = reply else { return };
         for core in &waiter.cores[1..] {
-            self.notify_queue(*core, *id, None);
+            self.send_cancel(*core, *id, None);
         }
         self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow: None });
     }
@@ -209,7 +211,7 @@ impl Plane {
     // Home core: the client and its reply.
 
     /// Blocks the client on the command that just ran locally.
-    pub(crate) fn wait_here(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
+    pub(crate) fn block_locally(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
         debug_assert!(!self.transacting(at), "commands in a transaction do not block");
         let client = &mut self.clients[at];
         let id = WaiterId { home: self.options.core, client: client.reference, number: client.reserve_reply() };
@@ -231,12 +233,12 @@ impl Plane {
             Some(_) => {}
             None => {
                 let id = WaiterId { home: self.core(), client: entry.client, number: entry.number };
-                self.notify_queue(core, id, None);
+                self.send_cancel(core, id, None);
             }
         }
     }
 
-    /// Updates a blocked client after its slots moved to other cores.
+    /// Updates a blocked client's record after the slots of its keys were reassigned to other cores.
     pub(crate) fn follow_waiter(&mut self, waiter: &Waiter) {
         let client = waiter.id.client;
         match self.clients.get_mut(client).and_then(|client| self.cross_core.blocked.remove(client)) {
@@ -245,7 +247,7 @@ impl Plane {
                 self.cross_core.blocked.insert(&mut self.clients[client.index], waiting);
             }
             // The client is no longer blocked, but its cancellation went to the previous owners. Resend it.
-            None => waiter.cores.iter().for_each(|core| self.notify_queue(*core, waiter.id, None)),
+            None => waiter.cores.iter().for_each(|core| self.send_cancel(*core, waiter.id, None)),
         }
     }
 
@@ -280,7 +282,7 @@ impl Plane {
         }
         // Send the cancellation to the command's first core, which decides whether the command is still blocked.
         let first = waiting.cores[0];
-        self.notify_queue(first, id, Some(reply));
+        self.send_cancel(first, id, Some(reply));
     }
 
     fn unblock_with(&mut self, at: ClientSlot, error: &Error) {
@@ -289,15 +291,15 @@ impl Plane {
     }
 
     /// Unblocks a client without a reply.
-    pub(crate) fn leave_queues(&mut self, at: ClientSlot) {
+    pub(crate) fn cancel_blocked(&mut self, at: ClientSlot) {
         let Some(waiting) = self.cross_core.blocked.remove(&mut self.clients[at]) else { return };
         let id = WaiterId { home: self.core(), client: self.clients[at].reference, number: waiting.number };
         for core in waiting.cores {
-            self.notify_queue(core, id, None);
+            self.send_cancel(core, id, None);
         }
     }
 
-    fn notify_queue(&mut self, core: CoreId, id: WaiterId, reply: Option<Vec<u8>>) {
+    fn send_cancel(&mut self, core: CoreId, id: WaiterId, reply: Option<Vec<u8>>) {
         let notice = Message::Notice(Notice::Cancel(id, reply));
         if core != self.core() {
             self.outbox.send(core, notice);
@@ -322,7 +324,7 @@ impl Plane {
             if deadline >= self.now.unix_ms || self.holds.has(Reason::Halt) {
                 return;
             }
-            let timeout_reply = self.clients[client.index].waiting.as_ref().expect("it has a timeout").timeout_reply;
+            let timeout_reply = self.clients[client.index].waiting.as_ref().expect("it is blocked").timeout_reply;
             self.unblock(client.index, |reply| timeout_reply.write(reply));
         }
     }
@@ -362,7 +364,7 @@ impl Plane {
         }
     }
 
-    /// Redirects the blocked commands to which CAPA REDIRECT applies.
+    /// Unblocks with the redirect `error` each client whose command must go to the primary under CLIENT CAPA REDIRECT.
     pub(crate) fn redirect_to_primary(&mut self, error: &Error) {
         for client in self.cross_core.blocked.to_vec() {
             let session = &self.clients[client.index].session;

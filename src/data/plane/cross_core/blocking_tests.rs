@@ -38,11 +38,11 @@ fn scripts() -> impl Strategy<Value = Vec<Vec<String>>> {
     prop::collection::vec(prop::collection::vec(step(), 1..10), 2..7).prop_map(|clients| {
         let mut values = 0;
         let mut line = |line: &String| {
-            let words = line.split(' ').map(|word| {
-                values += usize::from(word == "V");
-                if word == "V" { format!("v{values}") } else { word.to_owned() }
+            let args = line.split(' ').map(|arg| {
+                values += usize::from(arg == "V");
+                if arg == "V" { format!("v{values}") } else { arg.to_owned() }
             });
-            words.collect::<Vec<_>>().join(" ")
+            args.collect::<Vec<_>>().join(" ")
         };
         clients.iter().map(|steps| steps.iter().flatten().map(&mut line).collect()).collect()
     })
@@ -50,16 +50,16 @@ fn scripts() -> impl Strategy<Value = Vec<Vec<String>>> {
 
 fn values(text: &str) -> impl Iterator<Item = &str> {
     text.split(['\r', '\n', ' '])
-        .filter(|word| word.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok()))
+        .filter(|token| token.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok()))
 }
 
 /// Returns the keys that a command blocks on.
 fn awaited(line: &str) -> Vec<&str> {
-    let words: Vec<&str> = line.split(' ').collect();
-    match words[0] {
-        "BLPOP" | "BRPOP" => words[1..words.len() - 1].to_vec(),
-        "BLMPOP" => words[3..5].to_vec(),
-        "BLMOVE" => vec![words[1]],
+    let args: Vec<&str> = line.split(' ').collect();
+    match args[0] {
+        "BLPOP" | "BRPOP" => args[1..args.len() - 1].to_vec(),
+        "BLMPOP" => args[3..5].to_vec(),
+        "BLMOVE" => vec![args[1]],
         other => panic!("{other} does not wait"),
     }
 }
@@ -138,7 +138,7 @@ proptest! {
     #[test]
     fn disconnects_and_timeouts_leak_nothing(
         scripts in scripts(),
-        deaths in prop::collection::vec(any::<bool>(), 7),
+        disconnects in prop::collection::vec(any::<bool>(), 7),
         cores in 1..4usize,
         seed in any::<u64>(),
     ) {
@@ -149,10 +149,10 @@ proptest! {
                 node.send(client, &encode(line));
                 node.turn();
             }
-            if deaths[number] {
+            if disconnects[number] {
                 node.disconnect(client);
             }
-            node.pass(node_pause(number));
+            node.pass(clock_step_ms(number));
         }
         let survivors: Vec<Connection> = node.connections();
         node.settle();
@@ -251,7 +251,7 @@ proptest! {
 }
 
 /// Returns how many milliseconds to advance the clock after client `number`, so that some waits time out.
-fn node_pause(number: usize) -> u64 {
+fn clock_step_ms(number: usize) -> u64 {
     [0, 5, 30][number % 3]
 }
 
@@ -310,14 +310,14 @@ fn multi_key_waiter_gets_first_ready_key() {
 
 #[test]
 fn move_and_copy_serve_target_database_waiters_first() {
-    for comes in ["MOVE a 1", "COPY a a DB 1"] {
+    for command in ["MOVE a 1", "COPY a a DB 1"] {
         for seed in 0..20 {
             let mut node = Node::new(3, seed, Settings::default());
             let (waiter, other) = (node.connect(0), node.connect(1));
             assert_eq!(node.call(waiter, "SELECT 1") + &node.call(waiter, "BLPOP a c 0"), "+OK\r\n");
-            node.send(other, &["RPUSH a v", comes, "SELECT 1", "LPOP a"].map(encode).concat());
+            node.send(other, &["RPUSH a v", command, "SELECT 1", "LPOP a"].map(encode).concat());
             node.settle();
-            assert_eq!(node.take_replies(waiter), b"*2\r\n$1\r\na\r\n$1\r\nv\r\n", "{comes}, seed {seed}");
+            assert_eq!(node.take_replies(waiter), b"*2\r\n$1\r\na\r\n$1\r\nv\r\n", "{command}, seed {seed}");
             assert!(node.take_replies(other).ends_with(b"$-1\r\n"));
         }
     }

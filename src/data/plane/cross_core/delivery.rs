@@ -7,8 +7,8 @@ use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Out {
-    /// Delivers the reply to a blocked command. The client whose write woke it may still be appending to the shared reply buffer,
-    /// so the reply may go to a separate (spill) buffer, which avoids moving that client's replies.
+    /// Delivers the reply to a blocked command. The client that unblocked it may still be appending to the shared reply buffer.
+    /// To avoid moving that client's replies, this reply goes to a separate (spill) buffer if possible.
     pub(crate) fn deliver_unblocked(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
         let is_only_reply =
             client.front == number && client.queue.len() == 1 && matches!(client.queue[0], PendingReply::Waiting);
@@ -46,7 +46,7 @@ impl Out {
             is_stalled |= client.stall.is_some();
             if client.queue.len() == run.len() && client.queue.iter().all(|owed| matches!(owed, PendingReply::Waiting))
             {
-                // Copy all its pending replies at once.
+                // These are all of the client's pending replies, so copy them in one step.
                 self.open(client);
                 self.bytes.extend_from_slice(&batch.replies[start..*end]);
                 client.front = client.front.wrapping_add(run.len() as u32);

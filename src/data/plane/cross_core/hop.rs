@@ -27,12 +27,12 @@ use crate::resp::Error;
 use crate::resp::parse::Span;
 use bumpalo::Bump;
 
-/// Up to this many bytes of input, forwarding is cheaper than reading the clock. The clock is then not read, and the time spent
-/// forwarding is charged to the next command.
+/// `hop_simple` does not read the clock for input of up to this many bytes, because that would cost more than forwarding the
+/// commands. The time spent forwarding is then charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
 impl Plane {
-    /// Sends a command to `core` with the rest of this turn's commands for it.
+    /// Forwards a command to `core` by adding it to this turn's batch for that core.
     pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
         let client = &mut self.clients[at];
@@ -74,8 +74,10 @@ impl Plane {
             self.push.invalidations.forwarded(client, keys.as_deref());
         }
         let is_alone = is_script || slot_access.no_touch || may_wake;
-        let (run_as, grant) =
-            (is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(), self.grant_to_block(&entry));
+        let (run_as, grant) = (
+            is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(),
+            self.acl_grant_if_blocking(&entry),
+        );
         if is_alone {
             self.outbox.flush_batch(core);
         }
@@ -90,7 +92,8 @@ impl Plane {
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
     }
 
-    /// Forwards the leading commands that qualify for a fast path of [`hop`](Self::hop). Returns their count.
+    /// Fast path of [`hop`](Self::hop): forwards `requests` in order until one needs the general path. Returns the number
+    /// forwarded.
     #[inline(never)]
     pub(crate) fn hop_simple<'a>(
         &mut self,
@@ -176,15 +179,15 @@ impl Plane {
         self.execute_admitted(from, batch, bump);
     }
 
-    /// Returns a batch to its sender for an ACL recheck after users changed. This core's shard is locked until the batch comes
-    /// back, so that no later work overtakes it.
+    /// Sends a batch back for an ACL recheck, because the ACL users have changed since the sender checked it. This core's shard
+    /// is locked until the batch comes back, so that no later work overtakes it.
     #[cold]
     fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
         self.lock_own_shard(Holder::AclCheck(from));
         self.outbox.send(from, Message::HopDone(batch));
     }
 
-    /// Executes a rechecked batch, then the work deferred meanwhile.
+    /// Executes a batch that is back from its ACL recheck, and then the work that was deferred during the recheck.
     #[cold]
     fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
@@ -201,7 +204,7 @@ impl Plane {
 
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.role.state().loading {
-            // The batch was sent before its core knew that loading had begun, and the data may already be flushed.
+            // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
         if let (Some(share), Some(stamp)) = (batch.share, batch.stamp)
@@ -409,7 +412,8 @@ impl Plane {
         self.outbox.recycle(batch);
     }
 
-    /// Returns whether the clients of a returned batch still await its replies. A command that blocked is answered separately.
+    /// Returns whether the clients of a returned batch still await its replies. Ignores commands that blocked, because their
+    /// replies arrive separately.
     fn are_replies_pending(&self, batch: &HopBatch) -> bool {
         batch.commands[..batch.ends.len()].iter().enumerate().all(|(index, entry)| {
             self.clients.get(entry.client).is_none_or(|client| client.is_pending(entry.number))
@@ -417,8 +421,8 @@ impl Plane {
         })
     }
 
-    /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed
-    /// clients are dropped, because the change may have closed them.
+    /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed clients are
+    /// dropped, because the ACL change may be the reason why those clients were closed.
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = Box::<HopBatch>::default();
@@ -444,7 +448,7 @@ impl Plane {
             match admitted {
                 Ok(()) => {
                     allowed.push(*entry, args);
-                    allowed.grants.extend(self.grant_to_block(entry));
+                    allowed.grants.extend(self.acl_grant_if_blocking(entry));
                     if matches!(command.run, Run::Script) {
                         allowed.run_as = self.clients[at].run_as(self.now.unix_ms);
                     }
@@ -474,8 +478,9 @@ impl Plane {
         }
     }
 
-    /// Returns the record of the ACL check for a forwarded command that may block, so that it can be rechecked on wake-up.
-    fn grant_to_block(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
+    /// If a forwarded command may block, returns its client and the record of its ACL check. The core that wakes the command uses
+    /// the record to recheck permissions.
+    fn acl_grant_if_blocking(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
         let may_block = self.registry.by_id(entry.command).spec.is(flag::BLOCKING);
         may_block.then(|| (entry.client, self.access.grant(&self.clients[entry.client.index].session)))
     }

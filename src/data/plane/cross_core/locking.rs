@@ -6,8 +6,8 @@
 //! [`late_lock`](crate::data::plane::scripts::late_lock).
 //!
 //! The state is in [`ShardLock`](crate::data::plane::shard_lock::ShardLock) and
-//! [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs`
-//! the granting side. `catch_up.rs` makes the shards show one point in time, and `group.rs` runs many commands under
+//! [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs` the
+//! granting side. `catch_up.rs` brings the locked shards to one consistent point in time, and `group.rs` runs many commands under
 //! one request.
 
 mod catch_up;
@@ -37,7 +37,7 @@ impl Plane {
         self.request_shards(cores, (purpose, self.cross_core.gate.enter()), bump)
     }
 
-    /// Restarts work that is already in flight, with all shards.
+    /// Requests the locks of all shards for work that is already in flight, and restarts the work once they are granted.
     pub(crate) fn relock_all(&mut self, work: (Purpose, Pass), bump: &Bump) -> Flow {
         self.request_shards(self.all_cores(), work, bump)
     }
@@ -69,7 +69,7 @@ impl Plane {
         }
     }
 
-    /// Runs `work` with the command's arguments once all shards are locked, if the command is still admitted then.
+    /// Locks all shards and repeats the command's admission checks. If they pass, runs `work` with the command's arguments.
     pub(crate) fn on_locked_node(
         &mut self,
         at: ClientSlot,
@@ -95,10 +95,11 @@ impl Plane {
         (0..self.options.cores as u8).map(CoreId).collect()
     }
 
-    /// Ends a request and releases what it holds.
+    /// Cancels a lock request and releases the shards that it holds. Returns the request's work, which has not run.
     pub(crate) fn cancel_request(&mut self, id: BorrowId) -> (Purpose, Pass) {
         let (mut held, work) = self.cross_core.requests.remove(id).expect("the request is pending");
-        // Release this core's shard only if the request still holds it. After a failed catch-up, it may have another holder.
+        // Release this core's shard only if the request still holds it. After a failed catch-up, the shard may have another
+        // holder.
         let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(self.core().into(), id));
         held.retain(|core| *core != self.core() || holds_own);
         self.return_stores(&held);
@@ -115,7 +116,7 @@ impl Plane {
         }
     }
 
-    /// Starts a request. It runs at once if it needs only this core's shard, and that is idle.
+    /// Starts a lock request. Its work runs immediately if it needs only this core's shard and that shard is idle.
     fn request_shards(&mut self, cores: Vec<CoreId>, work: (Purpose, Pass), bump: &Bump) -> Flow {
         let home = self.core();
         let (is_remote, is_empty) = (cores.iter().any(|core| *core != home), cores.is_empty());
@@ -135,7 +136,7 @@ impl Plane {
         self.run_locked(id, bump)
     }
 
-    /// Sends this turn's requests. Returns whether they need an ordered flush.
+    /// Sends this turn's lock requests. Returns whether they need an ordered flush.
     pub(crate) fn send_lock_requests(&mut self) -> bool {
         let mut is_ordered = false;
         for id in self.cross_core.requests.take_unsent(|host, other| group::merge(&mut host.0, &mut other.0)) {
@@ -147,7 +148,8 @@ impl Plane {
         is_ordered
     }
 
-    /// Returns whether the work would wake a multi-core waiter, and so needs every shard.
+    /// Returns whether request `id` must be restarted with all shards, because its work would wake a multi-core waiter (a command
+    /// blocked on keys of several cores).
     fn wakes_other_shards(&mut self, id: BorrowId) -> bool {
         let (cores, (purpose, _)) = self.cross_core.requests.get(id).expect("the request is pending");
         let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
@@ -258,7 +260,7 @@ impl Plane {
         flow
     }
 
-    /// Wakes the commands that the work has unblocked, and then releases the shards.
+    /// Serves the commands that are blocked on ready keys in the shards of `cores`, and then releases those shards.
     pub(crate) fn unlock_shards(&mut self, cores: &[CoreId]) {
         self.serve_held(cores, &Bump::new());
         if self.stores.has_changes() {
@@ -303,7 +305,7 @@ impl Plane {
         }
     }
 
-    /// Runs a request whose client has been waiting.
+    /// Runs the work of a request that had to wait for its locks, and then resumes the request's client, if any.
     fn run_request(&mut self, id: BorrowId, bump: &Bump) {
         let client = self.cross_core.requests.get(id).and_then(|(_, (purpose, _))| purpose.client());
         let flow = self.run_locked(id, bump);

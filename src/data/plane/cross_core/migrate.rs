@@ -12,12 +12,12 @@
 //!
 //! The data core does the network I/O itself ([`links`](crate::data::plane::links)). The bus core only resolves host names.
 //!
-//! The shards stay locked during the transfer, so that no write is lost and no client sees a key on both nodes or
-//! neither. Unlike in Redis, work that does not need them continues. Connecting can take the full timeout, so it
-//! happens unlocked, except in a transaction or script.
+//! The shards stay locked during the transfer, so that no write is lost and no client sees a key on both nodes or neither. Unlike
+//! in Redis, work that does not need those shards continues. Connecting can take the full timeout, so the locks are released
+//! while connecting, except in a transaction or script.
 //!
-//! A failover pause waits for the migration, so that the new primary receives the deletions. A node demoted without a
-//! pause stops sending and deletes nothing: its keys now belong to its primary.
+//! A failover pause waits for the migration, so that the new primary receives the deletions. If the node is demoted without a
+//! pause, it stops sending and deletes nothing, because only its new primary may change its keys.
 
 mod args;
 mod connection;
@@ -42,22 +42,23 @@ use state::{Finished, Issuer, Locked, Progress};
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("migrate", migrate)];
 
 fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let wanted = MigrateArgs::parse(request.args)?;
+    let args = MigrateArgs::parse(request.args)?;
     let (command, session) = (request.admitted(), &plane.clients[at].session);
     plane.routes.check(command.spec, request.args, session.slot_access_for(command), &plane.topology)?;
-    let (client, db, is_part) = (plane.clients[at].reference, plane.clients[at].session.db, plane.transacting(at));
-    let cores = plane.routes.owners().of_all(&wanted.slots());
-    let issuer = Issuer { client, db, is_part, on_replica: plane.role.state().replica };
-    let number = plane.cross_core.migrations.start(issuer, wanted)?;
+    let (client, db, is_in_atomic_work) =
+        (plane.clients[at].reference, plane.clients[at].session.db, plane.transacting(at));
+    let cores = plane.routes.owners().of_all(&args.slots());
+    let issuer = Issuer { client, db, is_in_atomic_work, on_replica: plane.role.state().replica };
+    let number = plane.cross_core.migrations.start(issuer, args)?;
     plane.expect_next_step();
-    if is_part {
+    if is_in_atomic_work {
         return Ok(plane.migration_has_stores(at, number, &[]).0);
     }
     Ok(plane.lock_shards(cores, Purpose::Migration(client, number), request.bump))
 }
 
 impl Plane {
-    /// Continues once the shards are locked. Also returns whether to keep the locks.
+    /// Continues MIGRATE command `number` once its shards are locked. Returns the command's flow, and whether to keep the locks.
     pub(crate) fn migration_has_stores(&mut self, at: ClientSlot, number: u64, cores: &[CoreId]) -> (Flow, bool) {
         let now = self.now.unix_ms;
         let exists = |db, key: &[u8]| {
@@ -76,7 +77,8 @@ impl Plane {
         (Flow::Wait, false)
     }
 
-    /// Feeds an event to the migration state machines, and handles any resulting progress. Returns whether there was any.
+    /// Calls `input` to feed an event to the MIGRATE state machines. If a command completes its handshake or ends as a result,
+    /// takes the next step for that command and returns true.
     #[inline]
     pub(crate) fn drive_migrations(
         &mut self,
@@ -84,7 +86,7 @@ impl Plane {
         input: impl FnOnce(&mut Migrations, u64) -> Option<Progress>,
     ) -> bool {
         match input(&mut self.cross_core.migrations, self.now.unix_ms) {
-            Some(Progress::Greeted(number, issuer)) => self.target_greeted(number, issuer, bump),
+            Some(Progress::HandshakeDone(number, issuer)) => self.after_handshake(number, issuer, bump),
             Some(Progress::Ended(number, failure)) => self.end_migration(number, failure, bump),
             None => return false,
         }
@@ -97,7 +99,7 @@ impl Plane {
         while self.drive_migrations(bump, Migrations::time_out) {}
     }
 
-    fn target_greeted(&mut self, number: u64, Issuer { client, on_replica, .. }: Issuer, bump: &Bump) {
+    fn after_handshake(&mut self, number: u64, Issuer { client, on_replica, .. }: Issuer, bump: &Bump) {
         if self.role.state().replica && !on_replica || self.clients.get(client).is_none() {
             return self.end_migration(number, None, bump);
         }
@@ -113,7 +115,7 @@ impl Plane {
         let Finished { issuer, moved, cores, error } =
             self.cross_core.migrations.finish(number, failure, self.now.unix_ms);
         let (at, is_demoted) = (issuer.client.index, self.role.state().replica && !issuer.on_replica);
-        match issuer.is_part {
+        match issuer.is_in_atomic_work {
             _ if is_demoted || moved.is_empty() => {}
             true => self.on_behalf_of(at, |plane| plane.delete_moved(issuer.db, &moved)),
             false => self.delete_moved(issuer.db, &moved),

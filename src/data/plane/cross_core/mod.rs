@@ -41,26 +41,27 @@ pub struct CrossCore {
     pub(crate) requests: shard_lock::LockRequests<(shard_lock::Purpose, Pass)>,
     /// The client whose pipeline is running under shard locks, and those shards.
     pipeline: Option<(ClientSlot, Rc<[CoreId]>)>,
-    /// Batches, lock requests and scripts in flight, and the threads that wait for them.
+    /// Tracks the batches, lock requests and scripts in flight, and the `Query::Drain` requests that wait for them to finish.
     pub(crate) gate: Gate<(ThreadId, QueryId)>,
     /// The order of this turn's hops.
     pub(crate) round: round::Round,
-    /// The reply size in bytes at which a batch is returned unfinished.
+    /// Once the replies of a batch reach this many bytes, the batch is returned to its sender even if it is unfinished.
     pub max_reply_bytes: usize,
-    /// For each sender whose batch is only partially executed here, its later batches, which wait for that batch to finish.
+    /// Has an entry for each sender whose batch is only partially executed here. The entry holds the sender's later batches,
+    /// which wait for the unfinished one.
     #[expect(clippy::vec_box, reason = "batches travel in boxes")]
     pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
-    /// The mesh timestamp of the current message.
+    /// The mesh stamp of the message being processed.
     pub(crate) stamp: u64,
     /// Queries in flight.
     pub(crate) queries: query::Queries,
-    /// Changes that wait for a script or transaction.
+    /// Node state changes that wait for a script or transaction to finish.
     pub(crate) quiesce: quiesce::DeferredChanges,
     /// This core's clients that are blocked on keys.
     pub(crate) blocked: blocking::clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
-    /// Whether slots have changed cores since the node's start.
+    /// Whether slots have been reassigned between cores since the node started.
     pub(crate) has_new_owners: bool,
     /// MIGRATE state.
     pub(crate) migrations: Migrations,
@@ -72,7 +73,8 @@ impl CrossCore {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
     }
 
-    /// Returns whether the shard is unlocked and no batch is partially executed. The remainder of such a batch arrives soon.
+    /// Returns whether the shard is unlocked and no batch is partially executed. A partially executed batch causes only a short
+    /// delay, because its sender resends the remainder promptly.
     fn is_between_batches(&self) -> bool {
         !self.lock.is_locked() && self.unfinished.is_empty()
     }

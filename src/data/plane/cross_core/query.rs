@@ -27,7 +27,7 @@ struct Pending {
     asked: Vec<ThreadId>,
     answers: Vec<Option<Answer>>,
     next: Box<Continuation>,
-    /// For WATCH: the database and the keys.
+    /// For WATCH: the database and the keys, so that they can be unwatched if the client disconnects before the query completes.
     watched: Option<(Db, Keys)>,
 }
 
@@ -54,7 +54,7 @@ impl Queries {
         self.pending.is_empty()
     }
 
-    /// Panics unless each query lacks an answer, and its client waits for it.
+    /// Panics unless each pending query is still missing an answer, and its client is stalled waiting for that answer.
     pub(crate) fn check_invariants(&self, clients: &Clients) {
         for pending in self.pending.values() {
             assert!(pending.answers.iter().any(Option::is_none), "a complete query is still pending");
@@ -71,7 +71,7 @@ impl Queries {
         self.last
     }
 
-    /// Records an answer. Returns the query if that completes it.
+    /// Records an answer. If it was the last one missing, removes and returns the query.
     fn record(&mut self, from: ThreadId, number: QueryId, answer: Answer) -> Option<Pending> {
         let pending = self.pending.get_mut(&number)?;
         let index = pending.asked.iter().position(|peer| *peer == from);
@@ -82,7 +82,7 @@ impl Queries {
 }
 
 impl Plane {
-    /// Runs `task` on each of `cores`, then `next` here with the results in the same order.
+    /// Runs `task` on each of `cores`. Then runs `next` on this core, with the results in the order of `cores`.
     pub(crate) fn on_cores<T: Send + 'static>(
         &mut self,
         at: ClientSlot,
@@ -94,7 +94,8 @@ impl Plane {
         self.ask(at, cores, query, |plane, answers| next(plane, values(answers)))
     }
 
-    /// Like `on_cores`, but waits for each shard to be unlocked. A transaction or script reaches only the shards it holds.
+    /// Like `on_cores`, but waits for each shard to be unlocked. In a transaction or script, `task` runs only on the shards that
+    /// are already locked for it.
     pub(crate) fn on_shards<T: Send + 'static>(
         &mut self,
         at: ClientSlot,
@@ -156,8 +157,8 @@ impl Plane {
         Ok(Flow::Wait)
     }
 
-    /// Returns whether a store query can start without stalling. A command must check this before any query after its first,
-    /// because a stalled command is retried from the start, which is impossible once it has partly run.
+    /// Returns whether a store query can start without stalling. A command must check this before each query except its first. A
+    /// stalled command is retried from the start, so it must not stall once it has partly run.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
         self.transacting(at) || !self.cross_core.lock.is_contended()
     }
@@ -173,9 +174,9 @@ impl Plane {
         let session = &self.clients[at].session;
         // The bus core uses original names, regardless of `rename-command`.
         let name = args.first().and_then(|name| self.registry.real_name(name));
-        let words = name.into_iter().chain(args.iter().skip(1).copied());
+        let real_args = name.into_iter().chain(args.iter().skip(1).copied());
         let command = BusCommand {
-            args: words.map(<[u8]>::to_vec).collect(),
+            args: real_args.map(<[u8]>::to_vec).collect(),
             followers: followers_of(self.registry.find(args), args, session, &self.access),
             proto: session.proto,
             client: session.id,
@@ -187,11 +188,11 @@ impl Plane {
         };
         let is_alone = command.followers.is_empty();
         let query = Query::Command(Box::new(command));
-        self.ask(at, [ThreadId::BUS], query, move |plane, answers| pass_on_reply(plane, at, answers, is_alone))
+        self.ask(at, [ThreadId::BUS], query, move |plane, answers| relay_reply(plane, at, answers, is_alone))
     }
 
-    /// Counts the keys that a bus command may depend on: those of the slot for SETSLOT, otherwise all keys. Returns
-    /// `None` if this core does not hold the necessary stores. A transaction holds every store.
+    /// Counts the keys that a bus command may depend on: the keys in the slot for SETSLOT, otherwise all keys. Returns `None` if
+    /// this core does not hold the necessary stores. A transaction with a bus command holds every store.
     fn keys_for_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Option<u64> {
         let slot = match args {
             [_, subcommand, slot, ..] if subcommand.eq_ignore_ascii_case(b"setslot") => std::str::from_utf8(slot).ok(),
@@ -263,14 +264,14 @@ impl Plane {
     }
 }
 
-/// Relays the bus core's reply to the client. Unless `is_alone`, it also contains the replies to the commands batched
-/// after this one.
-fn pass_on_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Done {
+/// Relays the bus core's reply to the client. If `is_alone` is false, the answer also contains the replies to the commands
+/// batched after this one, which are saved in the transaction.
+fn relay_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Done {
     let reply = match answers.into_iter().next() {
         Some(Answer::ReplyAfterChanges(reply)) if plane.must_defer_change(&Query::Barrier) => {
             let answers = vec![Answer::Reply(Ok(reply))];
             return plane
-                .ask(at, [ThreadId::BUS], Query::Barrier, move |plane, _| pass_on_reply(plane, at, answers, is_alone));
+                .ask(at, [ThreadId::BUS], Query::Barrier, move |plane, _| relay_reply(plane, at, answers, is_alone));
         }
         Some(Answer::ReplyAfterChanges(reply)) => reply,
         Some(Answer::Reply(reply)) => reply?,

@@ -1,12 +1,12 @@
 //! Defers node state changes, so that scripts and transactions finish under the conditions in which they started.
 //!
-//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of
-//! role, topology, ACL permissions or pause state is deferred until the work finishes, and so is its acknowledgement.
-//! Redis has the same guarantee because it is single-threaded.
+//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of role,
+//! topology, ACL permissions or pause state is neither applied to that work nor acknowledged until the work finishes. Redis has
+//! the same guarantee because it is single-threaded.
 //!
-//! A lock holder must never wait for a thread that waits for its locks. If the bus core needs shards or such a change
-//! to answer a transaction, it sends [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and
-//! the transaction releases its locks:
+//! A lock holder must never wait for a thread that waits for its locks. To answer a transaction's query, the bus core may need
+//! the locked shards, or need a deferred change to be applied. In that case it sends
+//! [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and the transaction releases its locks:
 //!
 //! ```text
 //! transaction's core                bus core                          a core whose shard is locked
@@ -26,7 +26,7 @@ use crate::data::plane::message::{Message, ThreadId};
 use bumpalo::Bump;
 use std::collections::VecDeque;
 
-/// Changes that wait for atomic work to finish.
+/// Node state changes that wait for atomic work (a script or transaction) to finish.
 #[derive(Default)]
 pub struct DeferredChanges {
     /// The clients whose transactions continue in a later turn. There can be several, if they share no shard.
@@ -55,7 +55,8 @@ impl DeferredChanges {
         self.transactions.contains(&client)
     }
 
-    /// Panics unless the listed transactions are in progress, and some work will apply the deferred changes.
+    /// Panics unless the listed transactions are in progress, and changes are deferred only during atomic work, which applies
+    /// them when it finishes.
     pub(crate) fn check_invariants(&self, clients: &Clients, is_in_atomic_work: bool) {
         assert!(!self.is_running_group, "a group runs within one turn");
         assert!(self.transactions.iter().all(|client| clients.get(*client).is_some_and(Client::is_in_exec)));
@@ -97,8 +98,8 @@ impl Plane {
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
             // An unpause must not overtake its deferred pause, or the deferred topology change that removes the paused slots.
             Query::Pause(None) | Query::PauseSlots(None) => has_earlier,
-            // A barrier acknowledges earlier changes, so it waits for them. The exception is when a script awaits an
-            // answer, which may depend on this barrier.
+            // A barrier acknowledges earlier changes, so it waits for them. It does not wait while a script awaits the answer to
+            // a query, because that answer may depend on this barrier.
             Query::Barrier => has_earlier && self.scripts.wants_time(),
             _ => false,
         }
@@ -122,12 +123,13 @@ impl Plane {
         self.cross_core.quiesce.changes.extend(waiting);
     }
 
-    /// Returns the suspended transaction's client, if it has sent this query.
+    /// Returns the client that sent `query`, if that client is in a suspended transaction.
     fn transaction_of(&self, query: QueryId) -> Option<ClientRef> {
         self.cross_core.queries.client_of(query).filter(|client| self.cross_core.quiesce.is_suspended(*client))
     }
 
-    /// Lets a transaction change the node's role. As in Redis, all its writes belong to the new role.
+    /// Allows the transaction that sent `query` to change the node's role before it finishes. As in Redis, all of the
+    /// transaction's writes are treated as made in the new role.
     pub(crate) fn change_role_within(&mut self, query: QueryId) {
         let Some(client) = self.transaction_of(query) else { return };
         self.cross_core.quiesce.changes_role = Some(client);
@@ -140,7 +142,7 @@ impl Plane {
         }
     }
 
-    /// Releases the locks of a transaction, because the answer to its query needs them.
+    /// Releases the shard locks of the transaction that sent `query`, because the query cannot be answered while they are held.
     pub(crate) fn release_locks(&mut self, query: QueryId) {
         let Some(client) = self.transaction_of(query) else { return };
         let Some(transaction) = self.clients.get_mut(client).and_then(|it| it.session.multi.as_deref_mut()) else {

@@ -111,9 +111,9 @@ fn disconnect_cancels_blocking_command() {
 #[test]
 fn pause_waits_for_running_script() {
     for cores in [1, 3] {
-        for asking in [0, cores - 1] {
+        for pausing_core in [0, cores - 1] {
             let (mut node, client) = node_with_script(cores, Settings::default());
-            let other = node.connect(asking);
+            let other = node.connect(pausing_core);
             node.send(other, &encode("CLIENT PAUSE 100000 WRITE"));
             for _ in 0..100_000 {
                 let reply = node.take_replies(other);
@@ -388,8 +388,8 @@ fn change(number: usize) -> Query {
     }
 }
 
-/// Commands that change both keys of a pair, or neither.
-fn both() -> impl Strategy<Value = Vec<String>> {
+/// Generates a command sequence that must increment either both of the keys `a` and `b`, or neither.
+fn paired_increments() -> impl Strategy<Value = Vec<String>> {
     let work =
         select(vec!["PING", "PUBLISH ch x", "CONFIG GET x", "INFO", "EVAL for\ti=1,100000\tdo\tend 0", "CLIENT LIST"]);
     let script = "redis.call('incr',KEYS[1])\tfor\ti=1,100000\tdo\tend\tredis.call('incr',KEYS[2])";
@@ -405,7 +405,7 @@ proptest! {
 
     #[test]
     fn atomicity_survives_state_changes(
-        work in prop::collection::vec((both(), any::<Option<bool>>(), proptest::option::weighted(0.3, 0..5usize), 0..12usize), 1..25),
+        work in prop::collection::vec((paired_increments(), any::<Option<bool>>(), proptest::option::weighted(0.3, 0..5usize), 0..12usize), 1..25),
         cores in 1..4usize,
         seed in any::<u64>(),
     ) {

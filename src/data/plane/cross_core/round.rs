@@ -5,20 +5,20 @@
 //!                    at once          `--------- one round: a batch for each of the three cores ---------'
 //! ```
 //!
-//! **Rule.** A client's commands in flight either all target one core or all belong to one *round*: the batches that
-//! its core sent at the end of one turn. Any other command waits for their replies. A local command that follows a hop
-//! therefore hops too. A round is sent with an [ordered flush](crate::mesh::Endpoint::order_next_flush).
+//! **Rule.** A client's commands in flight either all target one core or all belong to one *round*: the batches that its core
+//! sent at the end of one turn. Any other command waits for their replies. A local command that follows a hop is therefore also
+//! sent as a hop, to the client's own core. A round is sent with an [ordered flush](crate::mesh::Endpoint::order_next_flush).
 //!
-//! **Serializability.** All cores execute rounds in the same order, without interleaving their batches. Consider the
-//! serial schedule that runs the rounds in that order, each in input order, and every other command between the same
-//! two rounds as its core did. Each key sees the same commands in the same order. A client that reacts to part of a
-//! round observes all of it, because delivery is causal ([`mesh`](crate::mesh)) and locked shards catch up
-//! (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and subscribers see it
-//! (`push/order.rs`). A round without writes bypasses the log, so that reads take no node-wide lock there.
+//! **Serializability.** All cores execute rounds in the same order, without interleaving their batches. Consider a serial
+//! schedule that runs the rounds in that order, and the commands of each round in input order. It places every other command
+//! between the same two rounds as the executing core did. Each key sees the same sequence of commands in this schedule as in the
+//! real execution. A client that reacts to part of a round observes all of it, because delivery is causal ([`mesh`](crate::mesh))
+//! and locked shards catch up (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and
+//! subscribers see it (`push/order.rs`). A round without writes bypasses the log, so that reads take no node-wide lock there.
 //!
-//! A write that may wake a multi-core waiter affects all of the waiter's cores. It therefore waits for its client's
-//! commands on other cores, and the client's later commands wait for it. This lets it wait for shard locks without
-//! delaying any round.
+//! A multi-core waiter is a command blocked on keys of several cores. A write that may wake one affects all of those cores. The
+//! write therefore waits for its client's commands on other cores, and the client's later commands wait for the write. As a
+//! result, the write can wait for shard locks without delaying any round.
 
 use crate::base::ids::CoreId;
 use crate::contract::log::Share;
@@ -34,22 +34,24 @@ use crate::data::subscribers::cores_in;
 #[derive(Default)]
 pub struct Round {
     turn: u64,
-    /// Commands forwarded in this turn.
+    /// The number of commands forwarded in this turn.
     commands: u32,
-    /// Whether any client's hops span cores, which makes them a round.
+    /// Whether any client has sent hops to several cores in this turn. If so, the turn's batches form a round.
     is_needed: bool,
-    /// Earlier rounds that are in flight: their turns, outstanding batches and listeners. There is at most one per client.
+    /// The earlier rounds that are still in flight, at most one per client. Each entry holds the round's turn, its number of
+    /// unfinished batches, and the threads to notify when it ends.
     in_flight: Vec<(u64, usize, Listeners)>,
 }
 
 impl Round {
-    /// Records the first hop of a client with none in flight.
+    /// Initializes `hops` for a hop to `core`, when the client has no other hops in flight.
     #[inline(always)]
     pub(super) fn begin(&self, hops: &mut Hops, core: CoreId) {
         (hops.core, hops.turn) = (Some(core), self.turn);
     }
 
-    /// Returns the position in this turn of a hop to `core`, or `None` if it must wait for `hops`.
+    /// Adds a hop to `core`, and returns its position among this turn's hops. Returns `None` if the command must first wait for
+    /// the client's `hops` in flight.
     #[inline(always)]
     pub(super) fn join(&mut self, hops: &mut Hops, core: CoreId) -> Option<u32> {
         debug_assert!(hops.turn <= self.turn || hops.turn == Hops::NEVER, "hops began in a later turn");
@@ -102,7 +104,8 @@ impl Round {
         is_needed
     }
 
-    /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back its messages.
+    /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back the round's push
+    /// messages.
     #[inline]
     pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
         let Some(round) = batch.round else { return };
@@ -117,7 +120,7 @@ impl Round {
         }
     }
 
-    /// Panics unless the rounds in flight are sorted, and each has a batch that will end it.
+    /// Panics unless the rounds in flight are sorted by turn, and each still has an unfinished batch.
     pub(crate) fn check_invariants(&self, outbox: &Outbox) {
         assert!(self.in_flight.is_sorted_by(|one, next| one.0 < next.0));
         assert!(self.in_flight.iter().all(|(turn, outstanding, _)| *turn < self.turn && *outstanding > 0));
@@ -136,7 +139,8 @@ fn new_batches(outbox: &mut Outbox) -> impl Iterator<Item = &mut HopBatch> {
 mod tests {
     use super::*;
 
-    /// Returns how many shares the log expects, according to each batch of a round.
+    /// Builds a round of two batches with these command flags. Returns, for each batch, the number of batches (shares) that the
+    /// log must wait for, or `None` if the batch bypasses the log.
     fn expected_shares(flags: [u32; 2]) -> Vec<Option<u32>> {
         let mut outbox = Outbox::new(CoreId(0), 2);
         for (core, flags) in (0..).zip(flags) {

@@ -8,7 +8,7 @@ use crate::data::plane::access::Access;
 use crate::data::plane::client::session::Session;
 use crate::data::plane::request::{Command, owned};
 
-/// Returns whether a command can be batched. These do not depend on keys, and have one-line replies.
+/// Returns whether a command can be batched. The accepted commands do not depend on keys, and have one-line replies.
 fn is_slot_change<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     match command.spec.full_name().strip_prefix("cluster|") {
         Some("addslots" | "addslotsrange" | "delslots" | "delslotsrange" | "bumpepoch") => true,
@@ -17,7 +17,8 @@ fn is_slot_change<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]
     }
 }
 
-/// Returns the commands that go to the bus core together with `args`.
+/// If `args` is a slot change in a transaction, returns the slot changes queued directly after it, up to the first that ACLs
+/// deny. They are sent to the bus core together with `args`.
 pub(super) fn followers_of(
     first: Option<&Command>,
     args: &[&[u8]],

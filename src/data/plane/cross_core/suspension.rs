@@ -1,8 +1,8 @@
 //! Scripts and transactions that continue in a later turn.
 //!
-//! Suspended work keeps its stores and its log unit (the writes that it will log atomically). To eviction, other
-//! clients and messages, those stores are absent, as if another core had locked them. Nothing can therefore modify them
-//! or log a write in the middle of the work.
+//! Suspended work keeps its stores and its log unit (the writes that it will log atomically). Eviction, other clients and message
+//! handlers cannot access those stores, as if another core had locked them. Nothing can therefore modify them or log a write in
+//! the middle of the work.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
@@ -20,7 +20,7 @@ impl Plane {
         self.replication.log.resume(std::mem::take(unit));
         self.restore_stores(at);
         let result = step(self);
-        let (stores, unit) = suspended(&mut self.scripts, &mut self.clients, at).expect("a step does not end its work");
+        let (stores, unit) = suspended(&mut self.scripts, &mut self.clients, at).expect("the work is still suspended");
         *unit = self.replication.log.suspend();
         self.stores.withdraw(cores, stores);
         result

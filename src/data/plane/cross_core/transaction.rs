@@ -3,7 +3,8 @@
 //! Commands are queued on the client's core. EXEC locks the shards of all queued and watched keys (usually just the
 //! local one), checks the watched versions, runs the commands and unlocks. It is therefore atomic across cores.
 //!
-//! WATCH records a version that the key's owner increments on each change, so writes send no messages.
+//! WATCH records the key's version, which the owning core increments on each change. A write therefore sends no messages to the
+//! watching clients.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::base::limits;
@@ -30,7 +31,7 @@ use std::sync::Arc;
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
 /// The maximum number of `quick` commands that are timed together with a single clock reading.
-const TIMED_TOGETHER: usize = 16;
+const MAX_TIMED_TOGETHER: usize = 16;
 
 /// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", discard), ("unwatch", unwatch)];
@@ -145,7 +146,8 @@ impl Plane {
         Ok(())
     }
 
-    /// Aborts the client's transaction after a rejected command. Returns the error to reply with.
+    /// Handles a rejected command: marks the client's transaction as failed, or discards it if the command is EXEC. Returns the
+    /// error to reply with.
     pub(crate) fn break_transaction(&mut self, at: ClientSlot, request: &Request<'_>, error: Error) -> Error {
         let is_exec = request.command.is_some_and(|command| command.spec.full_name() == "exec");
         let Some(transaction) = &mut self.clients[at].session.multi else {
@@ -334,9 +336,9 @@ impl Plane {
         flow
     }
 
-    /// Executes queued commands until one waits. Quick ones are timed together, as in a pipeline.
+    /// Executes queued commands until one has to wait. Consecutive `quick` commands are timed together, as in a pipeline.
     fn execute_transaction(&mut self, at: ClientSlot, began_ms: u64, bump: &Bump) -> Flow {
-        let mut untimed = ArrayVec::<Request<'_>, TIMED_TOGETHER>::new();
+        let mut untimed = ArrayVec::<Request<'_>, MAX_TIMED_TOGETHER>::new();
         while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
             let is_alone = self.stats.times_each_command() || !command.quick;
             if is_alone || untimed.is_full() {

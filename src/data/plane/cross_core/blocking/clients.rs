@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 #[derive(Default)]
 pub struct BlockedClients {
     clients: BTreeSet<ClientRef>,
-    /// Ordered by Unix time in milliseconds.
+    /// The deadline, as Unix time in milliseconds, of each client that has a timeout.
     timeouts: BTreeSet<(u64, ClientRef)>,
     /// Clients that have their reply, and resume at the end of the turn.
     answered: Vec<ClientRef>,
@@ -19,7 +19,7 @@ pub struct BlockedClients {
 }
 
 impl BlockedClients {
-    /// Creates an empty set, which publishes its multi-core waiters in `awaited`.
+    /// Creates an empty set. The slots that multi-core commands block on will be published to the other cores in `awaited`.
     pub fn new(awaited: AwaitedSlots) -> BlockedClients {
         BlockedClients { clients: BTreeSet::new(), timeouts: BTreeSet::new(), answered: Vec::new(), awaited }
     }
@@ -33,7 +33,7 @@ impl BlockedClients {
         client.waiting = Some(Box::new(waiting));
     }
 
-    /// Unblocks a client. Returns what it waited for.
+    /// Unblocks a client. Returns the record of its blocked command, or `None` if it was not blocked.
     pub fn remove(&mut self, client: &mut Client) -> Option<Box<Waiting>> {
         let waiting = client.waiting.take()?;
         self.clients.remove(&client.reference);
@@ -42,7 +42,8 @@ impl BlockedClients {
         Some(waiting)
     }
 
-    /// Clears the timeout of a client whose command is being cancelled. It stays blocked until the key's owner answers.
+    /// Clears the timeout of a client whose command is being cancelled. The client stays blocked until the core that owns the key
+    /// answers. Returns the record of the blocked command, if any.
     pub fn disarm<'c>(&mut self, client: &'c mut Client) -> Option<&'c Waiting> {
         let waiting = client.waiting.as_deref_mut()?;
         waiting.deadline.take().inspect(|deadline| _ = self.timeouts.remove(&(*deadline, client.reference)));

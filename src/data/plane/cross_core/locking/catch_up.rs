@@ -9,13 +9,13 @@
 //!   core 0 runs SET job              <- CatchUp, Granted ->     has both
 //! ```
 //!
-//! Once it holds all shards, the requesting core takes a [`Cut`]: a snapshot of the mesh that includes every message
-//! whose effects its clients may have observed. Each shard then runs its deferred messages in that cut. A cut is
-//! causally closed, so no shard has an effect whose cause is missing from another. If those messages need locks or
-//! several turns, the request restarts after them.
+//! Once it holds all shards, the requesting core takes a [`Cut`]: a snapshot of the mesh that includes every message whose
+//! effects its clients may have observed. Each shard then runs its deferred messages in that cut. A cut is causally closed, so no
+//! shard has an effect whose cause is missing from another. If the deferred messages need locks or several turns, the request
+//! releases its shards and is queued again behind them.
 //!
-//! Each grant carries the cut that the granting core had processed. If only lock messages were published since that cut, the
-//! shard is already up to date, and is not sent back to catch up.
+//! Each grant carries the cut up to which the granting core had processed its messages. If only lock messages were published
+//! since that cut, the shard is already up to date, and is not sent back to catch up.
 
 use crate::data::plane::Plane;
 use crate::data::plane::message::{CatchUp, Message, Stalled, ThreadId};
@@ -24,7 +24,8 @@ use crate::mesh::Cut;
 use bumpalo::Bump;
 
 impl Plane {
-    /// Runs the requests that hold all their shards, after those have caught up with `cut`.
+    /// Advances each request that holds all its shards: sends back the stores that must catch up with `cut`, or runs the
+    /// request's work if there are none.
     pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
         let home = self.core();
         while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {

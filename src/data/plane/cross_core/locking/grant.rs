@@ -36,8 +36,8 @@ impl Plane {
 
     /// Grants the shard to the next request, and continues the requests that hold all their shards.
     ///
-    /// Call this whenever the mesh is empty. The first call stores a `cut` and returns true. The caller must then
-    /// process the messages in that cut and call again.
+    /// Call this whenever the mesh is empty. If there is work to do, the first call stores a snapshot of the mesh in `cut` and
+    /// returns true. The caller must then process the messages in that cut and call again.
     pub fn grant_when_drained(&mut self, endpoint: &mut Endpoint<Message>, cut: &mut Option<Cut>, bump: &Bump) -> bool {
         match cut.take() {
             None if self.can_grant() => {
@@ -63,7 +63,8 @@ impl Plane {
             && let Some((peer, id)) = self.cross_core.lock.dequeue()
         {
             if self.cross_core.lock.is_contended() {
-                // Deferred messages are waiting for another core to evict. The request may hold that core's shard, so restart it.
+                // The remaining deferred messages are waiting for another core to evict keys. Restart the request, because it may
+                // hold that core's shard and so prevent the eviction.
                 self.outbox.send(peer, Message::RestartLock(id));
                 continue;
             }
@@ -120,8 +121,8 @@ impl Plane {
         self.cross_core.lock.is_contended() || self.holds.has_backpressure() || self.scripts.is_ending()
     }
 
-    /// Returns whether work that waited for the shard can run now. Work that a pause or backpressure still delays does not count,
-    /// or the core would spin.
+    /// Returns whether work that waited for the shard can run now. Ignores work that is still delayed by a pause or backpressure,
+    /// because the core would otherwise busy-loop.
     pub(crate) fn has_runnable_waiters(&self) -> bool {
         let is_available = || !self.holds.has_backpressure() && !self.scripts.is_ending();
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {

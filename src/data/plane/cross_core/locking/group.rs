@@ -16,13 +16,13 @@ use crate::slot::owner::OwnerMap;
 use bumpalo::Bump;
 use std::rc::Rc;
 
-/// How many clients can share one request. All of them are served in one turn.
+/// The maximum number of clients that share one lock request. All of them are served in one turn.
 const MAX_GROUP: usize = 64;
 
 /// The maximum number of consecutive single-key commands run under the locks. Further ones are forwarded, and so run in parallel.
 const MAX_GAP: usize = 16;
 
-/// Moves the members of `other` to `host`, if both are groups and there is room.
+/// Moves the members of `other` to `host`, if both are groups and there is room. Returns whether they were moved.
 pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
     let (Purpose::Group(host), Purpose::Group(other)) = (host, other) else { return false };
     let has_room = host.len() + other.len() <= MAX_GROUP;
@@ -32,7 +32,7 @@ pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
     has_room
 }
 
-/// Finds the part of a pipeline that may run under the locks of the command before it.
+/// Finds the leading commands of a pipeline that may run under the locks taken for the preceding command.
 #[derive(Default)]
 struct Prefix {
     is_in_multi: bool,
@@ -83,7 +83,8 @@ impl Plane {
         Flow::Wait
     }
 
-    /// If the client has just requested shards, adds those that the `rest` of its pipeline would lock.
+    /// If the client has just made a lock request, extends it to the shards that the `rest` of its pipeline would lock.
+    /// `has_more` is true if unparsed input follows `rest`.
     #[cold]
     pub(crate) fn lock_ahead(&mut self, at: ClientSlot, rest: &[Request<'_>], has_more: bool) {
         if self.settings.cluster_enabled || rest.is_empty() {
@@ -106,8 +107,8 @@ impl Plane {
         });
     }
 
-    /// Records how much input each member has buffered. Only that input may run under the locks, because the shards
-    /// will include every write that it can depend on.
+    /// Records how much input each member has buffered. Only this input may run under the locks, because later input may depend
+    /// on writes that the locked shards have not applied.
     pub(super) fn seal_group(&mut self, id: BorrowId) {
         if let Some((Purpose::Group(group), _)) = self.cross_core.requests.purpose_mut(id) {
             for member in group {
@@ -166,7 +167,7 @@ impl Plane {
 
         self.cross_core.pipeline = Some((at, cores.into()));
         self.run_input_while(at, input, bump, |plane, request| {
-            // Read the state from the session, because MULTI may have been rejected.
+            // Take the MULTI state from the session, because the MULTI command may have been rejected.
             prefix.is_in_multi = plane.clients[at].session.multi.is_some();
             if !prefix.is_in_multi {
                 plane.begin_locked_command(cores, bump);

@@ -1,10 +1,10 @@
-//! How many turns locking takes, and which input may run under the locks.
+//! Tests the number of turns that shard locking takes, and which client input may run under the locks.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Node, count_replies, encode, replies};
 use crate::slot::Slot;
 
-/// Returns a key of each core.
+/// Returns one key owned by each core.
 fn keys<const CORES: usize>(node: &Node) -> [String; CORES] {
     let core_of = |key: &String| node.planes[0].routes.owners().of(Slot::of_key(key.as_bytes())).index();
     std::array::from_fn(|core| (0..).map(|number| format!("k{number}")).find(|key| core_of(key) == core).unwrap())

@@ -10,7 +10,7 @@ const DEFAULT_TIMEOUT_MS: u64 = 1000;
 
 /// Parsed MIGRATE arguments.
 pub(super) struct MigrateArgs {
-    /// The target's host and port. Port 0 means invalid.
+    /// The target's host and port. The port is 0 if the argument is not a valid port number.
     pub target: (String, u16),
     /// The timeout for connecting, for each send and for each reply.
     pub timeout_ms: u64,
@@ -26,7 +26,7 @@ impl MigrateArgs {
     pub fn parse(args: &[&[u8]]) -> Result<MigrateArgs, Error> {
         let [_, host, port, key, db, timeout, ..] = args else { return Err(Error::Arity("migrate".into())) };
         let port = std::str::from_utf8(port).ok().and_then(|port| port.parse().ok()).unwrap_or(0);
-        let mut wanted = MigrateArgs {
+        let mut result = MigrateArgs {
             target: (String::from_utf8_lossy(host).into_owned(), port),
             timeout_ms: DEFAULT_TIMEOUT_MS,
             db: 0,
@@ -35,12 +35,12 @@ impl MigrateArgs {
             auth: Vec::new(),
             keys: vec![key.to_vec()],
         };
-        wanted.read_options(args, key)?;
+        result.read_options(args, key)?;
         if let Ok(timeout @ 1..) = u64::try_from(parse_i64(timeout).ok_or(Error::NotAnInteger)?) {
-            wanted.timeout_ms = timeout;
+            result.timeout_ms = timeout;
         }
-        wanted.db = parse_i64(db).ok_or(Error::NotAnInteger)?;
-        Ok(wanted)
+        result.db = parse_i64(db).ok_or(Error::NotAnInteger)?;
+        Ok(result)
     }
 
     fn read_options(&mut self, args: &[&[u8]], key: &[u8]) -> Result<(), Error> {

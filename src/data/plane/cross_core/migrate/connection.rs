@@ -26,7 +26,7 @@ pub(super) struct Connection {
 pub(super) struct Pool {
     last_link: u64,
     idle: HashMap<(String, u16), Connection>,
-    /// Pending driver operations, in order.
+    /// The queue of socket operations that the event loop has yet to perform.
     pub orders: Vec<Order>,
 }
 
@@ -57,7 +57,7 @@ impl Pool {
         self.orders.extend(spare.map(|spare| Order::Close(spare.link)));
     }
 
-    /// Closes the idle connections that have expired, and the `lost` one.
+    /// Closes the cached connections that have been idle for too long, and the cached connection on link `lost`, if any.
     pub fn prune(&mut self, lost: Option<LinkId>, now: u64) {
         let is_stale =
             |it: &Connection| Some(it.link) == lost || it.used_at.is_some_and(|at| now.abs_diff(at) > CACHE_TTL_MS);

@@ -6,14 +6,15 @@ use crate::resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
 /// The maximum length of a reply line.
-const LONGEST_LINE: usize = 1024;
+const MAX_LINE_LEN: usize = 1024;
 
 /// A key to send.
 #[derive(Clone, Copy)]
 pub(super) struct Item {
-    /// Its index among the command's keys.
+    /// The key's index in `MigrateArgs::keys`.
     pub key: usize,
-    /// Whether the target rejected the default format. Redis and Valkey encode some values differently.
+    /// Whether to use the alternative payload format, because the target rejected the default one. Redis and Valkey encode some
+    /// values differently.
     pub in_other_format: bool,
 }
 
@@ -34,14 +35,14 @@ pub(super) struct Transfer {
     /// Keys that are not in the output yet.
     pub unsent: VecDeque<Item>,
     output: Vec<u8>,
-    /// Output bytes already taken.
+    /// The number of bytes at the start of `output` that `take_chunk` has already returned.
     taken: usize,
     expected: VecDeque<Expected>,
     input: Vec<u8>,
-    /// The keys that the target acknowledged.
-    pub arrived: Vec<usize>,
+    /// The indexes of the keys that the target acknowledged.
+    pub acknowledged: Vec<usize>,
     /// The target's first error reply.
-    pub refusal: Option<Error>,
+    pub error: Option<Error>,
     is_prelude_refused: bool,
     /// The number of replies received.
     pub replies: usize,
@@ -49,11 +50,11 @@ pub(super) struct Transfer {
 
 impl Transfer {
     /// Queues AUTH if given, and SELECT unless the database is already `selected`.
-    pub fn add_prelude(&mut self, wanted: &MigrateArgs, selected: Option<i64>) {
-        let db = wanted.db.to_string();
-        let auth = [&b"AUTH"[..]].into_iter().chain(wanted.auth.iter().map(Vec::as_slice)).collect::<Vec<_>>();
+    pub fn add_prelude(&mut self, args: &MigrateArgs, selected: Option<i64>) {
+        let db = args.db.to_string();
+        let auth = [&b"AUTH"[..]].into_iter().chain(args.auth.iter().map(Vec::as_slice)).collect::<Vec<_>>();
         let select = [b"SELECT", db.as_bytes()];
-        for (arguments, is_due) in [(&auth[..], auth.len() > 1), (&select, selected != Some(wanted.db))] {
+        for (arguments, is_due) in [(&auth[..], auth.len() > 1), (&select, selected != Some(args.db))] {
             if is_due {
                 self.add(arguments, Expected::Prelude);
             }
@@ -87,7 +88,7 @@ impl Transfer {
     }
 
     /// Takes the next output chunk. Large values are split, because the timeout applies to each send.
-    pub fn take_piece(&mut self) -> Vec<u8> {
+    pub fn take_chunk(&mut self) -> Vec<u8> {
         let start = self.taken;
         if self.output.len() - start > 2 * Threshold::MigratePiece.get() {
             self.taken += Threshold::MigratePiece.get();
@@ -109,7 +110,7 @@ impl Transfer {
         }
         input.drain(..start);
         self.input = input;
-        if self.input.len() < LONGEST_LINE { Ok(()) } else { Err(ReplyTooLong) }
+        if self.input.len() < MAX_LINE_LEN { Ok(()) } else { Err(ReplyTooLong) }
     }
 
     fn take_reply(&mut self, line: &[u8]) {
@@ -117,21 +118,20 @@ impl Transfer {
         self.replies += 1;
         match (expected, line.strip_prefix(b"-").map(String::from_utf8_lossy)) {
             // After a failed AUTH or SELECT, the key may be in the wrong database, so it does not count as transferred.
-            (Expected::Key(key, _), None) if !self.is_prelude_refused => self.arrived.push(key),
+            (Expected::Key(key, _), None) if !self.is_prelude_refused => self.acknowledged.push(key),
             (_, None) => {}
             (Expected::Key(key, true), Some(text)) if is_format_error(&text) => {
                 self.unsent.push_back(Item { key, in_other_format: true });
             }
             (expected, Some(text)) => {
                 self.is_prelude_refused |= matches!(expected, Expected::Prelude);
-                self.refusal
-                    .get_or_insert_with(|| Error::new(format!("ERR Target instance replied with error: {text}")));
+                self.error.get_or_insert_with(|| Error::new(format!("ERR Target instance replied with error: {text}")));
             }
         }
     }
 }
 
 /// Returns whether a RESTORE was refused because of its payload's format.
-fn is_format_error(refusal: &str) -> bool {
-    refusal.contains("DUMP payload version") || refusal.contains("Bad data format")
+fn is_format_error(error: &str) -> bool {
+    error.contains("DUMP payload version") || error.contains("Bad data format")
 }
