@@ -1,7 +1,7 @@
 //! The listeners of a data core.
 //!
-//! The ring polls an epoll descriptor instead of the listeners. Files held by a ring briefly outlive a killed process,
-//! which would keep the port bound and accepting. Epoll does not keep its sockets alive.
+//! The core's I/O ring polls an epoll descriptor instead of the listeners themselves. Files held by io_uring briefly outlive a
+//! killed process, so a listener would stay bound and keep accepting connections. Epoll does not keep its sockets alive.
 
 use crate::data::plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 /// Maximum consecutive accepts per listener. The limit is high because turns are long during a connection storm, and a client
 /// that overflows the listen backlog retries only after a second.
-pub(crate) const AT_ONCE: usize = 512;
+pub(crate) const MAX_ACCEPTS: usize = 512;
 
-/// Descriptors that data cores leave free for snapshots, the AOF, nodes.conf and the server log.
+/// The number of file descriptors that data cores keep free for snapshots, the AOF, nodes.conf and the server log.
 pub const SPARE_DESCRIPTORS: u64 = 32;
 
-/// Returns whether a new socket uses one of the reserved descriptors, and must be closed. The kernel assigns the lowest free
-/// number, so the number alone shows that the unreserved descriptors are all in use.
-pub(crate) fn is_spare(fd: &impl AsRawFd) -> bool {
+/// Returns whether a new socket uses one of the highest `SPARE_DESCRIPTORS` numbers, in which case it must be closed. The
+/// kernel assigns the lowest free number, so a number this high shows that all unreserved descriptors are in use.
+pub(crate) fn is_reserved_descriptor(fd: &impl AsRawFd) -> bool {
     getrlimit(Resource::Nofile).current.is_some_and(|limit| fd.as_raw_fd() as u64 + SPARE_DESCRIPTORS >= limit)
 }
 
@@ -70,10 +70,11 @@ impl Acceptor {
     ///
     /// If accepting fails, for example without free descriptors. The caller should retry later.
     pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, ListenerKind)) -> io::Result<()> {
-        self.for_each_listener(|listener, kind| accept(listener, AT_ONCE, |fd| on_accept(fd, kind)).map(drop))
+        self.for_each_listener(|listener, kind| accept(listener, MAX_ACCEPTS, |fd| on_accept(fd, kind)).map(drop))
     }
 
-    /// Calls `accept` for each listener. Removes those that were shut down for replacement, and returns any other error.
+    /// Calls `accept` for each listener. A listener that fails with `InvalidInput` has been shut down in order to be replaced,
+    /// and is removed. Any other error is returned.
     pub(crate) fn for_each_listener(
         &mut self,
         mut accept: impl FnMut(&Arc<OwnedFd>, ListenerKind) -> io::Result<()>,
@@ -107,8 +108,8 @@ pub(crate) fn accept(listener: &OwnedFd, max_count: usize, mut on_accept: impl F
     Ok(true)
 }
 
-/// Returns whether an error affects only one connection, so that accepting can continue. Such connections must not lock
-/// out other clients (CVE-2025-48367). Persistent errors are excluded, because they would cause a busy loop. Source:
+/// Returns whether an error affects only one connection, so that accepting can continue. A failed connection must not lock out
+/// other clients (CVE-2025-48367). Persistent errors are excluded, because retrying them would cause a busy loop. Source:
 /// accept(2), "Error handling".
 pub(crate) fn is_transient_accept_error(error: &io::Error) -> bool {
     matches!(

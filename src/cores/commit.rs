@@ -1,8 +1,9 @@
 //! Group commit: locks the [commit log](crate::replication::commit), changes it, and does the resulting work outside the lock.
 //!
-//! At the end of its turn, a data core submits its batch and interleaves the rounds that this completes. The AOF and each replica
-//! have a writer with its own thread, which writes all that has accumulated. If a writer is idle and little is pending, the core
-//! does the write itself, which saves two context switches. Replies wait until the *committed* watermark passes their batch.
+//! At the end of its turn, a data core submits its log batch. If that batch is the last one of a round, the core also
+//! interleaves the round's commands. The AOF and each replica have a writer with its own thread, which writes all pending data.
+//! If a writer is idle and little is pending, the core does the write itself, which saves two context switches. Replies wait
+//! until the *committed* watermark passes their batch.
 
 use super::wake::Waker;
 use crate::base::lock::lock;
@@ -15,11 +16,11 @@ use std::sync::{Arc, Mutex};
 /// The maximum bytes of the log that the bus core sends on its own thread: enough for a PING or a REPLCONF GETACK.
 const CONTROL_BYTES: usize = 64;
 
-/// Shared by all threads of a node.
+/// The commit log and its committed position, shared by all threads of a node.
 pub struct GroupCommit {
     log: SharedLog,
     committed: Watermark,
-    /// The data cores that sleep until a position is committed.
+    /// The wakers of sleeping data cores, each with the log position whose commit the core is waiting for.
     sleepers: Mutex<Vec<(u64, Arc<Waker>)>>,
     bus: Waker,
 }
@@ -97,7 +98,7 @@ impl GroupCommit {
     pub fn wake_at(&self, position: u64, waker: &Arc<Waker>) -> bool {
         let mut sleepers = lock(&self.sleepers);
         sleepers.retain(|(_, other)| !Arc::ptr_eq(other, waker));
-        // The watermark is raised before this lock is taken, so no wakeup is lost.
+        // No wakeup is lost, because `update` raises the watermark before it locks `sleepers`.
         let waits = self.committed() < position;
         sleepers.extend(waits.then(|| (position, waker.clone())));
         waits

@@ -1,8 +1,8 @@
 //! The event loop of a data core.
 //!
-//! Each iteration, or *turn*, handles mesh messages, then client input (see [`mesh`](crate::mesh) for why), runs background work
-//! and flushes messages. At most one `io_uring_enter` then sends all replies and waits. The thread sleeps only when idle, and
-//! first marks itself parked in the mesh so that senders wake it.
+//! Each iteration, or *turn*, handles mesh messages and then client input ([`mesh`](crate::mesh) explains this order), runs
+//! background work, and flushes outgoing messages. At most one `io_uring_enter` then sends all replies and waits for events.
+//! The thread sleeps only when idle, and first marks itself parked in the mesh so that senders wake it.
 
 use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
@@ -31,7 +31,7 @@ const WAKE_TOKEN: u16 = 0;
 /// Poll token of the acceptor.
 const ACCEPT_TOKEN: u16 = 1;
 
-/// The I/O driver of one plane. Created on its own thread, because a ring cannot move.
+/// The I/O driver of one `Plane`. It must be created on the thread that runs it, because a ring cannot move between threads.
 pub struct DataCore {
     plane: Plane,
     ring: Ring,
@@ -42,14 +42,14 @@ pub struct DataCore {
     accept_paused: bool,
     /// Whether accepting failed and must be tried again.
     accept_failed: bool,
-    /// The rings of the data cores, to wake them.
+    /// The descriptors of all data cores' rings, used to wake those cores.
     rings: Vec<RawFd>,
     bus_waker: Waker,
     wake_socket: WakeSocket,
     bump: Bump,
     send_buffer: SendBuffer,
     completions: VecDeque<Completion>,
-    fresh: Vec<Completion>,
+    reaped: Vec<Completion>,
     input_budget: input_budget::InputBudget,
     /// Messages to retry because their mesh queue was full.
     backlog: VecDeque<(ThreadId, Message)>,
@@ -58,19 +58,20 @@ pub struct DataCore {
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
-    /// The position in the commit log and the number of each batch that is not committed yet.
+    /// The log batches that are submitted but not yet committed, as (commit log position, batch number).
     uncommitted: VecDeque<(u64, u64)>,
     /// Lets the commit log wake this core.
     waker: Arc<Waker>,
     /// How many reads and forwarded batches this turn has handled.
     inputs: usize,
     next_tick_ns: u64,
-    /// When the last turn's work was done.
+    /// The monotonic time (ns) at which the last turn finished its work.
     idle_since: u64,
-    /// A time by which the writes acknowledged in this turn had been logged, or `u64::MAX` if they have not been yet.
+    /// A monotonic time (ns) by which all writes acknowledged in this turn had been logged. It is `u64::MAX` until the turn has
+    /// submitted its last log batch.
     logged_by: u64,
     stopping: bool,
-    /// This core's part of the node's client count.
+    /// The number of clients that this core has added to the node-wide client count.
     clients_counted: usize,
     policy: WaitPolicy,
     /// Sockets to close once this turn's replies are sent.
@@ -86,13 +87,13 @@ pub struct Parts {
     pub plane: Plane,
     /// This thread's ring.
     pub ring: Ring,
-    /// Shared with the other cores.
+    /// The commit log, shared with the other cores.
     pub group_commit: Arc<GroupCommit>,
     /// This core's mesh endpoint.
     pub port: Endpoint<Message>,
     /// This core's listeners.
     pub acceptor: Acceptor,
-    /// The rings of all data cores.
+    /// The descriptors of all data cores' rings.
     pub rings: Vec<RawFd>,
     /// Wakes the bus core.
     pub bus_waker: Waker,
@@ -125,7 +126,7 @@ impl DataCore {
             bump: Bump::new(),
             send_buffer: SendBuffer::default(),
             completions: VecDeque::new(),
-            fresh: Vec::new(),
+            reaped: Vec::new(),
             input_budget: input_budget::InputBudget::default(),
             backlog: VecDeque::new(),
             has_round: false,
@@ -164,7 +165,7 @@ impl DataCore {
         // This system call costs about 0.5 µs, so make it only for the latency monitor.
         let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
         if self.plane.settings.batch_wait_us > 0 {
-            self.policy.activity.at(started, clock::thread_cpu_ns);
+            self.policy.activity.advance_to(started, clock::thread_cpu_ns);
         }
         (self.logged_by, self.inputs) = (u64::MAX, 0);
         self.plane.now.mono_ns = started;
@@ -176,12 +177,12 @@ impl DataCore {
             self.policy.record_event(started);
         }
         self.plane.measure_changed_clients();
-        // Handle messages first: they include everything a client observed before sending its input. That does not hold
-        // for completions reaped by a mid-turn flush, which wait for the next turn.
+        // Handle mesh messages before client input, so that a command sees every change that its client observed before sending
+        // it. Input received during a mid-turn flush may depend on newer messages, so it waits for the next turn.
         let completed = self.completions.len();
         if self.take_messages(started)? {
             if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
-                // Send now, or these replies would also wait for this turn's writes to be logged.
+                // Send the confirmed replies now. Otherwise they would also wait for this turn's writes to be logged.
                 self.plane.replication.confirmations.postpone();
                 self.send_in_mid_turn()?;
             }
@@ -208,22 +209,24 @@ impl DataCore {
         }
         self.plane.measure_changed_clients();
         if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
-            // Send the replies before the next long step of background work, because their clients have already waited for one.
+            // Send the replies before the next long step of background work, because the previous step has already delayed
+            // these clients.
             self.send_in_mid_turn()?;
             self.plane.continue_turn(started);
         }
         more |= self.cron(started);
         self.serve_links();
         self.plane.publish_usage();
-        self.act();
+        self.execute_actions();
         self.postpone_confirmations();
-        self.hand_over();
+        self.commit_and_flush_messages();
         self.idle_since = clock::monotonic_ns();
         self.logged_by = self.idle_since;
-        let took = self.idle_since.saturating_sub(started);
-        self.plane.stats.counters.took_turn(took, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
-        if took > limits::STOP_NS {
-            // The thread was suspended mid-turn, so hold the next turn's writes.
+        let elapsed = self.idle_since.saturating_sub(started);
+        self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
+        if elapsed > limits::STOP_NS {
+            // The process may have been suspended mid-turn, so hold further writes until the bus core has checked for a
+            // failover.
             self.plane.now.unix_ms = clock::unix_us() / 1000;
             self.plane.was_stopped();
         }
@@ -251,7 +254,7 @@ impl DataCore {
     fn complete(&mut self, completion: Completion) -> io::Result<()> {
         match completion {
             Completion::Received(socket, buffer, length) => {
-                self.policy.activity.saw(socket.slot);
+                self.policy.activity.record_input(socket.slot);
                 self.inputs += 1;
                 if self.secure.has(socket) {
                     self.received_secure(socket, &buffer, length);
@@ -275,7 +278,7 @@ impl DataCore {
                     _ if self.handoffs.has(socket) || self.plane.is_relocating(client_of(socket)) => {
                         self.ring.install(socket)
                     }
-                    // Out of buffers, or cancelled for a pause. The socket's state decides whether to rearm.
+                    // The receive ran out of buffers or was cancelled. Rearm it, unless the socket is paused or closing.
                     Err(error) if matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::ECANCELED)) => {
                         self.receive_more(socket);
                     }
@@ -302,7 +305,7 @@ impl DataCore {
                     self.plane.output_sent(client_of(socket), &self.bump);
                 }
             }
-            Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.departed(socket, fd),
+            Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.finish_handoff(socket, fd),
             Completion::Installed(socket, fd) => self.send_connection(socket, fd),
             Completion::Readable(ACCEPT_TOKEN) => self.accept_pending(),
             Completion::Readable(_) => {
@@ -340,7 +343,7 @@ impl DataCore {
             self.inputs += usize::from(matches!(message, Message::Hop(_)));
             match &message {
                 Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
-                Message::Hop(_) | Message::HopDone(_) => self.policy.activity.had_long_batch(),
+                Message::Hop(_) | Message::HopDone(_) => self.policy.activity.record_long_batch(),
                 _ if from != ThreadId::BUS => self.policy.activity.record_core_request(),
                 _ => {}
             }
@@ -361,8 +364,8 @@ impl DataCore {
                 Message::Apply(batch) => {
                     self.plane.message(from, Message::Apply(batch), &self.bump);
                     if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
-                        // The turn's time for applying is used up. Serve clients now: they need not wait for the rest of the
-                        // stream.
+                        // This turn's time budget for replicated writes is exhausted. Serve clients now, because they need not
+                        // wait for the rest of the replication stream.
                         return Ok(true);
                     }
                 }
@@ -382,7 +385,7 @@ impl DataCore {
     }
 
     fn send_in_mid_turn(&mut self) -> io::Result<()> {
-        self.hand_over();
+        self.commit_and_flush_messages();
         self.flush(Wait::Poll)?;
         self.plane.read_clocks();
         Ok(())
@@ -411,7 +414,7 @@ impl DataCore {
     }
 
     /// Executes the plane's pending actions.
-    fn act(&mut self) {
+    fn execute_actions(&mut self) {
         for action in std::mem::take(&mut self.plane.output.actions) {
             match action {
                 Action::Close(client) => self.to_close.push(socket_of(client)),
@@ -420,8 +423,8 @@ impl DataCore {
         }
     }
 
-    /// Flushes messages to the mesh and wakes parked receivers.
-    fn hand_over(&mut self) {
+    /// Submits the pending log batches, flushes messages to the mesh, and wakes parked receivers.
+    fn commit_and_flush_messages(&mut self) {
         self.issue_log_barrier();
         self.has_round |= self.plane.end_turn();
         self.commit();

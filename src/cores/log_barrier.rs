@@ -12,7 +12,7 @@ pub fn request() {
     HAS_LOGGED.set(true);
 }
 
-/// Returns and clears the flag.
+/// Returns whether this thread has called `request` since the last call to this function.
 #[inline]
 pub fn take() -> bool {
     HAS_LOGGED.replace(false)

@@ -1,5 +1,5 @@
-//! The node's threads: the data cores and the bus core. Only these drivers connect the planes to sockets, queues and
-//! clocks.
+//! The node's threads: the data cores and the bus core. Only their event loops connect the data plane and the control plane to
+//! sockets, queues and clocks.
 
 pub mod acceptor;
 pub mod bus;

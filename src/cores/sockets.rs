@@ -1,7 +1,8 @@
 //! Allocation and state of the sockets in a ring's file table.
 //!
-//! Closing takes several steps, because the kernel may have requests in flight. The receive and any owned send must
-//! complete first, and the slot is reused only after the close is submitted.
+//! Closing a socket takes several steps, because the kernel may have requests in flight. The socket's receive and any *owned
+//! send* (an asynchronous send that owns its buffer) must complete first. Its slot in the file table is reused only after the
+//! close has been submitted.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::base::parcel::Parcel;
@@ -13,9 +14,9 @@ struct State {
     open: bool,
     receiving: bool,
     /// Whether the receive is single-shot or has been cancelled.
-    ends_soon: bool,
+    receive_ends_soon: bool,
     /// Whether the last bytes received were part of a long argument.
-    sends_long: bool,
+    in_long_argument: bool,
     sending: bool,
     closing: bool,
     paused: bool,
@@ -25,7 +26,7 @@ struct State {
 pub struct Sockets {
     states: Vec<State>,
     free: Vec<u32>,
-    /// Slots closed in this turn, reusable after submission.
+    /// The slots of the sockets closed in this turn. They become reusable once the closes have been submitted to the kernel.
     closed: Vec<u32>,
     limit: u32,
 }
@@ -60,23 +61,24 @@ impl Sockets {
         self.receive_or_land(ring, socket, || None);
     }
 
-    /// Like `receive`, but into the buffer and length from `lend`, if any. After a long argument, receives only one buffer,
-    /// because another long argument is likely to follow.
+    /// Like `receive`, but can receive a long argument directly into its own buffer. To request that, `take_buffer` returns the
+    /// buffer and the number of bytes to read. The first receive after a long argument is single-shot, because another long
+    /// argument is likely to follow.
     pub fn receive_or_land(
         &mut self,
         ring: &mut Ring,
         socket: Socket,
-        lend: impl FnOnce() -> Option<(Vec<u8>, usize)>,
+        take_buffer: impl FnOnce() -> Option<(Vec<u8>, usize)>,
     ) {
         let Some(state) = self.state(socket).filter(|state| !state.receiving && !state.closing && !state.paused) else {
             return;
         };
-        let lent = lend();
-        let sent_long = std::mem::replace(&mut state.sends_long, lent.is_some());
-        (state.receiving, state.ends_soon) = (true, sent_long || lent.is_some());
-        match lent {
+        let buffer = take_buffer();
+        let was_in_long_argument = std::mem::replace(&mut state.in_long_argument, buffer.is_some());
+        (state.receiving, state.receive_ends_soon) = (true, was_in_long_argument || buffer.is_some());
+        match buffer {
             Some((bytes, wanted)) => ring.receive_into(socket, bytes, wanted),
-            None if sent_long => ring.receive_once(socket),
+            None if was_in_long_argument => ring.receive_once(socket),
             None => ring.receive(socket),
         }
     }
@@ -84,8 +86,8 @@ impl Sockets {
     /// Cancels the multishot receive at the start of a long argument.
     pub fn expect_long(&mut self, ring: &mut Ring, socket: Socket) {
         let Some(state) = self.state(socket) else { return };
-        state.sends_long = true;
-        if state.receiving && !std::mem::replace(&mut state.ends_soon, true) {
+        state.in_long_argument = true;
+        if state.receiving && !std::mem::replace(&mut state.receive_ends_soon, true) {
             ring.stop_receiving(socket);
         }
     }
@@ -102,7 +104,7 @@ impl Sockets {
         }
     }
 
-    /// Stops reading before a handoff. Returns true if no receive is in flight.
+    /// Stops reading, so that the socket can be handed to another thread. Returns true if no receive is in flight.
     pub fn stop(&mut self, ring: &mut Ring, socket: Socket) -> bool {
         self.pause(ring, socket, true);
         self.state(socket).is_some_and(|state| !state.receiving)
@@ -172,17 +174,17 @@ impl Sockets {
     }
 }
 
-/// The client of a socket.
+/// Returns the client that uses a socket.
 pub fn client_of(socket: Socket) -> ClientRef {
     ClientRef { index: ClientSlot(socket.slot), generation: socket.generation }
 }
 
-/// The socket of a client.
+/// Returns a client's socket.
 pub fn socket_of(client: ClientRef) -> Socket {
     Socket { slot: client.index.0, generation: client.generation }
 }
 
-/// Gives a TCP socket, or those accepted from it, tiny kernel buffers (`debug-tiny-io`).
+/// Shrinks a TCP socket's kernel buffers, for `debug-tiny-io`. If it is a listener, accepted sockets inherit the sizes.
 ///
 /// # Errors
 /// When the kernel rejects an option.

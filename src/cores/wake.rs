@@ -1,4 +1,4 @@
-//! Cross-thread wakeups. Data cores wake each other through their rings. Wakeups to and from the bus core use socket
+//! Cross-thread wakeups. Data cores wake each other through their I/O rings. Wakeups to and from the bus core use socket
 //! pairs.
 
 use std::io::{self, Read, Write};
@@ -22,7 +22,7 @@ pub fn waker() -> io::Result<(Waker, WakeSocket)> {
 }
 
 impl Waker {
-    /// Wakes the thread. A full socket means that a wakeup is already pending.
+    /// Wakes the receiving thread. The write fails if the socket is full, but then a wakeup is already pending.
     pub fn ring(&self) {
         let _ = (&self.0).write(&[1]);
     }
@@ -32,7 +32,7 @@ impl Waker {
         self.0.try_clone().map(Waker)
     }
 
-    /// The descriptor, for a ring to write to.
+    /// Returns the descriptor, so that an I/O ring can write to it.
     pub fn raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
@@ -45,7 +45,7 @@ impl AsFd for WakeSocket {
 }
 
 impl WakeSocket {
-    /// The descriptor, for a ring to watch.
+    /// Returns the descriptor, so that an I/O ring can poll it.
     pub fn raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Maximum concurrent lookups: one for each node of the largest supported cluster.
 const MAX_LOOKUPS: usize = 1024;
-const STACK: usize = 256 * 1024;
+const STACK_SIZE: usize = 256 * 1024;
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Lookup = Arc<OnceLock<io::Result<Vec<IpAddr>>>>;
@@ -41,7 +41,7 @@ async fn resolve_with(host: &str, query: fn(&str) -> io::Result<Vec<IpAddr>>) ->
             let (result, name) = (lookup.clone(), host.to_owned());
             std::thread::Builder::new()
                 .name("resolver".into())
-                .stack_size(STACK)
+                .stack_size(STACK_SIZE)
                 .spawn(move || result.set(query(&name)))?;
             lookups.insert(host.to_owned(), lookup);
         }

@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 pub struct Outgoing {
     /// Messages to other threads.
     pub messages: Vec<(ThreadId, Message)>,
-    /// Cluster bus commands, each with the number of messages that precede it.
+    /// Cluster bus commands, each with the number of entries of `messages` that must be sent before it.
     links: Vec<(usize, LinkCommand)>,
     /// Commands for replication connections.
     pub streams: Vec<StreamCommand>,
@@ -54,7 +54,7 @@ impl Outgoing {
         self.messages.push(message);
     }
 
-    /// Queues a cluster bus command after the messages so far.
+    /// Queues a cluster bus command, to be executed after the messages that are already queued.
     pub fn push_link(&mut self, command: LinkCommand) {
         self.links.push((self.messages.len(), command));
     }
@@ -91,14 +91,15 @@ pub trait ControlPlane {
     fn alarm_at(&self) -> Option<u64>;
     /// Handles the expiry of the deadline that `alarm_at` returned.
     fn alarm(&mut self, outgoing: &mut Outgoing);
-    /// Polls the helper threads after a wakeup.
+    /// Polls the background threads after a wakeup.
     fn woken(&mut self, outgoing: &mut Outgoing);
     /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
     fn before_sending(&mut self, outgoing: &mut Outgoing);
-    /// Runs after every event, between sending short messages to replicas and sending cluster bus packets.
+    /// Runs after every event, once short messages have been written to the replication connections and before cluster bus
+    /// packets are sent.
     fn streams_flushed(&mut self, _outgoing: &mut Outgoing) {}
-    /// Returns whether an operation is waiting for the data cores to apply streamed commands. Merely advancing the replication
-    /// offset does not count.
+    /// Returns whether further work is waiting for the data cores to apply replicated or migrated commands. Returns false if
+    /// the only remaining step is to advance the replication offset.
     fn awaits_applies(&self) -> bool;
     /// Handles a new cluster bus link between `ip` and our address `local`.
     fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
@@ -114,7 +115,7 @@ pub trait ControlPlane {
     fn stream_opened(&mut self, link: replication::LinkId, outgoing: &mut Outgoing);
     /// Handles input on a replication connection.
     fn stream_received(&mut self, link: replication::LinkId, bytes: Bytes, outgoing: &mut Outgoing);
-    /// Handles commands from a connection that delivers frames.
+    /// Handles a frame of commands from a replication connection.
     fn stream_frame(&mut self, link: replication::LinkId, frame: QueuedFrame, outgoing: &mut Outgoing);
     /// Handles the completed write of `count` bytes to a replication connection.
     fn stream_sent(&mut self, link: replication::LinkId, count: usize, outgoing: &mut Outgoing);
@@ -130,11 +131,11 @@ pub trait ControlPlane {
 pub struct BusResources {
     /// The event handler.
     pub controller: Box<dyn ControlPlane>,
-    /// Shared with the data cores.
+    /// The commit log, shared with the data cores.
     pub group_commit: Arc<GroupCommit>,
-    /// This thread's ends of the mesh.
+    /// This thread's endpoint of the mesh.
     pub port: Endpoint<Message>,
-    /// Wakes the data cores, in their order.
+    /// The wakers of the data cores, indexed by core number.
     pub wakers: Vec<Waker>,
     /// Wakes this thread.
     pub waker: Waker,
@@ -146,7 +147,7 @@ pub struct BusResources {
     pub links: LinkSettings,
     /// One socket per handled signal. It receives a byte each time the signal is delivered.
     pub signals: Vec<(Signal, std::os::unix::net::UnixStream)>,
-    /// The backend of the data cores.
+    /// The I/O backend of the data cores.
     pub backend: ring::Backend,
     /// Whether to use epoll if this thread cannot set up io_uring.
     pub may_fall_back: bool,
@@ -160,6 +161,7 @@ struct Bus {
     /// Wakes this thread's own mesh task.
     own_waker: Waker,
     outgoing: Outgoing,
+    /// Messages that are waiting for room in a mesh queue.
     backlog: VecDeque<(ThreadId, Message)>,
     links: Links,
     streams: Streams,
@@ -239,13 +241,13 @@ fn create_runtime(resources: &BusResources) -> io::Result<Runtime> {
 /// Processes mesh messages until shutdown. `stream` is the `wake_socket` registered with the runtime.
 async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
     let descriptor = stream.as_fd().as_raw_fd();
-    let (mut rings, mut polled, mut is_busy) = ([0; 64], Instant::now(), false);
+    let (mut wake_bytes, mut polled_at, mut is_busy) = ([0; 64], Instant::now(), false);
     while !bus.borrow().controller.is_over() {
-        let sleeps = bus.borrow_mut().work();
+        let may_park = bus.borrow_mut().work();
         if bus.borrow().controller.is_over() {
             return;
         }
-        if !sleeps {
+        if !may_park {
             runtime::yield_if_needed().await;
             continue;
         }
@@ -255,11 +257,11 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             // Let tasks with pending output run before blocking.
             yield_now().await;
         }
-        if waits_briefly && short_wait::wait_for(descriptor, polled) {
+        if waits_briefly && short_wait::wait_for(descriptor, polled_at) {
             wake_socket.drain();
-        } else if stream.read(&mut rings).await.is_ok() {
-            polled = Instant::now();
-            is_busy = polled - idle_since < short_wait::MAX_WAIT;
+        } else if stream.read(&mut wake_bytes).await.is_ok() {
+            polled_at = Instant::now();
+            is_busy = polled_at - idle_since < short_wait::MAX_WAIT;
         } else {
             return;
         }
@@ -329,8 +331,8 @@ impl Bus {
         }
         self.controller.woken(&mut self.outgoing);
         self.send();
-        // A stream reader that is delaying its next read will wake this thread afterwards, so the data cores can skip their
-        // wakeups for applied batches.
+        // A stream reader that is delaying its next read will wake this thread when the delay expires. Until then, the data
+        // cores need not wake this thread to report the batches that they have applied.
         self.port.set_polling(self.streams.is_delaying() && !self.controller.awaits_applies());
         self.backlog.is_empty() && !self.streams.has_input() && self.port.prepare_park()
     }
@@ -400,10 +402,11 @@ impl Bus {
         }
     }
 
-    /// Sends messages and packets in the order in which they were produced. So no peer learns of a change before the data
-    /// cores, and no reply overtakes its command's packets, which a crash could then lose.
+    /// Sends mesh messages and cluster bus packets in the order in which they were produced. A change is therefore sent to the
+    /// data cores before it is sent to other nodes. Likewise, a command's packets are sent before its reply, so a crash cannot
+    /// lose them after the client has received the reply.
     ///
-    /// This never blocks: output to a full socket or mesh queue is sent later, as are pub/sub messages.
+    /// This never blocks: output for a full socket or mesh queue is sent later. Pub/sub packets are also deferred.
     fn send_in_order(&mut self) {
         let mut messages = std::mem::take(&mut self.outgoing.messages);
         let (mut rest, mut sent) = (messages.drain(..), 0);

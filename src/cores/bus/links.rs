@@ -3,9 +3,10 @@
 //! Each link is one task on the bus core, which connects, reads and writes until an error or a close. Events go to the
 //! [event loop](crate::cores::bus::driver), and the control plane sends [`LinkCommand`]s.
 //!
-//! Invariants: a link closed by command produces no more events; any other close is reported exactly once. Output is bounded per
-//! link, and input by the largest packet. A packet is written immediately if the socket has capacity; a pub/sub message waits for
-//! the link's task or for the next packet of another type.
+//! Invariants: a link closed by a `LinkCommand` produces no more events; any other close is reported exactly once. Each link
+//! has a limit on queued output, and its buffered input is bounded by the maximum packet size. A packet is written immediately
+//! if the socket has capacity. Pub/sub packets are the exception: they stay queued until the link's task runs or a packet of
+//! another type is sent.
 
 use crate::base::limits;
 use crate::cluster::wire::{Body, Packet, codec};
@@ -95,7 +96,7 @@ impl Links {
         }
     }
 
-    /// Closes the links that exceed the output limit.
+    /// Closes the links that exceed the output limit, and returns their IDs.
     pub fn close_overfull(&mut self) -> Vec<LinkId> {
         let limit = match self.settings.output_limit {
             0 => limits::MAX_LINK_OUTPUT,
@@ -120,9 +121,9 @@ impl Links {
         Some((id, self.add(id, Identity::accept_peer)))
     }
 
-    /// Registers a link. `begin` creates its session if TLS is on.
-    fn add(&mut self, id: LinkId, begin: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
-        let link = Rc::new(Link::new(Tls::new(self.settings.tls.as_ref().map(begin))));
+    /// Registers a link. `new_session` creates its session if TLS is on.
+    fn add(&mut self, id: LinkId, new_session: impl FnOnce(&Identity) -> Result<Session, Error>) -> Rc<Link> {
+        let link = Rc::new(Link::new(Tls::new(self.settings.tls.as_ref().map(new_session))));
         link.set_stall_timeout(self.settings.stall_timeout_ms);
         self.links.insert(id, link.clone());
         link
@@ -150,16 +151,17 @@ impl Links {
         });
     }
 
-    /// Queues a packet, unless the link is far over its limit and about to be closed.
+    /// Queues a packet. Drops it if the link's queue exceeds `MAX_LINK_OUTPUT`, because the next tick will close that link.
     fn send(&mut self, link: LinkId, packet: Arc<Packet>) {
         let Some(link) = self.links.get(&link).cloned() else { return };
-        // Pub/sub messages may wait for the link's task: batching doubles their throughput, and they need not survive a crash.
+        // Pub/sub packets stay queued for the link's task, because batching doubles their throughput and losing them in a crash
+        // is acceptable.
         let may_wait = matches!(packet.body, Body::Publish { .. });
         if link.queue.bytes() <= limits::MAX_LINK_OUTPUT {
             link.queue.push(link.tls.seal(self.encode(packet)));
         }
         if !may_wait && let Some(stream) = link.stream() {
-            link.queue.flush(|frame| stream.send_at_once(frame));
+            link.queue.flush(|frame| stream.try_send(frame));
         }
     }
 
@@ -197,7 +199,7 @@ pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
             Ok(stream) => serve_inbound(stream, listener.clone()),
             Err(error) if is_transient_accept_error(&error) => yield_now().await,
             Err(error) => {
-                // File descriptors are probably exhausted. Peers stay in the listen backlog.
+                // File descriptors are probably exhausted. Pending connections stay in the listen backlog until the retry.
                 log::warn!("Error accepting cluster node: {error}");
                 sleep(Duration::from_millis(100)).await;
             }
@@ -215,12 +217,13 @@ fn serve_inbound(stream: Connection, listener: impl Listener) {
 
 async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
     let local = ip_of(SockRef::from(&stream).local_addr()).unwrap_or_default();
-    let Ok((stream, input)) = link.open(stream).await.inspect_err(|error| report(ip, error)) else {
+    let Ok((stream, input)) = link.open(stream).await.inspect_err(|error| log_close_reason(ip, error)) else {
         return LinkEnd::Lost;
     };
     listener.opened(id, ip, &local);
     let read = async {
-        let result = read(&stream, input, id, ip, link, listener).await.inspect_err(|error| report(ip, error));
+        let result =
+            read(&stream, input, id, ip, link, listener).await.inspect_err(|error| log_close_reason(ip, error));
         // A TLS close_notify is reported as `ConnectionAborted`.
         result.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionAborted)
     };
@@ -233,7 +236,7 @@ async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: 
 }
 
 /// Logs why a link closed. Protocol and certificate errors are warnings.
-fn report(ip: &str, error: &io::Error) {
+fn log_close_reason(ip: &str, error: &io::Error) {
     let level = if error.kind() == io::ErrorKind::Other { log::Level::Warn } else { log::Level::Debug };
     log::log!(level, "Cluster bus link from or to {ip}: {error}");
 }

@@ -1,10 +1,12 @@
-//! The bus core's handles of replication and slot migration connections.
+//! The bus core's side of replication and slot migration connections.
 //!
-//! The payload is moved by [their own threads](crate::cores::stream). The bus core connects, closes, and reads the short replies of a
-//! peer that receives a stream. Events go to the [event loop](crate::cores::bus::driver), and the controller sends [`StreamCommand`]s.
+//! Each connection has [dedicated threads](crate::cores::stream) that transfer its payload. The bus core only opens and closes
+//! the connection and, on an outgoing stream, reads the peer's short replies. Events go to the [event
+//! loop](crate::cores::bus::driver), and the controller sends [`StreamCommand`]s.
 //!
-//! Invariants: a stream closed by command produces no more events; any other close is reported exactly once. A paused stream
-//! delivers no input, which applies backpressure. A short message is written during its event, if the socket has capacity.
+//! Invariants: a stream closed by `StreamCommand::Close` produces no more events; any other close is reported exactly once. A
+//! paused stream delivers no input, which applies backpressure. If the socket has capacity, a short message is written before
+//! the bus core handles its next event.
 
 use crate::base::ids::Db;
 use crate::base::limits;
@@ -88,7 +90,7 @@ pub(crate) struct Streams {
 struct Stream {
     /// Used only to wake or cancel the stream's task. It never holds frames.
     signal: SendQueue,
-    ends: OnceCell<Ends>,
+    handles: OnceCell<Handles>,
     paused: Cell<bool>,
     /// Set by [`StreamCommand::HoldAll`].
     held: Cell<bool>,
@@ -96,31 +98,31 @@ struct Stream {
     is_dirty: Cell<bool>,
 }
 
-/// An open connection.
-struct Ends {
+/// The transport, writer and reader of an open connection. Only an incoming stream has a reader.
+struct Handles {
     transport: Arc<Transport>,
     writer: Arc<Writer>,
     reader: Option<Arc<Reader>>,
 }
 
-impl Ends {
+impl Handles {
     fn close(&self) {
         self.reader.iter().for_each(|reader| reader.close());
         self.writer.close();
     }
 
-    /// Starts the threads of a connection. `first` is the input already received, or `None` for an outgoing stream.
+    /// Starts the threads of a connection. `initial_input` is the input already received, or `None` for an outgoing stream.
     fn start(
         link: LinkId,
         transport: Transport,
-        first: Option<Vec<u8>>,
+        initial_input: Option<Vec<u8>>,
         commit: &Arc<GroupCommit>,
-    ) -> io::Result<Ends> {
+    ) -> io::Result<Handles> {
         let transport = Arc::new(transport);
         let writer = Writer::start(link, transport.clone(), commit.clone())?;
-        let reader = first.map(|first| Reader::start(transport.clone(), first, commit.clone()));
+        let reader = initial_input.map(|initial_input| Reader::start(transport.clone(), initial_input, commit.clone()));
         let reader = reader.transpose().inspect_err(|_| writer.close())?;
-        Ok(Ends { transport, writer, reader })
+        Ok(Handles { transport, writer, reader })
     }
 }
 
@@ -130,7 +132,7 @@ impl Stream {
     }
 
     fn reader(&self) -> Option<&Reader> {
-        self.ends.get()?.reader.as_deref()
+        self.handles.get()?.reader.as_deref()
     }
 
     fn set(&self, flag: &Cell<bool>, value: bool) {
@@ -139,7 +141,7 @@ impl Stream {
     }
 
     fn flush(&self) -> Option<usize> {
-        let writer = &self.ends.get().filter(|_| self.is_dirty.take())?.writer;
+        let writer = &self.handles.get().filter(|_| self.is_dirty.take())?.writer;
         writer.flush();
         Some(writer.take_sent())
     }
@@ -147,12 +149,12 @@ impl Stream {
     fn close(&self) {
         self.flush();
         self.signal.close();
-        self.ends.get().into_iter().for_each(Ends::close);
+        self.handles.get().into_iter().for_each(Handles::close);
     }
 
-    /// Reads the peer's replies on an outgoing stream, until that fails.
+    /// Reads the peer's replies on an outgoing stream, until a read fails or the stream is closed.
     async fn read_replies(&self, link: LinkId, connection: Connection, listener: &impl Listener) -> io::Result<()> {
-        let Some(Ends { transport, .. }) = self.ends.get() else { return Ok(()) };
+        let Some(Handles { transport, .. }) = self.handles.get() else { return Ok(()) };
         let (socket, mut wire) = (SharedStream::new(connection), vec![0; limits::LINK_READ]);
         while !self.signal.is_closed() {
             let count = socket.read(&mut wire).await?;
@@ -184,20 +186,22 @@ impl Streams {
             }
             StreamCommand::Send(link, bytes) => {
                 let stream = self.all.get(&link)?;
-                stream.ends.get()?.writer.queue(bytes);
+                stream.handles.get()?.writer.queue(bytes);
                 stream.is_dirty.set(true);
             }
-            StreamCommand::Spool(link, options) => self.all.get(&link)?.ends.get()?.writer.clone().start_spool(options),
+            StreamCommand::Spool(link, options) => {
+                self.all.get(&link)?.handles.get()?.writer.clone().start_spool(options)
+            }
             StreamCommand::Follow(link) => {
                 let stream = self.all.get(&link)?;
-                let writer = stream.ends.get()?.writer.clone();
+                let writer = stream.handles.get()?.writer.clone();
                 // Flush first: once the writer's queue is empty, the replication stream can be sent without waking the writer
                 // thread.
                 writer.flush();
                 self.commit.commit(Effort::Send, |log| log.attach(link, writer));
             }
-            StreamCommand::StartFraming(link, framing, db, first) => {
-                self.all.get(&link)?.reader()?.start_framing(framing, db, first)
+            StreamCommand::StartFraming(link, framing, db, initial_input) => {
+                self.all.get(&link)?.reader()?.start_framing(framing, db, initial_input)
             }
             StreamCommand::Reframe(link, framing) => self.all.get(&link)?.reader()?.reframe(framing),
             StreamCommand::Pause(link, paused) => {
@@ -205,7 +209,7 @@ impl Streams {
                 self.has_input |= !paused;
             }
             StreamCommand::SetStallTimeout(link, ms) => {
-                let socket = self.all.get(&link)?.ends.get()?.transport.socket();
+                let socket = self.all.get(&link)?.handles.get()?.transport.socket();
                 if let Err(error) = socket.set_tcp_user_timeout(ms.map(Duration::from_millis)) {
                     log::debug!("Setting TCP_USER_TIMEOUT failed: {error}");
                 }
@@ -228,11 +232,12 @@ impl Streams {
 
     /// Returns the number of queued bytes that each writer thread has sent since the last call.
     pub fn take_sent(&self) -> Vec<(LinkId, usize)> {
-        let sent = self.all.iter().filter_map(|(link, stream)| Some((*link, stream.ends.get()?.writer.take_sent())));
+        let sent = self.all.iter().filter_map(|(link, stream)| Some((*link, stream.handles.get()?.writer.take_sent())));
         sent.filter(|(_, count)| *count > 0).collect()
     }
 
-    /// Returns at most one input per incoming stream. The resulting stream commands must be executed before the next call.
+    /// Returns at most one input per incoming stream. Any stream commands that the controller issues in response must be
+    /// executed before the next call.
     pub fn take_input(&mut self) -> Vec<(LinkId, Input)> {
         self.has_input = false;
         let readable = self.all.iter().filter(|(_, stream)| stream.is_readable());
@@ -244,12 +249,13 @@ impl Streams {
         inputs.collect()
     }
 
-    /// Returns whether [`take_input`](Self::take_input) has to be called without a wakeup.
+    /// Returns whether input may be pending for which no wakeup will arrive. If so, call [`take_input`](Self::take_input)
+    /// before parking.
     pub fn has_input(&self) -> bool {
         self.has_input
     }
 
-    /// Returns whether a reader will wake the bus core shortly.
+    /// Returns whether a reader is delaying its next read, and will therefore wake the bus core shortly.
     pub fn is_delaying(&self) -> bool {
         self.all.values().filter_map(|stream| stream.reader()).any(Reader::is_delaying)
     }
@@ -274,18 +280,19 @@ impl Streams {
         let (commit, events) = (self.commit.clone(), listener.clone());
         self.spawn(link, Stream::default(), listener, async move |stream| {
             let (mut connection, tls) = (dial.await?, Tls::new(identity.map(|identity| identity.connect())));
-            let first = tls.handshake(&mut connection).await?;
+            let initial_input = tls.handshake(&mut connection).await?;
             let transport = Transport::new(connection.as_fd().try_clone_to_owned()?.into(), tls.into_session());
-            let ends = Ends::start(link, transport, (direction == Direction::In).then(|| first.clone()), &commit)?;
-            stream.ends.get_or_init(|| ends);
+            let handles =
+                Handles::start(link, transport, (direction == Direction::In).then(|| initial_input.clone()), &commit)?;
+            stream.handles.get_or_init(|| handles);
             events.stream_opened(link);
             if direction == Direction::In {
                 connection.deregister();
                 commit.wake_bus();
                 return Ok(());
             }
-            if !first.is_empty() {
-                events.stream_received(link, first.into());
+            if !initial_input.is_empty() {
+                events.stream_received(link, initial_input.into());
             }
             stream.read_replies(link, connection, &events).await
         });
@@ -295,8 +302,8 @@ impl Streams {
         let (stream, events) = (Stream::default(), listener.clone());
         let replies = (direction == Direction::Out).then(|| transport.socket().try_clone()).transpose();
         let started = replies.and_then(|replies| {
-            let ends = Ends::start(link, transport, (direction == Direction::In).then(Vec::new), &self.commit)?;
-            stream.ends.get_or_init(|| ends);
+            let handles = Handles::start(link, transport, (direction == Direction::In).then(Vec::new), &self.commit)?;
+            stream.handles.get_or_init(|| handles);
             Ok(replies)
         });
         self.spawn(link, stream, listener, async move |stream| match started? {

@@ -30,7 +30,7 @@ pub(super) enum Runtime {
 }
 
 impl Runtime {
-    /// Call this only where io_uring is known to work: glommio panics otherwise.
+    /// Creates a glommio runtime. Call this only where io_uring is known to work: glommio panics otherwise.
     pub fn on_uring() -> io::Result<Runtime> {
         Ok(Runtime::Glommio(LocalExecutorBuilder::default().name("bus").io_memory(FILE_BUFFERS).make()?))
     }

@@ -1,6 +1,6 @@
-//! The output queue of one connection, consumed by its task or by a flush. Both run on the bus core.
+//! The output queue of one connection. Frames are removed by the connection's task or by `flush`, both on the bus core.
 //!
-//! Invariant: `bytes` counts the queued frames, plus the task's frame until it is completely written.
+//! Invariant: `bytes` is the total size of the queued frames, plus the size of the frame that the task is writing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -53,7 +53,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         self.frames.borrow_mut().pop_front().filter(|_| !self.is_closed())
     }
 
-    /// Runs `task` unless the queue is closed first.
+    /// Runs `task` and returns its result. If the queue is closed first, cancels `task` and returns `None`.
     pub async fn unless_closed<T>(&self, task: impl Future<Output = T>) -> Option<T> {
         let closed = async {
             self.until(|| self.is_closed()).await;
@@ -62,7 +62,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         futures_lite::future::or(async { Some(task.await) }, closed).await
     }
 
-    /// Suspends the connection's task until `condition` holds. It is checked after each [`wake`](Self::wake).
+    /// Suspends the connection's task until `condition` holds. The condition is checked after each [`wake`](Self::wake).
     pub fn until(&self, condition: impl Fn() -> bool) -> impl Future<Output = ()> {
         poll_fn(move |context| {
             if condition() {
@@ -81,7 +81,8 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
 }
 
 impl SendQueue {
-    /// Passes frames to `send` until a short write. Sends nothing while the connection's task is writing a frame.
+    /// Passes queued frames to `send`, which returns the number of bytes written, and stops at the first partial write. Sends
+    /// nothing while the connection's task is writing a frame.
     pub fn flush(&self, mut send: impl FnMut(&[u8]) -> usize) {
         let mut frames = self.frames.borrow_mut();
         while let Some(frame) = frames.pop_front_if(|_| !self.is_writing.get()) {

@@ -1,19 +1,19 @@
 //! A short `epoll_wait` before the bus core parks in glommio.
 //!
-//! On a replica, or with an `ack-policy`, nearly every iteration of a data core wakes the bus core. Parking in glommio takes several
-//! system calls, including a `membarrier` that interrupts every core. A readable socket ends the short wait immediately;
-//! timers and blocked writers are delayed by at most twice [`MAX_WAIT`].
+//! On a replica, or with an `ack-policy`, nearly every turn of a data core wakes the bus core. Parking in glommio takes several
+//! system calls, including a `membarrier` that interrupts every core. A readable socket ends the short wait immediately; timers
+//! and blocked writers are delayed by at most twice [`MAX_WAIT`].
 
 use rustix::event::{Timespec, epoll};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
-/// The limit on one wait, and on the time since glommio last polled.
+/// The maximum duration of one short wait. Also, no short wait starts once this much time has passed since glommio last polled.
 pub(super) const MAX_WAIT: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// An epoll set of this thread's glommio sockets. Without it there are no short waits.
+    /// An epoll set of this thread's glommio sockets. `None` if it could not be created, which disables short waits.
     static SOCKETS: Option<OwnedFd> = epoll::create(epoll::CreateFlags::CLOEXEC).ok();
 }
 
@@ -29,11 +29,12 @@ pub(super) fn unwatch(socket: impl AsFd) {
     let _ = SOCKETS.with(|sockets| sockets.as_ref().map(|all| epoll::delete(all, socket)));
 }
 
-/// Waits for input, unless glommio was last `polled` too long ago. Returns whether only `wanted` is readable.
-pub(super) fn wait_for(wanted: RawFd, polled: Instant) -> bool {
+/// Waits up to `MAX_WAIT` for input, and returns whether `wanted` is the only readable socket. Returns false immediately if
+/// glommio's last poll, at `polled_at`, was at least `MAX_WAIT` ago.
+pub(super) fn wait_for(wanted: RawFd, polled_at: Instant) -> bool {
     let (mut events, time) = ([MaybeUninit::uninit(); 2], Timespec::try_from(MAX_WAIT).unwrap_or_default());
     SOCKETS.with(|sockets| {
-        let Some(all) = sockets.as_ref().filter(|_| polled.elapsed() < MAX_WAIT) else { return false };
+        let Some(all) = sockets.as_ref().filter(|_| polled_at.elapsed() < MAX_WAIT) else { return false };
         matches!(epoll::wait(all, &mut events, Some(&time)), Ok(([only], _)) if { only.data }.u64() == wanted as u64)
     })
 }

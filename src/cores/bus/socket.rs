@@ -1,4 +1,4 @@
-//! Sockets of the bus core: connecting, socket options, and non-blocking sends from outside their tasks.
+//! Sockets of the bus core: connecting, socket options, and non-blocking sends that bypass a socket's task.
 
 use super::dns::resolve;
 use super::runtime::{Connection, sleep, timeout};
@@ -14,7 +14,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-fn try_send(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
+fn send_nonblocking(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     if bytes.len() > Threshold::SentAtOnce.get() {
         return Ok(0);
     }
@@ -35,11 +35,13 @@ impl SharedStream {
         SharedStream { stream: RefCell::new(stream), end: OnceCell::new() }
     }
 
-    pub fn send_at_once(&self, bytes: &[u8]) -> usize {
-        self.record_error(try_send(&*self.stream.borrow(), bytes)).unwrap_or(0)
+    /// Sends without blocking. Returns the number of bytes written, or 0 on error.
+    pub fn try_send(&self, bytes: &[u8]) -> usize {
+        self.record_error(send_nonblocking(&*self.stream.borrow(), bytes)).unwrap_or(0)
     }
 
-    /// Returns whether the connection ended with a FIN from the peer. Writing after that gives EPIPE, not ECONNRESET.
+    /// Returns whether the peer closed the connection with a FIN. EPIPE also indicates this, because a write after a FIN fails
+    /// with EPIPE rather than ECONNRESET.
     pub fn was_closed_by_peer(&self) -> bool {
         matches!(self.end.get(), Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe))
     }
@@ -80,12 +82,13 @@ impl SharedStream {
 
 /// Connects to an address or host name. As in Redis, a source address that cannot be bound is ignored.
 pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io::Result<Connection> {
-    // The kernel repeats a SYN after a second and then backs off. A new socket every two seconds keeps the SYNs a second apart.
-    const ATTEMPT: Duration = Duration::from_secs(2);
-    const ATTEMPTS: usize = 60;
-    for _ in 0..ATTEMPTS {
+    // The kernel retransmits a SYN after one second, and then at growing intervals. Retrying with a new socket every two
+    // seconds keeps the SYNs one second apart.
+    const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+    const MAX_ATTEMPTS: usize = 60;
+    for _ in 0..MAX_ATTEMPTS {
         let addresses = resolve(&host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect::<Vec<_>>();
-        match timeout(ATTEMPT, connect_to_any(&addresses, source)).await {
+        match timeout(ATTEMPT_TIMEOUT, connect_to_any(&addresses, source)).await {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
             result => return result,
         }
@@ -94,7 +97,7 @@ pub(crate) async fn dial(host: String, port: u16, source: Option<IpAddr>) -> io:
 }
 
 /// Races the addresses as in RFC 8305: the next attempt starts when the previous one has failed or is slow. If all fail, returns
-/// the error of the first.
+/// the first address's error.
 async fn connect_to_any(addresses: &[SocketAddr], source: Option<IpAddr>) -> io::Result<Connection> {
     const HEAD_START: Duration = Duration::from_millis(250);
     let [address, others @ ..] = addresses else { return Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) };
@@ -136,8 +139,8 @@ async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<Conn
 
 /// Returns the keepalive settings that detect a dead peer on an idle connection.
 pub fn keepalive() -> TcpKeepalive {
-    const SECONDS: Duration = Duration::from_secs(30);
-    TcpKeepalive::new().with_time(SECONDS).with_interval(SECONDS / 3)
+    const IDLE_TIME: Duration = Duration::from_secs(30);
+    TcpKeepalive::new().with_time(IDLE_TIME).with_interval(IDLE_TIME / 3)
 }
 
 /// Formats the IP address of a TCP socket's local or remote end.

@@ -19,7 +19,7 @@ impl Tls {
         Tls(session.map(|session| session.map(RefCell::new)))
     }
 
-    /// Returns the session, for another thread.
+    /// Returns the session, so that it can be moved to another thread.
     pub fn into_session(self) -> Option<Session> {
         self.0?.ok().map(RefCell::into_inner)
     }

@@ -1,10 +1,11 @@
 //! Accepts or rejects new connections, and assigns them to cores.
 //!
-//! Only core 0 polls the shared ports, so that a connection wakes one thread. During a burst, all cores accept from them.
+//! Only core 0 polls the ports that all cores share, so that a new connection wakes only one thread. During a burst of
+//! connections, core 0 asks the other cores to accept from those ports too.
 
 use super::{ACCEPT_TOKEN, DataCore};
 use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::acceptor::{AT_ONCE, accept, is_spare};
+use crate::cores::acceptor::{MAX_ACCEPTS, accept, is_reserved_descriptor};
 use crate::cores::sockets::client_of;
 use crate::data::plane::Plane;
 use crate::data::plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
@@ -14,7 +15,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-const FULL: &str = "-ERR max number of clients reached\r\n";
+const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
 impl DataCore {
     /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
@@ -30,11 +31,13 @@ impl DataCore {
     pub(super) fn accept_pending(&mut self) {
         let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
         let result = self.acceptor.for_each_listener(|listener, kind| {
-            // Each queued `Message::Accept` holds a reference to the listener, so its reference count bounds the requests for
-            // help.
-            let may_ask = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
-            let most = if may_ask { Threshold::AcceptBurst.get() } else { AT_ONCE };
-            if accept(listener, most, |fd| new.extend(screen(&mut self.plane, fd, kind)))? && may_ask {
+            // Limit the number of pending `Message::Accept` requests. Each holds a reference to the listener, so the reference
+            // count shows how many there are.
+            let may_request_help = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
+            let max_count = if may_request_help { Threshold::AcceptBurst.get() } else { MAX_ACCEPTS };
+            if accept(listener, max_count, |fd| new.extend(reject_if_reserved(&mut self.plane, fd, kind)))?
+                && may_request_help
+            {
                 let requests = (1..cores as u16).map(|core| (ThreadId(core), Message::Accept(listener.clone(), kind)));
                 self.plane.outbox.queue().extend(requests);
             }
@@ -51,16 +54,20 @@ impl DataCore {
         new.into_iter().for_each(|(fd, kind)| self.accepted(kind, fd));
     }
 
-    /// Accepts a share of a burst on one of core 0's listeners.
+    /// Accepts connections from one of core 0's listeners, to help that core during a burst.
     pub(super) fn help_accept(&mut self, listener: &OwnedFd, kind: ListenerKind) {
         RarePath::AcceptShared.reached();
         // Ignore an accept error here: core 0 gets the same error, and handles it.
-        _ = accept(listener, (AT_ONCE / self.plane.options.owners.active()).max(Threshold::AcceptBurst.get()), |fd| {
-            screen(&mut self.plane, fd, kind).into_iter().for_each(|(fd, kind)| self.accepted(kind, fd))
-        });
+        _ = accept(
+            listener,
+            (MAX_ACCEPTS / self.plane.options.owners.active()).max(Threshold::AcceptBurst.get()),
+            |fd| {
+                reject_if_reserved(&mut self.plane, fd, kind).into_iter().for_each(|(fd, kind)| self.accepted(kind, fd))
+            },
+        );
     }
 
-    /// Serves a connection here, or assigns it round-robin.
+    /// Assigns a new connection to a core: round-robin if it arrived on a shared port, and otherwise to this core.
     fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
         let (new, options) = (describe(fd, kind), &self.plane.options);
         if !kind.is_shared {
@@ -82,7 +89,7 @@ impl DataCore {
         self.adopt(new);
     }
 
-    /// Updates this core's part of the node's client count.
+    /// Updates this core's contribution to the node-wide client count.
     pub(super) fn report_client_count(&mut self) {
         let clients = self.plane.clients.len();
         self.plane.options.common.admitted.replace(std::mem::replace(&mut self.clients_counted, clients), clients);
@@ -95,12 +102,12 @@ impl DataCore {
             return;
         }
         let settings = &self.plane.settings;
-        let room = self.plane.clients.len() < settings.maxclients;
-        let Some(socket) = room.then(|| self.sockets.open()).flatten() else { return self.refuse_as_full(new) };
+        let has_room = self.plane.clients.len() < settings.maxclients;
+        let Some(socket) = has_room.then(|| self.sockets.open()).flatten() else { return self.refuse_as_full(new) };
         let number = new.fd.as_raw_fd();
         let keepalive = settings.tcp_keepalive;
-        prepare(&new.fd, keepalive);
-        if !self.put_into_ring(socket, new.fd) {
+        set_tcp_options(&new.fd, keepalive);
+        if !self.register_with_ring(socket, new.fd) {
             return;
         }
         if new.ends.tls && !self.secure.accept(socket) {
@@ -113,17 +120,17 @@ impl DataCore {
 
     fn refuse_as_full(&mut self, new: NewClient) {
         self.plane.stats.counters.rejected_connections += 1;
-        refuse(new, FULL);
+        refuse(new, MAX_CLIENTS_ERROR);
     }
 
     /// Registers a descriptor with the ring. On failure, closes the socket and returns false.
-    pub(super) fn put_into_ring(&mut self, socket: Socket, fd: OwnedFd) -> bool {
+    pub(super) fn register_with_ring(&mut self, socket: Socket, fd: OwnedFd) -> bool {
         if !self.ring.can_install() {
             self.handoffs.keep(socket, &fd);
         }
         let Err(error) = self.ring.adopt(socket, fd) else { return true };
         log::warn!("Failed to register a connection with the ring: {error}");
-        self.handoffs.take_spare(socket);
+        self.handoffs.take_duplicate(socket);
         self.sockets.close(&mut self.ring, socket);
         false
     }
@@ -131,12 +138,12 @@ impl DataCore {
 
 /// Rejects a connection that uses one of the reserved `SPARE_DESCRIPTORS`. Call this before the next accept, or a burst of
 /// connections would use them all.
-fn screen(plane: &mut Plane, fd: OwnedFd, kind: ListenerKind) -> Option<(OwnedFd, ListenerKind)> {
-    if !is_spare(&fd) {
+fn reject_if_reserved(plane: &mut Plane, fd: OwnedFd, kind: ListenerKind) -> Option<(OwnedFd, ListenerKind)> {
+    if !is_reserved_descriptor(&fd) {
         return Some((fd, kind));
     }
     plane.stats.counters.rejected_connections += 1;
-    refuse(describe(fd, kind), FULL);
+    refuse(describe(fd, kind), MAX_CLIENTS_ERROR);
     None
 }
 
@@ -145,7 +152,7 @@ pub(super) fn is_protected(plane: &Plane, local: bool) -> bool {
     plane.settings.protected_mode && plane.access.users().default_user().is_without_password() && !local
 }
 
-/// Closes a rejected connection, sending the reason unless it expects TLS.
+/// Closes a rejected connection. Sends `reason` first, unless the client expects TLS.
 fn refuse(new: NewClient, reason: &str) {
     use std::io::Write;
     if new.ends.tls {
@@ -156,7 +163,7 @@ fn refuse(new: NewClient, reason: &str) {
     let _ = stream.write_all(reason.as_bytes());
 }
 
-pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
+pub(super) fn set_tcp_options(fd: &OwnedFd, keepalive: u32) {
     let socket = socket2::SockRef::from(fd);
     let _ = socket.set_tcp_nodelay(true);
     if keepalive > 0 {
@@ -170,18 +177,18 @@ pub(super) fn prepare(fd: &OwnedFd, keepalive: u32) {
     }
 }
 
-/// Looks up a connection's endpoints.
+/// Builds a `NewClient` with the connection's local and remote addresses.
 fn describe(fd: OwnedFd, ListenerKind { is_shared, tls, is_proxied }: ListenerKind) -> NewClient {
     let socket = socket2::SockRef::from(&fd);
     let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
-    let (peer, here) = (name(socket.peer_addr()), name(socket.local_addr()));
+    let (peer, local_address) = (name(socket.peer_addr()), name(socket.local_addr()));
     let local = peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
     let unix = socket.local_addr().ok().and_then(|address| Some(address.as_pathname()?.display().to_string()));
     let text = |address: Option<std::net::SocketAddr>| match address {
         Some(address) => std::net::SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
         None => format!("{}:0", unix.as_deref().unwrap_or("?")),
     };
-    let (addr, laddr) = (text(peer), text(here));
+    let (addr, laddr) = (text(peer), text(local_address));
     let ipv6 = peer.is_some_and(|peer| peer.ip().to_canonical().is_ipv6());
     NewClient { fd, ends: Ends { addr, laddr, tls, ipv6, local, is_core_port: !is_shared, is_proxied } }
 }

@@ -7,7 +7,7 @@ use crate::replication::sequencer::batch::Prepared;
 use smallvec::SmallVec;
 
 impl DataCore {
-    /// Submits this turn's log batches and confirmation requests, and tells the reply gate which batches are committed.
+    /// Submits this turn's log batches and confirmation requests, and reports committed batches to the reply gate.
     pub(super) fn commit(&mut self) {
         let (core, made_ms) = (self.plane.core(), self.plane.now.mono_ns / 1_000_000);
         let (mut batches, mut requests, mut number) = (SmallVec::<[Prepared; 1]>::new(), Vec::new(), None);
@@ -25,7 +25,7 @@ impl DataCore {
             }
         }
         if number.is_some() || !requests.is_empty() {
-            // Fsync on this thread only when serving a single client, because it would delay any other work.
+            // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
             let is_alone = self.inputs == 1 && self.completions.is_empty() && self.uncommitted.is_empty();
             let position = self.group_commit.commit(if is_alone { Effort::Sync } else { Effort::Write }, |log| {
                 batches.into_iter().for_each(|batch| log.submit(batch));
@@ -39,7 +39,7 @@ impl DataCore {
         }
     }
 
-    /// Returns the next position whose commit releases replies.
+    /// Returns the log position of this core's oldest uncommitted batch, or `None` if no replies are waiting for a commit.
     pub(super) fn awaited_position(&self) -> Option<u64> {
         let &(first, _) = self.uncommitted.front()?;
         let has_replies = self.reply_gate.oldest_ns().is_some() || !self.plane.output.replies.segments.is_empty();

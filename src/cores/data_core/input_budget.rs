@@ -1,7 +1,7 @@
 //! Limits bulk input per turn, so that heavy senders do not starve other clients.
 //!
-//! Only full receive buffers count. Above the limit, all completions of their sockets are deferred to the next turn, in
-//! order.
+//! *Bulk input* is input that fills a whole receive buffer. Once the limit is reached, each further full buffer is deferred to
+//! the next turn. Later input from the same socket is deferred too, which preserves its order.
 
 use crate::base::limits;
 use crate::ring::{Completion, Socket};
@@ -10,14 +10,15 @@ use std::collections::VecDeque;
 /// The current turn's bulk input and deferred completions.
 #[derive(Default)]
 pub struct InputBudget {
-    /// Bytes in full buffers.
+    /// The number of bytes of bulk input admitted in this turn.
     bulk: usize,
-    sockets: Vec<Socket>,
-    later: Vec<Completion>,
+    deferred_sockets: Vec<Socket>,
+    deferred: Vec<Completion>,
 }
 
 impl InputBudget {
-    /// Returns the completion, or defers it. A buffer is full at `buffer_size` bytes.
+    /// Returns the completion if it may be handled in this turn. Otherwise defers it and returns `None`. `buffer_size` is the
+    /// size of a full receive buffer.
     #[inline(always)]
     pub fn admit(&mut self, completion: Completion, buffer_size: usize) -> Option<Completion> {
         if self.bulk >= limits::BULK_INPUT_PER_TURN {
@@ -35,20 +36,20 @@ impl InputBudget {
             Completion::Received(socket, ..)
             | Completion::ReceiveEnded(socket, _)
             | Completion::Installed(socket, _)
-                if self.sockets.contains(&socket) => {}
-            Completion::Received(socket, _, length) if length == buffer_size => self.sockets.push(socket),
+                if self.deferred_sockets.contains(&socket) => {}
+            Completion::Received(socket, _, length) if length == buffer_size => self.deferred_sockets.push(socket),
             _ => return Some(completion),
         }
-        self.later.push(completion);
+        self.deferred.push(completion);
         None
     }
 
-    /// Prepends the deferred completions to the next turn's.
+    /// Resets the budget, and moves the deferred completions to the front of `completions` for the next turn.
     #[inline(always)]
     pub fn end_turn(&mut self, completions: &mut VecDeque<Completion>) {
         if std::mem::take(&mut self.bulk) >= limits::BULK_INPUT_PER_TURN {
-            self.sockets.clear();
-            self.later.drain(..).rev().for_each(|completion| completions.push_front(completion));
+            self.deferred_sockets.clear();
+            self.deferred.drain(..).rev().for_each(|completion| completions.push_front(completion));
         }
     }
 }

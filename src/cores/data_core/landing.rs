@@ -1,7 +1,8 @@
-//! Receives long arguments of non-TLS clients in place ([`Ring::receive_into`](crate::ring::Ring)).
+//! *Landing*: receives a non-TLS client's long argument directly into the argument's own buffer
+//! ([`Ring::receive_into`](crate::ring::Ring)).
 //!
-//! A multishot receive drains the socket before its data is parsed. It is therefore cancelled when a long argument starts, and
-//! rearmed after the first received buffer that is not part of a long argument.
+//! A multishot receive would drain the socket into the ring's buffers before the data is parsed. That receive is therefore
+//! cancelled when a long argument starts, and rearmed after the first received buffer that is not part of a long argument.
 
 use super::DataCore;
 use crate::base::limits;
@@ -9,7 +10,8 @@ use crate::cores::sockets::client_of;
 use crate::ring::{Landing, Socket};
 
 impl DataCore {
-    /// Cancels the multishot receive after a full buffer if much of a long argument is missing.
+    /// Cancels the multishot receive if a large part of a long argument has yet to arrive. Called after a receive has filled
+    /// its buffer.
     pub(super) fn look_for_long_argument(&mut self, socket: Socket) {
         if self.may_land(socket) && self.plane.awaits_long_argument(client_of(socket)) {
             self.sockets.expect_long(&mut self.ring, socket);
@@ -19,13 +21,13 @@ impl DataCore {
     /// Rearms a client's receive.
     pub(super) fn receive_more(&mut self, socket: Socket) {
         let may_land = self.may_land(socket);
-        let lend = || may_land.then(|| self.plane.lend_long_argument(client_of(socket))).flatten();
-        self.sockets.receive_or_land(&mut self.ring, socket, lend);
+        let take_buffer = || may_land.then(|| self.plane.lend_long_argument(client_of(socket))).flatten();
+        self.sockets.receive_or_land(&mut self.ring, socket, take_buffer);
     }
 
-    /// Returns a long argument's buffer to its client.
+    /// Handles a completed direct receive by passing the long argument's buffer back to the plane.
     pub(super) fn landed(&mut self, socket: Socket, mut landing: Box<Landing>) {
-        self.policy.activity.saw(socket.slot);
+        self.policy.activity.record_input(socket.slot);
         let bytes = std::mem::take(&mut landing.bytes);
         self.plane.long_argument_landed(client_of(socket), bytes, landing.tail(), &self.bump);
     }

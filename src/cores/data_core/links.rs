@@ -1,9 +1,9 @@
 //! The sockets of a core's [`links`](crate::data::plane::links) to other nodes. They use the same ring as client sockets.
 
 use super::DataCore;
-use super::admission::prepare;
+use super::admission::set_tcp_options;
 use crate::base::hash::HashMap;
-use crate::cores::acceptor::is_spare;
+use crate::cores::acceptor::is_reserved_descriptor;
 use crate::cores::sockets::shrink_buffers;
 use crate::data::plane::links::{LinkId, Order};
 use crate::ring::{Completion, Socket};
@@ -61,7 +61,7 @@ impl DataCore {
                 Order::Close(link) => {
                     let Some((socket, _)) = self.links.sockets.remove(&link) else { continue };
                     self.links.links.remove(&socket);
-                    self.handoffs.take_spare(socket);
+                    self.handoffs.take_duplicate(socket);
                     self.sockets.close(&mut self.ring, socket);
                 }
             }
@@ -73,7 +73,7 @@ impl DataCore {
         let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;
         let stream = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
-        if is_spare(&stream) {
+        if is_reserved_descriptor(&stream) {
             return Err(io::Error::other("too many open files: raise ulimit -n"));
         }
         if self.links.tiny_io {
@@ -84,8 +84,8 @@ impl DataCore {
             _ => stream.set_nonblocking(false)?,
         }
         let fd = OwnedFd::from(stream);
-        prepare(&fd, self.plane.settings.tcp_keepalive);
-        let socket = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd));
+        set_tcp_options(&fd, self.plane.settings.tcp_keepalive);
+        let socket = self.sockets.open().filter(|socket| self.register_with_ring(*socket, fd));
         let socket = socket.ok_or_else(|| io::Error::other("this core has reached its socket limit"))?;
         self.links.sockets.insert(link, (socket, session));
         self.links.links.insert(socket, link);

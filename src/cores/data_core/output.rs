@@ -37,7 +37,7 @@ impl DataCore {
                 client.answered_ns = u64::MAX;
             }
         }
-        self.note_gated(&out);
+        self.join_fsync_group(&out);
         self.reply_gate.replies(awaited, out, self.plane.now.mono_ns);
     }
 
@@ -47,28 +47,28 @@ impl DataCore {
         // Do not sleep if completions are queued: an earlier send in this turn may have reaped the one that would wake this core.
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
-        self.ring.completions(&mut self.fresh)?;
+        self.ring.completions(&mut self.reaped)?;
         let (overflows, counters) = (self.ring.take_overflows(), &mut self.plane.stats.counters);
         counters.submission_overflows += overflows.submissions;
         counters.completion_overflows += overflows.completions;
         counters.receive_buffer_shortages += overflows.buffers;
-        let mut fresh = std::mem::take(&mut self.fresh);
-        for completion in fresh.drain(..) {
+        let mut reaped = std::mem::take(&mut self.reaped);
+        for completion in reaped.drain(..) {
             match completion {
                 Completion::SendShort(index, result) => self.sent_short(index, result),
                 other => self.completions.push_back(other),
             }
         }
-        self.fresh = fresh;
+        self.reaped = reaped;
         self.send_buffer.clear_sends();
         self.close_finished();
         self.begin_relocations();
         Ok(())
     }
 
-    /// Returns whether a close or handoff follows this turn's replies, in which case the core must not sleep.
+    /// Returns whether a client will be closed or handed off once this turn's replies are sent. If so, the core must not sleep.
     #[inline]
-    pub(super) fn has_finished(&self) -> bool {
+    pub(super) fn has_finished_clients(&self) -> bool {
         let is_done =
             |client: &&ClientRef| self.plane.clients.get(**client).is_some() && self.plane.may_close(client.index);
         let closing = self.plane.output.closing.iter().filter(is_done).copied();
@@ -76,7 +76,8 @@ impl DataCore {
         finished.any(|client| !self.reply_gate.has_replies_for(client))
     }
 
-    /// Plans a send for each segment, or appends it to a busy socket's backlog.
+    /// Plans a send for each segment (one client's range of the reply buffer). If the client's socket is busy, appends the
+    /// segment to the client's backlog instead.
     fn plan_sends(&mut self) {
         self.plane.output.replies.close();
         std::mem::swap(&mut self.plane.output.replies.bytes, &mut self.send_buffer.bytes);
@@ -113,7 +114,8 @@ impl DataCore {
         self.plane.output.replies.segments.clear();
     }
 
-    /// Sends a segment for a client that has attachments (long strings sent by reference), in this turn if they are small enough.
+    /// Sends a segment for a client that has attachments (long strings sent by reference). If the socket is idle and the
+    /// attachments are small enough, the segment joins this turn's sends. Otherwise it goes through the client's backlog.
     /// `attached` is the size of the new attachments in bytes.
     fn send_with_strings(&mut self, segment: &Segment, attachments: &mut Attachments, attached: usize) {
         let Segment { client, start, end } = *segment;
@@ -156,7 +158,8 @@ impl DataCore {
         }
     }
 
-    /// Drops the remaining replies of a closed client, after one could not be sent.
+    /// Marks a closed client's output as truncated, so that its remaining replies are dropped. Called when one of its replies
+    /// could not be sent in full.
     fn truncate(&mut self, socket: Socket) {
         if self.sockets.is_usable(socket) {
             self.plane.output.truncated.insert(client_of(socket));
@@ -182,7 +185,8 @@ impl DataCore {
         self.send_rest(send.socket);
     }
 
-    /// Sends a slow socket's backlog: first its unsent bytes, then its parcels chunk by chunk.
+    /// Sends the next part of a slow client's backlog. The `unsent` bytes go first, followed by the queued `Parcel`s, one chunk
+    /// per call.
     pub(super) fn send_rest(&mut self, socket: Socket) {
         let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
         if client.backlog.in_flight > 0 {
@@ -209,21 +213,21 @@ impl DataCore {
             }
             if self.plane.may_close(client.index) && !self.reply_gate.has_replies_for(client) {
                 match self.plane.depart(client) {
-                    Some(handoff) => self.depart(socket_of(client), handoff),
+                    Some(handoff) => self.begin_handoff(socket_of(client), handoff),
                     None => self.plane.close(client.index),
                 }
             } else {
                 self.plane.output.closing.push(client);
             }
         }
-        self.act();
+        self.execute_actions();
         for socket in std::mem::take(&mut self.to_close) {
             if self.reply_gate.has_replies_for(client_of(socket)) {
                 self.to_close.push(socket);
                 continue;
             }
             self.plane.output.truncated.remove(&client_of(socket));
-            self.handoffs.take_spare(socket);
+            self.handoffs.take_duplicate(socket);
             self.end_session(socket);
             self.sockets.close(&mut self.ring, socket);
         }

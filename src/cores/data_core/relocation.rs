@@ -28,7 +28,7 @@ impl DataCore {
         if !self.plane.is_relocating(client) {
             return;
         }
-        let Some(fd) = fd.ok().or_else(|| self.handoffs.take_spare(socket)) else {
+        let Some(fd) = fd.ok().or_else(|| self.handoffs.take_duplicate(socket)) else {
             self.sockets.pause(&mut self.ring, socket, false);
             return self.plane.release(client.index, StallReason::Relocation, &self.bump);
         };
@@ -39,7 +39,7 @@ impl DataCore {
     /// Serves a connection that comes from another core.
     pub(super) fn take_connection(&mut self, from: ThreadId, Relocated { fd, tls, client, former }: Relocated) {
         self.plane.outbox.queue().push((from, Message::Notice(Notice::Relocated(former))));
-        let Some(socket) = self.sockets.open().filter(|socket| self.put_into_ring(*socket, fd)) else { return };
+        let Some(socket) = self.sockets.open().filter(|socket| self.register_with_ring(*socket, fd)) else { return };
         if let Some(session) = tls.and_then(|tls| tls.downcast::<Session>().ok()) {
             self.secure.put(socket, session);
         }

@@ -1,8 +1,8 @@
 //! Hands replica connections to the bus core.
 //!
-//! The receive must end first, so that no bytes are lost. The ring then converts its registered file into a descriptor,
-//! which is sent along with the buffered input. Kernels before 6.8 cannot do this, so there each connection keeps a
-//! duplicate descriptor from the start.
+//! The socket's pending receive must complete first, so that no bytes are lost. The ring then converts the registered file into
+//! an ordinary descriptor, which is sent to the bus core with the buffered input. Linux before 6.8 lacks this conversion, so on
+//! those kernels a duplicate descriptor is kept for every connection from the start.
 
 use crate::cores::data_core::DataCore;
 use crate::data::plane::message::replication::ReplicaHandoff;
@@ -16,21 +16,21 @@ use std::os::fd::OwnedFd;
 /// Handoffs in progress.
 #[derive(Default)]
 pub(crate) struct ReplicaHandoffs {
-    leaving: HashMap<Socket, Box<ReplicaHandoff>>,
+    pending: HashMap<Socket, Box<ReplicaHandoff>>,
     /// Duplicate descriptors for kernels before 6.8.
-    spares: HashMap<Socket, OwnedFd>,
+    duplicates: HashMap<Socket, OwnedFd>,
 }
 
 impl ReplicaHandoffs {
     /// Returns whether this socket is being handed off.
     pub fn has(&self, socket: Socket) -> bool {
-        !self.leaving.is_empty() && self.leaving.contains_key(&socket)
+        !self.pending.is_empty() && self.pending.contains_key(&socket)
     }
 
     /// Buffers received bytes if the socket is being handed off.
     pub fn feed_input(&mut self, socket: Socket, bytes: &[u8]) {
-        if !self.leaving.is_empty()
-            && let Some(handoff) = self.leaving.get_mut(&socket)
+        if !self.pending.is_empty()
+            && let Some(handoff) = self.pending.get_mut(&socket)
         {
             handoff.input.extend_from_slice(bytes);
         }
@@ -39,30 +39,30 @@ impl ReplicaHandoffs {
     /// Keeps a duplicate of a new connection's descriptor.
     pub fn keep(&mut self, socket: Socket, fd: &OwnedFd) {
         if let Ok(fd) = fd.try_clone() {
-            self.spares.insert(socket, fd);
+            self.duplicates.insert(socket, fd);
         }
     }
 
     /// Takes a socket's duplicate descriptor.
-    pub fn take_spare(&mut self, socket: Socket) -> Option<OwnedFd> {
-        self.spares.remove(&socket)
+    pub fn take_duplicate(&mut self, socket: Socket) -> Option<OwnedFd> {
+        self.duplicates.remove(&socket)
     }
 }
 
 impl DataCore {
     /// Starts the handoff of a replica whose replies are sent.
-    pub(crate) fn depart(&mut self, socket: Socket, handoff: Box<ReplicaHandoff>) {
-        self.handoffs.leaving.insert(socket, handoff);
+    pub(crate) fn begin_handoff(&mut self, socket: Socket, handoff: Box<ReplicaHandoff>) {
+        self.handoffs.pending.insert(socket, handoff);
         if self.sockets.stop(&mut self.ring, socket) {
             self.ring.install(socket);
         }
     }
 
-    /// Completes the handoff with the ring's descriptor or the duplicate.
-    pub(crate) fn departed(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
-        let Some(mut handoff) = self.handoffs.leaving.remove(&socket) else { return };
-        let spare = self.handoffs.take_spare(socket);
-        match fd.or_else(|error| spare.ok_or(error)) {
+    /// Sends the connection to the bus core. Uses `fd`, or the duplicate descriptor if the ring could not provide one.
+    pub(crate) fn finish_handoff(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
+        let Some(mut handoff) = self.handoffs.pending.remove(&socket) else { return };
+        let duplicate = self.handoffs.take_duplicate(socket);
+        match fd.or_else(|error| duplicate.ok_or(error)) {
             Ok(fd) => {
                 handoff.fd = Some(fd);
                 handoff.tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);

@@ -1,8 +1,9 @@
 //! Withholds replies until their writes have reached the AOF and the replicas' sockets, and preceding server log lines
 //! are written ([`log_barrier`](crate::cores::log_barrier)).
 //!
-//! Messages to other data cores wait only for the log lines. The receiving cores are told which log batches their own replies
-//! must wait for. The numbers of committed batches and completed barriers only increase, so output is released in FIFO order.
+//! Messages to other data cores wait only for the server log lines, not for the writes. Instead, each receiving core is
+//! notified of the log batches that its own replies must wait for. Batches and barriers complete in the order of their sequence
+//! numbers, so output is released in FIFO order.
 
 use crate::base::ids::ClientRef;
 use crate::base::simulation::{RarePath, Threshold};
@@ -11,18 +12,19 @@ use crate::data::plane::output::Out;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The smoothing factor of the average delay.
-const RECENT: u64 = 8;
+/// The smoothing factor of `delay_ns`: each new sample has a weight of one divided by this.
+const DELAY_SMOOTHING: u64 = 8;
 
 /// One core's withheld replies and messages.
 #[derive(Default)]
 pub(crate) struct ReplyGate {
-    /// The last committed batch.
+    /// The number of the last committed log batch.
     logged: u64,
-    /// The last log barrier issued. `written` is the last one completed.
+    /// The number of the last log barrier issued.
     issued: u64,
+    /// The number of the last log barrier completed.
     written: u64,
-    /// Replies, and what they wait for.
+    /// The withheld replies, oldest first, each with the condition for its release.
     replies: VecDeque<(Awaited, Out)>,
     messages: VecDeque<(u64, ThreadId, Message)>,
     bytes: usize,
@@ -61,9 +63,9 @@ impl ReplyGate {
         awaited > self.logged || self.issued > self.written
     }
 
-    /// Returns whether `target` is outstanding. Its batch counts only if `batches` is set.
-    fn waits(&self, target: Awaited, batches: bool) -> bool {
-        target.batch > self.logged && batches || target.barrier > self.written
+    /// Returns whether replies must still wait for `target`. If `check_batch` is false, only its log barrier is checked.
+    fn waits(&self, target: Awaited, check_batch: bool) -> bool {
+        target.batch > self.logged && check_batch || target.barrier > self.written
     }
 
     /// Returns whether this client has withheld replies.
@@ -86,14 +88,14 @@ impl ReplyGate {
         !self.messages.is_empty()
     }
 
-    /// Returns whether to apply backpressure.
+    /// Returns whether the withheld replies exceed their size limit, in which case the core stops processing client input.
     pub(crate) fn is_full(&self) -> bool {
         let is_full = self.bytes > Threshold::GatedReplies.get();
         RarePath::ReplyGateFull.reached_if(is_full);
         is_full
     }
 
-    /// Returns the average recent delay.
+    /// Returns the moving average of the time for which replies were withheld.
     pub(crate) fn delay(&self) -> Duration {
         Duration::from_nanos(self.delay_ns)
     }
@@ -106,35 +108,36 @@ impl ReplyGate {
         }
     }
 
-    /// Takes the next releasable replies. If `awaited` is 0, batches are no longer waited for.
+    /// Takes the oldest withheld replies, if they can be released. `awaited` is the batch that new replies must wait for. If it
+    /// is 0, replies no longer depend on commits, so only their log barrier is checked.
     pub(crate) fn next_ready(&mut self, awaited: u64, now_ns: u64) -> Option<Out> {
         let (target, _) = self.replies.front()?;
         if self.waits(*target, awaited > 0) {
             return None;
         }
         let (Awaited { since_ns, .. }, out) = self.replies.pop_front()?;
-        self.delay_ns = (self.delay_ns * (RECENT - 1) + now_ns.saturating_sub(since_ns)) / RECENT;
+        self.delay_ns = (self.delay_ns * (DELAY_SMOOTHING - 1) + now_ns.saturating_sub(since_ns)) / DELAY_SMOOTHING;
         self.bytes -= out.size();
         Some(out)
     }
 
-    /// Moves the withheld messages, then the `new` ones, to `leaving`, unless a log barrier delays them. Messages to the bus core
-    /// never wait, because it completes the barriers.
+    /// Moves the withheld messages, then the `new` ones, to `outgoing`, unless a log barrier delays them. Messages to the bus
+    /// core never wait, because that core completes the barriers.
     pub(crate) fn messages(
         &mut self,
         new: impl Iterator<Item = (ThreadId, Message)>,
         bus: ThreadId,
-        leaving: &mut VecDeque<(ThreadId, Message)>,
+        outgoing: &mut VecDeque<(ThreadId, Message)>,
     ) {
         while self.messages.front().is_some_and(|(barrier, ..)| *barrier <= self.written) {
-            leaving.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
+            outgoing.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
         }
         let waits = self.issued > self.written;
         for (peer, message) in new {
             if waits && peer != bus {
                 self.messages.push_back((self.issued, peer, message));
             } else {
-                leaving.push_back((peer, message));
+                outgoing.push_back((peer, message));
             }
         }
     }
@@ -156,10 +159,10 @@ mod tests {
     }
 
     fn peers(reply_gate: &mut ReplyGate, new: &[u16]) -> Vec<u16> {
-        let mut leaving = VecDeque::new();
+        let mut outgoing = VecDeque::new();
         let message = |peer: &u16| (ThreadId(*peer), Message::Notice(Notice::CancelWait(ClientId(0))));
-        reply_gate.messages(new.iter().map(message), ThreadId(9), &mut leaving);
-        leaving.into_iter().map(|(peer, _)| peer.0).collect()
+        reply_gate.messages(new.iter().map(message), ThreadId(9), &mut outgoing);
+        outgoing.into_iter().map(|(peer, _)| peer.0).collect()
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! Input is decrypted before the plane sees it. Output is encrypted when its send is planned, so backlogs hold
 //! ciphertext. Only replies with very long strings are queued as plaintext and encrypted chunk by chunk.
 //!
-//! Invariants: records are sent in encryption order. A plaintext client costs one lookup in a table that is empty
-//! without TLS clients.
+//! Invariants: records are sent in the order in which they were encrypted. The only overhead for a plaintext client is one
+//! lookup in the session table, which is empty if no client has used TLS.
 
 use super::admission::{PROTECTED, is_protected};
 use super::{DataCore, feed_input};
@@ -15,8 +15,8 @@ use crate::ring::{BufferId, Socket};
 use crate::tls::{Identity, Session};
 use std::ops::Range;
 
-/// Bytes that are encrypted at once.
-const PIECE: usize = 64 * 1024;
+/// The maximum number of bytes encrypted in one call.
+const ENCRYPT_CHUNK: usize = 64 * 1024;
 
 /// The TLS sessions of one core.
 pub(super) struct TlsSessions {
@@ -49,7 +49,7 @@ impl TlsSessions {
         self.has(socket)
     }
 
-    /// Gives a socket its session.
+    /// Sets a socket's session.
     pub(super) fn put(&mut self, socket: Socket, session: Box<Session>) {
         let index = socket.slot as usize;
         self.sessions.resize_with(self.sessions.len().max(index + 1), || None);
@@ -91,8 +91,8 @@ impl TlsSessions {
 /// Appends the encrypted `part` and any other pending records to `bytes`.
 fn encrypt(session: &mut Session, bytes: &mut Vec<u8>, part: Range<usize>) -> Range<usize> {
     let start = bytes.len();
-    for piece in part.clone().step_by(PIECE) {
-        if session.send(&bytes[piece..part.end.min(piece + PIECE)]).is_err() {
+    for offset in part.clone().step_by(ENCRYPT_CHUNK) {
+        if session.send(&bytes[offset..part.end.min(offset + ENCRYPT_CHUNK)]).is_err() {
             // No error handling is needed here: the session's next receive fails too, and closes the connection.
             break;
         }
@@ -121,7 +121,7 @@ impl DataCore {
             let client = &mut self.plane.clients[client_of(socket).index];
             self.plane.access.authenticate_by_certificate(client, &session.peer_names(field), self.plane.now);
         }
-        if was_handshaking && !in_handshake && self.denies(socket) {
+        if was_handshaking && !in_handshake && self.enforce_protected_mode(socket) {
             return;
         }
         if !plain.is_empty() {
@@ -147,7 +147,7 @@ impl DataCore {
     }
 
     /// Enforces protected mode after the handshake. Returns whether the client was closed.
-    fn denies(&mut self, socket: Socket) -> bool {
+    fn enforce_protected_mode(&mut self, socket: Socket) -> bool {
         let client = self.plane.clients.get(client_of(socket));
         let denied = client.is_some_and(|client| is_protected(&self.plane, client.session.ends.local));
         if denied {
@@ -160,7 +160,8 @@ impl DataCore {
         denied
     }
 
-    /// Plans sends for TLS records that no reply carried. A session being handed off keeps its records.
+    /// Plans sends for pending TLS protocol records that were not sent along with a reply. Skips sockets that are being handed
+    /// off, whose records move to the bus core with the session.
     pub(super) fn plan_handshakes(&mut self) {
         for socket in std::mem::take(&mut self.secure.pending_output) {
             if self.handoffs.has(socket) {

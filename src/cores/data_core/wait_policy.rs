@@ -1,9 +1,10 @@
-//! Decides whether a data core polls, spins, gathers or sleeps between turns. It reads no clock and makes no system call.
+//! Decides whether a data core polls, spins, *gathers* (waits for several requests, to serve them as a batch) or sleeps between
+//! turns. This module reads no clock and makes no system call.
 //!
 //! In order of precedence, a core with nothing left to do:
 //! 1. stays awake for the next step of a slot migration, and for `busy-poll-us` after its last event;
 //! 2. with `batch-wait-us`, gathers requests if many clients keep it busy ([`Activity`]), or if they are about to share an fsync;
-//! 3. spins for `hop-spin-us` if another core is likely to answer sooner than it could wake up;
+//! 3. spins for `hop-spin-us` if another core is likely to answer in less time than a sleep and wakeup would take;
 //! 4. sleeps until the next timer.
 
 use super::activity::Activity;
@@ -11,8 +12,8 @@ use crate::contract::settings::Settings;
 use crate::ring::Wait;
 use std::time::Duration;
 
-/// A yield that takes longer than this has given the CPU to a busy thread.
-const LONGEST_YIELD_NS: u64 = 500_000;
+/// A yield that takes longer than this is *slow*: it indicates that the core shares its CPU with a busy thread.
+const SLOW_YIELD_NS: u64 = 500_000;
 /// How long a core sleeps instead of yielding after a slow yield. A sleeping thread can be woken; one that yielded cannot.
 const YIELD_BACKOFF_NS: u64 = 50_000_000;
 
@@ -33,13 +34,13 @@ pub(super) struct Outstanding {
     pub query_or_lock: bool,
     /// Replies are withheld, so their clients send nothing.
     pub replies: bool,
-    /// Confirmation requests are postponed.
+    /// Confirmation requests (for `ack-policy`) are postponed, so that more clients can share their fsync.
     pub postponed: bool,
     /// How many more clients are expected to share the next fsync, and how long an fsync takes, if known.
     pub sync: Option<(usize, Option<Duration>)>,
 }
 
-/// The recent history on which waiting depends. Times are monotonic nanoseconds.
+/// The recent history from which a core decides how to wait. Times are monotonic nanoseconds.
 #[derive(Default)]
 pub(super) struct WaitPolicy {
     pub activity: Activity,
@@ -58,12 +59,13 @@ impl WaitPolicy {
     }
 
     pub fn record_yield(&mut self, start: u64, end: u64) {
-        if end.saturating_sub(start) > LONGEST_YIELD_NS {
+        if end.saturating_sub(start) > SLOW_YIELD_NS {
             self.no_yield_until = end + YIELD_BACKOFF_NS;
         }
     }
 
-    /// Returns whether to spin this time. Spinning fails while the other core is asleep or descheduled, so it backs off.
+    /// Returns whether to spin this time. Spinning is useless while the other core is asleep or descheduled, so consecutive
+    /// failures cause a growing number of spins to be skipped.
     pub fn tries_spin(&mut self) -> bool {
         let tries = self.skipped_spins == 0;
         self.skipped_spins = self.skipped_spins.saturating_sub(1);
@@ -92,26 +94,32 @@ impl WaitPolicy {
 
     /// Returns whether to delay confirmation requests further, so that `missing` more clients can share their fsync.
     pub fn postpones(&self, missing: usize, waited: Duration, settings: &Settings) -> bool {
-        self.activity.gathers_for_sync(missing, batch_wait(settings)).is_some_and(|(_, patience)| waited < patience / 2)
+        self.activity
+            .gather_limits_for_sync(missing, batch_wait(settings))
+            .is_some_and(|(_, timeout)| waited < timeout / 2)
     }
 
-    /// Returns for how many nanoseconds to spin on the mesh, and how to wait after that. The next timer is due in `timer`.
+    /// Returns the time to spin on the mesh in nanoseconds, and how to wait afterwards. `timer` is the time until the next
+    /// timer expires.
     #[inline]
     pub fn decide(&self, outstanding: &Outstanding, settings: &Settings, now: u64, timer: Duration) -> (u64, Wait) {
         let gather = match outstanding.sync {
             _ if outstanding.query_or_lock => None,
-            // Wait at most half an fsync: a fast disk can sync for some clients while the others are served.
+            // Wait at most half the duration of an fsync, because a fast disk can sync the writes of some clients while the
+            // core serves the others.
             Some((clients, sync)) => self
                 .activity
-                .gathers_for_sync(clients, batch_wait(settings))
-                .map(|(events, patience)| (events, sync.map_or(patience, |sync| patience.min(sync / 2))))
-                .filter(|(_, patience)| patience.as_micros() > 0),
-            None => self.activity.gathers(batch_wait(settings)).filter(|_| !outstanding.replies),
+                .gather_limits_for_sync(clients, batch_wait(settings))
+                .map(|(events, timeout)| (events, sync.map_or(timeout, |sync| timeout.min(sync / 2))))
+                .filter(|(_, timeout)| timeout.as_micros() > 0),
+            None => self.activity.gather_limits(batch_wait(settings)).filter(|_| !outstanding.replies),
         };
         let wait = match gather {
             _ if now.saturating_sub(self.last_event) < u64::from(settings.busy_poll_us) * 1000 => Wait::Poll,
-            Some((events, patience)) if outstanding.postponed => Wait::Gather { events, patience, time: patience },
-            Some((events, patience)) => Wait::Gather { events, patience, time: timer.max(patience) },
+            Some((events, timeout)) if outstanding.postponed => {
+                Wait::Gather { events, patience: timeout, time: timeout }
+            }
+            Some((events, timeout)) => Wait::Gather { events, patience: timeout, time: timer.max(timeout) },
             None if outstanding.postponed => Wait::Poll,
             None => Wait::AtMost(timer),
         };
@@ -159,8 +167,8 @@ mod tests {
 
     #[test]
     fn a_core_that_shares_its_cpu_with_a_busy_thread_stops_yielding() {
-        let (mut policy, now) = (WaitPolicy::default(), 2 * LONGEST_YIELD_NS);
-        policy.record_yield(0, LONGEST_YIELD_NS);
+        let (mut policy, now) = (WaitPolicy::default(), 2 * SLOW_YIELD_NS);
+        policy.record_yield(0, SLOW_YIELD_NS);
         assert!(policy.stays_awake(now + 1, now) && !policy.stays_awake(now, now));
         policy.record_yield(0, now);
         assert!(!policy.stays_awake(u64::MAX, now) && policy.stays_awake(u64::MAX, now + YIELD_BACKOFF_NS));

@@ -34,7 +34,8 @@ impl DataCore {
             std::thread::yield_now();
             return Wait::Poll;
         }
-        let has_output = self.plane.push.monitors.holds_lines() || self.plane.has_link_orders() || self.has_finished();
+        let has_output =
+            self.plane.push.monitors.holds_lines() || self.plane.has_link_orders() || self.has_finished_clients();
         if has_work || has_output || self.stopping || !self.completions.is_empty() {
             return Wait::Poll;
         }
@@ -55,7 +56,8 @@ impl DataCore {
         if sleeps { wait } else { Wait::Poll }
     }
 
-    /// Returns whether a message arrives, or the `awaited` position is committed, before the time `until`.
+    /// Spins until a message arrives or the `awaited` log position is committed. Returns false if the time `until` is reached
+    /// first.
     fn spin(&mut self, until: u64, awaited: Option<u64>) -> bool {
         while clock::monotonic_ns() < until {
             if self.port.has_messages() || awaited.is_some_and(|position| position <= self.group_commit.committed()) {
@@ -96,8 +98,8 @@ impl DataCore {
         }
     }
 
-    /// Records that these replies wait for the AOF.
-    pub(super) fn note_gated(&mut self, out: &Out) {
+    /// Under `appendfsync always`, adds the clients of these withheld replies to the group of clients that share fsyncs.
+    pub(super) fn join_fsync_group(&mut self, out: &Out) {
         if self.syncs_always() {
             let (group, now) = (&mut self.plane.replication.confirmations.group, self.plane.now.mono_ns);
             out.segments.iter().for_each(|segment| group.join(segment.client.index, true, now));

@@ -21,23 +21,24 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// A drain ends after this long without input. A dead peer's buffered data arrives with shorter gaps.
+/// A drain (see `Reader::drain`) ends after this long without input. Data that a dead peer had already sent arrives with
+/// shorter gaps than this.
 const DRAIN_IDLE: Duration = Duration::from_millis(20);
 
-/// The limit on the total idle time of a drain. A peer that reaches it is alive and still sending.
+/// The limit on the total time that a drain waits for input. If it is reached, the peer is alive and still sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The close reason reported for a drained connection.
 pub const DRAINED: &str = "drained all input";
 
-/// Returns the size of a read while the stream is slow.
+/// Returns the read size to use while little input is arriving.
 fn small_read() -> usize {
     Threshold::StreamRead.get() / 8
 }
 
-/// What a reader delivers.
+/// An item of input that a reader delivers to the bus core.
 pub enum Input {
-    /// Raw bytes. They are empty if only a part of a frame has arrived, which shows that the peer is alive.
+    /// Raw bytes. An empty value means that part of a frame has arrived, and serves only to show that the peer is alive.
     Bytes(Bytes),
     /// Whole commands.
     Frame(QueuedFrame),
@@ -53,7 +54,7 @@ struct State {
     /// The number of bytes queued for the bus core.
     queued: usize,
     framing: Option<Framing>,
-    /// The database with which framing starts.
+    /// The database that is selected when framing starts. The reader thread takes it to create the framer.
     start: Option<Db>,
     has_partial_frame: bool,
     end: Option<String>,
@@ -103,7 +104,8 @@ impl Reader {
         unpinned::spawn("link-reader", move || thread.run(source, &commit)).map(|()| reader)
     }
 
-    /// Returns the next input, and whether more is queued. Input that is already queued causes no further wakeup.
+    /// Returns the next input, and whether more is queued. If so, the caller must call again, because it will not be woken for
+    /// input that is already queued.
     pub fn take(&self) -> Option<(Input, bool)> {
         let mut state = lock(&self.state);
         let had_room = state.has_room();
@@ -124,7 +126,8 @@ impl Reader {
         Some((input, state.has_input()))
     }
 
-    /// Starts delivering frames, with database `db` selected. `first` is raw input that the bus core returns to be framed.
+    /// Starts delivering frames, with database `db` selected. `first` is raw input that the bus core has taken but not
+    /// consumed. It is framed before any other input.
     pub fn start_framing(&self, framing: Framing, db: Db, first: Vec<Bytes>) {
         self.change(|state| {
             debug_assert!(state.framing.is_none());
@@ -138,7 +141,8 @@ impl Reader {
         lock(&self.state).framing.iter_mut().for_each(|current| *current = framing.clone());
     }
 
-    /// Ends the connection once it is idle.
+    /// Starts a *drain*: the thread reads the remaining input, and reports `Input::End` once the connection is idle or a time
+    /// or size limit is reached.
     pub fn drain(&self) {
         self.change(|state| state.is_draining = true);
     }
@@ -194,7 +198,7 @@ impl Reader {
         }
     }
 
-    /// Queues the outcome of one read. Returns the delay before the next.
+    /// Queues the outcome of one read. Returns how long to sleep before the next read, if at all.
     fn publish(
         &self,
         result: io::Result<usize>,
@@ -232,7 +236,7 @@ impl Reader {
     }
 }
 
-/// The thread's end of the socket.
+/// The reader thread's socket and read state.
 struct Source {
     transport: Arc<Transport>,
     wake_socket: WakeSocket,
@@ -246,7 +250,8 @@ struct Source {
 }
 
 impl Source {
-    /// Appends input to `buffer`, and returns its size. Returns 0 if it was interrupted, or found nothing without waiting.
+    /// Appends input to `buffer`, and returns the number of bytes read from the socket. Returns 0 if there was no input, which
+    /// happens when the wait for input was interrupted or skipped.
     fn read(&mut self, buffer: &mut Vec<u8>, is_draining: bool) -> io::Result<usize> {
         let drain = is_draining.then(|| self.drain.get_or_insert_default());
         // Bound the drain: the peer may never stop sending.

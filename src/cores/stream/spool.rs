@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The approximate number of files in a full spool. Each is deleted once it has been sent.
 const SEGMENTS: u64 = 8;
 
@@ -82,7 +82,7 @@ impl Spool {
                 );
             }
             chunks.clear();
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -138,7 +138,8 @@ fn free_space(options: &SpoolOptions) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Returns how large a spool of `used` bytes may grow. Fails if it must give its space back: the AOF may need the same disk.
+/// Returns the size to which a spool of `used` bytes may grow, given `free` bytes of disk space. Fails if the disk is so full
+/// that the spool must be deleted, because the AOF may need the space.
 fn disk_share(used: u64, free: u64) -> io::Result<u64> {
     if free < used / 2 {
         return Err(io::Error::other(format!("the disk is filling up, and the spool uses {used} bytes")));
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spool_yields_to_other_files() {
+    fn a_spool_leaves_disk_space_for_other_files() {
         let shares =
             [(0, 0), (0, 200), (100, 100), (100, 50), (100, 49)].map(|(used, free)| disk_share(used, free).ok());
         assert_eq!(shares, [Some(0), Some(100), Some(100), Some(75), None]);

@@ -28,7 +28,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Wraps a socket. A TLS `session` has completed its handshake.
+    /// Wraps a socket. A TLS `session` must have completed its handshake.
     pub fn new(socket: Socket, session: Option<Session>) -> Transport {
         Transport { socket, session: session.map(Mutex::new), sealed: Mutex::default() }
     }
@@ -57,7 +57,8 @@ impl Transport {
             while !chunk.is_empty() {
                 let part =
                     chunk.split_to(chunk.len().min(if plain.is_empty() { RECORD } else { RECORD / 4 - plain.len() }));
-                // End a record at a quarter of the maximum size, because a short record costs less than copying data to fill it.
+                // Small chunks are copied into one record only up to a quarter of the maximum record size. Beyond that, sending
+                // a short record costs less than copying more data to fill it.
                 let is_full = plain.len() + part.len() >= RECORD / 4 || chunk.is_empty() && chunks.is_empty();
                 if is_full && plain.is_empty() {
                     encrypt(&part)?;
@@ -97,7 +98,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Appends input to `plain`, up to about `size` bytes, and returns its size on the wire. End of file is an error. `wire` is scratch space.
+    /// Reads up to about `size` bytes, and appends their plaintext to `plain`. Returns the number of bytes read from the
+    /// socket. End of file is an error. `wire` is scratch space for the ciphertext.
     pub(super) fn receive(&self, plain: &mut Vec<u8>, wire: &mut Vec<u8>, size: usize) -> io::Result<usize> {
         wire.clear();
         let buffer = if self.session.is_some() { &mut *wire } else { &mut *plain };

@@ -1,8 +1,8 @@
 //! Writes a connection's output: first the bytes that the bus core has queued, then a replica's part of the [commit
 //! log](crate::replication::commit).
 //!
-//! One thread at a time *drives* the writer. Any thread may send one small piece without blocking. The writer's own thread takes
-//! over if there is more, or if the socket is full.
+//! One thread at a time *drives* the writer, that is, writes to its socket. Any thread may send one small batch of output
+//! without blocking. The writer's own thread takes over if more output remains, or if the socket is full.
 //!
 //! After a failed write, the socket is shut down. The reading side delivers the remaining input, then reports the close.
 
@@ -33,7 +33,7 @@ enum Driver {
 
 /// Bytes that are being written.
 #[derive(Default)]
-struct Piece {
+struct WriteBatch {
     wire: VecDeque<Bytes>,
     /// The plaintext size if the bytes came from the queue, or 0 if they came from the commit log.
     queued: usize,
@@ -46,15 +46,15 @@ struct State {
     /// Whether the commit log may have more to send.
     has_log: bool,
     /// The remainder of a partial write by a calling thread.
-    piece: Piece,
-    /// Queued bytes that were sent, and not reported to the bus core yet.
+    batch: WriteBatch,
+    /// The number of bytes from `queue` that have been sent but not yet reported to the bus core.
     sent: usize,
     is_closed: bool,
 }
 
 impl State {
     fn has_work(&self) -> bool {
-        !self.is_closed && (self.has_log || !self.queue.is_empty() || !self.piece.wire.is_empty())
+        !self.is_closed && (self.has_log || !self.queue.is_empty() || !self.batch.wire.is_empty())
     }
 }
 
@@ -107,7 +107,7 @@ impl Writer {
         }
     }
 
-    /// Sends the queue, on this thread if it is small.
+    /// Sends the queued bytes. A small amount is sent on the calling thread, and a larger amount on the writer thread.
     pub fn flush(&self) {
         let state = lock(&self.state);
         let is_small =
@@ -129,13 +129,13 @@ impl Writer {
         self.transport.shut_down();
     }
 
-    fn start_driving<'a>(&'a self, mut state: MutexGuard<'a, State>, sends_here: bool) {
+    fn start_driving<'a>(&'a self, mut state: MutexGuard<'a, State>, sends_inline: bool) {
         if state.driver != Driver::None || !state.has_work() {
             return;
         }
-        if sends_here {
+        if sends_inline {
             state.driver = Driver::Caller;
-            state = self.send_piece(state, false);
+            state = self.send_batch(state, false);
         }
         state.driver = if state.has_work() { Driver::Thread } else { Driver::None };
         if state.driver == Driver::Thread {
@@ -151,7 +151,7 @@ impl Writer {
             if state.is_closed {
                 return;
             }
-            state = self.send_piece(state, true);
+            state = self.send_batch(state, true);
             if !state.has_work() {
                 state.driver = Driver::None;
             }
@@ -161,26 +161,26 @@ impl Writer {
         }
     }
 
-    /// Sends the next piece, releasing the lock during I/O. If the socket fills up and `may_wait` is false, stores the remainder.
-    fn send_piece<'a>(&'a self, mut state: MutexGuard<'a, State>, may_wait: bool) -> MutexGuard<'a, State> {
-        let (mut piece, max_bytes) = (std::mem::take(&mut state.piece), Threshold::LinkOutput.get());
-        let is_new = piece.wire.is_empty();
+    /// Sends the next batch, releasing the lock during I/O. If the socket fills up and `may_wait` is false, stores the remainder.
+    fn send_batch<'a>(&'a self, mut state: MutexGuard<'a, State>, may_wait: bool) -> MutexGuard<'a, State> {
+        let (mut batch, max_bytes) = (std::mem::take(&mut state.batch), Threshold::LinkOutput.get());
+        let is_new = batch.wire.is_empty();
         if is_new {
-            piece.queued = 0;
+            batch.queued = 0;
             while let Some(bytes) =
-                state.queue.pop_front_if(|_| piece.queued < max_bytes && piece.wire.len() < MAX_CHUNKS)
+                state.queue.pop_front_if(|_| batch.queued < max_bytes && batch.wire.len() < MAX_CHUNKS)
             {
-                piece.queued += bytes.len();
-                piece.wire.push_back(bytes);
+                batch.queued += bytes.len();
+                batch.wire.push_back(bytes);
             }
-            state.has_log &= piece.queued > 0;
+            state.has_log &= batch.queued > 0;
         }
         drop(state);
-        let pulled = if piece.wire.is_empty() { self.pull(max_bytes, may_wait, &mut piece.wire) } else { Ok(()) };
+        let pulled = if batch.wire.is_empty() { self.pull(max_bytes, may_wait, &mut batch.wire) } else { Ok(()) };
         let needs_thread = pulled.is_err();
-        let is_from_log = piece.queued == 0 && !piece.wire.is_empty();
-        let sealed = if is_new && !piece.wire.is_empty() { self.transport.seal(&mut piece.wire) } else { Ok(()) };
-        let result = pulled.and(sealed).and_then(|()| self.write(&mut piece.wire, may_wait));
+        let is_from_log = batch.queued == 0 && !batch.wire.is_empty();
+        let sealed = if is_new && !batch.wire.is_empty() { self.transport.seal(&mut batch.wire) } else { Ok(()) };
+        let result = pulled.and(sealed).and_then(|()| self.write(&mut batch.wire, may_wait));
         let has_log = result.is_ok() && is_from_log && self.commit.update(|log| log.mark_sent(self.link));
         if let Err(error) = &result
             && error.kind() != io::ErrorKind::WouldBlock
@@ -190,8 +190,8 @@ impl Writer {
             self.close();
         }
         let mut state = lock(&self.state);
-        state.sent += if result.is_ok() { piece.queued } else { 0 };
-        (state.has_log, state.piece) = (state.has_log || has_log || needs_thread, piece);
+        state.sent += if result.is_ok() { batch.queued } else { 0 };
+        (state.has_log, state.batch) = (state.has_log || has_log || needs_thread, batch);
         state
     }
 
@@ -231,7 +231,7 @@ impl Sink for Writer {
     fn drive(&self, effort: Effort) {
         let mut state = lock(&self.state);
         state.has_log = true;
-        let sends_here = effort >= Effort::Send && state.queue.is_empty();
-        self.start_driving(state, sends_here);
+        let sends_inline = effort >= Effort::Send && state.queue.is_empty();
+        self.start_driving(state, sends_inline);
     }
 }

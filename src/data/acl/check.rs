@@ -6,7 +6,7 @@ use crate::base::ids::DbContext;
 use crate::data::command::spec::{KeyUses, Spec, flag, keys};
 use crate::resp::Error;
 
-/// The reason for a denial. If selectors deny a command for different reasons, the last in this order is reported.
+/// The reason for a denial. If selectors deny a command for different reasons, the variant declared last is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
     /// The database named by the argument at this index. Index 0 means a database that the command uses implicitly.
@@ -60,15 +60,15 @@ impl Denied {
 }
 
 impl User {
-    /// Checks that a single selector allows the command and all its arguments.
+    /// Checks that at least one selector allows both the command and all its arguments.
     pub fn check(&self, spec: &Spec, args: &[&[u8]], db: DbContext) -> Result<(), Denied> {
         if self.is_unrestricted() {
             return Ok(());
         }
-        let mut found = None;
+        let mut key_cache = None;
         let mut worst = Denied::Database(0);
         for selector in self.selectors() {
-            match selector.check(spec, args, db, &mut found) {
+            match selector.check(spec, args, db, &mut key_cache) {
                 Ok(()) => return Ok(()),
                 Err(denied) => worst = worst.max(denied),
             }
@@ -78,17 +78,17 @@ impl User {
 
     /// Returns whether a single selector allows both this command and reading every key.
     fn reads_all_keys(&self, spec: &Spec, args: &[&[u8]], db: DbContext) -> bool {
-        let mut found = None;
+        let mut key_cache = None;
         self.is_unrestricted()
             || self
                 .selectors()
-                .any(|selector| selector.check(spec, args, db, &mut found).is_ok() && selector.reads_all_keys())
+                .any(|selector| selector.check(spec, args, db, &mut key_cache).is_ok() && selector.reads_all_keys())
     }
 }
 
 impl Selector {
-    /// Checks the command against this selector. `found` caches its key positions across selectors.
-    fn check(&self, spec: &Spec, args: &[&[u8]], db: DbContext, found: &mut Option<KeyUses>) -> Result<(), Denied> {
+    /// Checks the command against this selector. `key_cache` caches the command's key positions across selectors.
+    fn check(&self, spec: &Spec, args: &[&[u8]], db: DbContext, key_cache: &mut Option<KeyUses>) -> Result<(), Denied> {
         if let Some(position) = self.databases.violation(spec, args, db) {
             return Err(Denied::Database(position));
         }
@@ -96,8 +96,8 @@ impl Selector {
             return Err(Denied::Command);
         }
         if !self.allows_all_keys() && spec.has_keys() {
-            let found = found.get_or_insert_with(|| keys::key_positions(spec, args));
-            if let Some(key) = found.iter().find(|key| !self.allows_key(args[key.position], key.access)) {
+            let key_uses = key_cache.get_or_insert_with(|| keys::key_positions(spec, args));
+            if let Some(key) = key_uses.iter().find(|key| !self.allows_key(args[key.position], key.access)) {
                 return Err(Denied::Key(key.position));
             }
         }

@@ -4,8 +4,9 @@ use crate::data::command::spec::{self, COUNT, Spec, acl, commands};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// The length of the bitmap, with at least one spare bit. The last bit stands for commands added in the future.
+/// The length of the bitmap in 64-bit words. It has one bit per command, and at least one extra bit for `FUTURE`.
 const WORDS: usize = COUNT / 64 + 1;
+/// The index of the last bit, which represents commands added in the future. Only `+@all` sets it.
 const FUTURE: usize = WORDS * 64 - 1;
 
 type Bits = [u64; WORDS];
@@ -17,15 +18,15 @@ struct Category {
     /// The commands in the category.
     members: Bits,
     /// The commands that a category rule affects: the members and all their subcommands.
-    reached: Bits,
+    affected: Bits,
 }
 
 static CATEGORIES: LazyLock<Vec<Category>> = LazyLock::new(|| {
     let category = |(bit, name): &(u32, &'static str)| {
-        let mut category = Category { bit: *bit, name, members: [0; WORDS], reached: [0; WORDS] };
+        let mut category = Category { bit: *bit, name, members: [0; WORDS], affected: [0; WORDS] };
         for spec in spec::all().iter().filter(|spec| spec.categories() & bit != 0) {
             put(&mut category.members, spec.id(), true);
-            with_subcommands(spec, |id| put(&mut category.reached, id, true));
+            with_subcommands(spec, |id| put(&mut category.affected, id, true));
         }
         category
     };
@@ -72,8 +73,8 @@ impl Commands {
         if self.all || has(&self.bits, spec.id()) {
             return true;
         }
-        let place = if spec.container().is_some() { 2 } else { 1 };
-        let (Some(allowed), Some(first)) = (self.first_args.get(&spec.id()), args.get(place)) else { return false };
+        let position = if spec.container().is_some() { 2 } else { 1 };
+        let (Some(allowed), Some(first)) = (self.first_args.get(&spec.id()), args.get(position)) else { return false };
         allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(first))
     }
 
@@ -87,15 +88,15 @@ impl Commands {
     /// Allows or forbids the commands of a category, given as a single flag bit.
     pub fn change_category(&mut self, category: u32, allow: bool) {
         for category in CATEGORIES.iter().filter(|known| known.bit == category) {
-            for (word, reached) in self.bits.iter_mut().zip(category.reached) {
-                *word = if allow { *word | reached } else { *word & !reached };
+            for (word, affected) in self.bits.iter_mut().zip(category.affected) {
+                *word = if allow { *word | affected } else { *word & !affected };
             }
             self.first_args.retain(|id, _| !has(&category.members, *id));
         }
         self.all &= allow;
     }
 
-    /// Allows a command with one more first argument.
+    /// Allows a command when its first argument is `arg`, in addition to any first arguments already allowed.
     pub fn allow_first_arg(&mut self, spec: &Spec, arg: &[u8]) {
         let allowed = self.first_args.entry(spec.id()).or_default();
         if !allowed.iter().any(|known| known.eq_ignore_ascii_case(arg)) {
@@ -103,7 +104,8 @@ impl Commands {
         }
     }
 
-    /// Returns these permissions without first arguments, and the `+command|argument` rules that restore them.
+    /// Splits these permissions into a copy without the allowed first arguments, and a list of `+command|argument` rules that
+    /// allow those arguments.
     pub fn split_first_args(&self) -> (Commands, Vec<Vec<u8>>) {
         let mut rules = Vec::new();
         for (id, args) in self.first_args.iter().filter(|(id, _)| !has(&self.bits, **id)) {
@@ -116,16 +118,16 @@ impl Commands {
     /// Redis 7.0 `ACLDescribeSelectorCommandRules`.
     pub fn describe(&self) -> Vec<u8> {
         let additive = !has(&self.bits, FUTURE);
-        let mut made = Commands::new(!additive);
+        let mut described = Commands::new(!additive);
         let mut rules = if additive { b"-@all".to_vec() } else { b"+@all".to_vec() };
         for category in self.best_categories(additive) {
-            made.change_category(category.bit, additive);
+            described.change_category(category.bit, additive);
             rules.extend_from_slice(if additive { b" +@" } else { b" -@" });
             rules.extend_from_slice(category.name.as_bytes());
         }
         for spec in commands() {
-            self.describe_command(spec, &mut made, &mut rules);
-            spec.subcommands().iter().for_each(|sub| self.describe_command(sub, &mut made, &mut rules));
+            self.describe_command(spec, &mut described, &mut rules);
+            spec.subcommands().iter().for_each(|sub| self.describe_command(sub, &mut described, &mut rules));
             for arg in self.first_args.get(&spec.id()).into_iter().flatten().filter(|_| !has(&self.bits, spec.id())) {
                 rules.extend([b" +", spec.full_name().as_bytes(), b"|", arg].concat());
             }
@@ -133,38 +135,44 @@ impl Commands {
         rules
     }
 
-    /// Returns the categories whose rule would set more commands correctly than incorrectly, best first.
+    /// Chooses the categories that `describe` lists, best fit first. If `additive`, they become `+@category` rules, and
+    /// otherwise `-@category` rules. A category is chosen only if its rule gives more commands the right permission than the
+    /// wrong one.
     fn best_categories(&self, additive: bool) -> Vec<&'static Category> {
-        let (mut left, mut chosen) = (self.bits, Vec::new());
-        let mut open: Vec<&'static Category> = CATEGORIES.iter().collect();
+        let (mut remaining, mut chosen) = (self.bits, Vec::new());
+        let mut candidates: Vec<&'static Category> = CATEGORIES.iter().collect();
         loop {
             let fit = |category: &&Category| {
                 let count = |bits: Bits| -> u32 { bits.iter().map(|word| word.count_ones()).sum() };
-                let on = count(std::array::from_fn(|at| category.members[at] & left[at]));
+                let on = count(std::array::from_fn(|at| category.members[at] & remaining[at]));
                 let off = count(category.members) - on;
                 if additive { (on, off) } else { (off, on) }
             };
             let mut best: Option<(usize, u32, u32)> = None;
-            for (at, (same, wrong)) in open.iter().map(fit).enumerate().filter(|(_, (same, wrong))| same > wrong) {
-                if best.is_none_or(|(_, most, least)| wrong < least || wrong == least && same > most) {
-                    best = Some((at, same, wrong));
+            for (at, (correct, wrong)) in
+                candidates.iter().map(fit).enumerate().filter(|(_, (correct, wrong))| correct > wrong)
+            {
+                if best.is_none_or(|(_, best_correct, best_wrong)| {
+                    wrong < best_wrong || wrong == best_wrong && correct > best_correct
+                }) {
+                    best = Some((at, correct, wrong));
                 }
             }
             let Some((at, ..)) = best else { return chosen };
-            let category = open.remove(at);
-            for (word, reached) in left.iter_mut().zip(category.reached) {
-                *word = if additive { *word & !reached } else { *word | reached };
+            let category = candidates.remove(at);
+            for (word, affected) in remaining.iter_mut().zip(category.affected) {
+                *word = if additive { *word & !affected } else { *word | affected };
             }
             chosen.push(category);
         }
     }
 
-    fn describe_command(&self, spec: &Spec, made: &mut Commands, rules: &mut Vec<u8>) {
+    fn describe_command(&self, spec: &Spec, described: &mut Commands, rules: &mut Vec<u8>) {
         let allowed = has(&self.bits, spec.id());
-        if allowed != has(&made.bits, spec.id()) {
+        if allowed != has(&described.bits, spec.id()) {
             rules.extend_from_slice(if allowed { b" +" } else { b" -" });
             rules.extend_from_slice(spec.full_name().as_bytes());
-            made.change(spec, allowed);
+            described.change(spec, allowed);
         }
     }
 }

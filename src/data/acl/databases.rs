@@ -8,14 +8,15 @@ use std::collections::BTreeSet;
 /// The databases that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Databases {
-    /// All, because no rule mentions databases.
+    /// No rule mentions databases, so all are allowed.
     Unspecified,
     All,
     Only(BTreeSet<usize>),
 }
 
 impl Databases {
-    /// Returns the position of the first argument that names a forbidden database, or 0 if the command uses one implicitly.
+    /// Returns the position of the first argument that names a forbidden database, or 0 if the command uses a forbidden
+    /// database without naming it. Returns `None` if access is allowed.
     pub(super) fn violation(&self, spec: &Spec, args: &[&[u8]], context: DbContext) -> Option<usize> {
         let Databases::Only(allowed) = self else { return None };
         // An invalid database number is not an ACL violation, because the command itself rejects it.
@@ -40,7 +41,7 @@ impl Databases {
         }
     }
 
-    /// The rule that restricts a new selector to these databases, if one is needed.
+    /// Returns the rule that restricts a new selector to these databases, if one is needed.
     pub(super) fn rule(&self) -> Option<Vec<u8>> {
         let Databases::Only(allowed) = self else { return None };
         let list = allowed.iter().map(usize::to_string).collect::<Vec<_>>().join(",");

@@ -6,13 +6,14 @@ use crate::mesh::shared_stats::Sequence;
 use crate::resp::Reply;
 use std::collections::VecDeque;
 
-/// Denials further apart than this are two entries. Source: Redis 7.0 `ACL_LOG_GROUPING_MAX_TIME_DELTA`.
+/// Similar denials are grouped only if at most this much time separates them. Source: Redis 7.0
+/// `ACL_LOG_GROUPING_MAX_TIME_DELTA`.
 const GROUPING_MS: u64 = 60_000;
 
 /// The number of recent entries searched for a similar denial. Source: Redis 7.0 `addACLLogEntry`.
 const GROUPING_ENTRIES: usize = 10;
 
-/// The length at which an object, user name or client description is truncated.
+/// The length in bytes at which an entry's `object`, `user` and `client` are truncated.
 const MAX_OBJECT: usize = 4096;
 
 /// The kind of denial.
@@ -24,7 +25,7 @@ pub enum Reason {
     Key,
     /// A channel.
     Channel,
-    /// A password.
+    /// A failed password authentication.
     Auth,
     /// A database.
     Database,
@@ -46,7 +47,7 @@ pub enum Context {
 /// A group of similar denials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its node-wide number, assigned when it is recorded.
+    /// The entry's node-wide ID, assigned when the entry is recorded.
     pub id: u64,
     /// The Unix time in milliseconds of the first denial.
     pub created: u64,
@@ -56,20 +57,20 @@ pub struct Entry {
     pub reason: Reason,
     /// The context of the command.
     pub context: Context,
-    /// The command, key or channel.
+    /// The name of what was denied, such as the command, key or channel.
     pub object: Vec<u8>,
     /// The user name.
     pub user: Box<[u8]>,
     /// The Unix time in milliseconds of the latest denial.
     pub at: u64,
-    /// The line of the client, as CLIENT LIST shows it.
+    /// The client's description, in the format of CLIENT LIST.
     pub client: String,
 }
 
 impl Entry {
     fn is_similar(&self, other: &Entry) -> bool {
-        let about = |entry: &Entry| (entry.reason, entry.context);
-        about(self) == about(other)
+        let kind = |entry: &Entry| (entry.reason, entry.context);
+        kind(self) == kind(other)
             && self.at.abs_diff(other.at) <= GROUPING_MS
             && self.object == other.object
             && self.user == other.user
@@ -104,12 +105,12 @@ impl DenialLog {
         self.newest_first.truncate(limit);
     }
 
-    /// ACL LOG RESET.
+    /// Removes all entries, for ACL LOG RESET.
     pub fn reset(&mut self) {
         self.newest_first.clear();
     }
 
-    /// All entries, newest first.
+    /// Returns all entries, newest first.
     pub fn entries(&self) -> Vec<Entry> {
         self.newest_first.iter().cloned().collect()
     }
@@ -123,7 +124,7 @@ impl DenialLog {
         merged
     }
 
-    /// Writes the newest `count` entries.
+    /// Writes the newest `count` entries as the reply to ACL LOG.
     pub fn write(&self, count: usize, now: u64, reply: &mut Reply<'_>) {
         reply.array(count.min(self.newest_first.len()));
         for entry in self.newest_first.iter().take(count) {

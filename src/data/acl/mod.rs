@@ -9,7 +9,8 @@
 //!            -> Selector "(...)": the same fields; a single selector must allow the whole command
 //! ```
 //!
-//! Plain data and pure functions, usable on any thread. Behavior, messages and their order follow Redis 7.0.15.
+//! This module contains only plain data and pure functions, so any thread can use it. Its behavior, its messages and their
+//! order follow Redis 7.0.15.
 
 mod check;
 mod commands;

@@ -41,7 +41,7 @@ pub enum RuleError {
     /// A password hash that is not a SHA-256 in lowercase hex.
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
     BadHash,
-    /// A second definition in one file.
+    /// A user that is defined twice in one file.
     #[error("Duplicate user found. A user can only be defined once in config files")]
     Duplicate,
     /// A first argument on a subcommand, such as `+config|get|x`.
@@ -59,7 +59,7 @@ struct KeyPermissions {
 /// A set of command, key, channel and database permissions that are checked together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
-    /// The commands.
+    /// The allowed commands.
     pub commands: Commands,
     pub(super) databases: Databases,
     all_keys: bool,
@@ -134,7 +134,7 @@ impl Selector {
         self.channels.clear();
     }
 
-    /// `%R~x`, `%W~x`, `%RW~x`.
+    /// Applies a rule of the form `%R~x`, `%W~x` or `%RW~x`. `rest` is the text after the `%`.
     fn add_limited_pattern(&mut self, rest: &[u8]) -> Result<(), RuleError> {
         if self.all_keys {
             return Err(RuleError::KeysAfterAll);
@@ -186,7 +186,7 @@ impl Selector {
         Ok(())
     }
 
-    /// `+command`, `+container|subcommand`, `+command|first-arg`.
+    /// Applies a rule of the form `+command`, `+container|subcommand` or `+command|first-arg`.
     fn allow_command(&mut self, name: &[u8]) -> Result<(), RuleError> {
         let bar = memchr::memrchr(b'|', name);
         let spec = spec::find_full(&name[..bar.unwrap_or(name.len())]).ok_or(RuleError::UnknownCommand)?;
@@ -219,7 +219,7 @@ impl Selector {
         self.rules = self.commands.describe();
     }
 
-    /// Returns whether it forbids nothing.
+    /// Returns whether the selector allows all commands, keys, channels and databases.
     pub fn is_unrestricted(&self) -> bool {
         self.commands.are_all() && self.all_keys && self.all_channels && !matches!(self.databases, Databases::Only(_))
     }
@@ -261,17 +261,17 @@ impl Selector {
         self.all_channels || self.channels.iter().any(|rule| fits(rule))
     }
 
-    /// The channel patterns, if not all are allowed.
+    /// Returns the allowed channel patterns. The list is empty under `allchannels`.
     pub fn channels(&self) -> impl Iterator<Item = &[u8]> {
         self.channels.iter().map(|channel| &**channel)
     }
 
-    /// The rules about commands.
+    /// Returns the command rules, separated by spaces.
     pub fn command_rules(&self) -> &[u8] {
         &self.rules
     }
 
-    /// The rules about keys.
+    /// Returns the key rules, separated by spaces.
     pub fn key_rules(&self) -> Vec<u8> {
         if self.all_keys {
             return b"~*".to_vec();
@@ -287,7 +287,7 @@ impl Selector {
         self.keys.iter().map(|(pattern, key)| rule(pattern, key)).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The rules about channels.
+    /// Returns the channel rules, separated by spaces.
     pub fn channel_rules(&self) -> Vec<u8> {
         if self.all_channels {
             return b"&*".to_vec();
@@ -295,7 +295,8 @@ impl Selector {
         self.channels.iter().map(|channel| [b"&", &**channel].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The `databases` field of ACL GETUSER. Without a database rule the field is omitted, so the reply matches Redis's.
+    /// Returns the `databases` field of ACL GETUSER, or `None` if the selector has no database rule. The field is then omitted,
+    /// so that the reply is the same as in Redis.
     pub fn database_rules(&self) -> Option<Vec<u8>> {
         match &self.databases {
             Databases::Unspecified => None,
@@ -305,7 +306,7 @@ impl Selector {
         }
     }
 
-    /// Returns all its rules, as ACL LIST shows them.
+    /// Returns all of the selector's rules, as ACL LIST shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut parts = vec![self.key_rules()];
         parts.extend((!self.all_channels).then(|| b"resetchannels".to_vec()));

@@ -1,22 +1,22 @@
 //! Serializes users for redis.conf and the ACL file, so that loading gives exactly the same permissions.
 //!
-//! There are two levels of syntax. A redis.conf line has quoted arguments, while an ACL file line is only split at
-//! spaces. In both, the text inside a selector's parentheses is unquoted once more.
+//! Loading parses a line in two steps. First, the line is split into arguments: redis.conf supports quoting, while an ACL file
+//! is only split at spaces. Then, in both formats, the text inside a selector's parentheses is split into rules and unquoted.
 
 use super::selector::{Selector, has_blanks};
 use super::user::User;
 use crate::resp::quote::{quote, quote_if_needed};
 
 impl User {
-    /// The `user` line for redis.conf.
+    /// Returns the `user` line for redis.conf.
     pub fn config_line(&self) -> Vec<u8> {
         self.arguments().iter().map(|argument| quote_if_needed(argument)).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The line for an ACL file.
+    /// Returns the user's line for an ACL file.
     ///
     /// # Errors
-    /// Returns a rule that contains whitespace, which the format cannot represent outside a selector.
+    /// If a rule outside a selector contains whitespace, which an ACL file cannot represent. The error is that rule.
     pub fn acl_file_line(&self) -> Result<Vec<u8>, Vec<u8>> {
         let arguments = self.arguments();
         match arguments.iter().find(|argument| has_blanks(argument)) {

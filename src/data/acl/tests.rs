@@ -7,15 +7,15 @@ use proptest::prelude::*;
 
 fn user(rules: &str) -> User {
     let mut users = Users::new(b"");
-    let words: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
-    users.set(b"u", &words, false).unwrap_or_else(|error| panic!("{error}"));
+    let args: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
+    users.set(b"u", &args, false).unwrap_or_else(|error| panic!("{error}"));
     User::clone(users.get(b"u").expect("the user was just created"))
 }
 
-fn refusal(rules: &str) -> String {
-    let words: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
+fn rule_error(rules: &str) -> String {
+    let args: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
     let mut users = Users::new(b"");
-    let refused = users.set(b"u", &words, false).expect_err(rules);
+    let refused = users.set(b"u", &args, false).expect_err(rules);
     assert!(users.get(b"u").is_none(), "a rejected change has no effect");
     refused
 }
@@ -70,8 +70,8 @@ fn description_uses_matching_categories() {
 
 #[test]
 fn invalid_rules_get_redis_errors() {
-    let modifier = |rule: &str, why: &str| format!("Error in ACL SETUSER modifier '{rule}': {why}");
-    for (rule, why) in [
+    let modifier = |rule: &str, reason: &str| format!("Error in ACL SETUSER modifier '{rule}': {reason}");
+    for (rule, reason) in [
         // CVE-2024-31227, CVE-2024-51741.
         ("%", "Syntax error"),
         ("%~", "Syntax error"),
@@ -91,12 +91,12 @@ fn invalid_rules_get_redis_errors() {
         ("(on)", "Syntax error"),
         ("(\")", "Syntax error"),
     ] {
-        assert_eq!(refusal(rule), modifier(rule, why));
+        assert_eq!(rule_error(rule), modifier(rule, reason));
     }
-    assert!(refusal("#abc").contains("exactly 64 characters"));
-    assert!(refusal("allkeys ~a").contains("'resetkeys'"));
-    assert!(refusal("allchannels &a").contains("'resetchannels'"));
-    assert_eq!(refusal("on (+get"), "Unmatched parenthesis in acl selector starting at '(+get'.");
+    assert!(rule_error("#abc").contains("exactly 64 characters"));
+    assert!(rule_error("allkeys ~a").contains("'resetkeys'"));
+    assert!(rule_error("allchannels &a").contains("'resetchannels'"));
+    assert_eq!(rule_error("on (+get"), "Unmatched parenthesis in acl selector starting at '(+get'.");
     assert_eq!(user("(+get ~a) clearselectors"), user(""));
 }
 
@@ -287,10 +287,10 @@ proptest! {
 
     #[test]
     fn arbitrary_rules_do_not_panic(rules in proptest::collection::vec(rule(), 0..24)) {
-        let words: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
+        let args: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         let mut users = Users::new(b"");
-        let _ = users.set(b"u", &words, true);
-        let _ = users.read("f", &words.join(&b' '), true);
+        let _ = users.set(b"u", &args, true);
+        let _ = users.read("f", &args.join(&b' '), true);
         let _ = users.define(&[(b"u".to_vec(), rules)], false);
     }
 

@@ -12,21 +12,21 @@ pub const DEFAULT: &[u8] = b"default";
 /// The prefix of an acknowledgement policy rule. The rule is a single argument: `ack-policy=replicas:2`.
 const ACK_POLICY: &str = "ack-policy=";
 
-/// A SHA-256 in hex, as in files and replies.
+/// A password's SHA-256 hash in hex, the form used in files and replies.
 type Hash = [u8; 64];
 
 /// An ACL user with its credentials and permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its name.
+    /// The user name.
     pub name: Box<[u8]>,
-    /// A unique number that distinguishes it from earlier users of the same name.
+    /// A unique number that distinguishes this user from earlier users of the same name.
     pub born: u64,
     /// Overrides the node's acknowledgement policy for this user's writes.
     pub ack_policy: Option<AckPolicy>,
     enabled: bool,
     without_password: bool,
-    /// `sanitize-payload` or `skip-sanitize-payload`, if either was given.
+    /// `Some(true)` for `sanitize-payload`, `Some(false)` for `skip-sanitize-payload`, and `None` if neither is set.
     sanitize: Option<bool>,
     passwords: IndexSet<Hash>,
     root: Selector,
@@ -96,8 +96,8 @@ impl User {
             (_, [b'(', rules @ .., b')']) => self.others.push(Selector::read(rules, all_channels)?),
             (b"ack-policy=default", _) => self.ack_policy = None,
             (lower, _) if lower.starts_with(ACK_POLICY.as_bytes()) => {
-                let words: Vec<&[u8]> = lower[ACK_POLICY.len()..].split(|byte| *byte == b':').collect();
-                self.ack_policy = Some(AckPolicy::parse(&words).ok_or(RuleError::AckPolicy)?);
+                let parts: Vec<&[u8]> = lower[ACK_POLICY.len()..].split(|byte| *byte == b':').collect();
+                self.ack_policy = Some(AckPolicy::parse(&parts).ok_or(RuleError::AckPolicy)?);
             }
             (b"clearselectors", _) => self.others.clear(),
             (b"reset", _) => *self = self.reset(all_channels),
@@ -144,7 +144,7 @@ impl User {
         self.passwords.iter().any(|known| !differs(known))
     }
 
-    /// Returns whether every login that `before` accepted still works.
+    /// Returns whether this user is enabled and accepts every password that its previous version, `before`, accepted.
     pub(super) fn keeps_credentials_of(&self, before: &User) -> bool {
         self.enabled
             && (self.without_password || !before.without_password && before.passwords.is_subset(&self.passwords))
@@ -180,12 +180,12 @@ impl User {
         &self.others
     }
 
-    /// All selectors, the root first.
+    /// Returns all selectors, the root first.
     pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.others)
     }
 
-    /// The hashes of its passwords.
+    /// Returns the hashes of the user's passwords.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.passwords.iter().map(Hash::as_slice)
     }
@@ -203,12 +203,12 @@ impl User {
         flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned()).chain(policy)
     }
 
-    /// Its line in ACL LIST. Files need quoting: see [`User::config_line`].
+    /// Returns the user's line in ACL LIST. It is not quoted, so use [`User::config_line`] for a configuration file.
     pub fn line(&self) -> Vec<u8> {
         let mut line = [b"user ", &*self.name].concat();
-        let mut add = |word: &[u8]| {
+        let mut add = |rule: &[u8]| {
             line.push(b' ');
-            line.extend_from_slice(word);
+            line.extend_from_slice(rule);
         };
         self.flags().for_each(|flag| add(flag.as_bytes()));
         self.passwords.iter().for_each(|hash| add(&[b"#", &hash[..]].concat()));
@@ -217,7 +217,7 @@ impl User {
         line
     }
 
-    /// Returns whether subscriptions that `before` was allowed may be forbidden now.
+    /// Returns whether this user may have lost access to a channel that its previous version, `before`, could subscribe to.
     pub fn may_lose_channels_of(&self, before: &User) -> bool {
         if self.selectors().any(Selector::allows_all_channels) {
             return false;
@@ -232,7 +232,7 @@ impl User {
     }
 }
 
-/// The SHA-256 of a password, in hex.
+/// Returns the SHA-256 of a password, in hex.
 fn hash(password: &[u8]) -> Hash {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digest = Sha256::digest(password);

@@ -1,4 +1,4 @@
-//! Streams and their threads, on loopback sockets.
+//! Tests of streams and their threads, on loopback sockets.
 
 use super::*;
 use crate::base::ids::CoreId;
@@ -65,7 +65,7 @@ impl Bus {
     }
 }
 
-/// Runs `test` with an adopted stream and its peer.
+/// Runs `test` with a mock bus core that has adopted one connection, and with the peer's socket of that connection.
 fn with_stream(direction: Direction, session: Option<Session>, test: impl FnOnce(&mut Bus, TcpStream)) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -102,13 +102,13 @@ fn sessions() -> (Session, Session) {
     identity.load(&Options { own, ca_file: path("ca.crt"), ..Options::default() }).unwrap();
     let (mut ours, mut theirs) = (identity.accept().unwrap(), identity.connect().unwrap());
     while ours.is_handshaking() || theirs.is_handshaking() {
-        carry(&mut theirs, &mut ours);
-        carry(&mut ours, &mut theirs);
+        transfer_records(&mut theirs, &mut ours);
+        transfer_records(&mut ours, &mut theirs);
     }
     (ours, theirs)
 }
 
-fn carry(from: &mut Session, to: &mut Session) {
+fn transfer_records(from: &mut Session, to: &mut Session) {
     let mut wire = Vec::new();
     from.take_output(&mut wire);
     to.receive(&wire, &mut Vec::new()).unwrap();
