@@ -1,4 +1,4 @@
-//! The output of a turn: replies and driver actions.
+//! The output of a turn: replies, and socket operations for the driver (the data core's event loop).
 //!
 //! Each client's replies form one segment of a shared buffer. Long strings are attached by reference.
 
@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub struct Output {
     /// Replies of this turn.
     pub replies: Out,
-    /// Clients to close once they have their replies.
+    /// Clients to close after their replies have been sent.
     pub closing: Vec<ClientRef>,
     /// Closed clients for which a reply was dropped. Later replies must not be sent, or they would be matched to the
     /// wrong command.
@@ -42,9 +42,9 @@ pub enum Action {
 pub struct Segment {
     /// The recipient.
     pub client: ClientRef,
-    /// First byte.
+    /// The offset of the first byte in `Out::bytes`.
     pub start: usize,
-    /// One past the last byte.
+    /// The offset just past the last byte.
     pub end: usize,
 }
 
@@ -55,16 +55,18 @@ pub struct Out {
     pub bytes: Vec<u8>,
     /// One range of `bytes` per client.
     pub segments: Vec<Segment>,
-    /// The segment being written, whose end is the end of `bytes`.
+    /// The index of the segment being written, which extends to the end of `bytes`.
     open: Option<u32>,
     /// Long strings that belong to segments but are not copied into `bytes`.
     pub attachments: Attachments,
-    /// Push messages to append to each segment. `spilled` is their total size.
+    /// The *spill* buffers, by segment index. Each holds output that has yet to be appended to its segment.
     spills: Vec<Vec<u8>>,
+    /// The total size of `spills`, in bytes.
     spilled: usize,
 }
 
-/// Zero-copy reply strings, each with its client and segment offset.
+/// Strings that are sent as part of a reply without being copied. Each is stored with its recipient and its offset in the
+/// recipient's segment.
 #[derive(Default)]
 pub struct Attachments {
     strings: Vec<(ClientRef, usize, Arc<Vec<u8>>)>,
@@ -76,12 +78,13 @@ impl Attachments {
     /// Returns the size of a client's attachments.
     #[inline]
     pub fn bytes_of(&self, client: ClientRef) -> usize {
-        self.strings.iter().filter(|(of, ..)| *of == client).map(|(.., string)| string.len()).sum()
+        self.strings.iter().filter(|(recipient, ..)| *recipient == client).map(|(.., string)| string.len()).sum()
     }
 
-    /// Takes a client's attachments and their offsets. `length` is the size of its segment, or 0 if that was discarded.
+    /// Takes a client's attachments and their offsets. `length` is the size of the client's segment, or 0 if the segment was
+    /// discarded.
     pub fn take(&mut self, client: ClientRef, length: usize) -> impl Iterator<Item = (usize, Parcel)> {
-        let taken = self.strings.extract_if(.., move |(of, ..)| *of == client);
+        let taken = self.strings.extract_if(.., move |(recipient, ..)| *recipient == client);
         let counted = taken.inspect(|(.., string)| self.bytes -= string.len());
         counted.filter(move |(_, index, _)| *index <= length).map(|(_, index, string)| (index, string.into()))
     }
@@ -151,7 +154,7 @@ impl Out {
         self.open = Some(client.segment);
     }
 
-    /// Moves a segment that was written earlier in this turn to the end, where it can grow in one piece.
+    /// Moves a segment that was written earlier in this turn to the end of `bytes`, where it can grow contiguously.
     fn move_to_end(&mut self, index: usize) {
         let (segment, start) = (&mut self.segments[index], self.bytes.len());
         self.bytes.extend_from_within(segment.start..segment.end);
@@ -195,7 +198,8 @@ impl Out {
         self.spill(client.segment as usize, message);
     }
 
-    /// Writes a client's first reply to a spill buffer, if that avoids moving a longer open segment. Returns whether it did.
+    /// Writes a client's first reply of the turn to a spill buffer if the open segment is longer than the reply. The open segment
+    /// can then continue to grow without being moved. Returns whether the reply was written.
     pub fn try_spill(&mut self, client: &mut Client, reply: &[u8]) -> bool {
         let is_longer = |open: u32| self.bytes.len() > self.segments[open as usize].start + reply.len();
         let spills = client.segment == NO_SEGMENT && self.open.is_some_and(is_longer);
@@ -216,7 +220,7 @@ impl Out {
         }
     }
 
-    /// Completes a bulk reply whose header is written. Copies `string` only if the client has queued replies.
+    /// Completes a bulk reply whose header has already been written. Copies `string` only if the client has queued replies.
     #[cold]
     pub fn attach(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
         if !client.queue.is_empty() {
@@ -248,11 +252,11 @@ impl Out {
         self.segments.get(index).map_or(0, |segment| end(segment).saturating_sub(segment.start) + spilled)
     }
 
-    /// Withholds the client's next reply until it is confirmed.
+    /// Withholds the client's next reply until the confirmation required by its `ack-policy` arrives.
     #[inline(never)]
     pub fn guard(&self, client: &mut Client, guard: Guard) {
-        let made = self.bytes_of(client);
-        client.withheld.get_or_insert_default().guard(made, guard);
+        let preceding_bytes = self.bytes_of(client);
+        client.withheld.get_or_insert_default().guard(preceding_bytes, guard);
     }
 
     /// Finalizes the segments and merges their spill buffers.
@@ -289,14 +293,15 @@ impl Out {
         self.spilled = 0;
     }
 
-    /// Fills in the client's reply `number`, and outputs the replies that are now in order.
+    /// Stores `reply` at the reserved position `number` in the client's reply queue. Then outputs the completed replies at the
+    /// front of the queue.
     #[inline(always)]
     pub fn deliver(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
         let index = number.wrapping_sub(client.front) as usize;
-        let Some(owed) = client.queue.get_mut(index) else { return };
-        let reply = if matches!(owed, PendingReply::Unwanted) { b"" } else { reply };
+        let Some(pending) = client.queue.get_mut(index) else { return };
+        let reply = if matches!(pending, PendingReply::Unwanted) { b"" } else { reply };
         if index > 0 {
-            *owed = PendingReply::Ready(reply.to_vec());
+            *pending = PendingReply::Ready(reply.to_vec());
             return;
         }
         self.open(client);

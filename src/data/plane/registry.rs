@@ -22,7 +22,7 @@ pub struct Registry {
     renames: HashMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
-/// Quick commands that the table does not mark as fast.
+/// Commands that run in short, roughly constant time, although the command table does not flag them as fast.
 const QUICK: &[&str] = &["set", "setex", "psetex", "getset"];
 
 impl Registry {
@@ -139,8 +139,9 @@ impl Registry {
         self.commands[spec::lookup(&names[..args.len().min(2)])?.id()].as_ref()
     }
 
-    /// Looks up a command from the AOF or the primary, by its current name or its name before `rename-command`. Generated
-    /// commands (MULTI, DEL) are logged under their original names, and the AOF may predate a rename.
+    /// Looks up a command from the AOF or the primary, by its current name or its name before `rename-command`. Both names are
+    /// accepted because commands that the server generates (MULTI, DEL) are logged under their original names, and the AOF may
+    /// predate a rename.
     pub fn find_logged(&self, args: &[&[u8]]) -> Option<&Command> {
         self.find(args).or_else(|| self.find_original(args))
     }
@@ -162,7 +163,7 @@ impl Registry {
         spec::all().iter().find(|spec| name.eq_ignore_ascii_case(spec.full_name().as_bytes()))
     }
 
-    /// Returns whether this exact entry has a handler.
+    /// Returns whether this table entry itself has a handler, regardless of its subcommands.
     pub fn runs(&self, spec: &Spec) -> bool {
         self.commands[spec.id()].is_some()
     }

@@ -25,7 +25,7 @@ pub struct Command {
     pub member: Option<u8>,
     /// Whether it is a subcommand.
     pub is_subcommand: bool,
-    /// The index of its only key if that is fixed, otherwise 0.
+    /// The argument index of its key, if it has exactly one key at a fixed position. Otherwise 0.
     pub single_key: u8,
 }
 
@@ -58,7 +58,7 @@ pub enum Run {
     Script,
     /// On the client's core.
     Session(SessionHandler),
-    /// On the client's core, after all its earlier replies are written.
+    /// On the client's core, after all earlier replies to that client have been written.
     Node(SessionHandler),
 }
 
@@ -126,7 +126,7 @@ pub enum Outcome {
     Failed,
     /// Blocked on a key.
     Blocked,
-    /// In flight. It is timed on completion.
+    /// Still running asynchronously. Its duration is recorded when it completes.
     Later,
 }
 
@@ -135,9 +135,9 @@ pub enum Outcome {
 pub enum StallReason {
     /// Its command is completing asynchronously.
     Answer,
-    /// Its last command may block, so all replies must arrive first.
+    /// Its last command may block, so further input waits until all pending replies have arrived.
     Blocked,
-    /// Its next command needs all earlier replies first.
+    /// Its next command cannot start until all earlier replies have arrived.
     Drain,
     /// It has too many replies outstanding.
     Backlog,

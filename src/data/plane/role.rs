@@ -34,10 +34,10 @@ fn disk_error(error: &DiskError) -> Error {
     }
 }
 
-const MIXED: &str = "ERR This cluster has nodes that are not coreslot, or too old, so ack-policy replicas and read-policy lease \
+const MIXED_CLUSTER: &str = "ERR This cluster has nodes that are not coreslot, or too old, so ack-policy replicas and read-policy lease \
                      can't be kept in a failover. Replace them, or CONFIG SET ack-in-mixed-cluster try";
 
-const NO_LOG: &str = "ERR ack-policy disk needs appendonly yes, and an appendfsync other than no";
+const NEEDS_AOF: &str = "ERR ack-policy disk needs appendonly yes, and an appendfsync other than no";
 
 /// One core's copy of the node state, and the rules that follow from it.
 #[derive(Default)]
@@ -86,7 +86,8 @@ impl Role {
         self.state.replica && !self.state.link_up && !self.settings.replica_serve_stale_data
     }
 
-    /// Returns whether expired keys are retained. This includes loading, when the node does not yet know whether it is a replica.
+    /// Returns whether expired keys are retained. They are retained on a replica and in import mode. They are also retained
+    /// during loading, because the node does not yet know whether it is a replica.
     pub fn keeps_expired(&self) -> bool {
         self.state.replica || self.state.loading || self.is_in_import_mode()
     }
@@ -102,7 +103,8 @@ impl Role {
         self.state.disk.durable || self.state.followed
     }
 
-    /// Checks a newly received command. A write that is deferred by a state change is checked after that change.
+    /// Checks a newly received command. While a state change defers writes, the checks for a read-only replica and for disk
+    /// errors are postponed until the change completes.
     pub fn admit(&self, session: &Session, command: &Command, is_busy: bool, now: Now) -> Result<(), Error> {
         let flags = session.flags_in_effect(command);
         if self.lacks_replicas() && flags & flag::WRITE != 0 {
@@ -111,16 +113,16 @@ impl Role {
         if !self.state.restricts() {
             return Ok(());
         }
-        self.admit_to_replica(session, flags, now)?;
+        self.check_replica_lag(session, flags, now)?;
         self.admit_in_state(command, if self.state.defers_writes() { flags & !flag::WRITE } else { flags }, is_busy)
     }
 
-    /// Enforces the client's replica lag bound.
-    fn admit_to_replica(&self, session: &Session, flags: u32, now: Now) -> Result<(), Error> {
+    /// Rejects a read if this replica may lag behind its primary by more than the client allows.
+    fn check_replica_lag(&self, session: &Session, flags: u32, now: Now) -> Result<(), Error> {
         let lag_ms = (now.mono_ns / 1_000_000).saturating_sub(self.caught_up_at_ms);
         if self.state.replica
             && flags & flag::READONLY != 0
-            && session.library().max_lag_ms.is_some_and(|most| lag_ms > most)
+            && session.library().max_lag_ms.is_some_and(|max_lag_ms| lag_ms > max_lag_ms)
         {
             return Err(Error::new(
                 "MASTERDOWN This replica may be further behind than the connection allows, or has no availability-zone",
@@ -129,7 +131,8 @@ impl Role {
         Ok(())
     }
 
-    /// Returns whether CAPA REDIRECT applies to a command with these effective flags.
+    /// Returns whether a command must be redirected to the primary because its client has sent CLIENT CAPA REDIRECT. `flags`
+    /// returns the command's effective flags.
     #[inline]
     pub(crate) fn redirects(&self, session: &Session, flags: impl FnOnce() -> u32) -> bool {
         let for_primary = if session.readonly { flag::WRITE } else { flag::WRITE | flag::READONLY };
@@ -139,14 +142,15 @@ impl Role {
             && flags() & for_primary != 0
     }
 
-    /// Returns the REDIRECT error. During a role change, returns `None` and the command waits, because the other node
-    /// might redirect it back.
+    /// Returns the REDIRECT error that points to this node's primary. Returns `None` during a role change: the command must then
+    /// wait, because the new primary might still redirect the client back to this node.
     pub(crate) fn redirection(&self) -> Option<Error> {
         let is_settled = !self.state.handing_over && !self.state.defers_writes();
         self.state.primary.as_deref().filter(|_| is_settled).map(|primary| Error::Redirect(primary.into()))
     }
 
-    /// Rechecks a command that was admitted before a change of state, and can no longer wait.
+    /// Checks an already admitted command again, because the node state may have changed since. Unlike `admit`, this does not
+    /// postpone any checks, because the command can no longer be deferred.
     pub(crate) fn admit_again(
         &self,
         session: &Session,
@@ -166,21 +170,25 @@ impl Role {
     }
 
     /// Fails if a persistence error disables writes.
-    fn admit_to_disk(&self) -> Result<(), Error> {
+    fn check_disk_error(&self) -> Result<(), Error> {
         self.state.disk.error.as_ref().map_or(Ok(()), |error| Err(disk_error(error)))
     }
 
     /// Captures the conditions that reject commands, at the start of a transaction or script.
     pub(crate) fn write_checks(&self, is_oom: bool) -> WriteChecks {
-        let of_replicas = || self.lacks_replicas().then_some(Error::NotEnoughReplicas);
-        WriteChecks { is_oom, refusal: self.admit_to_disk().err().or_else(of_replicas), is_stale: self.is_stale() }
+        let replicas_error = || self.lacks_replicas().then_some(Error::NotEnoughReplicas);
+        WriteChecks {
+            is_oom,
+            refusal: self.check_disk_error().err().or_else(replicas_error),
+            is_stale: self.is_stale(),
+        }
     }
 
     /// Checks a command with these effective flags against the node state. `is_busy` is true while a script is busy.
     pub(crate) fn admit_in_state(&self, command: &Command, flags: u32, is_busy: bool) -> Result<(), Error> {
         let node_state = &self.state;
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
-            self.admit_to_disk()?;
+            self.check_disk_error()?;
         }
         if self.is_read_only() && flags & flag::WRITE != 0 {
             return Err(Error::ReadOnly);
@@ -221,8 +229,8 @@ impl Role {
             }
             write_checks.admit_write()?;
         }
-        let may_be_short = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
-        if !may_be_short && write_checks.is_oom {
+        let allows_oom = flags.any(Flags::ALLOW_OOM) || flags.any(Flags::NO_WRITES);
+        if !allows_oom && write_checks.is_oom {
             return Err(Error::new(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));
@@ -236,14 +244,14 @@ impl Role {
         self.settings.server.import_mode && !self.state.replica
     }
 
-    /// Rejects a policy that this node cannot satisfy for a write or a leased read.
+    /// Rejects a policy that this node cannot satisfy for a write or for a read under `read-policy lease`.
     pub(crate) fn check_policy(&self, policy: AckPolicy, is_write: bool, topology: &Topology) -> Result<(), Error> {
         if topology.foreign_nodes > 0 && (policy.needs_replicas() || !is_write) && !self.settings.acks_in_mixed_cluster
         {
-            return Err(Error::new(MIXED));
+            return Err(Error::new(MIXED_CLUSTER));
         }
         let is_synced = self.settings.appendonly && self.settings.appendfsync != Fsync::No;
-        if policy.disk && !is_synced { Err(Error::new(NO_LOG)) } else { Ok(()) }
+        if policy.disk && !is_synced { Err(Error::new(NEEDS_AOF)) } else { Ok(()) }
     }
 
     /// Returns the `ack-policy` of a session's next command, if its reply may need confirmation.

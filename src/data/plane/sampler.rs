@@ -4,7 +4,7 @@ use crate::base::ids::ClientRef;
 use crate::data::plane::request::Request;
 use crate::slot::Slot;
 
-/// The sampling interval in commands. Prime, to avoid aliasing with client patterns.
+/// The sampling interval in commands. It is prime so that the samples do not align with a repeating pattern of commands.
 pub const PERIOD: usize = 31;
 
 /// Maximum samples per tick.

@@ -16,7 +16,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 /// The error for a call whose node is unreachable.
-pub(super) const UNREACHED: &[u8] = b"-CLUSTERDOWN The node that has the slot can't be reached\r\n";
+pub(super) const UNREACHABLE: &[u8] = b"-CLUSTERDOWN The node that has the slot can't be reached\r\n";
 
 impl Relay<'_> {
     /// Runs `work` with the client's forwarder, creating it if needed.
@@ -65,7 +65,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Switches an idle client to links that match its session, dedicated ones if `is_private`.
+    /// Switches an idle client to links that match its session settings. If `is_private` is true, the links are dedicated to the
+    /// client.
     pub(super) fn renew_identity(&mut self, forwarder: &mut Forwarder, is_private: bool) {
         let identity = self.identity_of(forwarder.client.index, is_private || forwarder.identity.owner.is_some());
         if identity != *forwarder.identity {
@@ -135,14 +136,14 @@ impl Relay<'_> {
         let known = forwarder.routes.iter().find(|(known, _)| *known == node).map(|(_, link)| *link);
         match known.map_or_else(|| self.find_route(forwarder, node), |link| Ok(Some(link))) {
             Ok(Some(link)) => self.send_call(forwarder, index, link, is_asking),
-            Ok(None) => self.refuse_call(forwarder, index, UNREACHED),
+            Ok(None) => self.refuse_call(forwarder, index, UNREACHABLE),
             Err(error) => self.fail_call(forwarder, index, &error),
         }
     }
 
     #[cold]
     fn find_route(&mut self, forwarder: &mut Forwarder, node: u16) -> Result<Option<LinkId>, Error> {
-        if node == NO_NODE || is_gone(&self.topology.nodes[usize::from(node)]) {
+        if node == NO_NODE || is_unavailable(&self.topology.nodes[usize::from(node)]) {
             return Ok(None);
         }
         let link = match forwarder.is_near.then(|| self.link_to_near_replica(forwarder, node)).flatten() {
@@ -153,20 +154,21 @@ impl Relay<'_> {
         Ok(Some(link))
     }
 
-    /// Returns an established link to a replica in this node's zone, unless the primary is in that zone.
+    /// Returns an established link to a replica of `primary` in this node's zone. Returns `None` if there is no such link, or if
+    /// the primary itself is in this zone.
     fn link_to_near_replica(&mut self, forwarder: &mut Forwarder, primary: u16) -> Option<LinkId> {
         let (nodes, zone) = (&self.topology.nodes, self.topology.myself().zone);
-        let is_near = |node: &NodeView| node.replicaof == primary && node.zone == zone && !is_gone(node);
+        let is_near = |node: &NodeView| node.replicaof == primary && node.zone == zone && !is_unavailable(node);
         let replica =
             nodes.iter().position(is_near).filter(|_| zone != 0 && nodes[usize::from(primary)].zone != zone)?;
         let link = self.link_to(forwarder, replica as u16, Purpose::NearReads(self.settings.max_lag_ms?)).ok()?;
-        (self.proxy.links.all.get(&link)?.ungreeted == 0).then_some(link)
+        (self.proxy.links.all.get(&link)?.pending_handshake_replies == 0).then_some(link)
     }
 
     #[inline(always)]
     fn send_call(&mut self, forwarder: &mut Forwarder, index: usize, id: LinkId, is_asking: bool) {
         let Some(link) = self.proxy.links.for_sending(id, self.now) else {
-            return self.refuse_call(forwarder, index, UNREACHED);
+            return self.refuse_call(forwarder, index, UNREACHABLE);
         };
         if link.output.len() > limits::PROXY_LINK_OUTPUT || link.expected.len() > limits::PROXY_LINK_CALLS {
             let error = Error::new(format!("TRYAGAIN Too many commands wait for the node at {}", link.address));
@@ -182,20 +184,22 @@ impl Relay<'_> {
         link.expected.push_back(Expected { client: forwarder.client, call: wave.first + index as u64, skip });
     }
 
-    /// Retries rejected calls once all others are answered: immediately at first, then once per tick.
+    /// Retries a wave's rejected calls once all its other calls have been answered. The first few retries are immediate, and
+    /// later ones happen once per tick.
     #[inline]
     pub(super) fn retry_if_due(&mut self, forwarder: &mut Forwarder, is_tick: bool) {
-        const AT_ONCE: u32 = 3;
+        const IMMEDIATE_RETRIES: u32 = 3;
         let wave = &forwarder.wave;
-        if wave.tries.is_some_and(|tries| is_tick || tries < AT_ONCE) && wave.sent == 0 && wave.open > 0 {
+        if wave.retries.is_some_and(|retries| is_tick || retries < IMMEDIATE_RETRIES) && wave.sent == 0 && wave.open > 0
+        {
             self.retry(forwarder);
         }
     }
 
     #[cold]
     fn retry(&mut self, forwarder: &mut Forwarder) {
-        let is_late = self.now > forwarder.wave.since + self.settings.timeout_ms;
-        forwarder.wave.tries = forwarder.wave.tries.map(|tries| tries + 1);
+        let has_timed_out = self.now > forwarder.wave.since + self.settings.timeout_ms;
+        forwarder.wave.retries = forwarder.wave.retries.map(|retries| retries + 1);
         (forwarder.generation, forwarder.is_near) = (self.proxy.generation, false);
         forwarder.routes.clear();
         let last_done = last_done_by_slot(&forwarder.wave);
@@ -212,7 +216,7 @@ impl Relay<'_> {
             let is_redirected = matches!(code, "ASK" | "MOVED");
             let conflicting =
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });
-            if is_late {
+            if has_timed_out {
                 let text = format!("CLUSTERDOWN Slot {} was not served within proxy-timeout: {rest}", slot.number());
                 self.fail_call(forwarder, index, &Error::new(text));
             } else if conflicting > index && !is_redirected {
@@ -234,11 +238,11 @@ impl Relay<'_> {
 }
 
 /// Returns whether a node is failed, has no address or is still in its handshake.
-pub(super) fn is_gone(node: &NodeView) -> bool {
+pub(super) fn is_unavailable(node: &NodeView) -> bool {
     node.flags.any(NodeFlags::FAIL.with(NodeFlags::NO_ADDRESS).with(NodeFlags::HANDSHAKE))
 }
 
-/// Returns, per slot, the indexes of the last completed call and the last completed possible write.
+/// Returns, per slot, the indexes of the last completed call and the last completed call that may have written.
 fn last_done_by_slot(wave: &Wave) -> HashMap<Slot, [usize; 2]> {
     let mut last: HashMap<Slot, [usize; 2]> = HashMap::default();
     for (index, call) in wave.calls.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! Routes a proxied client's commands to nodes.
 
-use super::calls::is_gone;
+use super::calls::is_unavailable;
 use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
@@ -19,7 +19,7 @@ use crate::data::store::slot_of_cursor;
 use crate::resp::Error;
 use crate::slot::Slot;
 
-/// Prefixes of directives that affect data behavior. CONFIG SET sends these to all nodes.
+/// Prefixes of directives that affect how data is handled. A CONFIG SET that changes only these directives is sent to all nodes.
 const DATA_DIRECTIVES: [&str; 9] =
     ["hash-max-", "list-", "set-max-", "zset-max-", "stream-", "hll-", "lazyfree-", "maxmemory-policy", "notify-"];
 
@@ -27,9 +27,11 @@ const DATA_DIRECTIVES: [&str; 9] =
 pub(super) enum Plan {
     /// Execute locally.
     Here,
+    /// Send to the owner of this slot.
     One(Slot, Kind),
     /// Split by slot, with this many arguments per key.
     Split(usize),
+    /// Send to every primary that owns slots.
     Primaries(Merge, Kind),
     /// Send to this node first, then to the other nodes. With `Kind::Optional`, the other nodes get a short timeout.
     Nodes(Merge, Kind),
@@ -73,7 +75,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "flushall" | "flushdb" | "function|load" | "function|delete" | "function|flush" | "function|restore" => {
             Plan::Primaries(Merge::All, Kind::Write)
         }
-        "wait" | "waitaof" => Plan::Primaries(Merge::Least, Kind::Blocking),
+        "wait" | "waitaof" => Plan::Primaries(Merge::Min, Kind::Blocking),
         "script|kill" | "function|kill" => Plan::Nodes(Merge::Any, Kind::Blocking),
         "script|load" | "script|flush" => Plan::Nodes(Merge::First, Kind::Optional),
         "config|set" if args[2..].iter().step_by(2).all(is_data_directive) => Plan::Nodes(Merge::All, Kind::Write),
@@ -103,7 +105,7 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
 }
 
 impl Relay<'_> {
-    /// Forwards the leading single-key commands on a fast path. Returns their count.
+    /// Forwards the single-key commands at the start of `requests` on a fast path. Returns the number of commands forwarded.
     #[inline(never)]
     pub(crate) fn forward_simple(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         if !self.clients[at].session.is_plain() {
@@ -125,7 +127,8 @@ impl Relay<'_> {
         })
     }
 
-    /// Updates a client's links to match its session, then releases the `held` replies.
+    /// Updates a client's links to match its session. `held` is the number of a placeholder reply that delays the client's later
+    /// replies. Those replies are released once the upstream nodes have applied the change.
     pub(super) fn follow_session(&mut self, at: ClientSlot, held: Option<u32>) {
         if self.clients.at(at).is_some() {
             self.with_forwarder(at, |relay, forwarder| {
@@ -168,10 +171,10 @@ impl Relay<'_> {
         command: &Command,
         plan: Plan,
     ) -> Result<Option<Flow>, Error> {
-        self.with_forwarder(at, |relay, forwarder| relay.follow_plan(forwarder, request, command, plan))
+        self.with_forwarder(at, |relay, forwarder| relay.execute_plan(forwarder, request, command, plan))
     }
 
-    fn follow_plan(
+    fn execute_plan(
         &mut self,
         forwarder: &mut Forwarder,
         request: &Request<'_>,
@@ -215,7 +218,7 @@ impl Relay<'_> {
                 parts.first().ok_or(Error::ClusterDown)?;
                 self.gather(forwarder, merge, &parts);
             }
-            Plan::Nodes(merge, _) => self.ask_nodes(forwarder, args, merge, kind)?,
+            Plan::Nodes(merge, _) => self.send_to_all_nodes(forwarder, args, merge, kind)?,
             Plan::Scan => self.scan_cluster(forwarder, args)?,
         }
         Ok(Some(if is_alone { Flow::Blocked } else { Flow::Done }))
@@ -237,7 +240,8 @@ impl Relay<'_> {
         self.scripts.find(args[1]).map(|(_, script)| (name, script.body.to_vec()))
     }
 
-    /// Forwards a command, re-encoded so that upstream cannot parse it differently and desynchronize a shared link.
+    /// Forwards a command. The command is re-encoded, because the upstream node might parse the client's original bytes
+    /// differently, which would desynchronize a shared link.
     #[inline(always)]
     fn forward(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], slot: Slot, kind: Kind) {
         let (start, number) = (forwarder.wave.text.len(), self.clients[forwarder.client.index].reserve_reply());
@@ -268,16 +272,17 @@ impl Relay<'_> {
     }
 
     fn split(&mut self, forwarder: &mut Forwarder, command: &Command, args: &[&[u8]], step: usize, kind: Kind) {
-        let (mut parts, mut places, mut order): (Vec<Part<'_>>, _, _) = (Vec::new(), HashMap::default(), Vec::new());
+        let (mut parts, mut part_by_slot, mut order): (Vec<Part<'_>>, _, _) =
+            (Vec::new(), HashMap::default(), Vec::new());
         // Every part of JSON.MGET ends with the path.
         let (args, suffix) = args.split_at(args.len() - usize::from(command.spec.full_name() == "json.mget"));
-        for of_key in args[1..].chunks(step) {
-            let slot = Slot::of_key(of_key[0]);
-            let index = *places.entry(slot).or_insert_with(|| {
+        for key_args in args[1..].chunks(step) {
+            let slot = Slot::of_key(key_args[0]);
+            let index = *part_by_slot.entry(slot).or_insert_with(|| {
                 parts.push((Target::Slot(slot), kind, vec![args[0]]));
                 parts.len() - 1
             });
-            parts[index].2.extend(of_key);
+            parts[index].2.extend(key_args);
             order.push(index as u32);
         }
         parts.iter_mut().for_each(|part| part.2.extend(suffix));
@@ -296,11 +301,17 @@ impl Relay<'_> {
         owned.filter(|(node, _)| !std::mem::replace(&mut seen[usize::from(*node)], true)).collect()
     }
 
-    fn ask_nodes(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], merge: Merge, kind: Kind) -> Result<(), Error> {
+    fn send_to_all_nodes(
+        &mut self,
+        forwarder: &mut Forwarder,
+        args: &[&[u8]],
+        merge: Merge,
+        kind: Kind,
+    ) -> Result<(), Error> {
         let topology = self.topology;
         let own = self.link_to(forwarder, topology.me, Purpose::Commands)?;
         let mut parts = vec![(Target::Link(own), Kind::Write, args.to_vec())];
-        for (node, index) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_gone(node)) {
+        for (node, index) in topology.nodes.iter().zip(0..).filter(|(node, _)| !is_unavailable(node)) {
             let args = match merge {
                 Merge::Info if node.is_replica() => continue,
                 Merge::Info => args.to_vec(),
@@ -314,7 +325,8 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Runs a SCAN step on the owner of the cursor's slot, over its contiguous slot range.
+    /// Runs a SCAN step on the node that owns the cursor's slot. The step is limited to the consecutive slots with the same
+    /// owner, starting at the cursor's slot.
     fn scan_cluster(&mut self, forwarder: &mut Forwarder, args: &[&[u8]]) -> Result<(), Error> {
         let cursor = parse_cursor(args[1])?;
         let slot = Slot::new(slot_of_cursor(cursor) as u16).ok_or(Error::Syntax)?;

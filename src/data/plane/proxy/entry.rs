@@ -34,7 +34,7 @@ impl Plane {
         }
     }
 
-    /// Passes an event to the proxy, then resumes the clients whose calls it has completed.
+    /// Passes an event to the proxy, then resumes the clients that have no more calls in flight.
     pub(crate) fn drive_proxy(&mut self, bump: &Bump, event: impl FnOnce(&mut Relay<'_>)) {
         self.with_relay(event);
         let mut clients = std::mem::take(&mut self.proxy.resumable);
@@ -77,13 +77,13 @@ impl Plane {
             // All calls failed immediately, so there is nothing to wait for.
             Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
             Ok(Some(flow)) => flow,
-            Ok(None) => self.dispatch_own(at, request, command),
+            Ok(None) => self.dispatch_proxied_locally(at, request, command),
             Err(error) => self.refuse(at, request, error),
         }
     }
 
     /// Executes a proxied client's command on this node.
-    fn dispatch_own(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
+    fn dispatch_proxied_locally(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let name = command.spec.full_name();
         if matches!(name, "ping" | "echo" | "multi") {
             return self.dispatch_here(at, request, command);
@@ -104,7 +104,7 @@ impl Plane {
         flow
     }
 
-    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until upstream nodes have
+    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until the upstream nodes have applied
     /// the change.
     pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
         let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);

@@ -3,8 +3,9 @@
 //! # Ordering
 //!
 //! Calls in flight together form a *wave*. A wave uses one topology, so calls for a slot share a link. Once a node has rejected a
-//! call, no new calls join the wave. When the other calls have been answered, the rejected calls are retried in order. A call
-//! overtaken by a later one for its slot fails instead. Calls to different nodes run concurrently.
+//! call, no new calls join the wave. When the other calls have been answered, the rejected calls are retried in order. If a
+//! later, conflicting call for the same slot has already completed, a retry would reorder the two, so the rejected call fails
+//! instead (unless it was redirected). Calls to different nodes run concurrently.
 
 use super::links::Identity;
 use super::merge::Merge;
@@ -24,23 +25,23 @@ pub(super) struct Forwarder {
     pub client: ClientRef,
     pub identity: Arc<Identity>,
     pub wave: Wave,
-    /// The topology generation of the wave and `routes`.
+    /// The value of `Proxy::generation` for which the wave and `routes` are valid.
     pub generation: u64,
-    /// Cached links by topology index.
+    /// The cached link to each node, with the node's index in the topology.
     pub routes: Vec<(u16, LinkId)>,
     /// Whether the wave consists of reads that a replica in this zone may serve.
     pub is_near: bool,
     /// The slot of the watched keys, and the link on which WATCH was sent. If there is no link, the keys may have changed
     /// undetected, so EXEC aborts.
     pub watch: Option<(Slot, Option<LinkId>)>,
-    /// Its links for push messages.
+    /// The links on which push messages for this client arrive.
     pub listeners: Vec<LinkId>,
     /// Whether the client's input buffer is filling up. The client might not read replies until it has sent everything, so its
     /// commands are forwarded even while it has unread output. Backpressure could deadlock it.
     pub is_flooding: bool,
 }
 
-/// A client's calls since it last had none in flight.
+/// A group of one client's calls that are in flight together. The wave ends when all of them have completed.
 #[derive(Default)]
 pub(super) struct Wave {
     pub calls: Vec<Call>,
@@ -49,15 +50,17 @@ pub(super) struct Wave {
     /// The encoded commands of all calls.
     pub text: Vec<u8>,
     pub gathers: Vec<Gather>,
-    /// The number of calls in [`State::Sent`]. `open` counts those that are not [`State::Done`].
+    /// The number of calls in [`State::Sent`].
     pub sent: usize,
+    /// The number of calls that are not in [`State::Done`].
     pub open: usize,
-    /// The time (ms) at which the wave started, or at which its first call was rejected. `tries` counts retries.
+    /// The time (ms) at which the wave started or, after a rejection, the time of the first rejection.
     pub since: u64,
-    pub tries: Option<u32>,
+    /// The number of retries so far, or `None` if no call has been rejected.
+    pub retries: Option<u32>,
     pub reply_bytes: usize,
-    /// The number of calls whose replies would fill [`limits::PROXY_WINDOW`], estimated from the previous wave. It at
-    /// most doubles per wave.
+    /// The wave's call limit: the number of calls whose replies would fill [`limits::PROXY_WINDOW`], estimated from the previous
+    /// wave. The limit can at most double from one wave to the next.
     window: usize,
 }
 
@@ -86,7 +89,8 @@ pub(super) enum Kind {
     /// Like `Read`, but excluded from tracking.
     UntrackedRead,
     Write,
-    /// May block indefinitely. It is retried after a link failure, because any element it popped was lost with the reply.
+    /// May block indefinitely. The call is retried after a link failure: if it had already popped an element, that element was
+    /// lost with the reply in any case.
     Blocking,
     /// A call whose reply is not essential, so it is abandoned after a short timeout.
     Optional,
@@ -123,7 +127,7 @@ impl Wave {
     /// Returns whether another call may join.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.tries.is_none()
+        self.retries.is_none()
             && self.calls.len() < self.window.max(MIN_CALLS)
             && self.text.len() < Threshold::PauseInput.get()
     }
@@ -132,9 +136,9 @@ impl Wave {
         self.calls.last().is_some_and(|call| call.kind == Kind::Blocking)
     }
 
-    /// Returns the index of a call awaiting its reply.
+    /// Returns the index in `calls` of the call with sequence number `call`, if that call is still awaiting its reply.
     #[inline]
-    pub fn place_of(&self, call: u64) -> Option<usize> {
+    pub fn index_of(&self, call: u64) -> Option<usize> {
         let index = call.checked_sub(self.first)? as usize;
         matches!(self.calls.get(index)?.state, State::Sent).then_some(index)
     }
@@ -153,6 +157,6 @@ impl Wave {
         self.text.clear();
         self.text.shrink_to(limits::KEEP_INPUT);
         self.gathers.clear();
-        self.tries = None;
+        self.retries = None;
     }
 }

@@ -1,6 +1,7 @@
 //! Sans-I/O upstream connections: pending output and expected replies.
 //!
-//! Commands are sent only after the handshake, so those on a link that was never established cannot have run.
+//! Commands are sent only after the handshake, so if a link fails before its handshake completes, none of its commands can have
+//! run.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::{ClientRef, Db};
@@ -33,9 +34,9 @@ pub(super) struct Identity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
     Commands,
-    /// Replica reads with this maximum lag in milliseconds.
+    /// Reads from a replica in this node's zone. Holds the maximum replication lag, in milliseconds.
     NearReads(u64),
-    /// Messages and invalidations.
+    /// Receiving pub/sub messages and tracking invalidations.
     Pushes,
 }
 
@@ -43,21 +44,22 @@ pub(super) enum Purpose {
 #[derive(Clone, Copy)]
 pub(super) struct Expected {
     pub client: ClientRef,
-    /// The client's call number.
+    /// The sequence number of the call, among the calls of this client.
     pub call: u64,
     /// The number of preceding replies to discard.
     pub skip: u32,
 }
 
-/// One connection.
+/// A connection to an upstream node.
 pub(super) struct Link {
     pub node: NodeId,
     pub address: SocketAddr,
     pub identity: Arc<Identity>,
     pub purpose: Purpose,
-    /// Unsent handshake bytes. `ungreeted` counts the outstanding handshake replies.
-    pub greeting: Vec<u8>,
-    pub ungreeted: usize,
+    /// Handshake commands that have not been sent yet.
+    pub handshake: Vec<u8>,
+    /// The number of handshake replies still expected. The link is established when this is 0.
+    pub pending_handshake_replies: usize,
     /// The link's CLIENT ID on the upstream node.
     pub remote_id: Option<i64>,
     pub output: Vec<u8>,
@@ -66,7 +68,8 @@ pub(super) struct Link {
     pub skipped_error: Option<Box<[u8]>>,
     pub input: Vec<u8>,
     pub framer: Framer,
-    /// The time (ms) of the last input, or the start of the current wait.
+    /// The time (ms) from which timeouts are measured: when the link last received input, or when a command was queued on it
+    /// while it was idle.
     pub active_at: u64,
     /// The link's subscriptions, each as a command and a channel.
     pub subscribed: BTreeSet<(&'static str, Arc<[u8]>)>,
@@ -82,7 +85,7 @@ pub struct Links {
     pub orders: Vec<Order>,
 }
 
-/// Appends a command.
+/// Appends a command to `out` in RESP.
 #[inline]
 pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     Reply::new(out, Proto::Resp2).bulks(args);
@@ -90,29 +93,29 @@ pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 
 impl Link {
     /// Adds a command to the handshake.
-    pub fn greet(&mut self, args: &[impl AsRef<[u8]>]) {
-        encode(&mut self.greeting, args);
-        self.ungreeted += 1;
+    pub fn add_to_handshake(&mut self, args: &[impl AsRef<[u8]>]) {
+        encode(&mut self.handshake, args);
+        self.pending_handshake_replies += 1;
     }
 
-    fn introduce(&mut self, identity: &Identity) {
+    fn build_handshake(&mut self, identity: &Identity) {
         let is_resp3 = identity.proto == Proto::Resp3 || self.purpose == Purpose::Pushes;
         let mut hello: Vec<&[u8]> = vec![b"HELLO", if is_resp3 { b"3" } else { b"2" }];
         hello.extend(identity.password.iter().flat_map(|password| [&b"AUTH"[..], &identity.user, password]));
         if !identity.name.is_empty() {
             hello.extend([&b"SETNAME"[..], &identity.name]);
         }
-        self.greet(&hello);
+        self.add_to_handshake(&hello);
         if identity.db != Db(0) {
-            self.greet(&["SELECT", &identity.db.to_string()]);
+            self.add_to_handshake(&["SELECT", &identity.db.to_string()]);
         }
         if identity.no_touch {
-            self.greet(&["CLIENT", "NO-TOUCH", "ON"]);
+            self.add_to_handshake(&["CLIENT", "NO-TOUCH", "ON"]);
         }
         match (self.purpose, identity.ack_policy) {
-            (Purpose::NearReads(lag), _) => self.greet(&["CLIENT", "ROUTE", "REPLICA", &lag.to_string()]),
+            (Purpose::NearReads(lag), _) => self.add_to_handshake(&["CLIENT", "ROUTE", "REPLICA", &lag.to_string()]),
             (Purpose::Commands, Some(policy)) => {
-                self.greet(&format!("CLIENT ACK-POLICY {policy}").split(' ').collect::<Vec<_>>())
+                self.add_to_handshake(&format!("CLIENT ACK-POLICY {policy}").split(' ').collect::<Vec<_>>())
             }
             _ => {}
         }
@@ -138,8 +141,8 @@ impl Links {
             address,
             identity: identity.clone(),
             purpose,
-            greeting: Vec::new(),
-            ungreeted: 0,
+            handshake: Vec::new(),
+            pending_handshake_replies: 0,
             remote_id: None,
             output: Vec::new(),
             expected: VecDeque::new(),
@@ -149,7 +152,7 @@ impl Links {
             active_at: now,
             subscribed: BTreeSet::new(),
         };
-        link.introduce(identity);
+        link.build_handshake(identity);
         self.all.insert(id, link);
         self.by_use.insert((node, purpose, identity.clone()), id);
         self.orders.extend([Order::Dial(id, address), Order::Send(id)]);
@@ -185,7 +188,7 @@ impl Links {
     pub fn take_output(&mut self, id: LinkId) -> Vec<u8> {
         const RESERVED: usize = 16 * 1024;
         match self.all.get_mut(&id) {
-            Some(link) if link.ungreeted > 0 => std::mem::take(&mut link.greeting),
+            Some(link) if link.pending_handshake_replies > 0 => std::mem::take(&mut link.handshake),
             Some(link) if !link.output.is_empty() => {
                 let next = Vec::with_capacity(link.output.len().min(RESERVED));
                 std::mem::replace(&mut link.output, next)

@@ -1,11 +1,11 @@
 //! Relays invalidations, keyspace events and shard channel messages to proxied clients.
 //!
-//! The client subscribes and tracks locally, and ordinary messages arrive over the cluster bus. Other messages arrive
-//! over *listeners*: RESP3 links to each relevant node in the current topology. If an invalidation may have been lost,
-//! the client's whole cache is invalidated.
+//! A proxied client's subscriptions and tracking are registered on this node, and messages sent with PUBLISH arrive over the
+//! cluster bus. The other kinds of message arrive over *listeners*: RESP3 links to the nodes that produce them. If an
+//! invalidation may have been lost, the client's whole cache is invalidated.
 
 use super::Relay;
-use super::calls::is_gone;
+use super::calls::is_unavailable;
 use super::dispatch::Part;
 use super::forwarder::{Forwarder, Kind, Target};
 use super::links::{Purpose, encode};
@@ -20,19 +20,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The prefixes of keyspace event channels.
-const EVENTS: [&[u8]; 2] = [b"__key", b"__subkey"];
+const EVENT_PREFIXES: [&[u8]; 2] = [b"__key", b"__subkey"];
 
 fn is_event_channel(name: &[u8]) -> bool {
-    EVENTS.iter().any(|prefix| name.starts_with(prefix))
+    EVENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// A command and its channel, or `PREFIX` and a prefix of keys.
+/// A subscribe command and its channel or pattern. For BCAST tracking, `PREFIX` and a key prefix.
 type Subscription = (&'static str, Arc<[u8]>);
 
 /// Returns whether a pattern may match a keyspace event channel.
 fn may_match_events(pattern: &[u8]) -> bool {
     let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
-    EVENTS.iter().any(|prefix| literal.clone().zip(*prefix).all(|(one, other)| one == other))
+    EVENT_PREFIXES.iter().any(|prefix| literal.clone().zip(*prefix).all(|(one, other)| one == other))
 }
 
 impl Relay<'_> {
@@ -46,7 +46,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Returns the subscriptions that a client needs on each node. Events in this node's shard are delivered locally.
+    /// Returns the subscriptions that a client needs on each node. Omits this node and its primary, because their events are
+    /// delivered locally.
     fn wanted_subscriptions(&self, client: ClientRef) -> BTreeMap<u16, BTreeSet<Subscription>> {
         let (session, topology) = (&self.clients[client.index].session, self.topology);
         let (mut everywhere, mut wanted) = (BTreeSet::new(), BTreeMap::new());
@@ -83,7 +84,7 @@ impl Relay<'_> {
         wanted.retain(|node, _| {
             session.ends.is_proxied
                 && !own.contains(node)
-                && topology.nodes.get(usize::from(*node)).is_some_and(|node| !is_gone(node))
+                && topology.nodes.get(usize::from(*node)).is_some_and(|node| !is_unavailable(node))
         });
         wanted
     }
@@ -119,9 +120,9 @@ impl Relay<'_> {
         for (command, name) in link.subscribed.symmetric_difference(&wanted) {
             let is_wanted = wanted.contains(&(*command, name.clone()));
             match *command {
-                "PREFIX" if is_wanted && (link.ungreeted > 0 || link.expected.is_empty()) => {
-                    encode(&mut link.greeting, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
-                    link.ungreeted += 1;
+                "PREFIX" if is_wanted && (link.pending_handshake_replies > 0 || link.expected.is_empty()) => {
+                    encode(&mut link.handshake, &[&b"CLIENT"[..], b"TRACKING", b"ON", b"BCAST", b"PREFIX", name]);
+                    link.pending_handshake_replies += 1;
                 }
                 // Reconnect to change the prefixes. The new link's handshake includes all of them.
                 "PREFIX" => {
@@ -135,7 +136,8 @@ impl Relay<'_> {
         link.subscribed = wanted;
     }
 
-    /// Releases replies from `number` on once the listeners have subscribed.
+    /// Completes the placeholder reply `number` once the client's listeners have subscribed. This releases the replies queued
+    /// behind the placeholder.
     pub(super) fn await_subscriptions(&mut self, forwarder: &mut Forwarder, number: u32) {
         let ask = |link: &LinkId| (Target::Link(*link), Kind::Optional, vec![&b"HELLO"[..]]);
         let parts: Vec<Part<'_>> = forwarder.listeners.iter().map(ask).collect();
@@ -145,10 +147,10 @@ impl Relay<'_> {
         }
     }
 
-    /// Delays a new command link until its tracking is redirected to `listener`.
+    /// Keeps the new command link `id` in its handshake until its tracking invalidations have been redirected to `listener`.
     pub(super) fn await_listener(&mut self, id: LinkId, listener: LinkId) {
-        self.proxy.links.all.get_mut(&id).into_iter().for_each(|link| link.ungreeted += 1);
-        if self.proxy.links.all.get(&listener).is_some_and(|listener| listener.ungreeted == 0) {
+        self.proxy.links.all.get_mut(&id).into_iter().for_each(|link| link.pending_handshake_replies += 1);
+        if self.proxy.links.all.get(&listener).is_some_and(|listener| listener.pending_handshake_replies == 0) {
             self.listener_is_up(listener);
         }
     }
@@ -171,12 +173,12 @@ impl Relay<'_> {
             .all
             .get_mut(&tracked)
             .into_iter()
-            .for_each(|link| encode(&mut link.greeting, &arguments[..6 + usize::from(no_loop)]));
+            .for_each(|link| encode(&mut link.handshake, &arguments[..6 + usize::from(no_loop)]));
         links.orders.push(Order::Send(tracked));
     }
 
     /// Relays a push message if the client is still subscribed.
-    pub(super) fn pass_push_on(&mut self, client: ClientRef, frame: &[u8]) {
+    pub(super) fn relay_push(&mut self, client: ClientRef, frame: &[u8]) {
         let parts: Vec<&[u8]> = elements(frame).collect();
         let element = |index: usize| parts.get(index).and_then(|part| content(part)).unwrap_or_default();
         if let (b"invalidate", [_, keys]) = (element(0), &parts[..]) {

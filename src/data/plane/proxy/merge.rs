@@ -1,4 +1,4 @@
-//! Merges replies from several nodes into that of a standalone server.
+//! Merges the replies of several nodes into the single reply that a standalone server would send.
 
 use crate::base::limits::SLOTS;
 use crate::data::store::{cursor_at, slot_of_cursor};
@@ -8,7 +8,7 @@ use crate::slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// INFO fields summed over all primaries, in addition to the keyspace.
+/// The INFO fields that are summed over all primaries. The Keyspace section is also summed.
 const SUMMED: [&str; 7] = [
     "blocked_clients",
     "expired_keys",
@@ -29,7 +29,7 @@ pub(super) enum Merge {
     Any,
     Sum,
     /// The minimum, element-wise for arrays.
-    Least,
+    Min,
     /// MGET: the values in key order. Holds, for each key, the index of the part that has its value.
     Values(Vec<u32>),
     /// The distinct elements of all replies.
@@ -71,8 +71,8 @@ impl Merge {
                 parts.iter().min_by_key(|part| (is_error(part), part.starts_with(b"-NOTBUSY"))).unwrap_or(&parts[0]),
             ),
             Merge::Sum => reply.int(numbers.fold(0, i64::saturating_add)),
-            Merge::Least if parts[0].starts_with(b":") => reply.int(numbers.min().unwrap_or(0)),
-            Merge::Least => {
+            Merge::Min if parts[0].starts_with(b":") => reply.int(numbers.min().unwrap_or(0)),
+            Merge::Min => {
                 reply.array(2);
                 (0..2).for_each(|index| reply.int(column(index).min().unwrap_or(0)));
             }
@@ -111,7 +111,8 @@ fn write_counts(reply: &mut Reply<'_>, parts: &[Vec<u8>]) {
     }
 }
 
-/// Writes a SCAN reply with those keys of `step` that are in `slots`, and a cursor that encodes the slot at which to continue.
+/// Converts the upstream SCAN reply `step` into the client's reply. Keeps only the keys in `slots`, and writes a cursor that
+/// encodes the slot at which to continue.
 fn write_scan(reply: &mut Reply<'_>, step: &[u8], slots: &Range<usize>, is_foreign: bool) {
     let mut step = elements(step);
     let cursor = step.next().and_then(content).and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
@@ -131,7 +132,7 @@ fn merge_info(parts: &[Vec<u8>]) -> String {
     let fields = || texts[1..].iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once(':'));
     let mut databases: BTreeMap<u32, [u128; 3]> = BTreeMap::new();
     for (db, metrics) in fields().filter_map(|(name, value)| Some((name.strip_prefix("db")?.parse().ok()?, value))) {
-        let mut numbers = metrics.split([',', '=']).filter_map(|word| word.parse::<u64>().ok());
+        let mut numbers = metrics.split([',', '=']).filter_map(|token| token.parse::<u64>().ok());
         let [keys, expires, ttl] = std::array::from_fn(|_| u128::from(numbers.next().unwrap_or(0)));
         let sums = databases.entry(db).or_default();
         sums.iter_mut().zip([keys, expires, expires * ttl]).for_each(|(sum, more)| *sum = sum.saturating_add(more));

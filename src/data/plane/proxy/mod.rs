@@ -7,8 +7,11 @@
 //! reply   <- replies:  relayed, merged, or retried after a redirect
 //! ```
 //!
-//! Local slots use a loopback link, so migration and failover need no special case. Clients that use blocking commands,
-//! WATCH or tracking get dedicated links. `listen` relays push messages.
+//! A *link* is a connection from the proxy to a node, which is called the *upstream* node. A *call* is a request sent on a link,
+//! and a *wave* is a group of one client's calls that are in flight together.
+//!
+//! Commands for local slots use a loopback link, so migration and failover need no special case. Clients that use blocking
+//! commands, WATCH or tracking get dedicated links. The `listen` module relays push messages.
 
 mod calls;
 mod dispatch;
@@ -38,9 +41,9 @@ use std::sync::Arc;
 /// One core's proxy state.
 #[derive(Default)]
 pub struct Proxy {
-    /// Its connections to nodes.
+    /// This core's connections to upstream nodes.
     pub links: Links,
-    /// Indexed by client slot. An entry is taken out while in use.
+    /// The state of each proxied client, indexed by `ClientSlot`. An entry is taken out while it is in use.
     forwarders: Vec<Option<Box<Forwarder>>>,
     /// Incremented on each topology change.
     generation: u64,
@@ -77,7 +80,7 @@ impl Proxy {
         self.forwarders[index] = Some(forwarder);
     }
 
-    /// Returns whether a client watches keys at other nodes.
+    /// Returns whether a client watches keys on an upstream node.
     pub(crate) fn watches(&self, at: ClientSlot) -> bool {
         self.forwarder(at).is_some_and(|forwarder| forwarder.watch.is_some())
     }

@@ -1,6 +1,6 @@
 //! Handles upstream replies and link failures.
 
-use super::calls::{UNREACHED, is_gone};
+use super::calls::{UNREACHABLE, is_unavailable};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
 use super::links::{Expected, Link, Purpose};
 use super::{Effect, Relay};
@@ -12,9 +12,11 @@ use crate::resp::frame::{Framer, NoReply, elements, integer};
 use crate::resp::{Error, Reply};
 use rand_xoshiro::rand_core::Rng;
 
-/// Timeouts for optional calls, replica reads and idle shared links.
+/// The timeout for a `Kind::Optional` call.
 const OPTIONAL_MS: u64 = 250;
+/// The timeout for a read from a replica.
 const NEAR_READ_MS: u64 = 1000;
+/// The time after which an idle shared link is closed.
 const IDLE_MS: u64 = 60_000;
 
 /// Prefixes of errors that mean a command did not run and can be retried.
@@ -44,29 +46,30 @@ impl Relay<'_> {
         let now = self.now;
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         link.active_at = now;
-        let (mut kept, mut framer) = (std::mem::take(&mut link.input), link.framer);
-        let had_some = !kept.is_empty();
-        if had_some {
-            kept.extend_from_slice(bytes);
+        let (mut buffered, mut framer) = (std::mem::take(&mut link.input), link.framer);
+        let has_buffered = !buffered.is_empty();
+        if has_buffered {
+            buffered.extend_from_slice(bytes);
         }
-        let mut rest = if had_some { kept.as_slice() } else { bytes };
+        let mut rest = if has_buffered { buffered.as_slice() } else { bytes };
         loop {
-            while self.take_plain_replies(id, &mut rest, &mut framer) {}
+            while self.relay_plain_replies(id, &mut rest, &mut framer) {}
             match framer.length(rest) {
-                Ok(Some(length)) => self.take_frame(id, rest.split_off(..length).unwrap_or_default()),
+                Ok(Some(length)) => self.handle_frame(id, rest.split_off(..length).unwrap_or_default()),
                 Ok(None) => break,
                 Err(NoReply) => return self.link_lost(id),
             }
         }
         if let Some(link) = self.proxy.links.all.get_mut(&id) {
             link.framer = framer;
-            link.input = if had_some && rest.len() == kept.len() { kept } else { rest.to_vec() };
+            link.input = if has_buffered && rest.len() == buffered.len() { buffered } else { rest.to_vec() };
         }
     }
 
-    /// Relays one client's leading replies that need no special handling. Returns whether there were any.
-    fn take_plain_replies(&mut self, id: LinkId, rest: &mut &[u8], framer: &mut Framer) -> bool {
-        let is_plain = |link: &&mut Link| link.ungreeted == 0 && link.skipped_error.is_none();
+    /// Relays replies from the start of `rest`, as long as they are for the same client and need no special handling. Returns
+    /// whether any reply was relayed.
+    fn relay_plain_replies(&mut self, id: LinkId, rest: &mut &[u8], framer: &mut Framer) -> bool {
+        let is_plain = |link: &&mut Link| link.pending_handshake_replies == 0 && link.skipped_error.is_none();
         let Some(link) = self.proxy.links.all.get_mut(&id).filter(is_plain) else { return false };
         let Some(client) = link.expected.front().map(|next| next.client) else { return false };
         let before = rest.len();
@@ -74,27 +77,27 @@ impl Relay<'_> {
             let Some(link) = relay.proxy.links.all.get_mut(&id) else { return };
             let mut expected = std::mem::take(&mut link.expected);
             while let Some(next) = expected.front().filter(|next| next.client == client && next.skip == 0)
-                && let Some(index) = forwarder.wave.place_of(next.call)
+                && let Some(index) = forwarder.wave.index_of(next.call)
                 && forwarder.wave.calls[index].kind != Kind::Watch
                 && !matches!(rest.first(), Some(b'-' | b'>'))
                 && let Ok(Some(length)) = framer.length(rest)
             {
                 expected.pop_front();
-                relay.end_call(forwarder, index, rest.split_off(..length).unwrap_or_default());
+                relay.complete_call(forwarder, index, rest.split_off(..length).unwrap_or_default());
             }
             relay.proxy.links.all.entry(id).and_modify(|link| link.expected = expected);
         });
         rest.len() < before
     }
 
-    fn take_frame(&mut self, id: LinkId, frame: &[u8]) {
+    fn handle_frame(&mut self, id: LinkId, frame: &[u8]) {
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         let is_error = frame.starts_with(b"-");
         if frame.starts_with(b">") {
-            return link.identity.owner.into_iter().for_each(|client| self.pass_push_on(client, frame));
+            return link.identity.owner.into_iter().for_each(|client| self.relay_push(client, frame));
         }
-        if link.ungreeted > 0 {
-            return self.take_greeting(id, frame);
+        if link.pending_handshake_replies > 0 {
+            return self.handle_handshake_reply(id, frame);
         }
         let Some(next) = link.expected.front_mut().filter(|_| !is_error || link.purpose != Purpose::Pushes) else {
             return self.link_lost(id);
@@ -110,7 +113,7 @@ impl Relay<'_> {
         link.expected.pop_front();
         let frame = cause.as_deref().filter(|_| is_error).unwrap_or(frame);
         self.settle_calls(expected.client, |relay, forwarder| {
-            let Some(index) = forwarder.wave.place_of(expected.call) else { return };
+            let Some(index) = forwarder.wave.index_of(expected.call) else { return };
             if is_refusal(frame) {
                 return relay.refuse_call(forwarder, index, frame);
             }
@@ -118,28 +121,29 @@ impl Relay<'_> {
             if let (Kind::Watch, Target::Slot(slot), false) = (call.kind, call.target, is_error) {
                 forwarder.watch = Some((slot, forwarder.watch.is_none_or(|(_, link)| link == Some(id)).then_some(id)));
             }
-            relay.end_call(forwarder, index, frame);
+            relay.complete_call(forwarder, index, frame);
         });
     }
 
     #[cold]
-    fn take_greeting(&mut self, id: LinkId, frame: &[u8]) {
+    fn handle_handshake_reply(&mut self, id: LinkId, frame: &[u8]) {
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         if frame.starts_with(b"-") {
             let is_final = link.purpose == Purpose::Commands && !is_refusal(frame);
             return self.abort_link(id, is_final.then_some(frame));
         }
-        link.ungreeted -= 1;
+        link.pending_handshake_replies -= 1;
         self.proxy.links.orders.push(Order::Send(id));
         if link.remote_id.is_none() {
             link.remote_id = elements(frame).skip_while(|field| *field != b"$2\r\nid\r\n").nth(1).and_then(integer);
         }
-        if link.ungreeted == 0 && link.purpose == Purpose::Pushes {
+        if link.pending_handshake_replies == 0 && link.purpose == Purpose::Pushes {
             self.listener_is_up(id);
         }
     }
 
-    /// Runs `work` on a live client's calls, then retries or resumes as needed.
+    /// Runs `work` on a client's forwarder, unless the client has disconnected. Then retries rejected calls if a retry is due,
+    /// and schedules the client to resume if all its calls have completed.
     #[inline(always)]
     pub(super) fn settle_calls(&mut self, client: ClientRef, work: impl FnOnce(&mut Self, &mut Forwarder)) {
         let Some(input) = self.clients.get(client).map(|client| client.input.len()) else { return };
@@ -156,7 +160,7 @@ impl Relay<'_> {
 
     /// Completes a call with `reply`.
     #[inline]
-    pub(super) fn end_call(&mut self, forwarder: &mut Forwarder, index: usize, reply: &[u8]) {
+    pub(super) fn complete_call(&mut self, forwarder: &mut Forwarder, index: usize, reply: &[u8]) {
         let wave = &mut forwarder.wave;
         wave.calls[index].state = State::Done;
         wave.reply_bytes += reply.len();
@@ -181,7 +185,7 @@ impl Relay<'_> {
         Reply::new(&mut reply, forwarder.identity.proto).error(error);
         self.proxy.stats.errors += 1;
         self.proxy.effects.push(Effect::CountError(error.clone()));
-        self.end_call(forwarder, index, &reply);
+        self.complete_call(forwarder, index, &reply);
     }
 
     /// Records that a call was rejected without running.
@@ -189,14 +193,14 @@ impl Relay<'_> {
     pub(super) fn refuse_call(&mut self, forwarder: &mut Forwarder, index: usize, error: &[u8]) {
         let wave = &mut forwarder.wave;
         match (wave.calls[index].target, wave.calls[index].kind) {
-            (_, Kind::WatchedExec) => self.end_call(forwarder, index, forwarder.identity.proto.null_array()),
-            (Target::Link(_), _) => self.end_call(forwarder, index, error),
+            (_, Kind::WatchedExec) => self.complete_call(forwarder, index, forwarder.identity.proto.null_array()),
+            (Target::Link(_), _) => self.complete_call(forwarder, index, error),
             (Target::Slot(_), kind) => {
                 wave.calls[index].state = State::Refused(error.into());
                 wave.sent -= 1;
                 let has_waited = kind == Kind::Blocking && self.now > wave.since + self.settings.timeout_ms + 1000;
-                if wave.tries.is_none() || has_waited {
-                    (wave.tries, wave.since) = (Some(0), self.now);
+                if wave.retries.is_none() || has_waited {
+                    (wave.retries, wave.since) = (Some(0), self.now);
                 }
             }
         }
@@ -207,10 +211,13 @@ impl Relay<'_> {
         self.abort_link(id, None);
     }
 
-    /// Closes a link. Its calls fail with the handshake's `refusal`, or are retried where safe.
+    /// Closes a link. If `refusal` holds an error reply to the handshake, the link's calls fail with that error. Otherwise they
+    /// are retried where that is safe.
     fn abort_link(&mut self, id: LinkId, refusal: Option<&[u8]>) {
         let Some(link) = self.proxy.links.close(id) else { return };
-        if let Some(client) = link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.ungreeted == 0) {
+        if let Some(client) =
+            link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.pending_handshake_replies == 0)
+        {
             self.invalidate(client, None);
         }
         if link.purpose == Purpose::Pushes && link.identity.tracking.is_some() {
@@ -222,8 +229,8 @@ impl Relay<'_> {
             link.address
         ));
         for expected in link.expected {
-            let is_in_doubt =
-                link.ungreeted == 0 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
+            let is_in_doubt = link.pending_handshake_replies == 0
+                && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
             self.proxy.stats.in_doubt += u64::from(is_in_doubt);
             // The write may have run. Close the client: standalone clients handle disconnects, but may crash on an unknown error.
             if is_in_doubt && self.settings.closes_in_doubt {
@@ -231,20 +238,20 @@ impl Relay<'_> {
                 continue;
             }
             self.settle_calls(expected.client, |relay, forwarder| {
-                let Some(index) = forwarder.wave.place_of(expected.call) else { return };
+                let Some(index) = forwarder.wave.index_of(expected.call) else { return };
                 match refusal {
-                    Some(refusal) => relay.end_call(forwarder, index, refusal),
+                    Some(refusal) => relay.complete_call(forwarder, index, refusal),
                     None if is_in_doubt => relay.fail_call(forwarder, index, &unknown),
-                    None => relay.refuse_call(forwarder, index, UNREACHED),
+                    None => relay.refuse_call(forwarder, index, UNREACHABLE),
                 }
             });
         }
     }
 
-    /// Returns the kind of a call that still waits for this reply.
+    /// Returns the kind of the call that `expected` refers to, or `None` if that call is no longer awaiting a reply.
     pub(super) fn kind_of_call(&self, expected: Expected) -> Option<Kind> {
         let forwarder = self.proxy.forwarder(expected.client.index).filter(|found| found.client == expected.client);
-        forwarder.and_then(|found| Some(found.wave.calls[found.wave.place_of(expected.call)?].kind))
+        forwarder.and_then(|found| Some(found.wave.calls[found.wave.index_of(expected.call)?].kind))
     }
 
     /// Times out unresponsive links and retries rejected calls.
@@ -253,8 +260,9 @@ impl Relay<'_> {
             return;
         }
         let now = self.now;
-        let gone: Vec<_> = self.topology.nodes.iter().filter(|node| is_gone(node)).map(|node| node.id).collect();
-        for link in self.proxy.links.select(|link| gone.contains(&link.node) || self.is_overdue(link, now)) {
+        let unavailable: Vec<_> =
+            self.topology.nodes.iter().filter(|node| is_unavailable(node)).map(|node| node.id).collect();
+        for link in self.proxy.links.select(|link| unavailable.contains(&link.node) || self.is_overdue(link, now)) {
             self.link_lost(link);
         }
         let clients: Vec<ClientRef> =
@@ -265,7 +273,7 @@ impl Relay<'_> {
                 for index in 0..late {
                     let call = &forwarder.wave.calls[index];
                     if call.kind == Kind::Optional && matches!(call.state, State::Sent) {
-                        relay.end_call(forwarder, index, UNREACHED);
+                        relay.complete_call(forwarder, index, UNREACHABLE);
                     }
                 }
                 relay.retry_if_due(forwarder, true);
@@ -278,7 +286,7 @@ impl Relay<'_> {
     }
 
     fn is_overdue(&self, link: &Link, now: u64) -> bool {
-        let timeout = match (link.ungreeted > 0, link.identity.owner) {
+        let timeout = match (link.pending_handshake_replies > 0, link.identity.owner) {
             (false, None) if link.expected.is_empty() => IDLE_MS,
             (false, Some(client)) if link.expected.is_empty() || self.proxy.is_blocked(client.index) => return false,
             _ if matches!(link.purpose, Purpose::NearReads(_)) => NEAR_READ_MS,
@@ -287,7 +295,8 @@ impl Relay<'_> {
         now > link.active_at + timeout || link.input.len() > limits::PROXY_REPLY
     }
 
-    /// Unblocks a client that is blocked upstream, with `error` or else a timeout reply. Returns whether it was unblocked.
+    /// Unblocks a client that is blocked upstream. The reply is `error` if given, and otherwise the same as for a timeout.
+    /// Returns whether the client was unblocked.
     pub(crate) fn unblock(&mut self, at: ClientSlot, error: Option<&Error>) -> bool {
         self.proxy.is_blocked(at)
             && self.with_forwarder(at, |relay, forwarder| {
@@ -301,7 +310,7 @@ impl Relay<'_> {
                 relay.invalidate(forwarder.client, None);
                 match error {
                     Some(error) => relay.fail_call(forwarder, index, error),
-                    None => relay.end_call(forwarder, index, forwarder.identity.proto.null_array()),
+                    None => relay.complete_call(forwarder, index, forwarder.identity.proto.null_array()),
                 }
                 true
             })

@@ -1,6 +1,6 @@
 //! Proxied transactions are queued locally, and sent to the slot's owner as one call.
 //!
-//! WATCH uses a dedicated link. If it is lost or the slot moves, the keys count as changed.
+//! WATCH uses a dedicated link. If that link is lost or the slot moves, the watched keys are treated as modified, so EXEC aborts.
 
 use super::Relay;
 use super::dispatch::{Plan, common_slot, plan};
@@ -52,7 +52,7 @@ impl Relay<'_> {
     }
 
     fn slot_of_transaction(&self, transaction: &Transaction, watched: Option<Slot>) -> Result<Option<Slot>, Error> {
-        let (mut slots, mut of_this_node) = (Vec::from_iter(watched), None);
+        let (mut slots, mut local_command) = (Vec::from_iter(watched), None);
         for (command, args) in transaction.commands.iter() {
             let args: Vec<&[u8]> = args.collect();
             let name = command.spec.full_name();
@@ -68,12 +68,12 @@ impl Relay<'_> {
                     || command.spec.is(flag::ADMIN)
                     || name.ends_with("subscribe") =>
                 {
-                    of_this_node = Some(name);
+                    local_command = Some(name);
                 }
                 _ => {}
             }
         }
-        match (common_slot("exec", slots)?, of_this_node) {
+        match (common_slot("exec", slots)?, local_command) {
             (Some(_), Some(name)) => {
                 Err(Error::new(format!("ERR '{name}' can't be in a transaction with keys, which runs on their node")))
             }

@@ -1,4 +1,4 @@
-//! The subscriptions of one core's clients, and delivery to them.
+//! The subscriptions of one core's clients, and the delivery of messages to those clients.
 
 use crate::base::glob::{self, Case};
 use crate::base::heap;
@@ -36,7 +36,7 @@ fn confirm(client: &mut Client, out: &mut Out, (kind, verb): (Kind, &str), name:
     reply.int(count as i64);
 }
 
-/// Sends a message to `subscribers`, encoding it once per protocol version.
+/// Sends a message to `subscribers`, encoding it once per protocol version. Returns the number of subscribers.
 fn broadcast(subscribers: &BTreeSet<ClientSlot>, clients: &mut Clients, out: &mut Out, parts: &[&[u8]]) -> usize {
     let mut encoded = [Vec::new(), Vec::new()];
     for at in subscribers {
@@ -59,7 +59,7 @@ impl PubSub {
         PubSub { core, directory, tables: Default::default() }
     }
 
-    /// Subscribes a client, and confirms each name.
+    /// Subscribes a client to `names`, and sends it a confirmation for each name.
     pub fn subscribe(&mut self, client: &mut Client, out: &mut Out, kind: Kind, names: &[&[u8]]) -> Result<(), Error> {
         for name in names.iter().map(|name| Arc::<[u8]>::from(*name)) {
             let own = client.session.subscriptions.get_or_insert_default().of(kind);
@@ -100,8 +100,8 @@ impl PubSub {
         }
     }
 
-    /// Unsubscribes clients from shard channels that have moved to another shard. Proxied clients stay subscribed,
-    /// because the proxy resubscribes on the new owner.
+    /// Unsubscribes clients from shard channels that this node no longer serves. Proxied clients stay subscribed, because the
+    /// proxy resubscribes on the new owner.
     pub fn retain_shard_channels(&mut self, clients: &mut Clients, out: &mut Out, is_served: impl Fn(&[u8]) -> bool) {
         let lost = self.channels(true).iter().filter(|(name, _)| !is_served(name));
         let lost: Vec<_> =
@@ -131,7 +131,7 @@ impl PubSub {
         self.tables.each_ref().map(Table::len).into()
     }
 
-    /// Returns the names with subscribers that match `pattern`, or all of them.
+    /// Returns the names of this kind that have subscribers. If `pattern` is given, returns only the names that match it.
     pub fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<Vec<u8>> {
         let matches = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
         self.tables[kind as usize].keys().filter(|name| matches(name)).map(|name| name.to_vec()).collect()

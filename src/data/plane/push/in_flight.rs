@@ -1,5 +1,5 @@
-//! Records the keys of commands that tracking clients have forwarded to other cores, to decide which replies an
-//! invalidation may overtake.
+//! Records the keys of the commands that tracking clients have forwarded to other cores. An invalidation may be sent ahead of the
+//! replies to those commands only if none of them uses the invalidated key.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::ClientRef;
@@ -10,12 +10,13 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The maximum number of keys recorded per client. Further commands are assumed to use any key.
 const MAX_KEYS: usize = 256;
 
-/// For each client, reply numbers in ascending order, each with a key's hash, or `None` for any key.
+/// For each client, the keys of its hops in flight, as pairs of reply number and key hash, in reply order. A hash of `None` means
+/// that the command may use any key.
 #[derive(Default)]
 pub(super) struct KeysInFlight(HashMap<ClientRef, VecDeque<(u32, Option<u64>)>>);
 
 impl KeysInFlight {
-    /// Records the keys of a client's last hop.
+    /// Records the keys of a client's most recent hop. `None` means that the command may use any key.
     pub(super) fn add(&mut self, client: &Client, keys: Option<&[&[u8]]>) {
         let (pending, number) = (self.0.entry(client.reference).or_default(), client.hops.last);
         drop_answered(pending, client);
@@ -35,8 +36,8 @@ impl KeysInFlight {
     /// Returns whether the client has hops in flight and none of them uses `key`. Checking hops is enough, because every keyed
     /// command that follows a pending hop is also sent as a hop.
     pub(super) fn is_unrelated(&mut self, client: &Client, key: &[u8]) -> bool {
-        // Do not let an invalidation overtake a reply that needs confirmation, because its offset in the output is already
-        // recorded. Nor may it overtake proxied commands, whose keys are not recorded here.
+        // Do not let an invalidation overtake a reply that needs confirmation, because that reply's offset in the output is
+        // already recorded. Replies to proxied commands must not be overtaken either, because their keys are not recorded here.
         let Some(pending) =
             self.0.get_mut(&client.reference).filter(|_| client.withheld.is_none() && !client.session.ends.is_proxied)
         else {

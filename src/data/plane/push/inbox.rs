@@ -12,15 +12,15 @@ enum Item {
     Message(Publications),
     /// The reply to a blocked command.
     Answer(Box<Notice>),
-    /// A client that waits until the earlier messages are delivered, and the number of the placeholder reply that stalls it.
+    /// Stalls a client until all earlier messages have been delivered. Holds the client and the number of its placeholder reply.
     Barrier(ClientRef, u32),
 }
 
-/// Messages that wait for their rounds.
+/// Incoming messages that are held until the rounds that published them have ended.
 #[derive(Default)]
 pub(crate) struct Inbox {
     order: MessageOrder<Item>,
-    /// The clients that have passed their barrier in this turn.
+    /// The clients whose `Item::Barrier` was released in this turn. They may change their subscriptions without waiting again.
     passed: Vec<ClientRef>,
 }
 
@@ -32,7 +32,7 @@ impl Inbox {
 }
 
 impl Plane {
-    /// Delivers a message to this core's subscribers, after those that precede it.
+    /// Delivers a message to this core's subscribers, or holds it if other messages may have to be delivered first.
     pub(crate) fn receive_message(&mut self, source: &Source, published: Published<'_>) {
         let Published { sharded, channel, message } = published;
         if self.push.inbox.order.must_hold(source) {
@@ -42,7 +42,8 @@ impl Plane {
         }
     }
 
-    /// Delivers the reply to a blocked command. A tracking client first gets the invalidations of the whole round that woke it.
+    /// Delivers the reply to a blocked command. For a tracking client, the reply is held until the round that unblocked the
+    /// command has ended, so that the round's invalidations arrive first.
     pub(crate) fn woken_in_round(&mut self, source: Source, answer: Notice) {
         match &answer {
             Notice::Answered { client, reply, .. }
@@ -55,7 +56,7 @@ impl Plane {
         }
     }
 
-    /// Delivers the messages that waited for this round.
+    /// Handles the end of a round: delivers the messages that no longer need to be held.
     pub(crate) fn round_ended(&mut self, round: RoundId) {
         self.push.inbox.order.end_round(round).into_iter().for_each(|item| self.deliver_item(item));
     }

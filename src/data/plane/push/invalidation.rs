@@ -8,8 +8,8 @@
 //! the client's core, which writes or redirects the message              `invalidate`
 //! ```
 //!
-//! An invalidation follows the pending replies to commands that use its key, or the client would cache a stale value.
-//! It overtakes other pending replies, which may show later writes.
+//! An invalidation is sent after the pending replies to commands that use its key, because the client would otherwise cache a
+//! stale value. It is sent before other pending replies, because they may reflect writes made after the key changed.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
@@ -38,7 +38,7 @@ pub type Keys = Option<Vec<Arc<[u8]>>>;
 pub struct Recipients<'a> {
     /// This core's clients.
     pub clients: &'a mut Clients,
-    /// Their output.
+    /// The output buffer for this core's clients.
     pub out: &'a mut Out,
     /// Messages for other cores, which the caller sends.
     pub notices: Vec<(CoreId, Notice)>,
@@ -71,18 +71,20 @@ impl Recipients<'_> {
 pub struct Invalidations {
     core: CoreId,
     clients: BTreeSet<ClientRef>,
-    /// The broadcast prefixes of each core's clients, and their union.
+    /// The broadcast (BCAST) prefixes of each core's clients, indexed by core.
     prefixes: Vec<Prefixes>,
+    /// The union of `prefixes`.
     every_prefix: Prefixes,
-    /// The last known number of tracked keys on each core, and what this core last reported.
+    /// The last known number of tracked keys on each core.
     sizes: Vec<usize>,
+    /// The number of tracked keys that this core last reported to the other cores.
     reported_size: usize,
     /// This turn's changes, each with the client that made it.
     changes: Vec<(Change, Option<Origin>)>,
     was_flushed: bool,
     /// The number of leading `changes` whose readers on this core have been notified.
     notified: usize,
-    /// Messages for clients that must get a reply first, and whether each was redirected.
+    /// Invalidations that are delayed because their client must receive a reply first. The flag is true for a redirected message.
     held: Vec<(ClientRef, Keys, bool)>,
     /// The client of the running script.
     script_caller: Option<ClientRef>,
@@ -149,7 +151,8 @@ impl Invalidations {
         stores.iter_mut().for_each(|(_, store)| store.set_heard_prefixes(&self.every_prefix));
     }
 
-    /// Enforces `tracking-table-max-keys`: while the node exceeds it, this core keeps at most an equal share.
+    /// Enforces `tracking-table-max-keys`: while the node exceeds the limit `max`, this core evicts tracked keys until it is
+    /// within its equal share of the limit.
     pub fn limit_readers(&mut self, stores: &mut Stores, max: usize) {
         let (Some(store), index, cores) = (stores.at(self.core), self.core.index(), self.sizes.len()) else { return };
         self.sizes[index] = store.read_counts().0;
@@ -184,7 +187,8 @@ impl Invalidations {
         }
     }
 
-    /// Records the keys of the command that a tracking client has just forwarded, or `None` if it may use any.
+    /// Records the keys of the command that a tracking client has just forwarded to another core. `None` means that the command
+    /// may use any key.
     pub(crate) fn forwarded(&mut self, client: &Client, keys: Option<&[&[u8]]>) {
         self.in_flight.add(client, keys);
     }
@@ -215,7 +219,7 @@ impl Invalidations {
         !self.changes.is_empty() || !self.held.is_empty() || self.was_flushed
     }
 
-    /// Sends this turn's changes.
+    /// Sends the invalidations for this turn's changes, and retries the delayed ones.
     pub fn flush(&mut self, to: &mut Recipients<'_>) {
         for (client, keys, is_redirected) in std::mem::take(&mut self.held) {
             self.write(to, client, keys, is_redirected);
@@ -250,8 +254,8 @@ impl Invalidations {
             let keys = Some(vec![key.clone()]);
             match is_own {
                 true if *no_loop => {}
-                // The client's own woken command made the change. Hold the message until that reply is written, later
-                // in this turn.
+                // The change was made by this client's own blocking command, which has just been unblocked. Hold the message
+                // until that command's reply is written, later in this turn.
                 true if redirect.is_none() && is_blocked(&to.clients[client.index]) => {
                     self.held.push((*client, keys, false))
                 }
@@ -269,7 +273,7 @@ impl Invalidations {
         }
     }
 
-    /// Sends a client one message for each of its prefixes that matches.
+    /// Sends a BCAST client one invalidation for each of its prefixes that matches a changed key.
     fn broadcast(&mut self, to: &mut Recipients<'_>, client: ClientRef, changed: &[ChangedKey]) {
         let Some(Tracking { mode: Mode::Broadcast(prefixes), no_loop, .. }) = to.tracking(client) else { return };
         let wanted = changed.iter().filter(|(_, by)| !*no_loop || *by != Some(Origin { core: self.core, client }));
@@ -308,7 +312,8 @@ impl Invalidations {
         };
         let overtakes = client.waiting.as_ref().is_some_and(|waiting| waiting.number == client.front)
             || matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
-        // Queued behind a blocking command, the message could wait forever. Hold it here until the earlier replies have arrived.
+        // If the message were queued behind a blocking command, it could wait forever. Hold it here until the earlier replies
+        // have arrived.
         let awaits_hops = !overtakes && is_blocked(client) && client.has_hops();
         if awaits_hops || client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));
@@ -325,7 +330,7 @@ impl Invalidations {
         if overtakes { to.out.push_ahead(client, &message) } else { to.out.push_message(client, &message) }
     }
 
-    /// Panics unless exactly the tracking clients are listed.
+    /// Panics unless `self.clients` contains exactly the clients that have tracking enabled.
     pub fn check_invariants(&self, clients: &Clients) {
         assert_eq!(
             self.clients,

@@ -1,8 +1,8 @@
 //! MONITOR across cores.
 //!
-//! A line is produced just before execution by the client's core, or by the script's core for script calls. Each turn's
-//! lines are sent to the cores with monitors. These buffer them for one more turn and sort them by time, so that no
-//! line overtakes an earlier one from another core.
+//! Just before a command executes, the client's core formats its line of MONITOR output. For a command called by a script, the
+//! core that runs the script does this. Each turn's lines are sent to the cores that have monitors. Those cores buffer the lines
+//! for one more turn and sort them by time, so that no line overtakes an earlier one from another core.
 //!
 //! Without monitors, commands stay on the fast path and never reach this code.
 
@@ -30,11 +30,11 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("monitor", monitor)];
 pub struct Monitors {
     /// The cores that have monitoring clients.
     pub(crate) cores: Vec<CoreId>,
-    /// Local monitors, and whether each has received its OK.
-    here: Vec<(ClientRef, bool)>,
+    /// This core's monitoring clients, each with whether it has been sent the OK reply to MONITOR.
+    local: Vec<(ClientRef, bool)>,
     /// The lines that this core produced in this turn.
-    made: Vec<Line>,
-    /// The index in `made` of the current command's line, if any.
+    produced: Vec<Line>,
+    /// The index in `produced` of the current command's line, if any.
     mark: Option<usize>,
     /// Lines for local monitors that arrived in this turn.
     fresh: Vec<Line>,
@@ -56,7 +56,7 @@ impl Monitors {
     /// Removes the line of a command that was rejected or will be retried.
     pub fn retract(&mut self) {
         if let Some(mark) = self.mark.take() {
-            self.made.truncate(mark);
+            self.produced.truncate(mark);
         }
     }
 
@@ -65,7 +65,8 @@ impl Monitors {
         self.mark = None;
     }
 
-    /// Takes the lines that are due, sorted by time.
+    /// Takes the lines that are due, sorted by time. If `hold` is true, lines that are newer than all of the previous turn's
+    /// lines are kept for the next turn.
     fn take_due(&mut self, hold: bool) -> Vec<Line> {
         let mut due = std::mem::take(&mut self.held);
         let last = due.iter().map(|line| line.at).max();
@@ -78,7 +79,7 @@ impl Monitors {
         due
     }
 
-    /// Records a command at a Unix time in microseconds, unless MONITOR hides it.
+    /// Records a command, unless it is hidden from MONITOR. `at` is the Unix time in microseconds.
     #[cold]
     pub fn record(&mut self, at: u64, db: Db, source: &str, (command, args): CommandLine<'_>) {
         if command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) && !matches!(command.run, Run::Script) {
@@ -93,13 +94,13 @@ impl Monitors {
             text.extend(quote(arg));
         }
         text.extend(b"\r\n");
-        self.made.push(Line { at, text });
+        self.produced.push(Line { at, text });
     }
 
     /// Records a client's command that is about to run. It can be [retracted](Self::retract).
     #[cold]
     pub fn record_client(&mut self, at: u64, session: &Session, call: CommandLine<'_>) {
-        self.mark = Some(self.made.len());
+        self.mark = Some(self.produced.len());
         match session.ends.addr.strip_suffix(":0").filter(|path| path.starts_with('/')) {
             Some(path) => self.record(at, session.db, &format!("unix:{path}"), call),
             None => self.record(at, session.db, &session.ends.addr, call),
@@ -108,25 +109,28 @@ impl Monitors {
 
     /// Buffers lines for this core's monitors.
     pub fn receive(&mut self, lines: &[Line]) {
-        if !self.here.is_empty() {
+        if !self.local.is_empty() {
             self.fresh.extend_from_slice(lines);
         }
     }
 
-    /// Sends this turn's lines, and delivers those that are due. `own` is this core, and `cores` the number of data cores.
+    /// Sends this turn's lines to the cores that have monitors, and writes the lines that are due to the local monitors. `own` is
+    /// this core, and `cores` is the number of data cores.
     #[inline]
     pub fn flush(&mut self, (own, cores): (CoreId, usize), outbox: &mut Outbox, clients: &mut Clients, out: &mut Out) {
-        if !self.made.is_empty() {
-            let made: Arc<[Line]> = std::mem::take(&mut self.made).into();
+        if !self.produced.is_empty() {
+            let produced: Arc<[Line]> = std::mem::take(&mut self.produced).into();
             if self.cores.contains(&own) {
-                self.receive(&made);
+                self.receive(&produced);
             }
             let others = self.cores.iter().filter(|core| **core != own);
-            outbox.queue().extend(others.map(|core| ((*core).into(), Message::Notice(Notice::Lines(made.clone())))));
+            outbox
+                .queue()
+                .extend(others.map(|core| ((*core).into(), Message::Notice(Notice::Lines(produced.clone())))));
         }
         if !self.fresh.is_empty() || !self.held.is_empty() {
             let due = self.take_due(cores > 1);
-            for (client, _) in self.here.iter().filter(|(_, has_ok)| *has_ok) {
+            for (client, _) in self.local.iter().filter(|(_, has_ok)| *has_ok) {
                 due.iter().for_each(|line| out.message_to(&mut clients[client.index]).raw(&line.text));
             }
         }
@@ -144,11 +148,11 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     client.session.monitors = true;
     client.refresh_fast_path();
     let reference = client.reference;
-    plane.push.monitors.here.push((reference, false));
+    plane.push.monitors.local.push((reference, false));
     let core = plane.core();
     let announce = move |plane: &mut Plane| plane.monitored_by(core, true);
     plane.on_cores(at, plane.data_cores(), announce, move |plane, _| {
-        plane.push.monitors.here.iter_mut().for_each(|(client, has_ok)| *has_ok |= *client == reference);
+        plane.push.monitors.local.iter_mut().for_each(|(client, has_ok)| *has_ok |= *client == reference);
         plane.ok(at)
     })
 }
@@ -171,8 +175,8 @@ impl Plane {
         }
         client.refresh_fast_path();
         let reference = client.reference;
-        self.push.monitors.here.retain(|(known, _)| *known != reference);
-        if self.push.monitors.here.is_empty() {
+        self.push.monitors.local.retain(|(known, _)| *known != reference);
+        if self.push.monitors.local.is_empty() {
             (self.push.monitors.fresh, self.push.monitors.held) = Default::default();
             let core = self.core();
             self.monitored_by(core, false);
@@ -197,7 +201,7 @@ impl Plane {
         }
     }
 
-    /// Records a finished or rejected EXEC, with the client's `spelling` of it.
+    /// Records a finished or rejected EXEC. `spelling` is the command name exactly as the client sent it.
     pub(crate) fn monitor_exec(&mut self, at: ClientSlot, spelling: &[u8]) {
         if self.push.monitors.is_on()
             && let Some(command) = self.registry.find_original(&[b"exec"])

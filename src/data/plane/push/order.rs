@@ -6,10 +6,10 @@
 //!                                              core 0 sends: round 7 has ended       out: a b c
 //! ```
 //!
-//! A round's messages are held until it ends, and so is everything that arrives after them. They are then sorted by
-//! their position in the round. A message outside any round normally stays behind those that arrived before it. It
-//! moves forward only to stay ahead of a later message from the same connection or shard. The order per connection and
-//! per shard is therefore preserved.
+//! A round's messages are held until the round ends. Any message that arrives in the meantime is also held. The held messages are
+//! then sorted by their position in the round. A message that belongs to no round is normally delivered after the messages that
+//! arrived before it. It is moved forward only if a later message from the same connection or shard would otherwise overtake it.
+//! The order per connection and per shard is therefore preserved.
 
 use crate::base::hash::HashMap;
 use crate::base::simulation::RarePath;
@@ -19,7 +19,7 @@ use crate::data::plane::message::push::{RoundId, RoundPosition, Source, SourcedM
 use crate::data::subscribers::cores_in;
 use std::collections::BTreeMap;
 
-/// Above this many bytes, messages no longer wait for their rounds.
+/// The limit on the total size of held messages. If it is exceeded, all are released without waiting for their rounds to end.
 pub const MAX_BYTES: usize = 8 << 20;
 
 /// A source whose messages arrive in execution order, except within one round.
@@ -45,7 +45,7 @@ struct Entry<T> {
 pub struct MessageOrder<T> {
     held: Vec<Entry<T>>,
     bytes: usize,
-    /// The stamps of the rounds that have sent items and not ended.
+    /// The stamp (sequence number) of each round that has sent items and has not ended yet.
     open: BTreeMap<RoundId, u64>,
 }
 
@@ -85,7 +85,7 @@ impl<T> MessageOrder<T> {
         self.release(first_open)
     }
 
-    /// Takes the items before `limit`, or all.
+    /// Removes and returns, in order, the items positioned before `limit`, or all items if `limit` is `None`.
     fn release(&mut self, limit: Option<RoundPosition>) -> Vec<T> {
         if self.held.iter().any(|entry| entry.source.position.is_none()) {
             self.assign_positions();
@@ -98,7 +98,8 @@ impl<T> MessageOrder<T> {
         items
     }
 
-    /// Gives each item outside a round a position between those of its predecessors and successors.
+    /// Assigns a sort position to each item that belongs to no round. The position keeps the item in order with the other items
+    /// from the same connection or shard.
     fn assign_positions(&mut self) {
         let mut bounds: HashMap<Sequence, RoundPosition> = HashMap::default();
         for Entry { source, position, .. } in self.held.iter_mut().rev() {

@@ -32,11 +32,11 @@ pub struct Publisher {
     for_nodes: SourcedMessages,
     /// The index in the outbox at which the batch will be inserted.
     position: usize,
-    /// Bytes sent since a publisher last waited for the receivers, and the cores that got them.
+    /// The number of bytes published since the last backpressure wait, and the bitmask of the cores that they were sent to.
     unconfirmed: (usize, u128),
     /// The position of the running command, if it belongs to a round.
     in_round: Option<RoundPosition>,
-    /// For each round with a batch executing here, the threads to notify when it ends.
+    /// For each round that is executing commands on this core, the threads to notify when the round ends.
     listeners: Vec<(RoundId, Listeners)>,
 }
 
@@ -75,7 +75,7 @@ impl Publisher {
         self
     }
 
-    /// Adds a message for the set `cores`.
+    /// Adds a message to the batch. `cores` is the bitmask of the cores that must receive it.
     fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, source: Source, published: Published<'_>) {
         self.open(outbox, published).for_cores.push(source, cores, published);
         self.cores |= cores;
@@ -120,7 +120,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled {
-        // Log it for replicas only: loading an AOF would publish the message again.
+        // Log the command for replicas only: loading an AOF would publish the message again.
         plane.replication.log.set_audience(Audience::Replicas);
         plane.log_as_sent(plane.clients[at].session.db, request.args);
         plane.replication.log.set_audience(Audience::All);
@@ -139,7 +139,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
 }
 
 impl Plane {
-    /// Returns the running command's client, shards and round position, which order its messages.
+    /// Returns the running command's client, shards and round position. Receivers use these to order the command's messages.
     #[inline]
     pub(crate) fn source(&mut self, client: Option<Origin>, uses_shards: bool) -> Source {
         let shards = match uses_shards {
@@ -150,7 +150,7 @@ impl Plane {
         Source { client, shards, position: self.push.publisher.in_round }
     }
 
-    /// Sends a message to the subscribers of all cores. Returns how many there are.
+    /// Sends a message to the subscribers of all cores. Returns the number of matching subscriptions.
     pub(crate) fn publish_here(&mut self, source: Source, published: Published<'_>) -> u64 {
         let Published { sharded, channel, message } = published;
         // Defer the message until the transaction or script is logged, so that subscribers cannot learn of unlogged

@@ -74,8 +74,8 @@ fn channels(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind
 }
 
 fn subscribers(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kind) -> Done {
-    let (names, asked) = (owned(&request.args[2..]), owned(&request.args[2..]));
-    let count = move |plane: &mut Plane| plane.push.pubsub.subscribers(kind, &asked);
+    let (names, requested) = (owned(&request.args[2..]), owned(&request.args[2..]));
+    let count = move |plane: &mut Plane| plane.push.pubsub.subscribers(kind, &requested);
     plane.on_cores(at, plane.data_cores(), count, move |plane, cores| {
         let mut reply = plane.reply(at);
         reply.array(2 * names.len());
@@ -96,13 +96,13 @@ impl Plane {
         self.routes.one_slot(channels, slot_access, &self.topology).map(drop)
     }
 
-    /// Delivers a message to this core's subscribers. Returns their number.
+    /// Delivers a message to this core's subscribers. Returns the number of matching subscriptions.
     pub(crate) fn deliver_message(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
         self.push.pubsub.deliver(&mut self.clients, &mut self.output.replies, Published { sharded, channel, message })
     }
 }
 
-/// Rejects most commands of a RESP2 subscriber, which could not tell replies from messages.
+/// Rejects most commands from a RESP2 subscriber, because the client could not distinguish their replies from messages.
 pub(crate) fn admit_subscriber(session: &Session, command: &Command) -> Result<(), Error> {
     let name = command.spec.full_name();
     let is_restricted = session.subscriptions.is_some() && session.proto == Proto::Resp2;

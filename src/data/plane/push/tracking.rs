@@ -61,7 +61,7 @@ impl TrackingArgs {
         Ok(wanted)
     }
 
-    /// Validates the options against each other and the current mode, with Redis's errors in Redis's order.
+    /// Validates the options against each other and the current mode. The errors and the order of the checks match Redis.
     fn check(&self, current: Option<&Tracking>) -> Result<(), Error> {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(Error::new("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -118,7 +118,7 @@ impl TrackingArgs {
         Ok(())
     }
 
-    /// Returns the new mode. Broadcast prefixes add to the `current` ones.
+    /// Returns the new mode. New broadcast prefixes are added to the prefixes in `current`.
     fn into_mode(self, current: Option<Mode>) -> Mode {
         let prefixes = self.prefixes.is_empty().then(Box::default).into_iter().chain(self.prefixes);
         match current {
@@ -148,7 +148,8 @@ fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
     Some((first, later.find(|other| other.starts_with(prefix) || prefix.starts_with(other))?))
 }
 
-/// Finds a prefix that overlaps with `prefix`. Those in `set` do not overlap each other, so only its neighbours can.
+/// Finds a member of `set` that overlaps with `prefix`. The members do not overlap each other, so it is enough to check the two
+/// that are adjacent to `prefix` in sort order.
 fn overlapping<'a>(set: &'a BTreeSet<Box<[u8]>>, prefix: &[u8]) -> Option<&'a [u8]> {
     let shorter =
         set.range::<[u8], _>((Unbounded, Included(prefix))).next_back().filter(|other| prefix.starts_with(other));
@@ -227,7 +228,7 @@ fn tracking_info(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 impl Session {
-    /// Returns the redirect target's ID, 0 without one, or -1 if tracking is off.
+    /// Returns the redirect target's ID, 0 if there is no redirect, or -1 if tracking is off.
     pub fn redirection(&self) -> i64 {
         let redirect = |tracking: &Tracking| tracking.redirect.as_ref().map_or(0, |redirect| redirect.id.0 as i64);
         self.tracking.as_deref().map_or(-1, redirect)
@@ -259,12 +260,13 @@ impl Session {
         matches!(self.tracking.as_deref(), Some(Tracking { mode: Mode::Reads(choice), .. }) if choice.counts())
     }
 
-    /// Returns the state of CLIENT CACHING, in OPTIN or OPTOUT mode.
+    /// Returns the state of CLIENT CACHING, or `None` unless tracking is in OPTIN or OPTOUT mode.
     pub(crate) fn caching(&mut self) -> Option<&mut Caching> {
         if let Mode::Reads(choice) = &mut self.tracking.as_mut()?.mode { choice.caching() } else { None }
     }
 
-    /// Advances CLIENT CACHING, which lasts for one command or transaction. Returns the previous state, for a retry.
+    /// Updates the CLIENT CACHING state for a new command, because the setting applies to only one command or transaction.
+    /// Returns the previous state, which the caller restores if the command must be retried.
     pub(crate) fn advance_caching(&mut self, command: Option<&Command>) -> Option<Caching> {
         let before = *self.caching()?;
         if self.multi.is_none() && !command.is_some_and(|command| command.spec.full_name().starts_with("client|")) {
@@ -275,7 +277,7 @@ impl Session {
 }
 
 impl Plane {
-    /// Disables tracking. The client's read records are dropped when their keys change, or after it disconnects.
+    /// Disables tracking. The client's entries in the tracking tables remain until their keys change or the client disconnects.
     pub(crate) fn stop_tracking(&mut self, at: ClientSlot) {
         let Some(tracking) = self.push.invalidations.set_tracking(&mut self.clients[at], None) else { return };
         self.memory.trackers.stopped(self.clients[at].reference);
@@ -296,7 +298,8 @@ impl Plane {
         }
     }
 
-    /// Takes the changes that a command of `origin` has made, and notifies this core's readers before they can see a later write.
+    /// Collects the keys that a command of `origin` has changed. Tracking clients on this core that have read those keys are
+    /// notified immediately, before they can observe a later write.
     #[cold]
     pub(crate) fn collect_invalidations(&mut self, origin: Option<Origin>) {
         if self.stores.has_changes() {
@@ -325,7 +328,7 @@ impl Plane {
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
     }
 
-    /// Tracks the keys of a locally executed read, if the client requires it.
+    /// Tracks the keys of a locally executed read, if the client's tracking mode applies to this command.
     pub(crate) fn remember_read(&mut self, at: ClientSlot, request: &Request<'_>) {
         let Some(command) = request.command else { return };
         if request.outcome.get() != Outcome::Not
@@ -337,7 +340,8 @@ impl Plane {
         }
     }
 
-    /// Enables tracking, or disables it with `None`. Replies once every core that needs the change has it.
+    /// Enables tracking, or disables it if `wanted` is `None`. When BCAST mode is enabled, the reply waits until every core has
+    /// the new prefixes.
     fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
         let Some(wanted) = wanted else {
             self.stop_tracking(at);

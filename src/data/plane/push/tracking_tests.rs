@@ -6,9 +6,9 @@ use std::collections::{HashMap, VecDeque};
 
 /// A client that caches the values it reads, and drops them when they are invalidated.
 struct Cache {
-    who: Connection,
+    connection: Connection,
     /// The keys read by each unanswered command. The list is empty for a write.
-    asked: VecDeque<Vec<String>>,
+    pending: VecDeque<Vec<String>>,
     values: HashMap<String, Option<String>>,
     /// The number of invalidation messages received.
     invalidations: usize,
@@ -16,47 +16,47 @@ struct Cache {
 
 impl Cache {
     fn new(node: &mut Node, core: usize, options: &str) -> Cache {
-        let who = node.connect(core);
-        node.call(who, "HELLO 3");
-        let reply = node.call(who, &format!("CLIENT TRACKING ON{options}"));
+        let connection = node.connect(core);
+        node.call(connection, "HELLO 3");
+        let reply = node.call(connection, &format!("CLIENT TRACKING ON{options}"));
         assert_eq!(reply, "+OK\r\n");
-        Cache { who, asked: VecDeque::new(), values: HashMap::new(), invalidations: 0 }
+        Cache { connection, pending: VecDeque::new(), values: HashMap::new(), invalidations: 0 }
     }
 
     fn send(&mut self, node: &mut Node, line: &str, reads: Vec<String>) {
-        self.asked.push_back(reads);
-        node.send(self.who, &encode(line));
+        self.pending.push_back(reads);
+        node.send(self.connection, &encode(line));
     }
 
     /// Processes the received replies and invalidations.
-    fn listen(&mut self, node: &mut Node) {
-        let bytes = node.take_replies(self.who);
+    fn receive(&mut self, node: &mut Node) {
+        let bytes = node.take_replies(self.connection);
         let text = String::from_utf8(bytes).unwrap();
-        let mut words = Words(text.split("\r\n").collect());
-        while words.more() {
-            match words.next() {
+        let mut lines = Lines(text.split("\r\n").collect());
+        while lines.has_more() {
+            match lines.next() {
                 ">2" => {
-                    assert_eq!(words.string().as_deref(), Some("invalidate"));
+                    assert_eq!(lines.string().as_deref(), Some("invalidate"));
                     self.invalidations += 1;
-                    match words.next() {
+                    match lines.next() {
                         "_" => self.values.clear(),
                         count => (0..count[1..].parse().unwrap()).for_each(|_| {
-                            self.values.remove(&words.string().unwrap());
+                            self.values.remove(&lines.string().unwrap());
                         }),
                     }
                 }
                 head => {
-                    let keys = self.asked.pop_front().expect("a reply for each command");
+                    let keys = self.pending.pop_front().expect("a reply for each command");
                     if head.starts_with('*') && head != "*0" {
                         assert_eq!(head[1..].parse(), Ok(keys.len()));
                     } else {
-                        words.0.push_front(head);
+                        lines.0.push_front(head);
                     }
                     if keys.is_empty() {
-                        words.next();
+                        lines.next();
                     }
                     for key in keys {
-                        let value = words.string();
+                        let value = lines.string();
                         self.values.insert(key, value);
                     }
                 }
@@ -65,15 +65,15 @@ impl Cache {
     }
 }
 
-struct Words<'t>(VecDeque<&'t str>);
+struct Lines<'t>(VecDeque<&'t str>);
 
-impl<'t> Words<'t> {
-    fn more(&self) -> bool {
+impl<'t> Lines<'t> {
+    fn has_more(&self) -> bool {
         self.0.len() > 1
     }
 
     fn next(&mut self) -> &'t str {
-        self.0.pop_front().expect("a whole reply")
+        self.0.pop_front().expect("a complete reply")
     }
 
     fn string(&mut self) -> Option<String> {
@@ -90,12 +90,12 @@ fn check_no_stale_values(seed: u64, options: &str) -> usize {
     let writers: Vec<Connection> = (0..2).map(|client| node.connect(client % cores)).collect();
     for step in 0..120 {
         let (a, b) = (format!("k{}", node.draw(6)), format!("k{}", node.draw(6)));
-        let who = node.draw(3);
+        let index = node.draw(3);
         let writer = writers[node.draw(2)];
         match node.draw(14) {
-            0..=4 => caches[who].send(&mut node, &format!("GET {a}"), vec![a]),
-            5 => caches[who].send(&mut node, &format!("MGET {a} {b}"), vec![a, b]),
-            6 => caches[who].send(&mut node, &format!("SET {a} {step}"), vec![]),
+            0..=4 => caches[index].send(&mut node, &format!("GET {a}"), vec![a]),
+            5 => caches[index].send(&mut node, &format!("MGET {a} {b}"), vec![a, b]),
+            6 => caches[index].send(&mut node, &format!("SET {a} {step}"), vec![]),
             7 => node.send(writer, &encode(&format!("DEL {a} {b}"))),
             8 => node.send(writer, &encode(&format!("MSET {a} {step} {b} {step}"))),
             9 => node.send(writer, &[encode("MULTI"), encode(&format!("SET {a} m{step}")), encode("EXEC")].concat()),
@@ -105,12 +105,12 @@ fn check_no_stale_values(seed: u64, options: &str) -> usize {
         for _ in 0..node.draw(5) {
             node.turn();
         }
-        caches.iter_mut().for_each(|cache| cache.listen(&mut node));
+        caches.iter_mut().for_each(|cache| cache.receive(&mut node));
     }
     node.settle();
     for cache in &mut caches {
-        cache.listen(&mut node);
-        assert!(cache.asked.is_empty());
+        cache.receive(&mut node);
+        assert!(cache.pending.is_empty());
         for (key, cached) in &cache.values {
             let reply = node.call(writers[0], &format!("GET {key}"));
             let reply = reply.rsplit_once("$").expect("a string").1;
@@ -140,7 +140,7 @@ fn full_tracking_table_evicts_and_invalidates() {
         cache.send(&mut node, &format!("GET k{key}"), vec![format!("k{key}")]);
     }
     node.settle();
-    cache.listen(&mut node);
+    cache.receive(&mut node);
     assert_eq!((cache.invalidations, cache.values.len()), (7, 3));
 }
 
@@ -176,7 +176,7 @@ fn own_invalidations_follow_exec_reply() {
     node.send(client, &lines.map(encode).concat());
     node.settle();
     let replies = String::from_utf8(node.take_replies(client)).unwrap();
-    let (_, after) = replies.split_once("*3\r\n+OK\r\n$1\r\n1\r\n+OK\r\n").expect("a whole reply");
+    let (_, after) = replies.split_once("*3\r\n+OK\r\n$1\r\n1\r\n+OK\r\n").expect("a complete reply");
     assert_eq!(after.matches("invalidate").count(), 2);
 }
 

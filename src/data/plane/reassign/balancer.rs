@@ -10,8 +10,9 @@ use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use std::collections::BTreeMap;
 
-/// Samples per second below which a core has spare capacity and imbalance may be noise.
-const BUSY: u64 = 10_000 / PERIOD as u64;
+/// The number of samples per second above which a core is considered busy. Below it, the core has spare capacity and an imbalance
+/// may be noise.
+const BUSY_THRESHOLD: u64 = 10_000 / PERIOD as u64;
 
 /// Maximum moves per evaluation.
 const MAX_MOVES: usize = 64;
@@ -32,8 +33,8 @@ impl Balancer {
         samples.iter().for_each(|slot| self.loads[slot.index()] += 1);
     }
 
-    /// Returns the slot moves that would have balanced the last second's load. Returns none unless the busiest core was more than
-    /// 20% above the mean in two consecutive evaluations.
+    /// Returns the slot moves that would have balanced the last second's load. The list is empty unless the busiest core was more
+    /// than 20% above the mean in two consecutive evaluations.
     pub fn rebalance(&mut self, owners: &OwnerMap, may_move: impl Fn(Slot) -> bool) -> Vec<(Slot, CoreId)> {
         let counts = |(slot, load): &(Slot, u64)| *load > 0 && owners.of(*slot).index() < owners.active();
         let mut loads: BTreeMap<Slot, u64> = Slot::all().zip(std::mem::take(&mut self.loads)).filter(counts).collect();
@@ -41,7 +42,7 @@ impl Balancer {
         loads.iter().for_each(|(slot, load)| sums[owners.of(*slot).index()] += load);
         let mean = sums.iter().sum::<u64>() / sums.len() as u64;
         let busiest = |sums: &[u64]| (0..sums.len()).max_by_key(|core| sums[*core]).unwrap_or(0);
-        let is_uneven = sums[busiest(&sums)] > BUSY.max(mean + mean / 5);
+        let is_uneven = sums[busiest(&sums)] > BUSY_THRESHOLD.max(mean + mean / 5);
         if !std::mem::replace(&mut self.was_uneven, is_uneven) || !is_uneven {
             return Vec::new();
         }
@@ -51,7 +52,8 @@ impl Balancer {
         while moves.len() < MAX_MOVES {
             let (from, to) = (busiest(&sums), (0..sums.len()).min_by_key(|core| sums[*core]).unwrap_or(0));
             let gap = sums[from] - sums[to];
-            // Skip a slot whose load is close to the whole gap: moving it would reverse the imbalance, and it would move back.
+            // Skip a slot whose load is close to the whole gap: moving it would reverse the imbalance, and a later evaluation
+            // would move the slot back.
             let fits =
                 |(slot, load): &(&Slot, &u64)| owners.of(**slot).index() == from && **load + mean / 10 <= gap * 3 / 4;
             let Some((&slot, &load)) = loads.iter().filter(fits).max_by_key(|(_, load)| **load) else { break };

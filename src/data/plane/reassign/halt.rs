@@ -19,7 +19,7 @@ type Messages = Vec<(ThreadId, Message)>;
 pub struct Halt {
     /// The state collected from each core.
     shards: Vec<Option<Box<ShardState>>>,
-    /// Outstanding answers.
+    /// The number of cores that have not answered the current step.
     missing: usize,
     /// Whether every core that has answered was quiescent, and no message sent since could have changed that.
     is_quiescent: bool,
@@ -29,7 +29,7 @@ pub struct Halt {
 
 /// The state of a halt.
 pub enum Progress {
-    /// Answers are missing.
+    /// Some cores have not answered yet.
     Waiting,
     /// The halt was aborted and the cores resume.
     Aborted,
@@ -41,11 +41,11 @@ impl Halt {
     /// Starts halting `cores` cores.
     pub fn begin(cores: usize, adds_core: bool, out: &mut Messages) -> Halt {
         let mut halt = Halt { shards: (0..cores).map(|_| None).collect(), missing: 0, is_quiescent: true, adds_core };
-        halt.ask(out, |_| Step::Halt);
+        halt.broadcast(out, |_| Step::Halt);
         halt
     }
 
-    fn ask(&mut self, out: &mut Messages, step: impl Fn(u16) -> Step) {
+    fn broadcast(&mut self, out: &mut Messages, step: impl Fn(u16) -> Step) {
         (self.missing, self.is_quiescent) = (self.shards.len(), true);
         out.extend((0..self.missing as u16).map(|core| (ThreadId(core), Message::Reassign(step(core)))));
     }
@@ -61,13 +61,14 @@ impl Halt {
         });
     }
 
-    /// Handles a core's answer. While `is_patient`, retries until all cores are quiescent.
+    /// Handles a core's answer. If a core is not quiescent after `Step::Halt`, `may_retry` decides whether that step is repeated
+    /// or the halt is aborted.
     pub fn answered(
         &mut self,
         from: ThreadId,
         step: Step,
         owners: &OwnerMap,
-        is_patient: bool,
+        may_retry: bool,
         out: &mut Messages,
     ) -> Progress {
         let collects = matches!(step, Step::Collected(_));
@@ -84,10 +85,15 @@ impl Halt {
         match (collects, self.is_quiescent) {
             (true, true) => {
                 let (shards, owners) = (self.shards.drain(..).flatten().collect(), owners.clone());
-                return Progress::Halted(Halted { shards, owners, moved: SlotSet::default(), ways: BTreeSet::new() });
+                return Progress::Halted(Halted {
+                    shards,
+                    owners,
+                    moved: SlotSet::default(),
+                    core_pairs: BTreeSet::new(),
+                });
             }
-            (false, true) => self.ask(out, |core| Step::Collect(adds_core && core == 0)),
-            (false, false) if is_patient => self.ask(out, |_| Step::Halt),
+            (false, true) => self.broadcast(out, |core| Step::Collect(adds_core && core == 0)),
+            (false, false) if may_retry => self.broadcast(out, |_| Step::Halt),
             (_, false) => {
                 resume(self.shards.drain(..), None, out);
                 return Progress::Aborted;
@@ -104,17 +110,17 @@ fn resume(all: impl Iterator<Item = Option<Box<ShardState>>>, changed: Option<Ar
 /// A halted node.
 #[must_use = "the cores wait for their stores"]
 pub struct Halted {
-    #[expect(clippy::vec_box, reason = "they travel in boxes")]
+    #[expect(clippy::vec_box, reason = "the states are received and sent back boxed")]
     shards: Vec<Box<ShardState>>,
     /// The new slot assignment.
     pub owners: OwnerMap,
     moved: SlotSet,
     /// The source and destination cores of the moves.
-    ways: BTreeSet<[usize; 2]>,
+    core_pairs: BTreeSet<[usize; 2]>,
 }
 
 impl Halted {
-    /// Takes the initial state for a new core, if requested.
+    /// Takes the initial state for a new core. Returns `None` unless this halt adds a core.
     pub fn take_initial_state(&mut self) -> Option<InitialState> {
         self.shards.first_mut()?.initial_state.take()
     }
@@ -126,30 +132,31 @@ impl Halted {
 
     /// Moves a slot to `core`, unless it has already moved during this halt.
     pub fn give(&mut self, slot: Slot, core: CoreId) {
-        let way = [self.owners.of(slot).index(), core.index()];
-        if let (false, Ok([from, to])) = (self.moved.has(slot), self.shards.get_disjoint_mut(way)) {
+        let pair = [self.owners.of(slot).index(), core.index()];
+        if let (false, Ok([from, to])) = (self.moved.has(slot), self.shards.get_disjoint_mut(pair)) {
             RarePath::SlotMovedBetweenCores.reached();
             from.store.give_slot(slot, &mut to.store);
             self.owners.give(slot, core);
             self.moved.insert(slot);
-            self.ways.insert(way);
+            self.core_pairs.insert(pair);
         }
     }
 
-    /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice and evict.
+    /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice, and might evict keys
+    /// unnecessarily.
     pub fn publish_store_sizes(&self, shared: &SharedState) {
-        for core in self.ways.iter().flatten() {
+        for core in self.core_pairs.iter().flatten() {
             shared.correct_keys(*core, self.shards[*core].store.used_bytes() as u64);
         }
     }
 
     /// Resumes the cores. Returns the new assignment.
     pub fn resume(mut self, out: &mut Messages) -> OwnerMap {
-        for way in &self.ways {
-            let Ok([from, to]) = self.shards.get_disjoint_mut(*way) else { continue };
-            let has_got = |slot| self.owners.of(slot).index() == way[1];
-            from.store.give_watches(&mut to.store, has_got);
-            to.local_ttls.extend(from.local_ttls.extract_if(|(_, key)| has_got(Slot::of_key(key))));
+        for pair in &self.core_pairs {
+            let Ok([from, to]) = self.shards.get_disjoint_mut(*pair) else { continue };
+            let is_on_destination = |slot| self.owners.of(slot).index() == pair[1];
+            from.store.give_watches(&mut to.store, is_on_destination);
+            to.local_ttls.extend(from.local_ttls.extract_if(|(_, key)| is_on_destination(Slot::of_key(key))));
         }
         let logged = self.shards.iter().map(|shards| shards.logged).collect();
         let changed = Changed { waiters: self.move_waiters(), owners: self.owners.clone(), logged };

@@ -1,7 +1,7 @@
 //! Online slot reassignment between cores, for `CONFIG SET data-cores` and load balancing.
 //!
-//! Hops, lock requests and queries are routed by slot owner, so owners change only with none in flight. This happens in
-//! node-wide *halts* of about one turn each. Clients are served between halts.
+//! Hops, lock requests and queries are routed by slot owner, so none may be in flight when an owner changes. The changes are made
+//! during *halts*, in which all data cores stop executing commands for about one turn. Clients are served between halts.
 //!
 //! ```text
 //! bus core                            each data core
@@ -11,9 +11,10 @@
 //!   Resume                        -->   continues with the new owners
 //! ```
 //!
-//! This file is the data core's side and [`halt`] the bus core's. [`balancer`] chooses the slots. A halt can be aborted
-//! at any point, for example for a long script. Only a disconnect during a halt sends messages to old owners: unwatch
-//! notices are forwarded, and cancellations of blocked commands are resent.
+//! This file implements the data core's side of a halt, and [`halt`] implements the bus core's side. [`balancer`] chooses the
+//! slots. A halt can be aborted at any point, for example if a long script is running. A slot's previous owner can still receive
+//! messages for it, but only when a client disconnects during the halt. In that case, unwatch notices are forwarded to the new
+//! owner, and cancellations of blocked commands are sent again.
 
 pub mod balancer;
 pub mod halt;

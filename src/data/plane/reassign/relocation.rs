@@ -9,8 +9,8 @@
 //! moves to a core that has more than `FEW_CLIENTS` clients and more than 125% of the average: socket I/O dominates the cost of a
 //! request, and must stay spread out even with one hot key.
 //!
-//! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query
-//! that B answered before the move reaches A before the acknowledgement. Both may report it, under the same ID.
+//! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query that B
+//! answered before the move reaches A before the acknowledgement. Both cores may report the client, under the same ID.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
@@ -29,17 +29,17 @@ use std::os::fd::OwnedFd;
 
 /// A client's *lead* is a score for its most used core. A sampled command for that core adds 1, and one for another core
 /// subtracts this penalty. The lead therefore grows only if over 75% of the samples are for one core.
-const MISS: u8 = 3;
+const MISS_PENALTY: u8 = 3;
 
 /// The lead at which a client is moved. Reaching it takes about 1,000 commands.
-const LEAD: u8 = 32;
+const LEAD_THRESHOLD: u8 = 32;
 
-/// A core accepts this many clients even if that is above the average. This suits a job queue, whose few connections all use one
-/// slot.
+/// A core with at most this many clients accepts another one, even if it has more than the average. This suits a job queue, whose
+/// few connections all use one slot.
 const FEW_CLIENTS: u64 = 8;
 
-/// Clients that may leave a core between two ticks.
-const PER_TICK: usize = 4;
+/// The maximum number of clients that move away from one core per tick.
+const MAX_MOVES_PER_TICK: usize = 4;
 
 /// A client's state in transit.
 struct InTransit {
@@ -48,7 +48,7 @@ struct InTransit {
     parse: ParseState,
     answered_ns: u64,
     /// The version of the ACL user table against which the client's login was last checked.
-    users_number: u64,
+    users_version: u64,
 }
 
 /// The clients that are to move to other cores.
@@ -79,13 +79,13 @@ impl Relocations {
                 continue;
             }
             let (core, affinity) = (owners.of(*slot), &mut client.affinity);
-            match affinity.lead.checked_sub(MISS) {
-                _ if core == affinity.core => affinity.lead = LEAD.min(affinity.lead + 1),
+            match affinity.lead.checked_sub(MISS_PENALTY) {
+                _ if core == affinity.core => affinity.lead = LEAD_THRESHOLD.min(affinity.lead + 1),
                 Some(lead) => affinity.lead = lead,
                 None => (affinity.core, affinity.lead) = (core, 1),
             }
-            let should_move = affinity.lead == LEAD && core != me && has_room(core);
-            if should_move && chosen.len() < PER_TICK && !chosen.contains(&client.reference) {
+            let should_move = affinity.lead == LEAD_THRESHOLD && core != me && has_room(core);
+            if should_move && chosen.len() < MAX_MOVES_PER_TICK && !chosen.contains(&client.reference) {
                 chosen.push(client.reference);
                 counts.add(core.index(), 1);
                 counts.add(me.index(), -1);
@@ -93,7 +93,8 @@ impl Relocations {
         }
     }
 
-    /// Stalls and returns a chosen client that is idle. `is_sent` reports whether the driver has sent all of a client's replies.
+    /// Finds a client that was chosen to move and is idle, stalls it and returns it. `is_sent` reports whether the driver has
+    /// sent all of a client's replies.
     #[inline]
     pub fn begin(
         &mut self,
@@ -114,7 +115,7 @@ impl Plane {
         self.clients.get(client).is_some_and(|client| client.stall == Some(StallReason::Relocation))
     }
 
-    /// Sends a client to its next core.
+    /// Sends a client to its new core.
     pub fn send_client(&mut self, at: ClientSlot, fd: OwnedFd, tls: Option<Box<dyn Any + Send>>) {
         let client = &mut self.clients[at];
         let shown = client.session.copy_for_listing();
@@ -123,7 +124,7 @@ impl Plane {
             input: std::mem::take(&mut client.input),
             parse: std::mem::take(&mut client.parse),
             answered_ns: client.answered_ns,
-            users_number: self.access.version(),
+            users_version: self.access.version(),
         };
         let (to, former) = (client.affinity.core, client.reference);
         self.outbox.send(to, Message::Relocate(Box::new(Relocated { fd, tls, client: Box::new(state), former })));
@@ -132,10 +133,10 @@ impl Plane {
     /// Serves a client that another core has sent.
     pub fn take_client(&mut self, reference: ClientRef, client: Box<dyn Any + Send>, bump: &Bump) {
         let Ok(state) = client.downcast::<InTransit>() else { return };
-        let InTransit { session, input, parse, answered_ns, users_number } = *state;
+        let InTransit { session, input, parse, answered_ns, users_version } = *state;
         self.stats.counters.relocations += 1;
         self.clients.insert(Client { input, parse, answered_ns, ..Client::new(reference, session) });
-        if users_number < self.access.version() && !self.access.renew(&mut self.clients[reference.index], false) {
+        if users_version < self.access.version() && !self.access.renew(&mut self.clients[reference.index], false) {
             self.close(reference.index);
         } else {
             self.run_input(reference.index, bump);
@@ -150,7 +151,7 @@ impl Plane {
         }
     }
 
-    /// Forwards the close of a relocating client to its new core.
+    /// If the client is being relocated, asks its new core to close it.
     pub(crate) fn close_at_next_core(&mut self, at: ClientSlot) {
         let client = &self.clients[at];
         if client.stall == Some(StallReason::Relocation) {
@@ -159,12 +160,12 @@ impl Plane {
     }
 }
 
-/// Returns whether nothing on any core refers to a client.
+/// Returns whether a client can move to another core. No other state, such as a subscription or a watch, may refer to the client.
 fn is_movable(client: &Client) -> bool {
     let session = &client.session;
-    let is_known =
+    let is_referenced =
         client.affinity.is_pinned || session.subscriptions.is_some() || session.tracking.is_some() || session.monitors;
-    !is_known
+    !is_referenced
         && !session.ends.is_proxied
         && session.multi.is_none()
         && session.watches.is_empty()

@@ -1,4 +1,4 @@
-//! Slot reassignment and new cores are invisible to clients.
+//! Tests that slot reassignment and new cores are invisible to clients.
 
 use crate::contract::settings::Settings;
 use crate::data::plane::testing::{Connection, Node, encode, encode_words};
@@ -19,8 +19,8 @@ fn move_slots(node: &mut Node, keys: &[&str]) {
     assert_ne!(owner(node), before);
 }
 
-fn output_of(node: &mut Node, who: Connection) -> String {
-    String::from_utf8_lossy(&node.take_replies(who)).into_owned()
+fn output_of(node: &mut Node, connection: Connection) -> String {
+    String::from_utf8_lossy(&node.take_replies(connection)).into_owned()
 }
 
 #[test]
@@ -76,25 +76,25 @@ fn tracking_of_missing_key_moves_with_its_slot() {
 fn disconnects_and_timeouts_during_halt_leak_nothing() {
     for turns in 0..40 {
         let (mut node, client) = node(3);
-        let [leaving, impatient] = [1, 2].map(|core| node.connect(core));
-        node.call(leaving, "WATCH a b");
-        node.call(leaving, "BLPOP a b 0");
-        node.call(impatient, "BLPOP a 1");
+        let [disconnecting, timing_out] = [1, 2].map(|core| node.connect(core));
+        node.call(disconnecting, "WATCH a b");
+        node.call(disconnecting, "BLPOP a b 0");
+        node.call(timing_out, "BLPOP a 1");
         node.reassign(&["a", "b"]);
         (0..turns).for_each(|_| _ = node.turn());
-        node.disconnect(leaving);
+        node.disconnect(disconnecting);
         for _ in 0..2 {
             node.pass(2000);
             node.settle();
         }
-        assert_eq!(output_of(&mut node, impatient), "*-1\r\n");
+        assert_eq!(output_of(&mut node, timing_out), "*-1\r\n");
         node.assert_at_rest();
         assert_eq!(node.call(client, "RPUSH a 1") + &node.call(client, "LLEN a"), ":1\r\n:1\r\n");
     }
 }
 
 #[test]
-fn a_new_core_knows_scripts_functions_monitors_prefixes_and_pauses() {
+fn a_new_core_inherits_scripts_functions_monitors_prefixes_and_pauses() {
     let (mut node, client) = node(1);
     let [monitor, reader] = [0, 0].map(|core| node.connect(core));
     let sha = node.call(client, "SCRIPT LOAD return\t7").lines().nth(1).unwrap().to_owned();

@@ -1,7 +1,7 @@
 //! Applies the replication stream, which other threads have parsed and routed.
 //!
-//! Commands run in stream order, without a client, and with `now` set to 0, so keys live until the primary deletes
-//! them. A transaction remains one unit in this node's log.
+//! Commands run in stream order and without a client. They see a current time of 0, so no key expires until the primary deletes
+//! it. A transaction remains one atomic unit in this node's log.
 
 use crate::base::ids::Db;
 use crate::base::user_data;
@@ -25,19 +25,19 @@ use crate::data::write_log::Unit;
 use crate::resp::{Error, Proto};
 use bumpalo::Bump;
 
-/// Commands prefetched together.
-const AHEAD: usize = 16;
+/// The number of commands whose keys are prefetched together.
+const PREFETCH_COMMANDS: usize = 16;
 
-/// Initial arena size for those commands.
-const ARENA: usize = 16 * 1024;
+/// The initial size of the arena that holds the requests of one prefetch group.
+const ARENA_BYTES: usize = 16 * 1024;
 
 impl Plane {
     /// Executes a batch and sends it back.
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         let is_import = batch.window & FOR_SLOTS != 0;
         if is_import && (self.holds.has(Reason::ClientPause) || !self.replication.paused_applies.is_empty()) {
-            // Only slot imports are paused here. A primary's stream is paused on the bus core. Tell the log now that this batch's
-            // part of its round is complete, because the log must not wait for CLIENT PAUSE to end.
+            // Only slot imports are paused here. A primary's stream is paused on the bus core. Mark this batch's part of its
+            // round as complete right away, because the commit log must not wait for CLIENT PAUSE to end.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
@@ -58,7 +58,7 @@ impl Plane {
         self.outbox.send(from, Message::Applied(batch));
     }
 
-    /// Executes the imports that waited for the end of a pause.
+    /// Executes the slot import batches that CLIENT PAUSE delayed, if the pause has ended.
     pub(crate) fn apply_after_pause(&mut self) {
         if !self.holds.has(Reason::ClientPause) {
             for (from, batch) in std::mem::take(&mut self.replication.paused_applies) {
@@ -75,8 +75,8 @@ impl Plane {
         self.replication.applying = true;
         self.effects.from_valkey = batch.from_valkey;
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
-        let mut arena = Bump::with_capacity(ARENA);
-        for commands in batch.commands.chunks(AHEAD) {
+        let mut arena = Bump::with_capacity(ARENA_BYTES);
+        for commands in batch.commands.chunks(PREFETCH_COMMANDS) {
             arena.reset();
             let bump = &arena;
             let requests = bump.alloc_slice_fill_iter(commands.iter().map(|(_, count, _)| {
@@ -98,21 +98,21 @@ impl Plane {
                     first += request.args.len();
                 }
                 number += 1;
-                let goes_on = batch.commands.get(number).is_some_and(|(.., follows)| *follows);
-                if goes_on && !follows {
+                let unit_continues = batch.commands.get(number).is_some_and(|(.., follows)| *follows);
+                if unit_continues && !follows {
                     self.replication.log.resume(Unit::default());
                 }
-                let alone = !request.is_quick();
-                if alone {
+                let is_timed_separately = !request.is_quick();
+                if is_timed_separately {
                     self.count(None, &requests[timed..index]);
                     timed = index;
                 }
                 self.apply_or_report(batch.window, *db, request);
-                if alone {
+                if is_timed_separately {
                     self.count(None, &requests[timed..=index]);
                     timed = index + 1;
                 }
-                if !goes_on {
+                if !unit_continues {
                     self.replication.log.end_unit();
                     self.serve_between_units(bump);
                 }
@@ -123,7 +123,8 @@ impl Plane {
         self.replication.applying = false;
     }
 
-    /// Serves blocked readers between commands or transactions, or they would miss an entry that a later command removes.
+    /// Serves blocked readers after each command or transaction. If they were served only after the batch, they could miss an
+    /// entry that a later command removes.
     fn serve_between_units(&mut self, bump: &Bump) {
         if !self.replication.importing && self.stores.iter_mut().any(|(_, store)| store.has_ready()) {
             let held: Vec<_> = self.stores.iter_mut().map(|(core, _)| core).collect();
@@ -192,8 +193,8 @@ impl Plane {
         result
     }
 
-    /// Runs a script replicated verbatim by an old primary or AOF. It never yields, because its effects must precede
-    /// the next command. All shards must be held.
+    /// Runs a script that an older server has replicated or logged verbatim, instead of as its effects. The script never yields,
+    /// because it must finish before the next command. The caller must hold all shard locks.
     fn apply_script(&mut self, db: Db, args: &[&[u8]], command: &'static Command) -> Result<(), Error> {
         let call = Call::new(Caller::Primary, (command, args), db, Proto::Resp2);
         match self.begin_script(call) {
@@ -203,7 +204,7 @@ impl Plane {
         }
     }
 
-    /// Runs FLUSHALL without a client. All shards must be held.
+    /// Runs FLUSHALL without a client. The caller must hold all shard locks.
     pub(super) fn apply_flushall(&mut self) {
         self.flush_stores(None);
         if self.settings.has_save_points && !self.role.state().disk.loading {

@@ -3,12 +3,13 @@
 //! ```text
 //! command    `guard` its reply, and execute it as usual
 //! turn ends  take the client's replies out of the output; after the turn's log, send Confirm(ticket, policy)
-//! later      Confirmed(ticket): put them back, with errors in place of the guarded ones if it failed
+//! later      Confirmed(ticket): output the replies; if confirmation failed, errors replace the guarded ones
 //! ```
 //!
-//! A turn sends one request per policy. A core submits its writes before any message that depends on them, so the
-//! commit log already has the writes that a reply reflects, whichever core made them. The client's later commands keep
-//! running, and other clients do not wait.
+//! A *guarded* reply is one that needs confirmation. In each turn, a core sends one confirmation request per policy, identified
+//! by a number called its *ticket*. A core submits its writes before any message that depends on them, so the commit log already
+//! has the writes that a reply reflects, whichever core made them. The client's later commands keep running, and other clients do
+//! not wait.
 
 use super::sync_group::SyncGroup;
 use crate::base::hash::HashMap;
@@ -25,11 +26,12 @@ use crate::data::plane::output::Out;
 #[derive(Default)]
 pub struct Confirmations {
     is_used: bool,
-    last: u64,
-    /// The clients that wait for each ticket, and their total number.
-    asked: HashMap<u64, Vec<ClientRef>>,
+    last_ticket: u64,
+    /// The clients that wait for each ticket.
+    waiters: HashMap<u64, Vec<ClientRef>>,
+    /// The total number of clients in `waiters`.
     waiting: usize,
-    /// The clients that have waited recently.
+    /// Counts the clients that recently waited for a confirmation, to decide how many should share an fsync.
     pub group: SyncGroup,
     unsent: Vec<(u64, AckPolicy)>,
     unsent_since_ns: Option<u64>,
@@ -56,7 +58,7 @@ impl Confirmations {
         self.is_used
     }
 
-    /// Returns how many clients wait.
+    /// Returns the number of clients that are waiting for a confirmation.
     pub fn waiting_clients(&self) -> usize {
         self.waiting
     }
@@ -81,7 +83,7 @@ impl Confirmations {
         self.is_postponed = true;
     }
 
-    /// Returns since when requests have been postponed, in monotonic nanoseconds.
+    /// Returns the monotonic time (ns) at which the unsent requests were first postponed, or `None` if none are postponed.
     pub fn postponed_since(&self) -> Option<u64> {
         self.unsent_since_ns
     }
@@ -119,7 +121,7 @@ impl Confirmations {
     /// Applies the result of a confirmation. Returns the number of replies replaced by errors.
     pub fn settle(&mut self, clients: &mut Clients, ticket: u64, result: Result<(), Shortfall>) -> usize {
         let mut failed = 0;
-        for client in self.asked.remove(&ticket).into_iter().flatten() {
+        for client in self.waiters.remove(&ticket).into_iter().flatten() {
             self.waiting -= 1;
             self.stats.waits += 1;
             if let Some(withheld) = clients.get_mut(client).and_then(|client| client.withheld.as_mut()) {
@@ -159,13 +161,14 @@ impl Confirmations {
 
     /// Returns this turn's ticket for a policy. The first `earlier` unsent requests are from previous turns.
     fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, earlier: usize, now_ns: u64) -> u64 {
-        let known = self.unsent[earlier..].iter().find(|(_, asked)| *asked == policy).map(|(ticket, _)| *ticket);
+        let known =
+            self.unsent[earlier..].iter().find(|(_, requested)| *requested == policy).map(|(ticket, _)| *ticket);
         let ticket = known.unwrap_or_else(|| {
-            self.last += 1;
-            self.unsent.push((self.last, policy));
-            self.last
+            self.last_ticket += 1;
+            self.unsent.push((self.last_ticket, policy));
+            self.last_ticket
         });
-        self.asked.entry(ticket).or_default().push(client);
+        self.waiters.entry(ticket).or_default().push(client);
         self.waiting += 1;
         if policy.is_strict() {
             self.group.join(client.index, policy.disk || policy.replica_disks > 0, now_ns);
@@ -176,7 +179,7 @@ impl Confirmations {
 
 /// Undoes [`Confirmations::guard`] for a command that will be retried.
 pub fn unguard(client: &mut Client) {
-    match client.queue.iter().rposition(|owed| matches!(owed, PendingReply::Guard(_))) {
+    match client.queue.iter().rposition(|pending| matches!(pending, PendingReply::Guard(_))) {
         Some(index) => client.queue.truncate(index),
         None => client.withheld.iter_mut().for_each(|withheld| withheld.unguard()),
     }

@@ -25,17 +25,17 @@ use crate::data::plane::outbox::Outbox;
 use crate::data::write_log::Log;
 use std::collections::HashSet;
 
-/// This core's part in replication and persistence.
+/// One core's replication and persistence state.
 pub struct Replication {
     /// This core's write log.
     pub(crate) log: Log,
-    /// Replies that wait for disks, replicas or the lease.
+    /// Replies that wait for an fsync, for replica acknowledgements or for the read lease.
     pub(crate) confirmations: confirmations::Confirmations,
-    /// Whether the current command is replicated.
+    /// Whether the current command comes from a primary, the AOF or a slot import, rather than from a client.
     pub(crate) applying: bool,
-    /// Whether it belongs to a slot import, which suppresses keyspace events.
+    /// Whether the current command belongs to a slot import, which suppresses keyspace events.
     pub(crate) importing: bool,
-    /// Commands of imported slots that came during a pause.
+    /// Batches of slot import commands that arrived during CLIENT PAUSE, each with its sender.
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
     /// Keys given a TTL by clients of a writable replica. The primary will not delete them.
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
@@ -69,7 +69,7 @@ impl Replication {
         }
     }
 
-    /// Reports that a client reads from this replica, at most once a minute.
+    /// Notifies the bus core, at most once a minute, that clients are reading from this replica.
     #[inline]
     pub(crate) fn report_use(&mut self, outbox: &mut Outbox, now_ns: u64) {
         if now_ns >= self.next_use_report_ns {

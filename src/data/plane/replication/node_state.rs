@@ -1,4 +1,4 @@
-//! Role changes, and global operations for the bus core.
+//! Applies role changes, and executes the operations that the bus core requests on all shards at once.
 
 use crate::base::ids::{Db, QueryId};
 use crate::contract::node_state::NodeState;
@@ -30,7 +30,8 @@ impl Plane {
         }
     }
 
-    /// Records keys given a TTL on a writable replica, which the primary will not expire.
+    /// Records the keys that have a TTL after a client's write on a writable replica. The replica must expire them itself,
+    /// because the primary will not.
     #[cold]
     pub(crate) fn record_local_ttls(&mut self, db: Db, args: &[&[u8]]) {
         let Some(command) = self.registry.find(args).filter(|_| !self.replication.applying) else { return };
@@ -62,16 +63,16 @@ impl Plane {
         self.replication.local_ttls.retain(|(db, bytes)| {
             let Some(handle) = store.peek(*db, &hasher.key(bytes), 0) else { return false };
             let deadline = store.deadline(handle);
-            let over = deadline.is_some_and(|deadline| deadline < now);
-            if over {
+            let is_expired = deadline.is_some_and(|deadline| deadline < now);
+            if is_expired {
                 store.expire_now(*db, handle);
             }
-            deadline.is_some() && !over
+            deadline.is_some() && !is_expired
         });
         self.propagate_removed();
     }
 
-    /// Executes a global operation. All shards must be held.
+    /// Executes a global operation. The caller must hold all shard locks.
     pub(crate) fn run_global_op(&mut self, number: QueryId, order: GlobalOp) {
         let result = match order {
             GlobalOp::Cut(number, slots) => {
@@ -99,8 +100,9 @@ impl Plane {
         self.send_answer(ThreadId::BUS, number, result.unwrap_or_else(|error| Answer::Reply(Err(error))));
     }
 
-    /// Merges `new` into the stores and returns it to be freed. Changes nothing on error.
-    #[allow(clippy::vec_box, reason = "stores travel in boxes")]
+    /// Copies the keys of the `new` stores into the current stores, and returns `new` so that it can be freed. Changes nothing on
+    /// error.
+    #[allow(clippy::vec_box, reason = "the stores are received and sent back boxed")]
     fn add(&mut self, new: Vec<Box<Store>>, functions: Vec<Vec<u8>>, replaces: bool) -> Result<Vec<Box<Store>>, Error> {
         let (hasher, databases) = (self.options.hasher, self.settings.databases);
         let mut keys = vec![Vec::new(); new.len()];
@@ -109,8 +111,8 @@ impl Plane {
                 // Pass time 0, so that expired keys are listed too.
                 new.keys(db, 0, |bytes, handle| keys.push((db, Box::<[u8]>::from(bytes), handle)));
             }
-            let is_there = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();
-            if !replaces && keys.iter().any(is_there) {
+            let exists = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();
+            if !replaces && keys.iter().any(exists) {
                 return Err(Error::new("ERR a key of the file is there already"));
             }
         }

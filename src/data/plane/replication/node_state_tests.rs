@@ -1,4 +1,4 @@
-//! Node state changes that have reached only some cores, and replicas that attach during a transaction.
+//! Tests for node state changes that have reached only some cores, and for replicas that attach during a transaction.
 
 use crate::base::ids::QueryId;
 use crate::contract::node_state::{NodeState, PausedClients};
@@ -90,14 +90,14 @@ fn write_to_paused_store_logs_expired_keys() {
 fn psync_waits_for_running_transaction() {
     let mut node = Node::new(2, 1, Settings::default());
     let replica = node.connect(1);
-    let departs =
+    let is_handed_off =
         |node: &Node| node.planes[1].clients.get(replica.client).is_none_or(|client| client.handoff.is_some());
     node.planes[1].lock_own_shard(crate::data::plane::shard_lock::Holder::Script);
     node.send(replica, &encode("PSYNC ? -1"));
-    assert!(!departs(&node));
+    assert!(!is_handed_off(&node));
     node.planes[1].unlock();
     node.settle();
-    assert!(departs(&node));
+    assert!(is_handed_off(&node));
     assert!(node.take_replies(replica).is_empty());
 }
 

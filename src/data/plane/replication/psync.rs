@@ -41,7 +41,7 @@ fn wait(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     integer(request.args[1])?;
     timeout::in_milliseconds(request.args[2], plane.now.unix_ms)?;
-    // Inside a transaction, return the current count without blocking.
+    // Inside a transaction, return the current number of acknowledgements without blocking.
     let [wanted, timeout] =
         if plane.transacting(at) { [b"0".as_slice(); 2] } else { [request.args[1], request.args[2]] };
     plane.ask_bus(at, &[b"WAIT", wanted, timeout])
@@ -97,7 +97,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             b"set-cluster-node-id" => {}
             b"rdb-only" => info.snapshot_only = value == "1",
             b"rdb-filter-only" => info.snapshot_kind = filter(&value)?,
-            // These belong to the replication link and get no reply.
+            // ACK and GETACK are meaningful only on a replication link, and never get a reply.
             b"ack" | b"getack" => return Ok(Flow::Done),
             _ => {
                 let name = String::from_utf8_lossy(pair[0]);
@@ -113,7 +113,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.ok(at)
 }
 
-/// Parses `rdb-filter-only` into flags for the omitted content.
+/// Parses the value of `rdb-filter-only`. Returns the `snapshot_kind` flags for the content to omit from the snapshot.
 fn filter(options: &str) -> Result<u64, Error> {
     let mut without = snapshot_kind::NO_DATA | snapshot_kind::NO_FUNCTIONS;
     for option in options.split(' ').filter(|option| !option.is_empty()) {
@@ -130,7 +130,7 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if !is_sync && number::parse_i64(request.args[2]).is_none() {
         let replica = &plane.clients[at].session.ends.addr;
         log::warn!("Replica {replica} asks for synchronization but with a wrong offset");
-        // Let the bus core reject it, so that the reason is logged before the error is sent.
+        // Let the bus core reject the command, so that the reason is logged before the error is sent.
         return plane.ask_bus(at, request.args);
     }
     detach(plane, at, request, is_sync)
@@ -139,7 +139,8 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 /// Stops executing a client's input, and hands its connection to the bus core once its replies are sent.
 fn detach(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, is_sync: bool) -> Done {
     if plane.cross_core.lock.is_locked() {
-        // As in Redis, a replica must not attach in the middle of a transaction, even one that disconnected it.
+        // As in Redis, a replica must not attach in the middle of a transaction, even if that transaction has disconnected the
+        // replica.
         return Ok(Flow::Retry(StallReason::Store));
     }
     plane.clients[at].hand_over(request.args, is_sync, &plane.settings);
@@ -191,7 +192,8 @@ impl Plane {
         Some(handoff)
     }
 
-    /// Ends a wait for replicas with `error` or the current count. Returns whether the client was waiting.
+    /// Unblocks a client that is waiting for replicas. The reply is `error` if given, and otherwise the current number of
+    /// acknowledgements. Returns whether the client was waiting.
     pub(crate) fn end_wait_for_bus(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
         let waits = self.clients[at].waits_for_replicas();
         if waits {

@@ -1,8 +1,7 @@
-//! Produces this core's snapshot parts on request.
+//! Serializes this core's share of a snapshot in chunks, called *parts*, which the bus core requests.
 //!
-//! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. A part takes
-//! many steps. One step runs per turn, after the replies, which bounds the added latency and guarantees progress under
-//! load.
+//! The bus core requests several parts ahead ([`limits::PARTS_AHEAD`]) to avoid a round trip for each. A part is serialized in
+//! many steps. One step runs per turn, after the replies, which bounds the added latency and guarantees progress under load.
 //!
 //! Steps are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
@@ -25,12 +24,13 @@ use std::sync::Arc;
 pub struct Snapshots {
     /// The snapshot ID.
     number: u64,
+    /// The number of parts that have been requested and not yet produced.
     count: usize,
     /// Serialized functions for the first part, if this core started the snapshot.
     functions: Vec<u8>,
     /// Whether this core has produced its final part.
-    over: bool,
-    /// When the previous part was produced (ns), if the next was already requested.
+    is_finished: bool,
+    /// The time (ns) at which the previous step ended, or `None` if no request was outstanding after that step.
     behind_since: Option<u64>,
     /// The bytes and the key count of the next part.
     part: (Vec<u8>, usize),
@@ -87,10 +87,10 @@ impl Snapshots {
     /// Records a request for another part of snapshot `number`.
     pub(crate) fn request(&mut self, number: u64) {
         if self.number != number {
-            (self.number, self.count, self.over, self.behind_since) = (number, 0, false, None);
+            (self.number, self.count, self.is_finished, self.behind_since) = (number, 0, false, None);
             (self.part, self.is_open) = Default::default();
         }
-        self.count += usize::from(!self.over);
+        self.count += usize::from(!self.is_finished);
     }
 
     /// Abandons snapshot `number`. A newer one may already have started.
@@ -101,7 +101,7 @@ impl Snapshots {
         }
     }
 
-    /// Returns the bytes of the part that is being collected.
+    /// Returns the current size, in bytes, of the part that is being serialized.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.part.0.len()
     }
@@ -111,7 +111,8 @@ impl Snapshots {
         self.count > 0
     }
 
-    /// Updates write backpressure for the snapshot. Returns the new state if it changed.
+    /// Updates write backpressure for the snapshot. Returns `Some(true)` if writers must start waiting, `Some(false)` if they may
+    /// resume, and `None` if nothing has changed.
     #[inline]
     pub(crate) fn update_backpressure(&mut self, store: &Store, budget: Option<usize>, now_ns: u64) -> Option<bool> {
         self.budget.update(store.snapshot_waiting(), budget.unwrap_or_else(|| store.snapshot_budget()), now_ns)
@@ -145,18 +146,18 @@ impl Snapshots {
             self.budget.record_progress(waiting, now);
         }
         *keys += step.keys;
-        (self.over, self.behind_since) = (step.progress != Progress::More, Some(now));
+        (self.is_finished, self.behind_since) = (step.progress != Progress::More, Some(now));
         let is_complete = if step.is_open && !self.is_open {
             bytes.len() >= 2 * size
         } else {
             bytes.len() >= size || self.is_open && !step.is_open
         };
-        if !is_complete && !self.over {
+        if !is_complete && !self.is_finished {
             return None;
         }
         let (bytes, keys) = std::mem::take(&mut self.part);
         let checksum = if self.number & snapshot_kind::CHECKSUMMED != 0 { checksum(&bytes) } else { 0 };
-        self.count = if self.over { 0 } else { self.count - 1 };
+        self.count = if self.is_finished { 0 } else { self.count - 1 };
         (self.is_open, self.behind_since) = (step.is_open, (self.count > 0).then_some(now));
         Some(SnapshotPart {
             number: self.number,

@@ -1,7 +1,8 @@
 //! Applies backpressure to writers when a core's snapshot retains too much old data.
 //!
-//! Above the budget, writers may add only as much as the snapshot frees. If it frees nothing for a second, waiting does
-//! not help: the receiver has stalled, or is receiving one huge value. The limit is then raised by a bounded reserve.
+//! While the retained data exceeds the budget, writers may add to it only as fast as the snapshot frees it. If the snapshot frees
+//! nothing for a second, its receiver has stalled or is receiving one huge value, so delaying writers does not help. The limit is
+//! then raised above the budget by a fixed amount, the *reserve*.
 
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -12,7 +13,8 @@ const STALL_TIMEOUT_NS: u64 = 1_000_000_000;
 pub struct SnapshotBudget {
     /// The limit in bytes, while it is raised above the budget.
     raised: usize,
-    /// While writers wait: the time of the last progress.
+    /// The time (ns) at which writers started waiting or, if later, at which the snapshot last freed memory. `None` if writers
+    /// are not waiting.
     waiting_since: Option<u64>,
 }
 
@@ -48,11 +50,11 @@ mod tests {
         assert_eq!([100, 150].map(|used| state.update(used, 100, 0)), [None, Some(true)]);
         state.record_progress(150, second);
         assert_eq!(state.update(140, 100, second), None);
-        assert_eq!(state.update(140, 100, 2 * second), Some(false), "a stall opens the reserve");
+        assert_eq!(state.update(140, 100, 2 * second), Some(false), "a stall raises the limit");
         assert_eq!(state.update(900, 100, 3 * second), None);
         state.record_progress(900, 3 * second);
-        assert_eq!(state.update(901, 100, 3 * second), Some(true), "progress closes it");
-        assert_eq!(state.update(101 + limits::SNAPSHOT_WAITING, 100, 9 * second), None, "it is bounded");
+        assert_eq!(state.update(901, 100, 3 * second), Some(true), "progress lowers the limit again");
+        assert_eq!(state.update(101 + limits::SNAPSHOT_WAITING, 100, 9 * second), None, "the reserve is bounded");
         assert_eq!(state.update(0, 0, 9 * second), Some(false));
     }
 }

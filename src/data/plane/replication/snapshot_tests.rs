@@ -1,4 +1,4 @@
-//! Overlapping snapshot starts and cancellations, while shards are locked.
+//! Tests for starting, running and cancelling snapshots while clients contend for the shard locks.
 
 use crate::base::ids::QueryId;
 use crate::contract::settings::Settings;

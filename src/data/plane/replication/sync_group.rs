@@ -1,15 +1,16 @@
 //! Sizes the group of clients that share one fsync.
 //!
 //! An fsync costs as much as hundreds of writes. Without batching, the first few clients would get an fsync of their own and
-//! delay the rest. A busy core therefore waits for the clients that recently needed an fsync.
+//! delay the rest. A busy core therefore delays the fsync to let the clients that recently needed one send their next writes.
 
 use crate::base::ids::ClientSlot;
 
-/// The length of a period. A client counts as recent for the period in which it joined and the next.
+/// The length of the periods in which clients are counted. A client is considered recent during the period in which it joined the
+/// group, and during the next period.
 const PERIOD_NS: u64 = 8_000_000;
 
 /// The maximum group size. With more clients, one group executes commands while another waits for its fsync.
-const LARGEST: usize = 64;
+const MAX_GROUP_SIZE: usize = 64;
 
 /// Counts clients that recently waited for the disk or replicas.
 #[derive(Default)]
@@ -41,10 +42,10 @@ impl SyncGroup {
     }
 
     /// Returns how many more clients to wait for, besides those already `waiting`. If clients wait only for replicas, this is at
-    /// most a third of them, so that the clients, this core and the replicas can work on three groups in parallel.
+    /// most a third of the recent clients, so that the clients, this core and the replicas can work on three groups in parallel.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
-        all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(LARGEST)
+        all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(MAX_GROUP_SIZE)
     }
 
     /// Returns how many more clients should join before an fsync.

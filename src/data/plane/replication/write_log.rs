@@ -1,7 +1,7 @@
-//! Logs the changes of commands in the core's [write log](crate::data::write_log), and commits one batch per turn.
+//! Logs the changes made by commands in the core's [write log](crate::data::write_log), and commits one batch per turn.
 //!
 //! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaited_batch`]). Otherwise a
-//! primary that is killed under load loses a few acknowledged writes.
+//! primary that is killed under load would lose a few acknowledged writes.
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
@@ -18,7 +18,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Plane {
-    /// Propagates a command's effects, and any expirations and evictions during it. `origin` is its client, if any.
+    /// Propagates a command's effects, and any expirations and evictions that occurred while it ran. `origin` is the command's
+    /// client, if any.
     #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
         if self.stores.has_news() {
@@ -29,7 +30,7 @@ impl Plane {
             }
         }
         self.propagate_changes(db, args, &[]);
-        self.announce_events(origin);
+        self.publish_command_events(origin);
     }
 
     /// The slow path of `propagate_effects`, for expired or evicted keys.
@@ -37,7 +38,7 @@ impl Plane {
     fn propagate_with_removed(&mut self, db: Db, args: &[&[u8]], removed: Vec<Removed>, origin: Option<Origin>) {
         self.propagate_changes(db, args, &removed);
         self.announce(removal_events(&self.settings, removed), origin);
-        self.announce_events(origin);
+        self.publish_command_events(origin);
     }
 
     /// Logs and counts what a command changed.
@@ -64,7 +65,7 @@ impl Plane {
 
     /// Publishes the command's keyspace events.
     #[inline(always)]
-    fn announce_events(&mut self, origin: Option<Origin>) {
+    fn publish_command_events(&mut self, origin: Option<Origin>) {
         if !self.effects.events.is_empty() {
             let events = std::mem::take(&mut self.effects.events);
             if !self.replication.importing {
@@ -73,7 +74,7 @@ impl Plane {
         }
     }
 
-    /// Logs and announces the keys that expired or were evicted outside of a command.
+    /// Logs the deletion of keys that expired or were evicted outside of a command, and publishes their keyspace events.
     pub(crate) fn propagate_removed(&mut self) {
         if self.stores.has_news() {
             let removed = self.stores.take_removed();
@@ -107,13 +108,14 @@ impl Plane {
         if is_on { self.hold(reason, scope) } else { self.lift(reason) }
     }
 
-    /// Returns the batch that current replies must wait for, or 0 if none.
+    /// Returns the number of the log batch that current replies must wait for, or 0 if none.
     pub fn awaited_batch(&self) -> u64 {
         if self.role.replies_wait() { self.replication.log.mark().number } else { 0 }
     }
 
-    /// Makes the recipients of outgoing messages wait for the same batches as this core, since the messages may expose
-    /// those writes. Delaying the messages instead could deadlock the log merge.
+    /// Notifies the recipients of this core's outgoing messages that their replies must wait for the same log batches as this
+    /// core's replies, because the messages may reveal the writes in those batches. Delaying the messages instead could deadlock
+    /// the merging of batches in the commit log.
     pub fn pass_on_awaited(&mut self) {
         let (me, bus) = (self.core().into(), ThreadId::BUS);
         let exposing = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
@@ -125,7 +127,7 @@ impl Plane {
         }
     }
 
-    /// Logs a transaction or script of `origin`, and publishes the messages that waited for that.
+    /// Logs a transaction or script of `origin`, and publishes the messages that were deferred until it was logged.
     pub(crate) fn end_unit(&mut self, unit: Unit, origin: Origin) {
         self.replication.log.end(unit);
         if !self.replication.log.messages.is_empty() {

@@ -1,6 +1,6 @@
 //! Scripts that exceed `busy-reply-threshold`. Part of [`run`](crate::data::plane::scripts::run).
 //!
-//! As in Redis, every connection gets BUSY until the script ends or is killed, so its core notifies the others. A
+//! As in Redis, every connection gets BUSY until the script ends or is killed, so the script's core notifies the other cores. A
 //! handshake ensures that no core replies BUSY once a client can know that the script has ended:
 //!
 //! ```text
@@ -24,17 +24,17 @@ use crate::resp::Error;
 use bumpalo::Bump;
 use std::sync::Arc;
 
-/// The busy scripts of the node, as one core knows them.
+/// One core's view of the busy scripts on all cores.
 #[derive(Default)]
 pub(crate) struct BusyScripts {
     /// Each busy script, with its core and whether it is in the final handshake.
     known: Vec<(ThreadId, Arc<SlowScript>, bool)>,
-    /// This core's finished script, and the number of missing acknowledgements.
+    /// This core's busy script after it has finished, and the number of cores that have yet to acknowledge `Ending`.
     ending: Option<(Ended, usize)>,
 }
 
 impl BusyScripts {
-    /// Applies a status message. Returns this core's script once all cores have acknowledged its end.
+    /// Applies a status message. Returns this core's script once all cores have acknowledged that it has finished.
     fn update(&mut self, from: ThreadId, status: &BusyStatus) -> Option<Ended> {
         match status {
             BusyStatus::Busy(slow) => self.known.push((from, slow.clone(), false)),
@@ -52,7 +52,7 @@ impl BusyScripts {
 }
 
 impl Scripts {
-    /// Returns the client of this core whose script has started and not replied.
+    /// Returns the local client that is waiting for the reply to this core's current script, if there is one.
     pub(crate) fn unanswered_client(&self) -> Option<ClientRef> {
         self.job.as_ref().or(self.busy.ending.as_ref().map(|(ended, _)| &ended.job))?.caller.client()
     }
@@ -68,13 +68,17 @@ impl Scripts {
         self.is_busy() && self.busy.known.iter().all(|(.., is_ending)| *is_ending)
     }
 
-    /// Returns whether a batch is rejected with BUSY. A batch waits instead if it belongs to a round, because other cores may
-    /// have run their part, or if it has commands pipelined by the script's own client.
+    /// Returns whether a hop batch must be rejected with BUSY. A batch that belongs to a round waits instead, because other cores
+    /// may already have executed their part of the round. A batch also waits if it contains commands pipelined by the script's
+    /// own client.
     pub(crate) fn refuses(&self, from: ThreadId, batch: &HopBatch) -> bool {
-        let is_behind = |job: &Job| {
+        let has_same_client = |job: &Job| {
             from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
         };
-        self.is_busy() && !self.is_ending() && batch.round.is_none() && !self.job.as_deref().is_some_and(is_behind)
+        self.is_busy()
+            && !self.is_ending()
+            && batch.round.is_none()
+            && !self.job.as_deref().is_some_and(has_same_client)
     }
 
     /// Returns the BUSY error for the running script or function.
@@ -86,8 +90,8 @@ impl Scripts {
         Error::new(if is_function { BUSY_FUNCTION } else { BUSY_SCRIPT })
     }
 
-    /// Returns the function that has exceeded `busy-reply-threshold` on any core. As in Redis, a function is not reported before
-    /// that.
+    /// Returns the function that has exceeded `busy-reply-threshold` on any core. As in Redis, a running function is not reported
+    /// until it exceeds the threshold.
     ///
     /// # Errors
     ///
@@ -123,14 +127,14 @@ impl Scripts {
         Kill::Done
     }
 
-    /// Returns whether a kill must be deferred because the script is not yet busy. Redis reads the kill only once the
-    /// script is busy or finished. Without a threshold, kills are never deferred.
+    /// Returns whether a kill must be deferred because the script is not yet busy. Redis processes SCRIPT KILL and FUNCTION KILL
+    /// only once the script is busy or finished. Without a threshold, kills are never deferred.
     pub(crate) fn is_early_kill(&self, query: &Query, settings: &Settings) -> bool {
-        let is_in_time = |job: &Job| !job.progress.busy && job.session.is_none();
+        let is_below_threshold = |job: &Job| !job.progress.busy && job.session.is_none();
         matches!(query, Query::KillScript { .. })
             && self.wants_time()
             && settings.busy_reply_threshold > 0
-            && self.job.as_deref().is_some_and(is_in_time)
+            && self.job.as_deref().is_some_and(is_below_threshold)
     }
 }
 
@@ -139,8 +143,8 @@ impl Plane {
     pub(crate) fn check_busy_script(&mut self, bump: &Bump) {
         let now = (self.options.clock)();
         let threshold = self.settings.busy_reply_threshold;
-        let may_be = |job: &Job| !job.progress.busy && threshold > 0 && job.session.is_none();
-        let Some(job) = self.scripts.job.as_deref_mut().filter(|job| may_be(job)) else { return };
+        let can_become_busy = |job: &Job| !job.progress.busy && threshold > 0 && job.session.is_none();
+        let Some(job) = self.scripts.job.as_deref_mut().filter(|job| can_become_busy(job)) else { return };
         let elapsed_ms = now.saturating_sub(job.began_ns) / 1_000_000;
         if elapsed_ms < threshold {
             return;
@@ -199,7 +203,7 @@ impl Plane {
         self.send_back(from, batch, bump);
     }
 
-    /// Answers deferred kills.
+    /// Processes the SCRIPT KILL and FUNCTION KILL requests that were deferred because the script was not yet busy.
     pub(crate) fn answer_early_kills(&mut self) {
         for (from, number, query) in std::mem::take(&mut self.scripts.early_kills) {
             self.asked(from, number, query);

@@ -1,7 +1,7 @@
 //! Commands called by scripts. Part of [`run`](crate::data::plane::scripts::run).
 //!
-//! Keyed commands run directly. Those that need a connection run on a pseudo-client, whose replies stay queued behind a
-//! permanent [`PendingReply::Waiting`] until the script takes them.
+//! Commands on keys call their handlers directly. Commands that need a connection run on a pseudo-client. A permanent
+//! [`PendingReply::Waiting`] at the front of its reply queue keeps the replies queued until the script takes them.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
 use crate::contract::log::Audience;
@@ -199,23 +199,24 @@ impl Plane {
         }
         if !command.spec.has_keys() {
             let job = self.scripts.job_mut();
-            let leaves =
+            let crosses_slots =
                 job.script.declares_keys && matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec);
-            return if leaves && !job.leave_slot() { Err(Error::new(WHOLE_KEYSPACE)) } else { Ok(()) };
+            return if crosses_slots && !job.leave_slot() { Err(Error::new(WHOLE_KEYSPACE)) } else { Ok(()) };
         }
         let slots = slots_of(request, command);
         if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
             self.admit_open_slot(request, command, slots[0], has_written)?;
         }
         let job = self.scripts.job_mut();
-        let leaves = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot);
-        if leaves && !(job.may_cross_slots() && job.leave_slot()) {
+        let crosses_slots = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot);
+        if crosses_slots && !(job.may_cross_slots() && job.leave_slot()) {
             return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         Ok(())
     }
 
-    /// Checks a script's command on a slot that is not served unconditionally.
+    /// Checks a script's command on a slot that needs the full routing checks, for example because it is migrating or belongs to
+    /// another node.
     fn admit_open_slot(
         &mut self,
         request: &Request<'_>,
