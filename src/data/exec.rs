@@ -14,8 +14,8 @@ use crate::slot::Slot;
 use bumpalo::Bump;
 use std::sync::Arc;
 
-/// The handler of a keyed command; `args[0]` is the name. It writes exactly one reply, or returns an error, in which case the
-/// caller discards its output.
+/// The handler of a keyed command; `args[0]` is the command name. A handler either writes exactly one reply or returns an error.
+/// On error, the caller discards anything that the handler has written to the reply.
 pub type Handler = fn(&mut Exec<'_>, &[&[u8]]) -> Result<(), Error>;
 
 /// The context of one command's execution.
@@ -43,13 +43,13 @@ pub struct Exec<'t> {
     pub woken: Option<&'t [u8]>,
     /// The command's first key if routing has hashed it already.
     pub routed: Option<&'t Key<'t>>,
-    /// Panics on a key that the command was not routed and authorised for.
+    /// Panics if its argument is not one of the command's declared keys, which are the keys that routing and ACLs check.
     #[cfg(debug_assertions)]
     pub assert_declared: &'t dyn Fn(&[u8]),
 }
 
 impl<'t> Exec<'t> {
-    /// Returns `bytes` as a key. Reuses the slot and hash of the key that the command was routed by.
+    /// Returns `bytes` with its slot and hash. If `bytes` is the `routed` key, they are not computed again.
     #[inline(always)]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         let key = match self.routed {
@@ -80,14 +80,15 @@ impl<'t> Exec<'t> {
         self.store(key.slot).find(db, key, now)
     }
 
-    /// Returns whether the command comes from the primary or the append-only file. It has then already succeeded once, possibly
-    /// under different settings, so the restrictions on client commands must not reject it.
+    /// Returns whether the command comes from the primary or the AOF. If so, it has already succeeded once, possibly under
+    /// different settings, and the restrictions on client commands must not reject it.
     pub fn is_applying(&self) -> bool {
         self.now == 0
     }
 
     /// Returns whether the command was first executed by Valkey, as a primary or as the source of a slot migration. The AOF does
-    /// not record that, so a handler whose result depends on it must use [`replicate_as`](Exec::replicate_as).
+    /// not record a command's origin, so a handler whose result depends on the origin must use
+    /// [`replicate_as`](Exec::replicate_as).
     pub fn is_from_valkey(&self) -> bool {
         self.is_applying() && self.effects.from_valkey
     }
@@ -104,8 +105,8 @@ impl<'t> Exec<'t> {
 
     /// Returns the maximum length to which this command can grow a string.
     pub fn max_string_len(&self) -> u64 {
-        let least = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };
-        self.settings.proto_max_bulk_len.max(least)
+        let min_limit = if self.is_applying() { limits::MAX_APPLIED_STRING } else { 0 };
+        self.settings.proto_max_bulk_len.max(min_limit)
     }
 
     /// Returns whether cluster mode restricts this command to one database.
@@ -157,7 +158,7 @@ impl<'t> Exec<'t> {
         store.peek(db, key, self.now).map(|handle| store.kind(handle))
     }
 
-    /// Reports that `key` is about to be created or overwritten with a value of this type.
+    /// Queues the `new`, `overwritten` or `type_changed` events. Call it before `key` is set to a value of type `kind`.
     #[inline(always)]
     pub fn notify_replacing(&mut self, key: &Key<'_>, kind: Kind) {
         #[cold]
@@ -172,7 +173,8 @@ impl<'t> Exec<'t> {
         }
     }
 
-    /// Emits the events for overwriting `key`. `old` is its previous type, or `None` if it did not exist, which emits nothing.
+    /// Queues the events for a key that has just been overwritten. `old` is its previous type. Does nothing if `old` is `None`,
+    /// which means that the key did not exist.
     pub fn notify_replaced(&mut self, db: Db, key: &Key<'_>, old: Option<Kind>) {
         if old.is_some() && self.settings.notify.contains(Class::REPLACEMENT) {
             let changes_type = self.kind_of(db, key) != old;
@@ -196,8 +198,8 @@ impl<'t> Exec<'t> {
         self.store(key.slot).mark_ready(db, key);
     }
 
-    /// Returns whether a blocking command should examine `key`. A retry examines only the key that woke it, so that it neither
-    /// takes elements of other keys out of turn nor reports their errors.
+    /// Returns whether a blocking command should examine `key`. A retry examines only the key that woke it. Otherwise it could
+    /// take another key's elements ahead of clients that blocked earlier, or fail with an error about another key.
     pub fn looks_at(&self, key: &[u8]) -> bool {
         self.woken.is_none_or(|woken| woken == key)
     }
@@ -236,9 +238,9 @@ pub struct Effects {
     /// The body of a long string reply, shared instead of copied. The reply buffer holds only its header. Used only if
     /// `may_block` is set, because the reply then goes directly to a client, and no script has to parse it.
     pub attachment: Option<Arc<Vec<u8>>>,
-    /// An argument that a store may keep without copying it.
+    /// The buffer of a long argument of this command. A store may keep the buffer as a value instead of copying it.
     pub long_argument: Option<Arc<Vec<u8>>>,
-    /// The commands to replicate instead; empty means the command as it was sent.
+    /// The commands to replicate instead of the original. If empty, the original is replicated unchanged.
     pub rewritten: Rewritten,
 }
 
@@ -255,8 +257,8 @@ pub struct Block {
     pub again: Option<Vec<Box<[u8]>>>,
     /// Whether deleting one of the keys also triggers a retry. XREADGROUP uses this to reply with an error.
     pub on_deletion: bool,
-    /// Unix time in milliseconds at which to run again even if no key has changed: CLAIM waits for pending entries to become
-    /// idle. `u64::MAX` while there is no such entry.
+    /// The Unix time in milliseconds at which to retry even if no key has changed. XREADGROUP with CLAIM uses it to wait until a
+    /// pending entry has been idle for long enough, and sets `u64::MAX` if there is no pending entry to wait for.
     pub retry_at: Option<u64>,
     /// Identifies blocked commands that wait for the same condition. If one is retried for a key and blocks again, the others
     /// with the same value are not retried for that key.

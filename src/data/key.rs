@@ -9,20 +9,20 @@ use std::hash::{BuildHasher, Hasher};
 pub struct KeyHasher(u64);
 
 impl KeyHasher {
-    /// A hasher for `seed`; random in a node, fixed in tests.
+    /// Creates a hasher. `seed` is random in production and fixed in tests.
     pub fn new(seed: u64) -> Self {
         KeyHasher(seed)
     }
 
-    /// The table hash of `bytes`.
+    /// Returns the hash of `bytes` for use in hash tables.
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = FixedState::with_seed(self.0).build_hasher();
         hasher.write(bytes);
         hasher.finish()
     }
 
-    /// Computes the slot and hash of `bytes`. Inlined, because a key returned through memory would be reloaded while still in the
-    /// CPU's store buffer.
+    /// Computes the slot and hash of `bytes`. Always inlined: otherwise the `Key` is returned through memory, and the caller can
+    /// stall by reading it while it is still in the CPU's store buffer.
     #[inline(always)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         Key { bytes, slot: Slot::of_key(bytes), hash: self.hash(bytes) }

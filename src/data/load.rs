@@ -4,7 +4,7 @@
 //! blocks -> Splitter: record boundaries, slots, checksum -> a ShardLoader per data core -> Loaded
 //! ```
 //!
-//! [`Loader`] runs these steps on one thread, and `node::load` on many.
+//! [`Loader`] runs these steps on one thread. `node::load` runs them in parallel.
 
 mod batch;
 mod carry;
@@ -24,8 +24,8 @@ use bytes::Bytes;
 pub use shard::ShardLoader;
 pub use splitter::Splitter;
 
-/// How many empty or unsupported keys are logged by name.
-const KEYS_LOGGED: u64 = 10;
+/// The maximum number of skipped keys that each shard logs by name. Empty and unsupported keys are counted separately.
+const MAX_LOGGED_KEYS: u64 = 10;
 
 /// The parameters of a load.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub struct Plan {
     pub hasher: KeyHasher,
     /// The seed of the stores' random number generators.
     pub seed: u64,
-    /// Unix time in milliseconds.
+    /// The current Unix time in milliseconds, which determines the keys that have expired.
     pub now: u64,
     /// Whether to load expired keys. A replica does, because it waits for its primary to delete them.
     pub keep_expired: bool,
@@ -77,9 +77,9 @@ pub struct Loaded {
 /// Snapshot metadata, from the auxiliary fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// The version of the server that wrote it.
+    /// The version of the server that wrote the snapshot.
     pub version: Option<String>,
-    /// When it was written, Unix time in seconds.
+    /// The snapshot's creation time, in Unix seconds.
     pub made: Option<u64>,
     /// The replication ID.
     pub replication_id: Option<String>,
@@ -89,7 +89,7 @@ pub struct Facts {
     pub replication_db: Option<i64>,
     /// The slot ranges that the server was importing. Their data is incomplete.
     pub imports: Option<String>,
-    /// Whether it was written by a replica that had missed writes from its primary.
+    /// Whether the snapshot was written by a replica that had missed writes from its primary.
     pub diverged: bool,
 }
 
@@ -134,14 +134,14 @@ impl Loader {
         &self.rest
     }
 
-    /// Returns what was loaded, if the stream has ended.
+    /// Returns the loaded data. Fails if the stream is incomplete.
     pub fn finish(self) -> Result<Loaded, Error> {
         self.splitter.finish(self.shards)
     }
 }
 
 impl Facts {
-    fn learn(&mut self, name: &[u8], value: &[u8]) {
+    fn set_aux_field(&mut self, name: &[u8], value: &[u8]) {
         let Ok(value) = std::str::from_utf8(value) else { return };
         match name.to_ascii_lowercase().as_slice() {
             b"redis-ver" => self.version = Some(value.into()),

@@ -1,8 +1,8 @@
-//! The origin of a command, by which any core can address its client.
+//! Identifies the client that sent a command, so that any core can address that client.
 
 use crate::base::ids::{ClientRef, CoreId};
 
-/// A client of the node.
+/// A node-wide reference to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
     /// The core that owns the connection.

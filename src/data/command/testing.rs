@@ -19,11 +19,11 @@ pub const START: u64 = 1_700_000_000_000;
 
 /// The execution environment, which persists across commands.
 pub struct Bench {
-    /// The data.
+    /// The stores that the commands run against.
     pub stores: Stores,
-    /// The settings commands see; every keyspace event is on.
+    /// The settings that commands run with. Initially, all keyspace events except `overwritten` and `type_changed` are enabled.
     pub settings: Settings,
-    /// The clock; only a test moves it.
+    /// The current Unix time in milliseconds. It changes only when a test sets it.
     pub now: u64,
     /// The selected database.
     pub db: Db,
@@ -37,9 +37,9 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// An empty core that knows the commands of `handlers`.
+    /// Creates a bench with an empty store, which can run the commands in `handlers`.
     pub fn new(handlers: &[Handlers]) -> Bench {
-        // The recordings were made with every event class enabled except these.
+        // Match the server recordings that tests replay, which were made with every event class enabled except these two.
         let notify = Class(!(Class::OVERWRITTEN.0 | Class::TYPE_CHANGED.0));
         let settings = Settings { notify, ..Settings::default() };
         let hasher = KeyHasher::new(0);
@@ -59,7 +59,7 @@ impl Bench {
     /// Runs `args` and returns the RESP-encoded reply.
     pub fn run_args(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let name = String::from_utf8_lossy(args[0]).to_lowercase();
-        let subcommand = args.get(1).map(|word| format!("{name}|{}", String::from_utf8_lossy(word).to_lowercase()));
+        let subcommand = args.get(1).map(|arg| format!("{name}|{}", String::from_utf8_lossy(arg).to_lowercase()));
         let named = |row: &&(&str, Handler)| row.0 == name || subcommand.as_deref() == Some(row.0);
         let handler = self.handlers.iter().copied().flatten().find(named);
         let handler = handler.unwrap_or_else(|| panic!("no handler for '{name}'")).1;
@@ -89,12 +89,12 @@ impl Bench {
         out
     }
 
-    /// Hashes `bytes` into a key for this core.
+    /// Returns `bytes` with its slot and hash.
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.hasher.key(bytes)
     }
 
-    /// The last command's keyspace events as `event:key`, in order.
+    /// Returns the last command's keyspace events as `event:key`, in order.
     pub fn events(&self) -> Vec<String> {
         let text = |event: &Event| format!("{}:{}", event.event, String::from_utf8_lossy(&event.key));
         self.effects.events.iter().map(text).collect()
@@ -109,16 +109,17 @@ impl Bench {
 
 /// Runs one command line and returns the RESP-encoded reply.
 pub fn run(bench: &mut Bench, line: &str) -> Vec<u8> {
-    let words = words(line);
-    bench.run_args(&words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    let args = words(line);
+    bench.run_args(&args.iter().map(Vec::as_slice).collect::<Vec<_>>())
 }
 
-/// The words of `line` as redis-cli splits them: `"..."` may hold spaces and `\xHH`, `\n`, `\r`, `\t`, `\"`, `\\`.
+/// Splits `line` into arguments, as redis-cli does. A double-quoted argument may contain spaces and the escapes `\xHH`, `\n`,
+/// `\r`, `\t`, `\"` and `\\`.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     let mut rest = line.trim_start().as_bytes();
     while let Some(&first) = rest.first() {
-        let mut word = Vec::new();
+        let mut arg = Vec::new();
         if first == b'"' {
             rest = &rest[1..];
             while rest[0] != b'"' {
@@ -133,19 +134,19 @@ pub fn words(line: &str) -> Vec<Vec<u8>> {
                     [b'\\', byte, ..] => (*byte, 2),
                     _ => (rest[0], 1),
                 };
-                word.push(byte);
+                arg.push(byte);
                 rest = &rest[length..];
             }
             rest = &rest[1..];
         } else {
             let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
-            word.extend_from_slice(&rest[..end]);
+            arg.extend_from_slice(&rest[..end]);
             rest = &rest[end..];
         }
-        words.push(word);
+        args.push(arg);
         rest = rest.trim_ascii_start();
     }
-    words
+    args
 }
 
 #[cfg(test)]

@@ -40,11 +40,11 @@ fn milliseconds(seconds: &[u8]) -> i64 {
         let digit = fraction.get(place).map_or(0, |digit| digit - b'0');
         sum * 10 + i64::from(digit)
     });
-    let below = fraction.iter().skip(3).any(|digit| *digit != b'0');
+    let has_remainder = fraction.iter().skip(3).any(|digit| *digit != b'0');
     let time = whole.and_then(|whole| whole.checked_mul(1000)?.checked_add(thousandths));
     match time {
         Some(time) if negative => -time,
-        Some(time) => time.saturating_add(i64::from(below)),
+        Some(time) => time.saturating_add(i64::from(has_remainder)),
         None => i64::MIN,
     }
 }
@@ -67,14 +67,14 @@ mod tests {
 
     #[test]
     fn rejects_invalid_timeouts() {
-        let refusal = |text: &str| in_seconds(text.as_bytes(), 1000).unwrap_err().to_string();
-        assert_eq!(refusal("abc"), "ERR timeout is not a float or out of range");
-        assert_eq!(refusal("-1"), "ERR timeout is negative");
-        assert_eq!(refusal("inf"), "ERR timeout is negative");
-        assert_eq!(refusal("1e300"), "ERR timeout is negative");
-        let refusal = |text: &str| in_milliseconds(text.as_bytes(), 1000).unwrap_err().to_string();
-        assert_eq!(refusal("1.5"), "ERR timeout is not an integer or out of range");
-        assert_eq!(refusal("-5"), "ERR timeout is negative");
-        assert_eq!(refusal("9223372036854775807"), "ERR timeout is out of range");
+        let error = |text: &str| in_seconds(text.as_bytes(), 1000).unwrap_err().to_string();
+        assert_eq!(error("abc"), "ERR timeout is not a float or out of range");
+        assert_eq!(error("-1"), "ERR timeout is negative");
+        assert_eq!(error("inf"), "ERR timeout is negative");
+        assert_eq!(error("1e300"), "ERR timeout is negative");
+        let error = |text: &str| in_milliseconds(text.as_bytes(), 1000).unwrap_err().to_string();
+        assert_eq!(error("1.5"), "ERR timeout is not an integer or out of range");
+        assert_eq!(error("-5"), "ERR timeout is negative");
+        assert_eq!(error("9223372036854775807"), "ERR timeout is out of range");
     }
 }

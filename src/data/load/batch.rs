@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use std::ops::Range;
 
-/// The next part of one core's stream.
+/// A chunk of one core's RDB stream: a list of input blocks, each with the byte ranges that belong to that core.
 #[derive(Default)]
 pub struct Batch(Vec<(Bytes, Vec<Range<usize>>)>);
 
 impl Batch {
-    /// Returns whether it has no bytes.
+    /// Returns whether the batch is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -28,7 +28,7 @@ impl Batch {
         }
     }
 
-    /// Appends `bytes`, and copies them unless they are a part of `block`.
+    /// Appends `bytes`: by reference if they lie within `block`, and as a copy otherwise.
     pub(super) fn push(&mut self, block: &Bytes, bytes: &[u8]) {
         match bytes.first().map(|first| block.element_offset(first)) {
             None => {}

@@ -1,9 +1,9 @@
-//! Parses blocks in place, and copies only the item that straddles two of them.
+//! Parses input blocks in place. An RDB item is copied only if it crosses a block boundary.
 
 use crate::data::rdb::Error;
 use crate::data::rdb::input::{Fault, Input};
 
-/// The start of an incomplete item.
+/// The first bytes of an incomplete item, carried over until the next block arrives.
 #[derive(Default)]
 pub(super) struct Carry {
     bytes: Vec<u8>,
@@ -16,7 +16,8 @@ impl Carry {
         self.bytes.is_empty()
     }
 
-    /// Runs `parse` on the next bytes, and advances `rest`. Returns `None` if it needs the next block.
+    /// Runs `parse` on any carried bytes followed by `rest`, the unread part of the current block, and advances `rest`. Returns
+    /// `None` if the item continues in the next block.
     pub fn step<T>(
         &mut self,
         rest: &mut &[u8],

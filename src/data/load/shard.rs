@@ -2,7 +2,7 @@
 
 use super::batch::Batch;
 use super::carry::Carry;
-use super::{KEYS_LOGGED, Loaded, Plan, parser};
+use super::{Loaded, MAX_LOGGED_KEYS, Plan, parser};
 use crate::base::ids::Db;
 use crate::base::{escape, user_data};
 use crate::contract::settings::Settings;
@@ -41,7 +41,7 @@ pub struct ShardLoader {
 }
 
 impl ShardLoader {
-    /// Creates the empty store of `core`.
+    /// Creates a loader with an empty store for `core`.
     pub fn new(core: usize, plan: Plan, settings: &Settings) -> ShardLoader {
         let seed = plan.seed ^ core as u64;
         let mut store = Store::new(StoreOptions { databases: settings.databases, hasher: plan.hasher, seed });
@@ -53,7 +53,7 @@ impl ShardLoader {
     /// Loads the next batch.
     ///
     /// # Errors
-    /// A record is invalid. The loader must not be used again.
+    /// Fails if a record is invalid. The loader must then not be used again.
     pub fn push(&mut self, batch: &Batch) -> Result<(), Error> {
         let mut strings = Strings::default();
         for mut rest in batch.slices() {
@@ -77,7 +77,7 @@ impl ShardLoader {
                     Some(Some(Item::Record(record))) => self.insert_record(record)?,
                     Some(Some(Item::Skipped(db, key, what))) => {
                         self.skipped += 1;
-                        if self.skipped <= KEYS_LOGGED {
+                        if self.skipped <= MAX_LOGGED_KEYS {
                             log::warn!("Skipped key '{}' in DB {db}: it is {what}", user_data::show(shown(&key)));
                         }
                     }
@@ -101,7 +101,7 @@ impl ShardLoader {
         loaded.skipped += self.skipped;
     }
 
-    fn check(&self, db: Db) -> Result<Db, Error> {
+    fn check_db(&self, db: Db) -> Result<Db, Error> {
         if db.index() < self.store.databases() { Ok(db) } else { Err(Error::Databases(self.store.databases())) }
     }
 
@@ -109,7 +109,7 @@ impl ShardLoader {
         if strings.keys.is_empty() {
             return Ok(());
         }
-        let (db, now) = (self.check(self.parser.db())?, self.plan.now);
+        let (db, now) = (self.check_db(self.parser.db())?, self.plan.now);
         let keys: ArrayVec<Key<'_>, GROUP> = strings.keys.iter().map(|key| self.plan.hasher.key(key)).collect();
         self.store.prefetch(keys.iter().map(|key| (db, *key)));
         for (key, (value, attributes)) in keys.into_iter().zip(strings.values.drain(..)) {
@@ -124,9 +124,9 @@ impl ShardLoader {
 
     fn insert_record(&mut self, record: Record) -> Result<(), Error> {
         let Record { db, key, value, deadline, idle, frequency } = record;
-        let (db, key, now) = (self.check(db)?, self.plan.hasher.key(&key), self.plan.now);
+        let (db, key, now) = (self.check_db(db)?, self.plan.hasher.key(&key), self.plan.now);
         let Built::Value(value) = value else {
-            if self.empty < KEYS_LOGGED {
+            if self.empty < MAX_LOGGED_KEYS {
                 log::info!("Loading RDB: skipping empty key: {}", user_data::show(escape::line(key.bytes)));
             }
             self.empty += 1;

@@ -19,8 +19,8 @@ use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 use bytes::Bytes;
 
-/// The prefetch distance within a block, in bytes. Prefetching is needed because another CPU read the block, so it is not in this
-/// CPU's cache, and a record's address is known only after the previous record has been parsed.
+/// The prefetch distance within a block, in bytes. Another CPU read the block, so it is not in this CPU's cache. Without
+/// prefetching, the cache misses could not overlap, because a record's address is known only once the previous one is parsed.
 const PREFETCH: usize = 1024;
 
 /// Splits a stream by data core.
@@ -62,8 +62,8 @@ impl Splitter {
         }
     }
 
-    /// Returns each core's part of the next block, and whether the stream has ended. On an error, the parts still contain the
-    /// records that came before it.
+    /// Splits the next block. Returns one batch per core, and whether the stream has ended. On an error, the batches still
+    /// contain the records that precede the error.
     pub fn push(&mut self, block: &Bytes) -> (Vec<Batch>, Result<bool, Error>) {
         let mut batches = Vec::from_iter((0..self.cores).map(|_| Batch::default()));
         let result = self.split(block, &mut batches).and_then(|()| self.verify(block));
@@ -80,10 +80,10 @@ impl Splitter {
         self.records
     }
 
-    /// Combines the results of the cores, in their order.
+    /// Combines the results of `shards`, which must be in core order.
     ///
     /// # Errors
-    /// The stream has not ended.
+    /// Fails if the stream is incomplete.
     pub fn finish(mut self, shards: impl IntoIterator<Item = ShardLoader>) -> Result<Loaded, Error> {
         shards.into_iter().for_each(|shard| shard.finish(&mut self.loaded));
         if self.parser.is_ended() { Ok(self.loaded) } else { Err(Error::Truncated) }
@@ -117,7 +117,7 @@ impl Splitter {
     /// the offset at which it stopped.
     #[inline(never)]
     fn split_ordinary(&mut self, block: &Bytes, start: usize, batches: &mut [Batch]) -> usize {
-        // The owner and the start of the current run of records.
+        // Consecutive records for the same core are pushed as one range. `run` holds that core and the range's start offset.
         let (bytes, mut at, mut run) = (&block[..], start, None);
         while let Some(head) = Head::parse(&bytes[at..]) {
             bytes.get(at + PREFETCH..).and_then(<[u8]>::first_chunk::<65>).into_iter().for_each(|ahead| {
@@ -165,9 +165,10 @@ impl Splitter {
 
     fn record(&mut self, item: Item) {
         match item {
-            Item::Aux(name, value) => self.loaded.facts.learn(&name, &value),
+            Item::Aux(name, value) => self.loaded.facts.set_aux_field(&name, &value),
             Item::Function(source) => self.loaded.functions.push(source),
-            // The shard counts skipped keys, because some are recognized only when their value is built.
+            // Skipped keys are counted by `ShardLoader`, because some are found to be unsupported only when their value is
+            // decoded.
             Item::Skipped(..) | Item::Record(_) | Item::End => {}
         }
     }

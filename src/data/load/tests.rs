@@ -1,4 +1,4 @@
-//! Compares the split load with the plain reader.
+//! Checks that `Loader`, which splits an RDB stream by core, yields the same data as the sequential `Reader`.
 
 use super::*;
 use crate::base::checksum::checksum;

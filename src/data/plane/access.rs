@@ -15,15 +15,15 @@ use crate::mesh::shared_stats::Sequence;
 use crate::resp::Error;
 use std::sync::Arc;
 
-/// The user table, and the record of denials.
+/// One core's ACL state: the user table, and the log and counters of denied requests.
 pub struct Access {
     users: Arc<Users>,
     version: u64,
     settings: Arc<Settings>,
     /// This core's ACL LOG entries.
     pub denials: DenialLog,
-    denial_numbers: Sequence,
-    /// Denials by [`Reason`].
+    denial_ids: Sequence,
+    /// The number of denials, indexed by [`Reason`].
     denied: [u64; 6],
 }
 
@@ -39,10 +39,11 @@ fn subject<'a>(user: &'a [u8], client: &Client, now: Now) -> Subject<'a> {
 }
 
 impl Access {
-    /// Creates the state with only the default user. `denial_numbers` is shared by all cores.
-    pub fn new(denial_numbers: Sequence) -> Access {
+    /// Creates the state with only the default user. `denial_ids` allocates the IDs of ACL LOG entries, and is shared by all
+    /// cores.
+    pub fn new(denial_ids: Sequence) -> Access {
         let (users, denials) = (Arc::new(Users::new(b"")), DenialLog::default());
-        Access { users, version: 0, settings: Arc::default(), denials, denial_numbers, denied: [0; 6] }
+        Access { users, version: 0, settings: Arc::default(), denials, denial_ids, denied: [0; 6] }
     }
 
     /// Installs new settings.
@@ -77,11 +78,18 @@ impl Access {
         self.denied = [0; 6];
     }
 
-    /// Authenticates a client with a user name and password. `by` is the command name that ACL LOG shows on failure.
-    pub fn authenticate(&mut self, client: &mut Client, login: [&[u8]; 2], by: &[u8], now: Now) -> Result<(), Error> {
+    /// Authenticates a client. `login` is the user name and password. `command` is the command name that ACL LOG shows on
+    /// failure.
+    pub fn authenticate(
+        &mut self,
+        client: &mut Client,
+        login: [&[u8]; 2],
+        command: &[u8],
+        now: Now,
+    ) -> Result<(), Error> {
         let [name, password] = login;
         let Some(user) = self.users.get(name).filter(|user| user.accepts(password)).cloned() else {
-            self.record(subject(name, client, now), (Reason::Auth, by), now);
+            self.record(subject(name, client, now), (Reason::Auth, command), now);
             return Err(Error::new("WRONGPASS invalid username-password pair or user is disabled."));
         };
         client.log_in(user, self.settings.cluster_enabled.then(|| password.into()));
@@ -91,8 +99,8 @@ impl Access {
     /// Authenticates a new TLS client as the first enabled user among the `names` in its verified certificate.
     pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>], now: Now) {
         if let Some(user) = names.iter().filter_map(|name| self.users.get(name)).find(|user| user.is_enabled()) {
-            // Store an empty password rather than none, so that the proxy's connections to other nodes authenticate as this user
-            // or fail, and never run as the default user.
+            // The proxy logs in to other nodes with the stored password. Store an empty one rather than `None`, so that those
+            // connections either authenticate as this user or fail, and never run as the default user.
             client.log_in(user.clone(), Some(Arc::default()));
         } else if let Some(name) = names.last() {
             self.record(subject(name, client, now), (Reason::Certificate, b""), now);
@@ -103,20 +111,22 @@ impl Access {
     /// if the client must be closed, because its user was deleted or may no longer access a subscribed channel.
     pub fn renew(&self, client: &mut Client, is_author: bool) -> bool {
         let session = &mut client.session;
-        let stays = self.users.successor(&session.login.user).is_some_and(|user| {
-            let former = std::mem::replace(&mut session.login.user, user.clone());
+        let may_stay_connected = self.users.successor(&session.login.user).is_some_and(|user| {
+            let old_user = std::mem::replace(&mut session.login.user, user.clone());
             // A running transaction keeps the permissions it had at EXEC, unless it changed its own user.
-            if is_author && !Arc::ptr_eq(&former, user) {
+            if is_author && !Arc::ptr_eq(&old_user, user) {
                 session.renew_acting_user();
             }
-            !user.may_lose_channels_of(&former) || session.subscriptions.as_ref().is_none_or(|it| it.all_allowed(user))
+            !user.may_lose_channels_of(&old_user)
+                || session.subscriptions.as_ref().is_none_or(|it| it.all_allowed(user))
         });
         session.login.authenticated = session.login.identified || self.users.default_user().is_open();
         client.refresh_fast_path();
-        stays
+        may_stay_connected
     }
 
-    /// Checks that the client may use the command, regardless of node state.
+    /// Runs the checks that do not depend on the node's state: arity, protected commands, authentication, use inside MULTI, and
+    /// ACLs.
     #[inline]
     pub fn admit(&mut self, client: &mut Client, spec: &Spec, args: &[&[u8]], now: Now) -> Result<(), Error> {
         if !spec.arity_fits(args.len()) {
@@ -160,7 +170,7 @@ impl Access {
         self.admit_sort(&client.session, spec, args)
     }
 
-    /// Checks that the client may access undeclared keys through SORT.
+    /// Checks that the client may use SORT's BY and GET options, which read keys that the command does not declare.
     #[inline]
     pub fn admit_sort(&self, session: &Session, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
         let user = session.acting_user();
@@ -170,7 +180,7 @@ impl Access {
         sort_refusal(user, spec, args, self.in_db(session.next_db()))
     }
 
-    /// Checks a command against the client's ACL permissions, and records a denial.
+    /// Checks a command against the client's ACL permissions. If the command is denied, records the denial.
     #[inline]
     pub fn check(&mut self, client: &mut Client, spec: &Spec, args: &[&[u8]], now: Now) -> Result<(), Denied> {
         let user = client.session.acting_user();
@@ -186,7 +196,7 @@ impl Access {
         Ok(())
     }
 
-    /// Checks a command that a restricted user's script calls.
+    /// Checks a command called from a script against the ACL permissions of the user who runs the script.
     pub fn admit_in_script(&mut self, run_as: &RunAs, db: Db, call: CommandLine<'_>, now: Now) -> Result<(), Error> {
         let (user, spec, args): (&User, _, _) = (&run_as.user, call.0.spec, call.1);
         if let Err(denied) = user.check(spec, args, self.in_db(db)) {
@@ -196,13 +206,14 @@ impl Access {
         if self.settings.cluster_enabled { Ok(()) } else { sort_refusal(user, spec, args, self.in_db(db)) }
     }
 
-    /// Returns a record of the ACL check that the session's current command has passed, for `recheck` to use if it blocks.
+    /// Returns the user, user table version and database with which the current command was authorized. If the command blocks,
+    /// `recheck` uses them when it wakes.
     pub fn grant(&self, session: &Session) -> Grant {
         Grant { user: session.login.user.born, users_number: self.version, db: self.in_db(session.db) }
     }
 
-    /// Checks a woken command again if users have changed since `grant`. Every core has the new table before ACL SETUSER replies,
-    /// so a later write never serves a blocked command whose permission was revoked.
+    /// Rechecks the permissions of a woken command if the user table has changed since `grant` was created. Every core installs
+    /// the new table before ACL SETUSER replies, so a later write never serves a blocked command whose permission was revoked.
     pub fn recheck(&self, grant: Grant, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
         if self.version <= grant.users_number {
             return Ok(());
@@ -210,7 +221,7 @@ impl Access {
         self.users.iter().find(|user| user.born == grant.user).ok_or(Denied::Command)?.check(spec, args, grant.db)
     }
 
-    /// Returns the context for checking a command in a database.
+    /// Returns the database context for an ACL check: the selected database and the number of databases.
     pub fn in_db(&self, selected: Db) -> DbContext {
         DbContext { selected, count: self.settings.databases }
     }
@@ -225,7 +236,7 @@ impl Access {
         self.denied[reason as usize] += 1;
         let (object, user, at) = (object.to_vec(), user.into(), now.unix_ms);
         let entry = Entry { id: 0, created: at, count: 1, reason, context, object, user, at, client };
-        self.denials.record(entry, self.settings.acllog_max_len, &self.denial_numbers);
+        self.denials.record(entry, self.settings.acllog_max_len, &self.denial_ids);
     }
 }
 

@@ -24,8 +24,8 @@ pub fn answers(bytes: &[u8]) {
     }
     for _ in 0..1 + choices.draw(4) {
         let spec = arbitrary::command(|spec| node.has(spec), &mut choices);
-        let words = arbitrary::call(spec, &mut choices);
-        call(&mut node, choices.draw(cores), spec, &words);
+        let args = arbitrary::call(spec, &mut choices);
+        call(&mut node, choices.draw(cores), spec, &args);
         if spec.full_name() == "client|pause" && is_paused_indefinitely(&mut node) {
             return;
         }
@@ -35,7 +35,7 @@ pub fn answers(bytes: &[u8]) {
     node.disconnect(client);
 }
 
-/// Returns whether a `CLIENT PAUSE ALL` outlasts the test. As in Redis, it also delays `CLIENT UNPAUSE`.
+/// Returns whether a `CLIENT PAUSE ALL` is still in effect. The test cannot end it: as in Redis, it also delays `CLIENT UNPAUSE`.
 fn is_paused_indefinitely(node: &mut Node) -> bool {
     let client = node.connect(0);
     let paused = node.call(client, "PING").is_empty();
@@ -44,10 +44,10 @@ fn is_paused_indefinitely(node: &mut Node) -> bool {
 }
 
 /// Runs one command on a new connection.
-fn call(node: &mut Node, core: usize, spec: &Spec, words: &[Vec<u8>]) {
-    eprintln!("core {core}: {}", show(words)); // Shown if the test fails.
+fn call(node: &mut Node, core: usize, spec: &Spec, args: &[Vec<u8>]) {
+    eprintln!("core {core}: {}", show(args)); // Shown if the test fails.
     let client = node.connect(core);
-    send(node, client, words);
+    send(node, client, args);
     if node.take_replies(client).is_empty() {
         // The command is blocked or paused. Let its timeout expire, and end any pause.
         node.pass(LONG_MS);
@@ -58,7 +58,7 @@ fn call(node: &mut Node, core: usize, spec: &Spec, words: &[Vec<u8>]) {
         node.settle();
         let answered = !node.take_replies(client).is_empty();
         let may_be_silent = spec.is(flag::BLOCKING) || SILENT.contains(&spec.full_name());
-        assert!(answered || may_be_silent, "no reply to {}", show(words));
+        assert!(answered || may_be_silent, "no reply to {}", show(args));
     }
     node.disconnect(client);
     node.settle();
@@ -71,13 +71,13 @@ fn call(node: &mut Node, core: usize, spec: &Spec, words: &[Vec<u8>]) {
 const SILENT: &[&str] =
     &["client|reply", "client|kill", "wait", "waitaof", "psync", "sync", "replconf", "shutdown", "quit"];
 
-fn send(node: &mut Node, client: Connection, words: &[Vec<u8>]) {
-    node.send(client, &encode_words(words));
+fn send(node: &mut Node, client: Connection, args: &[Vec<u8>]) {
+    node.send(client, &encode_words(args));
     node.settle();
 }
 
-fn show(words: &[Vec<u8>]) -> String {
-    words.iter().map(|word| format!("{:?} ", String::from_utf8_lossy(word))).collect()
+fn show(args: &[Vec<u8>]) -> String {
+    args.iter().map(|arg| format!("{:?} ", String::from_utf8_lossy(arg))).collect()
 }
 
 #[cfg(test)]
@@ -98,9 +98,9 @@ mod tests {
     fn commands_reply_to_documented_arguments() {
         for (number, spec) in crate::data::command::spec::all().iter().enumerate() {
             let mut node = Node::new(2, number as u64, Settings::default());
-            let words = arbitrary::call(spec, &mut Choices::new(&[]));
+            let args = arbitrary::call(spec, &mut Choices::new(&[]));
             if node.has(spec) {
-                call(&mut node, 0, spec, &words);
+                call(&mut node, 0, spec, &args);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Checks that every value that RESTORE accepts works with all commands of its type.
+//! Checks that if RESTORE accepts a payload, the restored value works with all commands of its type.
 //!
 //! A valid checksum does not make a payload well-formed. Each restored value is read, written, dumped and restored again.
 //! Used by a property test and the fuzz target `restore`. Redis's equivalent is `integration/corrupt-dump-fuzzer`.
@@ -37,16 +37,17 @@ pub fn restores(bytes: &[u8]) {
     node.assert_at_rest();
 }
 
-/// Mutates `payload`. Each 3 bytes encode a flag bit, a 15-bit offset and a value. Without the flag, the value
-/// overwrites the byte at the offset. With it, an odd value is inserted there, and an even value truncates the payload.
+/// Returns a mutated copy of `payload`. Each 3-byte group of `bytes` encodes a flag bit, a 15-bit offset and a value. If the flag
+/// is clear, the value overwrites the byte at the offset. If the flag is set, an odd value is inserted at the offset, and an even
+/// value truncates the payload there.
 fn mutate(payload: &[u8], bytes: &[u8]) -> Vec<u8> {
     let mut payload = payload.to_vec();
     for change in bytes.chunks_exact(3) {
-        let place = usize::from(u16::from_be_bytes([change[0] & 0x7F, change[1]])) % payload.len().max(1);
-        match (payload.get_mut(place), change[0] & 0x80) {
+        let offset = usize::from(u16::from_be_bytes([change[0] & 0x7F, change[1]])) % payload.len().max(1);
+        match (payload.get_mut(offset), change[0] & 0x80) {
             (Some(byte), 0) => *byte = change[2],
-            (Some(_), _) if change[2] & 1 == 0 => payload.truncate(place),
-            (Some(_), _) => payload.insert(place, change[2]),
+            (Some(_), _) if change[2] & 1 == 0 => payload.truncate(offset),
+            (Some(_), _) => payload.insert(offset, change[2]),
             (None, _) => {}
         }
     }
@@ -61,8 +62,8 @@ fn restore(node: &mut Node, client: Connection, key: &str, payload: &[u8]) -> St
     call(node, client, &[b"RESTORE", key.as_bytes(), b"0", &payload, b"REPLACE"])
 }
 
-fn call(node: &mut Node, client: Connection, words: &[&[u8]]) -> String {
-    node.send(client, &encode_words(words));
+fn call(node: &mut Node, client: Connection, args: &[&[u8]]) -> String {
+    node.send(client, &encode_words(args));
     node.settle();
     String::from_utf8_lossy(&node.take_replies(client)).into_owned()
 }
@@ -78,32 +79,32 @@ fn dump(node: &mut Node, client: Connection, key: &str) -> Vec<u8> {
 
 /// Runs the read and write commands for the type of `key`, then deletes it.
 fn exercise_value(node: &mut Node, client: Connection) {
-    let ask = |node: &mut Node, line: &str| {
+    let run = |node: &mut Node, line: &str| {
         let reply = node.call(client, line);
         assert!(!reply.is_empty(), "no reply to {line}");
         reply
     };
-    let kind = ask(node, "TYPE key");
+    let kind = run(node, "TYPE key");
     let kind = kind.trim_start_matches('+').trim_end();
     let (_, reads, writes) = COMMANDS.iter().find(|(name, ..)| *name == kind).expect("COMMANDS covers every type");
-    for line in ANY.iter().chain(*reads) {
-        ask(node, line);
+    for line in GENERIC_COMMANDS.iter().chain(*reads) {
+        run(node, line);
     }
-    let (digest, dumped) = (ask(node, "DEBUG DIGEST-VALUE key"), dump(node, client, "key"));
+    let (digest, dumped) = (run(node, "DEBUG DIGEST-VALUE key"), dump(node, client, "key"));
     assert!(digest.starts_with('*'), "{digest}");
     assert!(restore(node, client, "again", &dumped).starts_with('+'), "RESTORE rejected the node's own dump");
-    let ask = |node: &mut Node, line: &str| assert!(!node.call(client, line).is_empty(), "no reply to {line}");
+    let run = |node: &mut Node, line: &str| assert!(!node.call(client, line).is_empty(), "no reply to {line}");
     assert_eq!(node.call(client, "DEBUG DIGEST-VALUE again"), digest);
     for line in writes.iter().chain(reads.iter()) {
-        ask(node, line);
+        run(node, line);
     }
     for key in ["key", "again"] {
-        ask(node, &format!("UNLINK {key}"));
+        run(node, &format!("UNLINK {key}"));
     }
-    ask(node, "FLUSHALL");
+    run(node, "FLUSHALL");
 }
 
-const ANY: &[&str] = &[
+const GENERIC_COMMANDS: &[&str] = &[
     "OBJECT ENCODING key",
     "MEMORY USAGE key",
     "DEBUG OBJECT key",
@@ -286,7 +287,7 @@ static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let long = "x".repeat(70);
     let elements = (0..300).map(|number| format!(" {number}")).collect::<String>();
     let pairs = (0..200).map(|number| format!(" {number} member{number}")).collect::<String>();
-    let made = [
+    let large_values = [
         format!("HSET key a {long}"),
         format!("ZADD key 1 {long} 2 a"),
         format!("SADD key a{elements}"),
@@ -295,7 +296,7 @@ static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
         format!("ZADD key{pairs}"),
         format!("XADD key 1-1 a {long}"),
     ];
-    let made = made.iter().map(|line| vec![line.as_str()]);
+    let large_values = large_values.iter().map(|line| vec![line.as_str()]);
     let stream = vec![
         "XADD key 1-1 a 1 b 2",
         "XADD key 2-1 a 3 b 4",
@@ -307,7 +308,7 @@ static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
         "XREADGROUP GROUP group b COUNT 1 STREAMS key >",
         "XACK key group 1-1",
     ];
-    for lines in FILL.iter().map(|line| vec![*line]).chain(made).chain([stream]) {
+    for lines in FILL.iter().map(|line| vec![*line]).chain(large_values).chain([stream]) {
         for line in lines {
             let reply = node.call(client, line);
             assert!(!reply.starts_with('-'), "{line}: {reply}");

@@ -88,9 +88,9 @@ fn write_contents(reply: &mut Reply<'_>, view: &View<'_>) {
 }
 
 /// Writes up to `count` entries (0 for all) from `start` to `end`, without an array header. Returns the number written.
-fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id), count: usize, back: bool) -> usize {
+fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id), count: usize, reverse: bool) -> usize {
     let mut written = 0;
-    stream.each(start, end, back, |view| {
+    stream.each(start, end, reverse, |view| {
         write_entry(reply, &view);
         written += 1;
         if written == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -99,9 +99,9 @@ fn write_entries(reply: &mut Reply<'_>, stream: &Stream, (start, end): (Id, Id),
 }
 
 /// Like `write_entries`, but with an array header.
-fn write_array(reply: &mut Reply<'_>, stream: &Stream, range: (Id, Id), count: usize, back: bool) {
+fn write_array(reply: &mut Reply<'_>, stream: &Stream, range: (Id, Id), count: usize, reverse: bool) {
     let start = reply.position();
-    let written = write_entries(reply, stream, range, count, back);
+    let written = write_entries(reply, stream, range, count, reverse);
     reply.insert_at(start, |reply| reply.array(written));
 }
 
@@ -117,10 +117,11 @@ fn consumer_created(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: 
     exec.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key.bytes, group, consumer]);
 }
 
-/// Replicates changed pending entries, and wakes the readers that wait for an entry to become idle.
+/// Replicates changed pending entries, and wakes the clients blocked in XREADGROUP with CLAIM, so that they recompute when an
+/// entry will have been idle for long enough.
 fn pending_changed(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], claims: &[Claimed]) {
     claims.iter().for_each(|claim| replicate_claim(exec, key.bytes, group, claim));
-    // After a wake-up, no signal is needed: the remaining clients blocked on this key are retried anyway.
+    // If this is the retry of a blocked command, no signal is needed: the other clients blocked on the key are retried anyway.
     if !claims.is_empty() && exec.woken.is_none() {
         exec.stores.of(key.slot).mark_ready_if_timed(exec.db, key);
     }

@@ -12,29 +12,29 @@ use smallvec::SmallVec;
 pub fn xack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
     let ids: Result<SmallVec<[Id; 8]>, Error> = args[3..].iter().map(|text| args::id(text, 0)).collect();
-    let done = edit(exec, &key, |stream, _| {
+    let acked = edit(exec, &key, |stream, _| {
         // If the group is missing, invalid IDs are not reported.
         let Some(group) = stream.groups.get_mut(args[2]) else { return (Ok(0), false) };
-        let done = ids.map(|ids| ids.iter().filter(|id| group.acknowledge(**id)).count());
-        let is_changed = done.as_ref().is_ok_and(|done| *done > 0);
-        (done, is_changed)
+        let acked = ids.map(|ids| ids.iter().filter(|id| group.acknowledge(**id)).count());
+        let is_changed = acked.as_ref().is_ok_and(|acked| *acked > 0);
+        (acked, is_changed)
     })?;
-    let done = done.unwrap_or(Ok(0))?;
-    exec.changed(done as u64);
-    exec.reply.int(done as i64);
+    let acked = acked.unwrap_or(Ok(0))?;
+    exec.changed(acked as u64);
+    exec.reply.int(acked as i64);
     Ok(())
 }
 
 /// The filter arguments of XPENDING's extended form.
-struct Shown<'a> {
+struct Filter<'a> {
     idle: u64,
     range: (Id, Id),
     count: usize,
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Shown<'a> {
-    fn parse(args: &[&'a [u8]]) -> Result<Shown<'a>, Error> {
+impl<'a> Filter<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<Filter<'a>, Error> {
         if !(6..=9).contains(&args.len()) {
             return Err(Error::Syntax);
         }
@@ -48,13 +48,13 @@ impl<'a> Shown<'a> {
         }
         let count = parse_i64(rest[2]).ok_or_else(|| Error::NotAnInteger)?.max(0) as usize;
         let range = (args::start(rest[0])?, args::end(rest[1])?);
-        Ok(Shown { idle, range, count, consumer: rest.get(3).copied() })
+        Ok(Filter { idle, range, count, consumer: rest.get(3).copied() })
     }
 }
 
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
 pub fn xpending(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let shown = if args.len() == 3 { None } else { Some(Shown::parse(args)?) };
+    let filter = if args.len() == 3 { None } else { Some(Filter::parse(args)?) };
     let (key, now) = (exec.key(args[1]), exec.now);
     let no_group =
         || Error::Bytes([b"NOGROUP No such key '", args[1], b"' or consumer group '", args[2], b"'"].concat());
@@ -63,14 +63,14 @@ pub fn xpending(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         return Err(no_group());
     };
     let group = stream.groups.get(args[2]).ok_or_else(no_group)?;
-    match shown {
-        None => summary(group, &mut exec.reply),
-        Some(shown) => show(group, &shown, now, &mut exec.reply),
+    match filter {
+        None => write_summary(group, &mut exec.reply),
+        Some(filter) => write_filtered(group, &filter, now, &mut exec.reply),
     }
     Ok(())
 }
 
-fn summary(group: &Group, reply: &mut Reply<'_>) {
+fn write_summary(group: &Group, reply: &mut Reply<'_>) {
     let pending = group.pending();
     reply.array(4);
     reply.int(pending.len() as i64);
@@ -94,25 +94,25 @@ fn summary(group: &Group, reply: &mut Reply<'_>) {
     }
 }
 
-fn show(group: &Group, shown: &Shown<'_>, now: u64, reply: &mut Reply<'_>) {
-    let (start, end) = shown.range;
-    let owner = match shown.consumer {
+fn write_filtered(group: &Group, filter: &Filter<'_>, now: u64, reply: &mut Reply<'_>) {
+    let (start, end) = filter.range;
+    let owner = match filter.consumer {
         None => None,
         Some(name) => match group.find(name) {
             Some(number) => Some(number),
             None => return reply.array(0),
         },
     };
-    let long_enough = |pending: &Pending| now.saturating_sub(pending.delivered) >= shown.idle;
+    let is_idle_enough = |pending: &Pending| now.saturating_sub(pending.delivered) >= filter.idle;
     let found: Vec<(Id, Pending)> = if start > end {
         Vec::new()
     } else if let Some(owner) = owner {
         let ids = group.consumer(owner).pending.range(start..=end);
         let entries = ids.filter_map(|id| group.pending().get(id).map(|pending| (*id, *pending)));
-        entries.filter(|(_, pending)| long_enough(pending)).take(shown.count).collect()
+        entries.filter(|(_, pending)| is_idle_enough(pending)).take(filter.count).collect()
     } else {
         let entries = group.pending().range(start..=end).map(|(id, pending)| (*id, *pending));
-        entries.filter(|(_, pending)| long_enough(pending)).take(shown.count).collect()
+        entries.filter(|(_, pending)| is_idle_enough(pending)).take(filter.count).collect()
     };
     reply.array(found.len());
     for (id, pending) in found {

@@ -29,13 +29,13 @@ pub fn xrevrange(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     range(exec, args, true)
 }
 
-fn range(exec: &mut Exec<'_>, args: &[&[u8]], back: bool) -> Done {
-    let (from, to) = if back { (args[3], args[2]) } else { (args[2], args[3]) };
+fn range(exec: &mut Exec<'_>, args: &[&[u8]], reverse: bool) -> Done {
+    let (from, to) = if reverse { (args[3], args[2]) } else { (args[2], args[3]) };
     let bounds = (args::start(from)?, args::end(to)?);
     let mut count = None;
     for option in args[4..].chunks(2) {
         match option {
-            [word, number] if word.eq_ignore_ascii_case(b"count") => {
+            [name, number] if name.eq_ignore_ascii_case(b"count") => {
                 count = Some(parse_i64(number).ok_or_else(|| Error::NotAnInteger)?.max(0) as usize);
             }
             _ => return Err(Error::Syntax),
@@ -48,7 +48,7 @@ fn range(exec: &mut Exec<'_>, args: &[&[u8]], back: bool) -> Done {
             collection::missed(exec, &key);
         }
         Some(_) if count == Some(0) => exec.reply.null_array(),
-        Some(stream) => super::write_array(&mut exec.reply, stream, bounds, count.unwrap_or(0), back),
+        Some(stream) => super::write_array(&mut exec.reply, stream, bounds, count.unwrap_or(0), reverse),
     }
     Ok(())
 }

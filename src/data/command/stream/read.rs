@@ -39,13 +39,13 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(args: &[&'a [u8]], of_group: bool, now: u64) -> Result<Options<'a>, Error> {
+    fn parse(args: &[&'a [u8]], is_xreadgroup: bool, now: u64) -> Result<Options<'a>, Error> {
         let mut options = Options { block: None, count: 0, group: None, no_ack: false, claim: None, first_key: 0 };
         for parsed in XreadOption::scan(args) {
             let Parsed { option, index, values } = parsed?;
             let number = || parse_i64(values[0]).ok_or_else(|| Error::NotAnInteger);
             match option {
-                XreadOption::Group | XreadOption::Claim | XreadOption::NoAck if !of_group => {
+                XreadOption::Group | XreadOption::Claim | XreadOption::NoAck if !is_xreadgroup => {
                     let name = String::from_utf8_lossy(args[index - 1]).to_uppercase();
                     return Err(Error::new(format!(
                         "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
@@ -72,7 +72,7 @@ impl<'a> Options<'a> {
         if options.first_key == 0 {
             return Err(Error::Syntax);
         }
-        if of_group && options.group.is_none() {
+        if is_xreadgroup && options.group.is_none() {
             return Err(Error::new("ERR Missing GROUP option for XREADGROUP"));
         }
         Ok(options)
@@ -90,8 +90,8 @@ pub fn xreadgroup(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     read(exec, args, true)
 }
 
-fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
-    let mut options = Options::parse(args, of_group, exec.now)?;
+fn read(exec: &mut Exec<'_>, args: &[&[u8]], is_xreadgroup: bool) -> Done {
+    let mut options = Options::parse(args, is_xreadgroup, exec.now)?;
     if exec.woken.is_some() && options.count == 0 {
         options.count = COUNT_AFTER_WAIT;
     }
@@ -124,15 +124,15 @@ fn read(exec: &mut Exec<'_>, args: &[&[u8]], of_group: bool) -> Done {
             // Replace `$` and `+` with concrete IDs, so that the retry sees the entries added while blocked.
             let mut again: Vec<Box<[u8]>> = args.iter().map(|arg| Box::from(*arg)).collect();
             let first_id = options.first_key + keys.len();
-            for (place, start) in starts.iter().enumerate() {
-                if let (From::After(id), b"$" | b"+") = (start, ids[place]) {
-                    again[first_id + place] = id.to_string().into_bytes().into();
+            for (index, start) in starts.iter().enumerate() {
+                if let (From::After(id), b"$" | b"+") = (start, ids[index]) {
+                    again[first_id + index] = id.to_string().into_bytes().into();
                 }
             }
             let block = Block::on(keys, deadline, TimeoutReply::NullArray);
             let claim = options.claim.unwrap_or(u64::MAX).to_le_bytes();
             let cohort = options.group.map(|(group, _)| [&claim[..], group].concat().into());
-            exec.block(Block { again: Some(again), cohort, on_deletion: of_group, retry_at, ..block });
+            exec.block(Block { again: Some(again), cohort, on_deletion: is_xreadgroup, retry_at, ..block });
         }
         _ => exec.reply.null_array(),
     }
@@ -207,7 +207,7 @@ fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) 
     let key = exec.key(bytes);
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
         Err(Error::WrongType) if exec.woken.is_some() => None,
-        // `start` has already emitted `keymiss`. Emit it again to match Redis, which also looks up each key twice.
+        // `start()` has already emitted the `keymiss` event. Emit it again to match Redis, which also looks up each key twice.
         Ok(None) if exec.woken.is_none() => {
             collection::missed(exec, &key);
             None
@@ -227,7 +227,8 @@ fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) 
 /// What XREADGROUP found in one stream.
 enum GroupRead {
     Served(Delivery),
-    /// No entries. `claimable_at` is the time at which CLAIM will find one, or `u64::MAX` for never.
+    /// There is nothing to deliver. `claimable_at` is when the first pending entry reaches CLAIM's idle time, or `u64::MAX` if
+    /// none will.
     Empty {
         claimable_at: u64,
     },
@@ -273,7 +274,7 @@ fn serve_group(
     }
     if let GroupRead::Served(delivery) = &read {
         pending_changed(exec, &key, name, &delivery.claimed);
-        if let Some((last, read)) = delivery.moved {
+        if let Some((last, read)) = delivery.new_position {
             replicate_group(exec, bytes, name, last, read);
         }
     }
@@ -284,11 +285,13 @@ fn serve_group(
 #[derive(Default)]
 struct Delivery {
     claimed: Vec<Claimed>,
-    /// The group's new position after a NOACK read, which has no XCLAIM to replicate it.
-    moved: Option<(Id, Option<u64>)>,
+    /// The group's last delivered ID and read counter after a NOACK read. Other reads replicate the position through XCLAIM, but
+    /// NOACK creates no pending entries and therefore no XCLAIM.
+    new_position: Option<(Id, Option<u64>)>,
 }
 
-/// Returns the pending entries that are still in the stream, each with the time at which it reaches `min_idle`, earliest first.
+/// Returns `(time, id)` for each pending entry that is still in the stream, earliest first. `time` is when the entry will have
+/// been idle for `min_idle` ms.
 fn claimable(stream: &Stream, group: &mut Group, min_idle: u64) -> impl Iterator<Item = (u64, Id)> {
     group
         .by_delivery()
@@ -304,16 +307,18 @@ fn write_claimed(reply: &mut Reply<'_>, view: &View<'_>, idle: u64, count: u64) 
     reply.int(count as i64);
 }
 
-/// Delivers up to `most` entries that have been idle for at least `least` ms, longest idle first. Returns the number delivered.
+/// Delivers up to `max_count` pending entries that have been idle for at least `min_idle` ms, longest idle first. Returns the
+/// number delivered.
 fn deliver_idle(
     stream: &Stream,
     group: &mut Group,
     consumer: ConsumerNumber,
-    (least, most): (u64, usize),
+    (min_idle, max_count): (u64, usize),
     now: u64,
     (delivery, reply): (&mut Delivery, &mut Reply<'_>),
 ) -> usize {
-    let entries: Vec<_> = claimable(stream, group, least).take_while(|(time, _)| *time <= now).take(most).collect();
+    let entries: Vec<_> =
+        claimable(stream, group, min_idle).take_while(|(time, _)| *time <= now).take(max_count).collect();
     for &(_, id) in &entries {
         let Pending { delivered, count, .. } = group.pending()[&id];
         stream.each(id, id, false, |view| {
@@ -336,24 +341,24 @@ fn deliver(
     reply: &mut Reply<'_>,
 ) -> Delivery {
     let mut delivery = Delivery::default();
-    let most = if options.count == 0 { usize::MAX } else { options.count };
+    let max_count = if options.count == 0 { usize::MAX } else { options.count };
     let position = reply.position();
-    let old = options
-        .claim
-        .map_or(0, |least| deliver_idle(stream, group, consumer, (least, most), now, (&mut delivery, reply)));
+    let reclaimed = options.claim.map_or(0, |min_idle| {
+        deliver_idle(stream, group, consumer, (min_idle, max_count), now, (&mut delivery, reply))
+    });
     let mut ids = SmallVec::<[Id; 8]>::new();
-    if let Some(from) = group.last_id.next().filter(|_| old < most) {
+    if let Some(from) = group.last_id.next().filter(|_| reclaimed < max_count) {
         stream.each(from, Id::MAX, false, |view| {
             match options.claim {
                 Some(_) => write_claimed(reply, &view, 0, 0),
                 None => write_entry(reply, &view),
             }
             ids.push(view.id);
-            if old + ids.len() == most { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if reclaimed + ids.len() == max_count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
     }
-    let written = old + ids.len();
-    let moves = !ids.is_empty();
+    let written = reclaimed + ids.len();
+    let has_new_entries = !ids.is_empty();
     for id in ids {
         group.entries_read = stream.entries_read(group, id);
         group.last_id = id;
@@ -365,8 +370,8 @@ fn deliver(
     if !delivery.claimed.is_empty() {
         group.set_active(consumer, Some(now));
     }
-    if options.no_ack && moves {
-        delivery.moved = Some((group.last_id, group.entries_read));
+    if options.no_ack && has_new_entries {
+        delivery.new_position = Some((group.last_id, group.entries_read));
     }
     reply.insert_at(position, |reply| reply.array(written));
     delivery
@@ -383,9 +388,9 @@ fn history(
     reply: &mut Reply<'_>,
 ) -> Delivery {
     let mut delivery = Delivery::default();
-    let most = if count == 0 { usize::MAX } else { count };
+    let max_count = if count == 0 { usize::MAX } else { count };
     let from = id.next().unwrap_or(Id::MAX);
-    let ids: Vec<Id> = group.consumer(consumer).pending.range(from..).take(most).copied().collect();
+    let ids: Vec<Id> = group.consumer(consumer).pending.range(from..).take(max_count).copied().collect();
     reply.array(ids.len());
     for id in ids {
         let mut found = false;

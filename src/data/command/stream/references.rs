@@ -13,7 +13,7 @@ use crate::resp::Error;
 /// The entries removed from a stream and from its groups' pending lists.
 #[derive(Default)]
 pub struct Deleted {
-    /// Entries trimmed from the front.
+    /// The number of entries trimmed from the start of the stream.
     trimmed: u64,
     /// Entries deleted individually.
     entries: Vec<Id>,
@@ -22,7 +22,7 @@ pub struct Deleted {
 }
 
 impl Deleted {
-    /// Trims `stream`.
+    /// Trims `stream` under the `references` policy, and returns what was removed.
     pub fn by_trim(stream: &mut Stream, trim: Trim, references: Option<References>) -> Deleted {
         if references == Some(References::Respect) {
             return Deleted { entries: stream.trim_unneeded(trim.keep, trim.limit), ..Deleted::default() };
@@ -41,14 +41,14 @@ impl Deleted {
 
     /// Removes an entry from a group's pending list. Returns false if it was not pending.
     fn acknowledge(&mut self, stream: &mut Stream, group: &[u8], id: Id) -> bool {
-        let is_done = stream.groups.get_mut(group).is_some_and(|group| group.acknowledge(id));
-        if is_done {
+        let was_pending = stream.groups.get_mut(group).is_some_and(|group| group.acknowledge(id));
+        if was_pending {
             match self.pending.iter_mut().find(|(name, _)| name == group) {
                 Some((_, ids)) => ids.push(id),
                 None => self.pending.push((group.to_vec(), vec![id])),
             }
         }
-        is_done
+        was_pending
     }
 
     /// Deletes an entry according to the `references` policy.
@@ -100,18 +100,18 @@ enum Outcome {
 }
 
 /// Parses `[KEEPREF | DELREF | ACKED] IDS count id [id ...]`, in any order.
-fn options(mut words: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
+fn options(mut remaining: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
     let (mut references, mut ids) = (None, None);
-    while let [word, rest @ ..] = words {
-        words = rest;
-        if let Some(policy) = args::references(word) {
+    while let [option, rest @ ..] = remaining {
+        remaining = rest;
+        if let Some(policy) = args::references(option) {
             if references.replace(policy).is_some() {
                 return Err(Error::Syntax);
             }
             continue;
         }
         let [count, rest @ ..] = rest else { return Err(Error::Syntax) };
-        if !word.eq_ignore_ascii_case(b"IDS") {
+        if !option.eq_ignore_ascii_case(b"IDS") {
             return Err(Error::Syntax);
         }
         let count = parse_i64(count).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
@@ -119,7 +119,7 @@ fn options(mut words: &[&[u8]]) -> Result<(References, Vec<Id>), Error> {
         let mismatch = "ERR The `numids` parameter must match the number of arguments";
         let (texts, rest) = rest.split_at_checked(count).ok_or_else(|| Error::new(mismatch))?;
         ids = Some(texts.iter().map(|text| args::id(text, 0)).collect::<Result<Vec<Id>, Error>>()?);
-        words = rest;
+        remaining = rest;
     }
     Ok((references.unwrap_or_default(), ids.ok_or_else(|| Error::Syntax)?))
 }

@@ -34,7 +34,7 @@ pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 }
 
 impl Release {
-    fn parse(mode: &[u8], mut words: &[&[u8]]) -> Result<Release, Error> {
+    fn parse(mode: &[u8], mut remaining: &[&[u8]]) -> Result<Release, Error> {
         let recount: fn(u64) -> u64 = match to_lower(mode).as_slice() {
             b"silent" => |count| count.saturating_sub(1),
             b"fail" => |count| count,
@@ -42,8 +42,8 @@ impl Release {
             _ => return Err(Error::new("ERR mode must be SILENT, FAIL, or FATAL")),
         };
         let mut release = Release { ids: Vec::new(), recount, retries: None, force: false };
-        while let [word, rest @ ..] = words {
-            words = match (to_lower(word).as_slice(), rest) {
+        while let [option, rest @ ..] = remaining {
+            remaining = match (to_lower(option).as_slice(), rest) {
                 (b"ids", [count, rest @ ..]) => {
                     let count = parse_i64(count).filter(|count| *count > 0);
                     let count = count.ok_or_else(|| Error::new("ERR numids must be a positive integer"))? as usize;
@@ -63,22 +63,24 @@ impl Release {
                     release.force = true;
                     rest
                 }
-                _ => return Err(Error::Bytes([b"ERR Unrecognized XNACK option '", *word, b"'"].concat())),
+                _ => return Err(Error::Bytes([b"ERR Unrecognized XNACK option '", *option, b"'"].concat())),
             };
         }
         if release.ids.is_empty() { Err(Error::new("ERR syntax error, expected IDS keyword")) } else { Ok(release) }
     }
 
-    /// Releases one entry if it is pending, or if FORCE makes it pending.
+    /// Releases one entry, and returns its state for replication. Returns `None` if the entry is not pending, unless FORCE is
+    /// given and the entry exists in the stream.
     fn release_entry(&self, stream: &mut Stream, name: &[u8], id: Id) -> Option<Claimed> {
         let exists = stream.has(id);
         let group = stream.groups.get_mut(name)?;
-        let before = group.pending().get(&id).map(|pending| pending.count).or((self.force && exists).then_some(0))?;
+        let old_count = group.pending().get(&id).map(|pending| pending.count).or((self.force && exists).then_some(0))?;
         if !exists {
-            // Drop a deleted entry from the pending list, as the replicated XCLAIM does and any later claim would.
+            // The entry was deleted from the stream, so remove it from the pending list. Replicas do the same when they apply the
+            // XCLAIM that replicates this command, and any later claim would also remove it.
             return Claimed::of(group, id).inspect(|_| _ = group.acknowledge(id));
         }
-        let count = self.retries.unwrap_or((self.recount)(before));
+        let count = self.retries.unwrap_or((self.recount)(old_count));
         let consumer = group.nobody();
         group.give(id, Pending { consumer, delivered: 0, count });
         Claimed::of(group, id)

@@ -121,10 +121,10 @@ fn xreadgroup_claims_idle_entries_first() {
     bench.now += 1;
     read(bench, line, &[entry(3, 500, 1), entry(4, 500, 1), entry(6, 0, 0)]);
     let time = bench.now;
-    let given = |id: u8, count: u8, last: u8| {
+    let xclaim = |id: u8, count: u8, last: u8| {
         format!("XCLAIM s a you 0 {id}-0 TIME {time} RETRYCOUNT {count} FORCE JUSTID LASTID {last}-0")
     };
-    assert_eq!(bench.replicated(), [given(3, 2, 5), given(4, 2, 5), given(6, 1, 6)]);
+    assert_eq!(bench.replicated(), [xclaim(3, 2, 5), xclaim(4, 2, 5), xclaim(6, 1, 6)]);
     check(bench, &[(line, "*-1", &[])]);
 }
 

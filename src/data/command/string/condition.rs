@@ -21,9 +21,9 @@ pub enum Condition<'a> {
     IfAbsent,
     /// XX: the key must exist.
     IfPresent,
-    /// IFEQ (true) or IFNE (false): compares the value.
+    /// Compares the current value with the given one. The flag is true for IFEQ and false for IFNE.
     Value(&'a [u8], bool),
-    /// IFDEQ (true) or IFDNE (false): compares the value's digest.
+    /// Compares the current value's digest with the given one. The flag is true for IFDEQ and false for IFDNE.
     Digest(u64, bool),
 }
 
@@ -31,25 +31,25 @@ impl<'a> Condition<'a> {
     /// Parses a condition at the start of `options`. Returns the number of arguments consumed, or 0 if there is no
     /// condition. A second condition is a syntax error, except for a repeated NX or XX.
     pub fn read(&mut self, options: &[&'a [u8]]) -> Result<usize, Error> {
-        let (wanted, taken) = match options {
-            [word, ..] if word.eq_ignore_ascii_case(b"NX") => (Condition::IfAbsent, 1),
-            [word, ..] if word.eq_ignore_ascii_case(b"XX") => (Condition::IfPresent, 1),
+        let (wanted, consumed) = match options {
+            [option, ..] if option.eq_ignore_ascii_case(b"NX") => (Condition::IfAbsent, 1),
+            [option, ..] if option.eq_ignore_ascii_case(b"XX") => (Condition::IfPresent, 1),
             _ => match Condition::on_value(options)? {
                 Some(condition) => (condition, 2),
                 None => return Ok(0),
             },
         };
-        if *self != Condition::None && (*self != wanted || taken == 2) {
+        if *self != Condition::None && (*self != wanted || consumed == 2) {
             return Err(Error::Syntax);
         }
         *self = wanted;
-        Ok(taken)
+        Ok(consumed)
     }
 
     /// Parses IFEQ, IFNE, IFDEQ or IFDNE. Returns `None` for any other option.
     fn on_value(options: &[&'a [u8]]) -> Result<Option<Condition<'a>>, Error> {
-        let [word, rest @ ..] = options else { return Ok(None) };
-        let (digest, equal) = match to_lower(word).as_slice() {
+        let [option, rest @ ..] = options else { return Ok(None) };
+        let (digest, equal) = match to_lower(option).as_slice() {
             b"ifeq" => (false, true),
             b"ifne" => (false, false),
             b"ifdeq" => (true, true),
@@ -64,7 +64,8 @@ impl<'a> Condition<'a> {
         }))
     }
 
-    /// Returns whether the condition compares the value, which Redis does not support before 8.4.
+    /// Returns whether this is IFEQ, IFNE, IFDEQ or IFDNE. These options are not replicated, because Redis before 8.4 rejects
+    /// them.
     pub fn is_on_value(self) -> bool {
         matches!(self, Condition::Value(..) | Condition::Digest(..))
     }
@@ -72,15 +73,15 @@ impl<'a> Condition<'a> {
     /// Returns whether `key` meets the condition. Comparing a non-string value is an error.
     pub fn holds(self, exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
         // A missing key is unequal to every value.
-        let mut is_value = |same: &dyn Fn(&[u8]) -> bool| {
-            current(exec.stores, exec.db, key, exec.now).map(|value| value.is_some_and(same))
+        let mut value_matches = |predicate: &dyn Fn(&[u8]) -> bool| {
+            current(exec.stores, exec.db, key, exec.now).map(|value| value.is_some_and(predicate))
         };
         match self {
             Condition::None => Ok(true),
             Condition::IfAbsent => Ok(!exists(exec, key)),
             Condition::IfPresent => Ok(exists(exec, key)),
-            Condition::Value(wanted, equal) => Ok(is_value(&|value| value == wanted)? == equal),
-            Condition::Digest(wanted, equal) => Ok(is_value(&|value| xxh3_64(value) == wanted)? == equal),
+            Condition::Value(wanted, equal) => Ok(value_matches(&|value| value == wanted)? == equal),
+            Condition::Digest(wanted, equal) => Ok(value_matches(&|value| xxh3_64(value) == wanted)? == equal),
         }
     }
 }

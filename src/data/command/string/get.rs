@@ -59,16 +59,16 @@ pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         missed(exec, &key);
         return Ok(());
     };
-    let until = match expiry {
+    let expires_at = match expiry {
         Expiry::At(number, unit, base) => Some((deadline(number, unit, base, exec.now, "getex")?, base)),
         _ => None,
     };
     exec.reply.bulk(value);
-    match until {
-        Some((until, Base::Epoch)) if exec.expires_at_once(until) => {
+    match expires_at {
+        Some((expires_at, Base::Epoch)) if exec.expires_at_once(expires_at) => {
             remove(exec, &key, if exec.settings.lazyfree_expire { "UNLINK" } else { "DEL" });
         }
-        Some((until, _)) => set_expiry(exec, &key, until),
+        Some((expires_at, _)) => set_expiry(exec, &key, expires_at),
         None if expiry == Expiry::Persist => persist(exec, &key),
         None => {}
     }
@@ -86,13 +86,13 @@ fn getex_options<'a>(mut options: &[&'a [u8]]) -> Result<Expiry<'a>, Error> {
     }
 }
 
-fn set_expiry(exec: &mut Exec<'_>, key: &Key<'_>, until: u64) {
+fn set_expiry(exec: &mut Exec<'_>, key: &Key<'_>, expires_at: u64) {
     let (db, now) = (exec.db, exec.now);
-    exec.store(key.slot).set_deadline(db, key, Some(until), now);
+    exec.store(key.slot).set_deadline(db, key, Some(expires_at), now);
     exec.changed(1);
     exec.notify(Class::GENERIC, "expire", key);
     let mut digits = itoa::Buffer::new();
-    exec.replicate_as(&[b"PEXPIREAT", key.bytes, digits.format(until).as_bytes()]);
+    exec.replicate_as(&[b"PEXPIREAT", key.bytes, digits.format(expires_at).as_bytes()]);
 }
 
 fn persist(exec: &mut Exec<'_>, key: &Key<'_>) {

@@ -13,8 +13,8 @@ use crate::resp::{Error, Proto, Reply};
 /// The numeric type of a counter: integer or floating point.
 trait Number: Copy {
     const ZERO: Self;
-    const LEAST: Self;
-    const GREATEST: Self;
+    const MIN_VALUE: Self;
+    const MAX_VALUE: Self;
     const EVENT: &'static str;
 
     fn parse(text: &[u8]) -> Result<Self, Error>;
@@ -29,8 +29,8 @@ trait Number: Copy {
 
 impl Number for i64 {
     const ZERO: i64 = 0;
-    const LEAST: i64 = i64::MIN;
-    const GREATEST: i64 = i64::MAX;
+    const MIN_VALUE: i64 = i64::MIN;
+    const MAX_VALUE: i64 = i64::MAX;
     const EVENT: &'static str = "incrby";
 
     fn parse(text: &[u8]) -> Result<i64, Error> {
@@ -60,8 +60,8 @@ impl Number for i64 {
 
 impl Number for LongDouble {
     const ZERO: LongDouble = LongDouble::ZERO;
-    const LEAST: LongDouble = LongDouble::LEAST;
-    const GREATEST: LongDouble = LongDouble::GREATEST;
+    const MIN_VALUE: LongDouble = LongDouble::LEAST;
+    const MAX_VALUE: LongDouble = LongDouble::GREATEST;
     const EVENT: &'static str = "incrbyfloat";
 
     fn parse(text: &[u8]) -> Result<LongDouble, Error> {
@@ -105,48 +105,48 @@ struct Options<'a> {
     saturate: bool,
     expiry: Expiry<'a>,
     /// ENX: set the TTL only if the key has none.
-    if_no_deadline: bool,
+    only_if_no_ttl: bool,
 }
 
 impl<'a> Options<'a> {
-    fn parse(mut words: &[&'a [u8]]) -> Result<Self, Error> {
+    fn parse(mut args: &[&'a [u8]]) -> Result<Self, Error> {
         let mut options = Options::default();
-        while let [word, rest @ ..] = words {
-            let place = match to_lower(word).as_slice() {
+        while let [option, rest @ ..] = args {
+            let field = match to_lower(option).as_slice() {
                 b"byint" => &mut options.integer,
                 b"byfloat" => &mut options.float,
                 b"lbound" => &mut options.low,
                 b"ubound" => &mut options.high,
                 b"saturate" | b"enx" => {
-                    let is_saturate = word.len() == b"saturate".len();
-                    *if is_saturate { &mut options.saturate } else { &mut options.if_no_deadline } = true;
-                    words = rest;
+                    let is_saturate = option.len() == b"saturate".len();
+                    *if is_saturate { &mut options.saturate } else { &mut options.only_if_no_ttl } = true;
+                    args = rest;
                     continue;
                 }
                 _ => {
-                    words = &words[options.expiry.read(words)?..];
+                    args = &args[options.expiry.read(args)?..];
                     continue;
                 }
             };
             let [number, rest @ ..] = rest else { return Err(Error::Syntax) };
-            if place.replace(number).is_some() {
+            if field.replace(number).is_some() {
                 return Err(Error::Syntax);
             }
-            words = rest;
+            args = rest;
         }
         match options.expiry {
             Expiry::Keep => Err(Error::Syntax),
-            Expiry::Persist if options.if_no_deadline => Err(Error::Syntax),
-            Expiry::Unsaid if options.if_no_deadline => Err(Error::new("ERR ENX flag requires an expiration")),
+            Expiry::Persist if options.only_if_no_ttl => Err(Error::Syntax),
+            Expiry::Unsaid if options.only_if_no_ttl => Err(Error::new("ERR ENX flag requires an expiration")),
             _ if options.integer.is_some() && options.float.is_some() => Err(Error::Syntax),
             _ => Ok(options),
         }
     }
 
-    /// Returns the bounds.
+    /// Parses LBOUND and UBOUND, which default to the limits of `N`.
     fn bounds<N: Number>(&self) -> Result<(N, N), Error> {
-        let low = self.low.map_or(Ok(N::LEAST), N::parse)?;
-        let high = self.high.map_or(Ok(N::GREATEST), N::parse)?;
+        let low = self.low.map_or(Ok(N::MIN_VALUE), N::parse)?;
+        let high = self.high.map_or(Ok(N::MAX_VALUE), N::parse)?;
         let in_order = !high.is_below(low);
         in_order.then_some((low, high)).ok_or_else(|| Error::new("ERR LBOUND can't be greater than UBOUND"))
     }
@@ -158,20 +158,20 @@ pub fn increx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(&args[2..])?;
     let key = exec.key(args[1]);
     match options.float {
-        Some(by) => add(exec, &key, <LongDouble as Number>::parse(by)?, &options),
+        Some(increment) => add(exec, &key, <LongDouble as Number>::parse(increment)?, &options),
         None => add(exec, &key, options.integer.map_or(Ok(1), <i64 as Number>::parse)?, &options),
     }
 }
 
-fn add<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, by: N, options: &Options<'_>) -> Result<(), Error> {
+fn add<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, increment: N, options: &Options<'_>) -> Result<(), Error> {
     let (low, high) = options.bounds::<N>()?;
-    let until = match options.expiry {
+    let expires_at = match options.expiry {
         Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "increx")?),
         _ => None,
     };
     let old = current(exec.stores, exec.db, key, exec.now)?.map_or(Ok(N::ZERO), N::parse)?;
-    let sum = old.plus(by);
-    let is_low = sum.map_or(by.is_below(N::ZERO), |sum| sum.is_below(low));
+    let sum = old.plus(increment);
+    let is_low = sum.map_or(increment.is_below(N::ZERO), |sum| sum.is_below(low));
     let is_high = sum.map_or(!is_low, |sum| high.is_below(sum));
     let new = match sum {
         Some(sum) if !is_low && !is_high => sum,
@@ -188,7 +188,7 @@ fn add<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, by: N, options: &Options<'
         }
     };
     let added = new.minus(old).ok_or_else(|| Error::Overflow)?;
-    store(exec, key, new, options, until);
+    store(exec, key, new, options, expires_at);
     reply(exec, new, added);
     Ok(())
 }
@@ -200,25 +200,25 @@ fn reply<N: Number>(exec: &mut Exec<'_>, value: N, added: N) {
 }
 
 /// Stores the value and applies the expiry options. Replicates the result as SET.
-fn store<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, value: N, options: &Options<'_>, until: Option<u64>) {
+fn store<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, value: N, options: &Options<'_>, expires_at: Option<u64>) {
     let (db, now) = (exec.db, exec.now);
     let store = exec.store(key.slot);
-    let has_deadline = store.peek(db, key, now).is_some_and(|entry| store.deadline(entry).is_some());
-    let until = until.filter(|_| !(options.if_no_deadline && has_deadline));
-    let deadline = match until {
-        Some(until) => Deadline::At(until),
+    let has_ttl = store.peek(db, key, now).is_some_and(|entry| store.deadline(entry).is_some());
+    let expires_at = expires_at.filter(|_| !(options.only_if_no_ttl && has_ttl));
+    let deadline = match expires_at {
+        Some(expires_at) => Deadline::At(expires_at),
         None if options.expiry == Expiry::Persist => Deadline::Clear,
         None => Deadline::Keep,
     };
     let text = value.text();
     write(exec, key, &text, deadline, N::EVENT);
-    match until {
-        Some(until) => {
+    match expires_at {
+        Some(expires_at) => {
             exec.notify(Class::GENERIC, "expire", key);
-            exec.replicate_as(&[b"SET", key.bytes, &text, b"PXAT", until.to_string().as_bytes()]);
+            exec.replicate_as(&[b"SET", key.bytes, &text, b"PXAT", expires_at.to_string().as_bytes()]);
         }
         None if options.expiry == Expiry::Persist => {
-            if has_deadline {
+            if has_ttl {
                 exec.notify(Class::GENERIC, "persist", key);
             }
             exec.replicate_as(&[b"SET", key.bytes, &text]);

@@ -21,7 +21,7 @@ pub fn lcs(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if options.index {
         reply_index(&mut exec.reply, &table, &options);
     } else if options.length {
-        exec.reply.int(i64::from(table.answer()));
+        exec.reply.int(i64::from(table.lcs_len()));
     } else {
         exec.reply.bulk(&table.subsequence());
     }
@@ -45,7 +45,7 @@ struct Options {
     length: bool,
     index: bool,
     with_match_length: bool,
-    shortest: i64,
+    min_match_length: i64,
 }
 
 impl Options {
@@ -60,7 +60,7 @@ impl Options {
             } else if option.eq_ignore_ascii_case(b"WITHMATCHLEN") {
                 parsed.with_match_length = true;
             } else if option.eq_ignore_ascii_case(b"MINMATCHLEN") {
-                parsed.shortest =
+                parsed.min_match_length =
                     parse_i64(rest.next().ok_or_else(|| Error::Syntax)?).ok_or_else(|| Error::NotAnInteger)?;
             } else {
                 return Err(Error::Syntax);
@@ -75,8 +75,8 @@ impl Options {
 
 /// Returns the number of table cells for two string lengths. Fails if the table would exceed `limit` bytes.
 fn cell_count(one: usize, two: usize, limit: u64) -> Result<usize, Error> {
-    const LONGEST: usize = u32::MAX as usize - 1;
-    if one >= LONGEST || two >= LONGEST {
+    const LENGTH_LIMIT: usize = u32::MAX as usize - 1;
+    if one >= LENGTH_LIMIT || two >= LENGTH_LIMIT {
         return Err(Error::new("ERR String too long for LCS"));
     }
     let count = (one as u64 + 1) * (two as u64 + 1); // below 2^64, since both factors are below 2^32
@@ -119,17 +119,17 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Returns the LCS length for the prefixes of `one` and `two` bytes.
+    /// Returns the LCS length of two prefixes: `self.one[..one]` and `self.two[..two]`.
     fn at(&self, one: usize, two: usize) -> u32 {
         self.cells[one * (self.two.len() + 1) + two]
     }
 
-    fn answer(&self) -> u32 {
+    fn lcs_len(&self) -> u32 {
         self.at(self.one.len(), self.two.len())
     }
 
-    /// Walks from the ends of both strings to their starts; `visit` gets each step's positions and whether the
-    /// bytes there match.
+    /// Backtracks from the ends of both strings. At each step, calls `visit` with the index in each string and whether the two
+    /// bytes are equal.
     fn walk_back(&self, mut visit: impl FnMut(usize, usize, bool)) {
         let (mut one, mut two) = (self.one.len(), self.two.len());
         while one > 0 && two > 0 {
@@ -146,7 +146,7 @@ impl<'a> Table<'a> {
     }
 
     fn subsequence(&self) -> Vec<u8> {
-        let mut result = Vec::with_capacity(self.answer() as usize);
+        let mut result = Vec::with_capacity(self.lcs_len() as usize);
         self.walk_back(|one, _, same| {
             if same {
                 result.push(self.one[one]);
@@ -179,7 +179,7 @@ impl<'a> Table<'a> {
 fn reply_index(reply: &mut Reply<'_>, table: &Table<'_>, options: &Options) {
     let mut matches = table.matches();
     let length = |range: &RangeInclusive<usize>| (range.end() - range.start() + 1) as i64;
-    matches.retain(|(one, _)| length(one) >= options.shortest);
+    matches.retain(|(one, _)| length(one) >= options.min_match_length);
     reply.map(2);
     reply.bulk(b"matches");
     reply.array(matches.len());
@@ -195,7 +195,7 @@ fn reply_index(reply: &mut Reply<'_>, table: &Table<'_>, options: &Options) {
         }
     }
     reply.bulk(b"len");
-    reply.int(i64::from(table.answer()));
+    reply.int(i64::from(table.lcs_len()));
 }
 
 #[cfg(test)]
@@ -226,7 +226,7 @@ mod tests {
             let (one, two) = (one.as_bytes(), two.as_bytes());
             let table = Table::new(one, two, 1 << 20).unwrap();
             let found = table.subsequence();
-            prop_assert_eq!(found.len(), table.answer() as usize);
+            prop_assert_eq!(found.len(), table.lcs_len() as usize);
             prop_assert!(is_subsequence(&found, one) && is_subsequence(&found, two));
             let mut matches = table.matches();
             matches.reverse();

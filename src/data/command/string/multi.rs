@@ -3,7 +3,7 @@
 //! Keys are prefetched in batches before they are looked up, so that their cache misses overlap.
 
 use super::condition::Condition;
-use super::set::write_until;
+use super::set::write_with_expiry;
 use super::{exists, missed, replace};
 use crate::base::ids::Db;
 use crate::base::number::parse_i64;
@@ -67,13 +67,13 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let count = parse_i64(args[1]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| (1..=i32::MAX as usize / 2).contains(count));
     let count = count.ok_or_else(|| Error::new("ERR invalid numkeys value or out of range"))?;
-    let (words, options) = args[2..].split_at_checked(count * 2).ok_or_else(|| Error::Syntax)?;
+    let (pair_args, options) = args[2..].split_at_checked(count * 2).ok_or_else(|| Error::Syntax)?;
     let (condition, expiry) = msetex_options(options)?;
-    let until = match expiry {
+    let expires_at = match expiry {
         Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "msetex")?),
         _ => None,
     };
-    let (pairs, _) = words.as_chunks();
+    let (pairs, _) = pair_args.as_chunks();
     for [name, _] in pairs {
         let key = exec.key(name);
         if !condition.holds(exec, &key)? {
@@ -81,8 +81,10 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
             return Ok(());
         }
     }
-    match (until, expiry) {
-        (Some(until), _) => pairs.iter().for_each(|[name, value]| write_until(exec, &exec.key(name), value, until)),
+    match (expires_at, expiry) {
+        (Some(expires_at), _) => {
+            pairs.iter().for_each(|[name, value]| write_with_expiry(exec, &exec.key(name), value, expires_at))
+        }
         (None, Expiry::Keep) => {
             for [name, value] in pairs {
                 replace(exec, &exec.key(name), value, Deadline::Keep);
@@ -91,7 +93,7 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         _ => {
             write_all(exec, pairs);
-            exec.replicate_as(&[&[&b"MSET"[..]], words].concat());
+            exec.replicate_as(&[&[&b"MSET"[..]], pair_args].concat());
         }
     }
     exec.reply.int(1);
@@ -101,11 +103,11 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn msetex_options<'a>(mut options: &[&'a [u8]]) -> Result<(Condition<'a>, Expiry<'a>), Error> {
     let (mut condition, mut expiry) = (Condition::default(), Expiry::default());
     while !options.is_empty() {
-        let taken = match condition.read(options)? {
+        let consumed = match condition.read(options)? {
             0 => expiry.read(options)?,
-            taken => taken,
+            consumed => consumed,
         };
-        options = &options[taken..];
+        options = &options[consumed..];
     }
     if condition.is_on_value() || expiry == Expiry::Persist {
         return Err(Error::Syntax);

@@ -45,7 +45,7 @@ pub fn psetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn set_with_ttl(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'static str) -> Result<(), Error> {
     let deadline = deadline(args[2], unit, Base::Now, exec.now, command)?;
     let key = exec.key(args[1]);
-    write_until(exec, &key, args[3], deadline);
+    write_with_expiry(exec, &key, args[3], deadline);
     exec.reply.ok();
     Ok(())
 }
@@ -53,7 +53,7 @@ fn set_with_ttl(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'stat
 #[cold]
 fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(&args[3..])?;
-    let until = match options.expiry {
+    let expires_at = match options.expiry {
         Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "set")?),
         _ => None,
     };
@@ -67,8 +67,8 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         return Ok(());
     }
-    match until {
-        Some(until) => write_until(exec, &key, args[2], until),
+    match expires_at {
+        Some(expires_at) => write_with_expiry(exec, &key, args[2], expires_at),
         None => {
             let deadline = if options.expiry == Expiry::Keep { Deadline::Keep } else { Deadline::Clear };
             replace(exec, &key, args[2], deadline);
@@ -99,13 +99,13 @@ pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Sets `key` with the expiry time `until`. If that has passed, the key expires on its next lookup. Replicates the
+/// Sets `key` with an absolute expiry time. If `expires_at` is in the past, the key expires on its next lookup. Replicates the
 /// absolute time, so that replication lag does not extend the TTL.
-pub(super) fn write_until(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], until: u64) {
-    replace(exec, key, value, Deadline::At(until));
+pub(super) fn write_with_expiry(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], expires_at: u64) {
+    replace(exec, key, value, Deadline::At(expires_at));
     exec.notify(Class::GENERIC, "expire", key);
     let mut digits = itoa::Buffer::new();
-    exec.replicate_as(&[b"SET", key.bytes, value, b"PXAT", digits.format(until).as_bytes()]);
+    exec.replicate_as(&[b"SET", key.bytes, value, b"PXAT", digits.format(expires_at).as_bytes()]);
 }
 
 /// Replicates SET without its GET option, because a replica does not need the old value.
@@ -127,16 +127,16 @@ impl<'a> Options<'a> {
     fn parse(mut options: &[&'a [u8]]) -> Result<Self, Error> {
         let mut parsed = Options { condition: Condition::default(), get: false, expiry: Expiry::default() };
         while let Some(option) = options.first() {
-            let taken = if option.eq_ignore_ascii_case(b"GET") {
+            let consumed = if option.eq_ignore_ascii_case(b"GET") {
                 parsed.get = true;
                 1
             } else {
                 match parsed.condition.read(options)? {
                     0 => parsed.expiry.read(options)?,
-                    taken => taken,
+                    consumed => consumed,
                 }
             };
-            options = &options[taken..];
+            options = &options[consumed..];
         }
         if parsed.expiry == Expiry::Persist {
             return Err(Error::Syntax);

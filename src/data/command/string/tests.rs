@@ -8,7 +8,7 @@ use crate::data::command::{generic, set};
 use crate::resp::Proto;
 use proptest::prelude::*;
 
-/// One command of `replies.txt` and what Redis did.
+/// One command of `replies.txt`, with the reply, keyspace events and replicated commands that Redis produced.
 #[derive(Default)]
 struct Row<'a> {
     line: usize,
@@ -37,7 +37,7 @@ fn rows(text: &str) -> Vec<Row<'_>> {
 }
 
 /// Escapes bytes in the format of `replies.txt`.
-fn shown(bytes: &[u8]) -> String {
+fn escape(bytes: &[u8]) -> String {
     let mut text = String::new();
     for &byte in bytes {
         match byte {
@@ -68,7 +68,7 @@ fn relative_times(text: &str) -> String {
 }
 
 /// Emulates PEXPIRETIME, which is not among the string handlers.
-fn deadline_of(bench: &mut Bench, key: &[u8]) -> Vec<u8> {
+fn pexpiretime(bench: &mut Bench, key: &[u8]) -> Vec<u8> {
     let key = bench.key(key);
     let store = bench.stores.of(key.slot);
     let deadline = store.peek(bench.db, &key, bench.now).map(|entry| store.deadline(entry));
@@ -100,19 +100,19 @@ fn matches_redis_recording() {
                 continue;
             }
             [b"PEXPIRETIME", key] => {
-                let reply = deadline_of(&mut bench, key);
-                assert_eq!(shown(&reply), row.reply, "{at}");
+                let reply = pexpiretime(&mut bench, key);
+                assert_eq!(escape(&reply), row.reply, "{at}");
                 continue;
             }
             _ => bench.run_args(&args),
         };
-        assert_eq!(shown(&reply), row.reply, "reply, {at}");
-        let events: Vec<String> = bench.events().iter().map(|event| shown(event.as_bytes())).collect();
+        assert_eq!(escape(&reply), row.reply, "reply, {at}");
+        let events: Vec<String> = bench.events().iter().map(|event| escape(event.as_bytes())).collect();
         assert_eq!(events, row.events, "events, {at}");
         let replicated = match (bench.effects.changed, bench.effects.rewritten.len()) {
             (0, _) => vec![],
-            (_, 0) => vec![shown(&args.join(&b' '))],
-            _ => bench.replicated().iter().map(|command| shown(command.as_bytes())).collect(),
+            (_, 0) => vec![escape(&args.join(&b' '))],
+            _ => bench.replicated().iter().map(|command| escape(command.as_bytes())).collect(),
         };
         assert_eq!(replicated, row.replicated, "replicated, {at}");
     }
@@ -126,11 +126,11 @@ fn newer_commands_match_valkey_9_recording() {
 /// Runs each command and checks its reply, with CRLF replaced by a space.
 fn check(bench: &mut Bench, lines: &[(&str, &str)]) {
     for (line, expected) in lines {
-        assert_eq!(shown(&run(bench, line)).replace("\\r\\n", " ").trim_end(), *expected, "{line}");
+        assert_eq!(escape(&run(bench, line)).replace("\\r\\n", " ").trim_end(), *expected, "{line}");
     }
 }
 
-/// The digests are those of Redis 8.4.
+/// The expected digests match Redis 8.4.
 #[test]
 fn digest_and_value_conditions() {
     let bench = &mut Bench::new(&[HANDLERS, set::HANDLERS]);
@@ -228,7 +228,7 @@ fn expired_key_is_missing() {
     run(&mut bench, "SET a 1 PX 10");
     bench.now += 11;
     assert_eq!(run(&mut bench, "INCR a"), b":1\r\n");
-    assert_eq!(deadline_of(&mut bench, b"a"), b":-1\r\n");
+    assert_eq!(pexpiretime(&mut bench, b"a"), b":-1\r\n");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn keepttl_ignores_expired_key() {
         run(&mut bench, "SET a 1 PX 10");
         bench.now += 11;
         run(&mut bench, command);
-        assert_eq!(deadline_of(&mut bench, b"a"), b":-1\r\n", "{command}");
+        assert_eq!(pexpiretime(&mut bench, b"a"), b":-1\r\n", "{command}");
     }
 }
 
@@ -261,7 +261,7 @@ fn databases_are_isolated() {
 
 /// Generates option keywords, boundary numbers and random bytes.
 fn argument() -> impl Strategy<Value = Vec<u8>> {
-    const WORDS: [&str; 24] = [
+    const CANDIDATES: [&str; 24] = [
         "a",
         "b",
         "",
@@ -288,14 +288,14 @@ fn argument() -> impl Strategy<Value = Vec<u8>> {
         "-9223372036854775808",
     ];
     prop_oneof![
-        8 => prop::sample::select(&WORDS[..]).prop_map(|word| word.as_bytes().to_vec()),
+        8 => prop::sample::select(&CANDIDATES[..]).prop_map(|candidate| candidate.as_bytes().to_vec()),
         1 => any::<i64>().prop_map(|number| number.to_string().into_bytes()),
         1 => any::<Vec<u8>>(),
     ]
 }
 
 proptest! {
-    /// The arity is checked before a handler runs; the arguments can be anything.
+    /// Handlers may assume a valid arity, because dispatch checks it first, but must cope with any argument values.
     #[test]
     fn any_arguments_get_exactly_one_reply(
         commands in prop::collection::vec((prop::sample::select(HANDLERS), prop::collection::vec(argument(), 3..8)), 1..20),
@@ -309,7 +309,7 @@ proptest! {
                 args.truncate(exact);
             }
             let reply = bench.run_args(&args);
-            prop_assert!(matches!(reply.first(), Some(b'+' | b'-' | b':' | b'$' | b'*')), "{}", shown(&reply));
+            prop_assert!(matches!(reply.first(), Some(b'+' | b'-' | b':' | b'$' | b'*')), "{}", escape(&reply));
             prop_assert!(reply.ends_with(b"\r\n"));
             let wrote = bench.effects.changed > 0;
             prop_assert!(wrote || bench.effects.rewritten.is_empty());

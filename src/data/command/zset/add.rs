@@ -31,15 +31,15 @@ struct Options {
 }
 
 impl Options {
-    /// Sets the flag that `word` names. Returns false if it is not an option.
-    fn take(&mut self, word: &[u8]) -> bool {
-        let flag = match word {
+    /// Sets the flag that `arg` names. Returns false if it is not an option.
+    fn set_flag(&mut self, arg: &[u8]) -> bool {
+        let flag = match arg {
             [b'n' | b'N', b'x' | b'X'] => &mut self.only_new,
             [b'x' | b'X', b'x' | b'X'] => &mut self.only_existing,
             [b'g' | b'G', b't' | b'T'] => &mut self.only_greater,
             [b'l' | b'L', b't' | b'T'] => &mut self.only_less,
             [b'c' | b'C', b'h' | b'H'] => &mut self.count_changed,
-            _ if word.eq_ignore_ascii_case(b"incr") => &mut self.increment,
+            _ if arg.eq_ignore_ascii_case(b"incr") => &mut self.increment,
             _ => return false,
         };
         *flag = true;
@@ -74,7 +74,7 @@ struct Outcome {
 
 fn add(exec: &mut Exec<'_>, args: &[&[u8]], mut options: Options) -> Result<(), Error> {
     // ZINCRBY shares this parser, so an option in place of its increment results in a syntax error.
-    let first = 2 + args[2..].iter().take_while(|word| options.take(word)).count();
+    let first = 2 + args[2..].iter().take_while(|arg| options.set_flag(arg)).count();
     let pairs = &args[first..];
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err(Error::Syntax);

@@ -1,4 +1,4 @@
-//! The ends of ranges: by score (`5`, `(5`, `-inf`), by member (`[a`, `(a`, `-`, `+`) and by rank (`0`, `-1`).
+//! Range bounds: by score (`5`, `(5`, `-inf`), by member (`[a`, `(a`, `-`, `+`) and by rank (`0`, `-1`).
 
 use crate::base::double;
 use crate::base::number::parse_i64;
@@ -24,12 +24,12 @@ impl<'a> Bounds<'a> {
 
     /// Parses a range of scores.
     pub fn scores(min: &[u8], max: &[u8]) -> Result<Bounds<'a>, Error> {
-        let end = |text: &[u8]| {
+        let parse_bound = |text: &[u8]| {
             let (text, excluded) = text.strip_prefix(b"(").map_or((text, false), |text| (text, true));
             let score = double::parse_loosely(text).ok_or_else(|| Error::new("ERR min or max is not a float"))?;
             Ok::<_, Error>((score, excluded))
         };
-        let ((min, min_excluded), (max, max_excluded)) = (end(min)?, end(max)?);
+        let ((min, min_excluded), (max, max_excluded)) = (parse_bound(min)?, parse_bound(max)?);
         Ok(Bounds::Cuts(
             if min_excluded { Cut::AfterScore(min) } else { Cut::BeforeScore(min) },
             if max_excluded { Cut::BeforeScore(max) } else { Cut::AfterScore(max) },
@@ -38,7 +38,7 @@ impl<'a> Bounds<'a> {
 
     /// Parses a lexicographic range.
     pub fn members(min: &'a [u8], max: &'a [u8]) -> Result<Bounds<'a>, Error> {
-        Ok(Bounds::Cuts(member_end(min, false)?, member_end(max, true)?))
+        Ok(Bounds::Cuts(parse_lex_bound(min, false)?, parse_lex_bound(max, true)?))
     }
 
     /// Resolves the bounds to ascending ranks in `zset`. If `reverse` is set, rank bounds count from the highest score.
@@ -64,7 +64,7 @@ impl<'a> Bounds<'a> {
 }
 
 /// Parses one bound of a lexicographic range: the upper one if `is_max`.
-fn member_end(text: &[u8], is_max: bool) -> Result<Cut<'_>, Error> {
+fn parse_lex_bound(text: &[u8], is_max: bool) -> Result<Cut<'_>, Error> {
     // Redis reads `-` and `+` as C strings, so anything after a NUL byte is ignored.
     match text {
         [b'-'] | [b'-', 0, ..] => Ok(Cut::Start),
@@ -90,13 +90,13 @@ impl Limit {
 
     /// Applies the limit to `ranks`, starting from the lower end, or from the upper end if `reverse`.
     pub fn apply(self, ranks: Range<usize>, reverse: bool) -> Range<usize> {
-        let passed = usize::try_from(self.offset).map_or(ranks.len(), |offset| offset.min(ranks.len()));
-        let left = ranks.len() - passed;
-        let taken = usize::try_from(self.count).map_or(left, |count| count.min(left));
+        let skipped = usize::try_from(self.offset).map_or(ranks.len(), |offset| offset.min(ranks.len()));
+        let remaining = ranks.len() - skipped;
+        let taken = usize::try_from(self.count).map_or(remaining, |count| count.min(remaining));
         if reverse {
-            ranks.end - passed - taken..ranks.end - passed
+            ranks.end - skipped - taken..ranks.end - skipped
         } else {
-            ranks.start + passed..ranks.start + passed + taken
+            ranks.start + skipped..ranks.start + skipped + taken
         }
     }
 }

@@ -53,8 +53,8 @@ pub fn zdiffstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn zintercard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (sources, mut options) = Sources::find(exec, &args[1..], "zintercard")?;
     let mut limit = 0;
-    while let [word, number, rest @ ..] = options {
-        if !word.eq_ignore_ascii_case(b"LIMIT") {
+    while let [option, number, rest @ ..] = options {
+        if !option.eq_ignore_ascii_case(b"LIMIT") {
             return Err(Error::Syntax);
         }
         let number = parse_i64(number).and_then(|number| usize::try_from(number).ok());
@@ -162,19 +162,19 @@ struct Options {
 }
 
 impl Options {
-    fn parse(mut args: &[&[u8]], keys: usize, operation: Operation, replies: bool) -> Result<Options, Error> {
+    fn parse(mut args: &[&[u8]], keys: usize, operation: Operation, allows_withscores: bool) -> Result<Options, Error> {
         let mut options = Options { weights: vec![1.0; keys], aggregate: Aggregate::Sum, with_scores: false };
-        let weighs = operation != Operation::Difference;
-        while let [word, rest @ ..] = args {
-            args = match (to_lower(word).as_slice(), rest) {
-                (b"weights", weights) if weighs && weights.len() >= keys => {
+        let allows_weights = operation != Operation::Difference;
+        while let [option, rest @ ..] = args {
+            args = match (to_lower(option).as_slice(), rest) {
+                (b"weights", weights) if allows_weights && weights.len() >= keys => {
                     for (weight, text) in options.weights.iter_mut().zip(weights) {
                         *weight = double::parse(text).ok_or_else(|| Error::new("ERR weight value is not a float"))?;
                     }
                     &weights[keys..]
                 }
-                (b"aggregate", [how, rest @ ..]) if weighs => {
-                    options.aggregate = match to_lower(how).as_slice() {
+                (b"aggregate", [function, rest @ ..]) if allows_weights => {
+                    options.aggregate = match to_lower(function).as_slice() {
                         b"sum" => Aggregate::Sum,
                         b"min" => Aggregate::Min,
                         b"max" => Aggregate::Max,
@@ -183,7 +183,7 @@ impl Options {
                     };
                     rest
                 }
-                (b"withscores", rest) if replies => {
+                (b"withscores", rest) if allows_withscores => {
                     options.with_scores = true;
                     rest
                 }
@@ -227,20 +227,20 @@ impl Sources {
         Ok((Sources(found.collect()), rest))
     }
 
-    /// The inputs in the order of their keys, with their weights.
+    /// Returns the inputs in the order of their keys, with their weights.
     fn read<'s>(&self, stores: &'s Stores, weights: &[f64]) -> Vec<Input<'s>> {
         let source = |found: &Option<(Slot, Handle)>| {
             let (slot, handle) = (*found)?;
             Source::of(stores.see(slot).value(handle)).ok()
         };
         let inputs = self.0.iter().zip(weights);
-        inputs.map(|(found, &weight)| Input { source: source(found).unwrap_or(Source::Nothing), weight }).collect()
+        inputs.map(|(found, &weight)| Input { source: source(found).unwrap_or(Source::Missing), weight }).collect()
     }
 }
 
 #[derive(Clone, Copy)]
 enum Source<'s> {
-    Nothing,
+    Missing,
     Zset(&'s Zset),
     Set(&'s Set),
 }
@@ -262,7 +262,7 @@ impl<'s> Source<'s> {
 
     fn len(self) -> usize {
         match self {
-            Source::Nothing => 0,
+            Source::Missing => 0,
             Source::Zset(zset) => zset.len(),
             Source::Set(set) => set.len(),
         }
@@ -278,7 +278,7 @@ impl<'s> Source<'s> {
 
     fn score(self, member: Entry<'_>) -> Option<f64> {
         match self {
-            Source::Nothing => None,
+            Source::Missing => None,
             Source::Zset(zset) => zset.score(member.text(&mut itoa::Buffer::new())),
             Source::Set(set) => set.has(member).then_some(1.0),
         }
@@ -286,7 +286,7 @@ impl<'s> Source<'s> {
 
     fn iter(self) -> Box<dyn Iterator<Item = (Entry<'s>, f64)> + 's> {
         match self {
-            Source::Nothing => Box::new(std::iter::empty()),
+            Source::Missing => Box::new(std::iter::empty()),
             Source::Zset(zset) => Box::new(zset.iter()),
             Source::Set(set) => Box::new(set.iter().map(|member| (member, 1.0))),
         }
@@ -326,17 +326,18 @@ fn combine<'s>(
             if others.iter().any(|other| other.source.is(first.source)) {
                 return result;
             }
-            // Hash the small inputs and probe the large ones, so that each costs O(min(its size, the first input's size)).
+            // Collect the members of the small inputs in a hash set, and look members up directly in the large inputs. Each input
+            // then costs O(min(its size, the first input's size)).
             let (small, large): (Vec<Source<'s>>, Vec<Source<'s>>) =
                 others.iter().map(|other| other.source).partition(|other| other.len() < first.source.len() / 4);
             let excluded: HashSet<&[u8]> =
                 small.into_iter().flat_map(Source::iter).map(|(member, _)| text(member)).collect();
-            let is_alone = |member: Entry<'s>| {
+            let is_only_in_first = |member: Entry<'s>| {
                 !excluded.contains(member.text(&mut itoa::Buffer::new()))
                     && !large.iter().any(|other| other.score(member).is_some())
             };
-            let alone = first.source.iter().filter(|(member, _)| is_alone(*member));
-            result.extend(alone.map(|(member, score)| (text(member), score)));
+            let difference = first.source.iter().filter(|(member, _)| is_only_in_first(*member));
+            result.extend(difference.map(|(member, score)| (text(member), score)));
         }
     }
     result.sort_unstable_by(|one, other| (one.1, one.0).partial_cmp(&(other.1, other.0)).unwrap_or(Ordering::Equal));
@@ -347,9 +348,9 @@ fn combine<'s>(
 fn intersect<'s>(inputs: &[Input<'s>], aggregate: Aggregate, mut visit: impl FnMut(Entry<'s>, f64) -> bool) {
     let inputs = smallest_first(inputs);
     let Some((first, others)) = inputs.split_first() else { return };
-    for (member, own) in first.source.iter() {
-        let combined = others.iter().try_fold(no_nan(aggregate.weigh(own, first.weight)), |score, other| {
-            let value = if other.source.is(first.source) { own } else { other.source.score(member)? };
+    for (member, first_score) in first.source.iter() {
+        let combined = others.iter().try_fold(no_nan(aggregate.weigh(first_score, first.weight)), |score, other| {
+            let value = if other.source.is(first.source) { first_score } else { other.source.score(member)? };
             Some(aggregate.of(score, aggregate.weigh(value, other.weight)))
         });
         if let Some(score) = combined
@@ -360,7 +361,8 @@ fn intersect<'s>(inputs: &[Input<'s>], aggregate: Aggregate, mut visit: impl FnM
     }
 }
 
-/// Sorts the inputs by size, which is the fastest order. Scores are also aggregated in this order.
+/// Returns the inputs sorted by ascending size, so that an intersection iterates over the smallest one. Scores are also
+/// aggregated in this order.
 fn smallest_first<'s>(inputs: &[Input<'s>]) -> Vec<Input<'s>> {
     let mut inputs = inputs.to_vec();
     inputs.sort_by_key(|input| input.source.len());

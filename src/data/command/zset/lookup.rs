@@ -70,7 +70,7 @@ pub fn zrevrank(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn rank(exec: &mut Exec<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
     let with_score = match args[3..] {
         [] => false,
-        [word] if word.eq_ignore_ascii_case(b"WITHSCORE") => true,
+        [option] if option.eq_ignore_ascii_case(b"WITHSCORE") => true,
         [_] => return Err(Error::Syntax),
         _ => return Err(Error::Arity(if reverse { "zrevrank" } else { "zrank" }.into())),
     };

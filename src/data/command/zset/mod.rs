@@ -143,7 +143,7 @@ impl Shape {
     }
 }
 
-/// Writes elements.
+/// Writes `pairs` in the layout `shape`, including the array header if the layout has one.
 pub fn write_pairs<'z>(reply: &mut Reply<'_>, shape: Shape, pairs: impl ExactSizeIterator<Item = Pair<'z>>) {
     shape.begin(reply, pairs.len());
     pairs.for_each(|pair| write_pair(reply, shape, pair));

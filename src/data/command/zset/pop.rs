@@ -9,7 +9,7 @@ use crate::data::exec::{Block, Exec, TimeoutReply};
 use crate::data::key::Key;
 use crate::resp::{Error, Proto};
 
-/// Which end of a sorted set.
+/// The end of a sorted set to pop from.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
     Min,
@@ -93,7 +93,7 @@ pub fn bzpopmax(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 struct PopRequest<'a> {
     keys: &'a [&'a [u8]],
     end: End,
-    /// `None` pops one element and uses the flat reply format of BZPOPMIN and BZPOPMAX.
+    /// The maximum number of elements to pop. `None` pops one, and uses the flat reply format of BZPOPMIN and BZPOPMAX.
     count: Option<usize>,
 }
 
@@ -110,9 +110,9 @@ impl<'a> PopRequest<'a> {
             _ => return Err(Error::Syntax),
         };
         let mut count = None;
-        while let [word, rest @ ..] = options {
+        while let [option, rest @ ..] = options {
             match rest {
-                [number, rest @ ..] if count.is_none() && word.eq_ignore_ascii_case(b"COUNT") => {
+                [number, rest @ ..] if count.is_none() && option.eq_ignore_ascii_case(b"COUNT") => {
                     count = Some(positive(number, "ERR count should be greater than 0")?);
                     options = rest;
                 }
@@ -123,9 +123,9 @@ impl<'a> PopRequest<'a> {
     }
 }
 
-fn positive(text: &[u8], refusal: &'static str) -> Result<usize, Error> {
+fn positive(text: &[u8], message: &'static str) -> Result<usize, Error> {
     let number = parse_i64(text).and_then(|number| usize::try_from(number).ok()).filter(|&number| number > 0);
-    number.ok_or_else(|| Error::new(refusal))
+    number.ok_or_else(|| Error::new(message))
 }
 
 /// Pops, or blocks the client until a key is ready or the timeout expires.

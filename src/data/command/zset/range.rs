@@ -1,4 +1,4 @@
-//! ZRANGE in all its forms, its older names, and ZRANGESTORE.
+//! ZRANGE, ZRANGESTORE, and the older commands that ZRANGE supersedes, such as ZRANGEBYSCORE.
 
 use super::bounds::{Bounds, Limit};
 use super::{Shape, store_result, write_pairs};
@@ -94,26 +94,26 @@ struct RangeArgs<'a> {
 
 impl<'a> RangeArgs<'a> {
     /// Parses `key min max [option ...]`.
-    fn parse(args: &[&'a [u8]], by: Option<By>, reverse: Option<bool>, stores: bool) -> Result<RangeArgs<'a>, Error> {
-        let (mut asked_by, mut asked_reverse) = (by, reverse);
+    fn parse(args: &[&'a [u8]], by: Option<By>, reverse: Option<bool>, is_store: bool) -> Result<RangeArgs<'a>, Error> {
+        let (mut chosen_by, mut chosen_reverse) = (by, reverse);
         let (mut limit, mut with_scores) = (Limit::NONE, false);
         let mut options = &args[3..];
-        while let [word, rest @ ..] = options {
+        while let [option, rest @ ..] = options {
             options = rest;
-            match (to_lower(word).as_slice(), rest) {
-                (b"withscores", _) if !stores => with_scores = true,
+            match (to_lower(option).as_slice(), rest) {
+                (b"withscores", _) if !is_store => with_scores = true,
                 (b"limit", [offset, count, rest @ ..]) => {
                     let number = |text| parse_i64(text).ok_or_else(|| Error::NotAnInteger);
                     limit = Limit { offset: number(offset)?, count: number(count)? };
                     options = rest;
                 }
-                (b"rev", _) if asked_reverse.is_none() => asked_reverse = Some(true),
-                (b"bylex", _) if asked_by.is_none() => asked_by = Some(By::Member),
-                (b"byscore", _) if asked_by.is_none() => asked_by = Some(By::Score),
+                (b"rev", _) if chosen_reverse.is_none() => chosen_reverse = Some(true),
+                (b"bylex", _) if chosen_by.is_none() => chosen_by = Some(By::Member),
+                (b"byscore", _) if chosen_by.is_none() => chosen_by = Some(By::Score),
                 _ => return Err(Error::Syntax),
             }
         }
-        let (by, reverse) = (asked_by.unwrap_or(By::Rank), asked_reverse.unwrap_or(false));
+        let (by, reverse) = (chosen_by.unwrap_or(By::Rank), chosen_reverse.unwrap_or(false));
         if limit.count != -1 && by == By::Rank {
             return Err(Error::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",

@@ -1,4 +1,4 @@
-//! ZREM and ZREMRANGEBYRANK, -BYSCORE, -BYLEX.
+//! ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
 
 use super::bounds::Bounds;
 use super::{current, edit};

@@ -36,9 +36,9 @@ pub fn zrandmember(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
 pub fn zscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let words = without(args, b"NOSCORES");
-    let with_scores = words.len() == args.len();
-    scan(exec, &words, |zset: &Zset, cursor, visit| match zset.listpack() {
+    let scan_args = without(args, b"NOSCORES");
+    let with_scores = scan_args.len() == args.len();
+    scan(exec, &scan_args, |zset: &Zset, cursor, visit| match zset.listpack() {
         // As in Redis, scores are returned exactly as the listpack stores them.
         Some(listpack) => {
             let mut entries = listpack.iter();

@@ -1,4 +1,5 @@
-//! Node-wide counts, per slot, of multi-core waiters: blocked commands whose keys belong to several cores.
+//! Counts the multi-core waiters on each slot, across the node. A multi-core waiter is a blocked command whose keys belong to
+//! several cores.
 
 use crate::base::limits;
 use crate::data::plane::message::hop::Waiting;
@@ -19,7 +20,8 @@ impl Default for AwaitedSlots {
 }
 
 impl AwaitedSlots {
-    /// Adds (1) or removes (-1) a waiter if it is multi-core.
+    /// Adds `change` (1 or -1) to the total and to the counter of each slot that `waiting` is blocked on. Ignores single-core
+    /// waiters.
     pub fn count(&self, waiting: &Waiting, change: i64) {
         if waiting.cores.len() > 1 {
             let slots = waiting.slots.iter().map(|slot| slot.index());

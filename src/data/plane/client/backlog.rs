@@ -8,12 +8,12 @@ use std::collections::VecDeque;
 /// A client's replies that are ready to be sent but have not been written to its socket yet.
 #[derive(Default)]
 pub struct Backlog {
-    /// Bytes left by a short send, or buffered for coalescing.
+    /// Bytes that remain after a partial send, or that are buffered to be sent together with later replies.
     pub unsent: Vec<u8>,
-    /// The size of the replies in an incomplete send, not counting `unsent`.
+    /// The number of bytes in the send that is in progress. Does not include `unsent`.
     pub in_flight: usize,
-    /// Unencrypted replies, starting at the first attachment (a long string that is shared instead of copied). They are sent in
-    /// chunks after `unsent`.
+    /// The first attachment (a long string that is shared instead of copied) and all replies that follow it. They are sent in
+    /// chunks after `unsent`. With TLS, each chunk is encrypted only when it is sent.
     pub parcels: Option<Box<Parcels>>,
     /// The Unix time in milliseconds since which the soft output limit has been exceeded, or 0.
     pub over_soft_since: u64,
@@ -36,7 +36,7 @@ impl Backlog {
         }
     }
 
-    /// Returns the total size.
+    /// Returns the total size of the backlog in bytes.
     pub fn bytes(&self) -> usize {
         self.unsent.len() + self.in_flight + self.parcels.as_ref().map_or(0, |parcels| parcels.bytes)
     }
@@ -44,10 +44,10 @@ impl Backlog {
     /// Takes the next chunk to send from `parcels`.
     pub fn take_piece(&mut self) -> Option<Parcel> {
         let parcels = self.parcels.as_mut()?;
-        let piece = parcels.queue.front_mut()?.take_front(Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE));
-        parcels.bytes -= piece.len();
+        let chunk = parcels.queue.front_mut()?.take_front(Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE));
+        parcels.bytes -= chunk.len();
         parcels.queue.pop_front_if(|rest| rest.is_empty());
         self.parcels.take_if(|parcels| parcels.bytes == 0);
-        Some(piece)
+        Some(chunk)
     }
 }

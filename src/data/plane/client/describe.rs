@@ -1,4 +1,4 @@
-//! Describes and selects clients, for CLIENT LIST, CLIENT KILL and the log. Times are Unix milliseconds.
+//! Formats and filters clients, for CLIENT LIST, CLIENT KILL and the log. Times are Unix milliseconds.
 
 use crate::base::{escape, user_data};
 use crate::data::plane::client::Client;
@@ -100,11 +100,11 @@ impl Client {
         if flags.is_empty() { "N".to_owned() } else { flags }
     }
 
-    /// Logs that a client is closed for `client-query-buffer-limit`.
+    /// Logs that the client is being closed for exceeding `client-query-buffer-limit`.
     pub(crate) fn log_long_input(&self, now: u64) {
-        const SHOWN: usize = 64;
+        const SAMPLE_BYTES: usize = 64;
         let input = &self.input;
-        let beginning = quote(&input[..input.len().min(SHOWN)]);
+        let beginning = quote(&input[..input.len().min(SAMPLE_BYTES)]);
         log::warn!(
             "Closing client that reached max query buffer length: {} (qbuf initial bytes: {})",
             self.describe_for_log(now),
@@ -115,16 +115,16 @@ impl Client {
     /// Logs a protocol error with the start and end of `input`.
     #[cold]
     pub(crate) fn log_protocol_error(&self, now: u64, error: &ProtocolError, input: &[u8]) {
-        const SHOWN: usize = 64;
+        const SAMPLE_BYTES: usize = 64;
         if !log::log_enabled!(log::Level::Debug) {
             return;
         }
-        let shown = |part: &[u8]| user_data::show(String::from_utf8_lossy(&quote(part)));
-        let sample = match input.len().checked_sub(2 * SHOWN) {
-            None | Some(0) => shown(input),
-            Some(left_out) => {
-                let (first, last) = (&input[..SHOWN], &input[input.len() - SHOWN..]);
-                format!("{} (... more {left_out} bytes ...) {}", shown(first), shown(last))
+        let quoted = |part: &[u8]| user_data::show(String::from_utf8_lossy(&quote(part)));
+        let sample = match input.len().checked_sub(2 * SAMPLE_BYTES) {
+            None | Some(0) => quoted(input),
+            Some(omitted) => {
+                let (first, last) = (&input[..SAMPLE_BYTES], &input[input.len() - SAMPLE_BYTES..]);
+                format!("{} (... more {omitted} bytes ...) {}", quoted(first), quoted(last))
             }
         };
         let (reason, line) = (error.to_string(), self.describe_for_log(now));

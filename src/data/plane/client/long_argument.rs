@@ -1,7 +1,8 @@
 //! Long arguments are received into their own buffer, which SET can store without a copy.
 //!
-//! The argument belongs to the first buffered command, where an empty placeholder replaces it. The driver may borrow
-//! the buffer for the kernel to receive into. No other input arrives meanwhile.
+//! A long argument always belongs to the first command in the client's input buffer, where an empty string serves as its
+//! placeholder. The driver (`cores`) may borrow the argument's buffer, so that the kernel receives directly into it. No other
+//! input arrives for the client until the buffer is returned.
 
 use crate::base::limits;
 use crate::resp::parse::{Span, worth_reserving};
@@ -14,28 +15,29 @@ pub struct LongArgument {
     length: usize,
     /// The buffer's length while it is lent to the driver.
     lent: usize,
-    /// The placeholder in the input.
+    /// The position of the argument's placeholder in the client's input buffer.
     pub place: Span,
 }
 
 impl LongArgument {
-    /// Replaces the argument whose header ends `input` with a placeholder. `came` holds its bytes so far, up to its
+    /// Starts receiving `argument` into its own buffer. `input` must end with the argument's length header, which is rewritten to
+    /// `$0` to form the placeholder. `initial` holds the bytes received after that header, and may include part of the final
     /// CRLF.
-    pub fn cut_out(input: &mut Vec<u8>, argument: Span, came: &[u8]) -> LongArgument {
+    pub fn cut_out(input: &mut Vec<u8>, argument: Span, initial: &[u8]) -> LongArgument {
         let digits = argument.len.ilog10() as usize + 1;
         input.truncate(argument.start - digits - 2);
         input.extend_from_slice(b"0\r\n");
         let place = Span { start: input.len(), len: 0 };
         let mut long = LongArgument { bytes: Arc::default(), length: argument.len, lent: 0, place };
-        input.extend_from_slice(long.fill(came));
+        input.extend_from_slice(long.fill(initial));
         long
     }
 
-    /// Consumes the argument's part of `bytes` and returns the rest.
+    /// Appends as much of `bytes` as the argument still needs, and returns the rest.
     pub fn fill<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
-        let (own, rest) = bytes.split_at(bytes.len().min(self.missing()));
-        if !own.is_empty() {
-            self.make_room(own.len()).extend_from_slice(own);
+        let (argument_part, rest) = bytes.split_at(bytes.len().min(self.missing()));
+        if !argument_part.is_empty() {
+            self.reserve(argument_part.len()).extend_from_slice(argument_part);
         }
         rest
     }
@@ -45,16 +47,16 @@ impl LongArgument {
         self.bytes.len() + self.lent
     }
 
-    /// Lends out the buffer, with the number of bytes to receive into it.
+    /// Lends the buffer to the driver. Returns the buffer and the maximum number of bytes to receive into it.
     pub fn lend(&mut self) -> (Vec<u8>, usize) {
-        let (missing, bytes) = (self.missing(), self.make_room(1));
+        let (missing, bytes) = (self.missing(), self.reserve(1));
         let wanted = (bytes.capacity() - bytes.len()).min(missing).min(limits::LANDED_AT_ONCE);
         let bytes = std::mem::take(bytes);
         self.lent = bytes.len();
         (bytes, wanted)
     }
 
-    /// Takes the buffer back. Returns the number of new bytes.
+    /// Takes the buffer back from the driver. Returns the number of bytes received since `lend`.
     pub fn take_back(&mut self, bytes: Vec<u8>) -> usize {
         *Arc::make_mut(&mut self.bytes) = bytes;
         self.bytes.len() - std::mem::take(&mut self.lent)
@@ -65,12 +67,12 @@ impl LongArgument {
         self.length - self.received()
     }
 
-    fn make_room(&mut self, more: usize) -> &mut Vec<u8> {
-        let held = Arc::make_mut(&mut self.bytes);
-        if held.capacity() < held.len() + more {
-            held.reserve_exact(worth_reserving(self.length, held.len() + more) - held.len());
+    fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
+        let buffer = Arc::make_mut(&mut self.bytes);
+        if buffer.capacity() < buffer.len() + more {
+            buffer.reserve_exact(worth_reserving(self.length, buffer.len() + more) - buffer.len());
         }
-        held
+        buffer
     }
 }
 

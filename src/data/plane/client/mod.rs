@@ -1,6 +1,7 @@
 //! Per-connection state: session, buffered input and pending replies. The driver (`cores`) owns the socket.
 //!
-//! Invariant: `queue` is empty unless a reply is pending. While it is empty, replies go straight to the turn's output.
+//! Invariant: `Client::queue` is empty unless a reply is pending. While the queue is empty, replies are written directly to the
+//! turn's output buffer.
 
 pub mod awaited;
 pub mod backlog;
@@ -30,24 +31,24 @@ use crate::resp::parse::{ParseState, Span};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The index of the scripts' pseudo-client, outside the range of socket slots.
+/// The index of the pseudo-client that executes the commands called by scripts. No real connection has this index.
 pub const SCRIPT_CLIENT: ClientSlot = ClientSlot(u32::MAX);
 
 /// An entry in a client's reply queue.
 pub enum PendingReply {
-    /// Bytes that wait for an earlier reply.
+    /// Completed replies that are queued behind a pending one.
     Ready(Vec<u8>),
     /// The reply of a command that is being executed on another core.
     Waiting,
     /// Like `Waiting`, but the reply is discarded.
     Unwanted,
-    /// Marks the next reply as needing confirmation.
+    /// Marks the next reply as needing confirmation under an `ack-policy` before it is sent.
     Guard(Guard),
 }
 
 /// One connection.
 pub struct Client {
-    /// Its index and generation.
+    /// The client's index in the core's client table, and the generation of that table entry.
     pub reference: ClientRef,
     /// Its session state.
     pub session: Session,
@@ -61,29 +62,29 @@ pub struct Client {
     pub parse: ParseState,
     /// Replies in order, starting at the first pending one.
     pub queue: VecDeque<PendingReply>,
-    /// The number of the reply at the front of `queue`.
+    /// The sequence number of the entry at the front of `queue`.
     pub front: u32,
-    /// Replies awaiting confirmation.
+    /// Replies that are withheld until their `ack-policy` is satisfied.
     pub withheld: Option<Box<Withheld>>,
     /// Its most recent hops (commands forwarded to the core that owns their keys).
     pub hops: Hops,
     /// The core that most of its commands go to.
     pub affinity: Affinity,
-    /// Why it is stalled, if it is.
+    /// The reason why execution of the client's commands is suspended, if it is.
     pub stall: Option<StallReason>,
     /// Its blocked command, if any.
     pub waiting: Option<Box<Waiting>>,
     /// Whether commands can skip the session checks.
     pub fast_path: bool,
-    /// The index of its part of this turn's shared reply buffer, or [`NO_SEGMENT`].
+    /// The index of the client's segment in this turn's shared reply buffer, or [`NO_SEGMENT`].
     pub segment: u32,
-    /// A monotonic time (ns) by which all writes acknowledged to this client had been logged.
+    /// A monotonic time (ns) by which all writes acknowledged to this client had been logged. `u64::MAX` means the current time.
     pub answered_ns: u64,
     /// Replies not yet written to the socket.
     pub backlog: Backlog,
     /// Its last measured memory usage.
     pub weight: MeasuredMemory,
-    /// Whether it reached EOF with replies outstanding.
+    /// Whether the client's input has reached EOF. The connection may stay open to send outstanding replies.
     pub ended: bool,
     /// Set if the connection is to be handed over to the bus core for replication, once its replies are sent.
     pub handoff: Option<Box<ReplicaHandoff>>,
@@ -92,7 +93,7 @@ pub struct Client {
 /// A client's read state.
 #[derive(Default)]
 pub struct Reading {
-    /// The size of the input being executed, which is not in `Client::input` during execution.
+    /// The size of the input being executed. It is counted here because those bytes are not in `Client::input` during execution.
     pub bytes: usize,
     /// Whether reading is paused.
     pub is_paused: bool,
@@ -100,14 +101,16 @@ pub struct Reading {
     pub blocked_ticks: u8,
 }
 
-/// The commands forwarded for a client since it last had none in flight.
+/// A summary of a client's hops (commands forwarded to other cores). It is reset by a hop that starts while no other is in
+/// flight.
 #[derive(Clone, Copy)]
 pub struct Hops {
-    /// The last hop's reply number.
+    /// The sequence number of the last hop's reply.
     pub last: u32,
     /// The destination core, or `None` if there are several.
     pub core: Option<CoreId>,
-    /// The turn during which further commands may be forwarded to any core without waiting for these.
+    /// The turn in which the first of these hops started, or `NEVER`. During that turn, the client may forward more commands to
+    /// any core. In any other turn, a command must wait for the hops in flight, unless it also goes to `core`.
     pub turn: u64,
 }
 
@@ -128,7 +131,8 @@ pub struct Affinity {
     pub core: CoreId,
     /// A score that rises with each sampled key that `core` owns, and falls with each key that another core owns.
     pub lead: u8,
-    /// Whether the client must stay on this core, because it was chosen as a tracking REDIRECT target and is addressed here.
+    /// Whether the client must not be moved to another core. Set for the target of a tracking REDIRECT, because the tracking
+    /// client holds a reference to it that is valid only on its current core.
     pub is_pinned: bool,
 }
 
@@ -136,7 +140,7 @@ pub struct Affinity {
 pub const NO_SEGMENT: u32 = u32::MAX;
 
 impl Client {
-    /// Returns whether its transaction is executing.
+    /// Returns whether the client's transaction is executing.
     pub fn is_in_exec(&self) -> bool {
         self.session.multi.as_ref().is_some_and(|transaction| transaction.running.is_some())
     }
@@ -179,22 +183,24 @@ impl Client {
         self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.received())
     }
 
-    /// Stores `bytes` in the empty input buffer, reserving `needed` bytes.
+    /// Saves unexecuted `bytes` in the input buffer, which must be empty. If they end in an incomplete long argument, that
+    /// argument gets its own buffer. Otherwise, reserves a capacity of `needed` bytes.
     pub fn keep_input(&mut self, bytes: &[u8], needed: usize) {
         let Some(argument) = self.find_long_argument() else {
             self.input.reserve(needed);
             return self.input.extend_from_slice(bytes);
         };
-        let (head, came) = bytes.split_at(argument.start);
+        let (head, received) = bytes.split_at(argument.start);
         self.input.extend_from_slice(head);
-        self.begin_long_argument(argument, came);
+        self.begin_long_argument(argument, received);
     }
 
-    /// Moves the command's first long argument, if incomplete, to its own buffer.
+    /// If `input` ends in an incomplete long argument, moves that argument to its own buffer. Only one argument per command is
+    /// moved.
     pub fn cut_out_long_argument(&mut self) {
         if let Some(argument) = self.find_long_argument() {
-            let came = self.input.split_off(argument.start);
-            self.begin_long_argument(argument, &came);
+            let received = self.input.split_off(argument.start);
+            self.begin_long_argument(argument, &received);
         }
     }
 
@@ -202,17 +208,18 @@ impl Client {
         self.parse.large_argument().filter(|_| self.long_argument.is_none() && !self.session.closing)
     }
 
-    fn begin_long_argument(&mut self, argument: Span, came: &[u8]) {
-        self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument, came)));
+    fn begin_long_argument(&mut self, argument: Span, received: &[u8]) {
+        self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument, received)));
         self.parse = ParseState::default();
     }
 
-    /// Returns a monotonic time (ns) by which all of the client's answered commands had completed. `u64::MAX` means now.
+    /// Returns an upper bound on the completion time (monotonic ns) of the commands that the client has received replies to.
+    /// `u64::MAX` means the current time.
     pub fn answered_at(&self) -> u64 {
         if self.segment == NO_SEGMENT { self.answered_ns } else { u64::MAX }
     }
 
-    /// Reserves a queue entry for an asynchronous reply, and returns its number.
+    /// Reserves a queue entry for an asynchronous reply, and returns its sequence number.
     pub fn reserve_reply(&mut self) -> u32 {
         let silent = self.session.reply_mode.is_silent();
         if silent {
@@ -221,13 +228,14 @@ impl Client {
         self.push_pending(if silent { PendingReply::Unwanted } else { PendingReply::Waiting })
     }
 
-    /// Delays all later replies until the returned reply number is delivered.
+    /// Queues a placeholder reply and returns its sequence number. All later replies wait until a reply is delivered for that
+    /// number.
     pub fn delay_replies(&mut self) -> u32 {
         self.push_pending(PendingReply::Unwanted)
     }
 
-    fn push_pending(&mut self, owed: PendingReply) -> u32 {
-        self.queue.push_back(owed);
+    fn push_pending(&mut self, entry: PendingReply) -> u32 {
+        self.queue.push_back(entry);
         self.front.wrapping_add(self.queue.len() as u32 - 1)
     }
 
@@ -237,7 +245,8 @@ impl Client {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
     }
 
-    /// Returns whether all its outstanding commands belong to one round in flight.
+    /// Returns whether the client is waiting only for the replies of one round (the hops that it sent to several cores in one
+    /// turn).
     #[inline]
     pub fn awaits_round(&self) -> bool {
         self.has_hops() && self.hops.core.is_none() && self.stall.is_none()
@@ -245,11 +254,12 @@ impl Client {
 
     /// Returns whether reply `number` is still pending.
     pub fn is_pending(&self, number: u32) -> bool {
-        let place = number.wrapping_sub(self.front) as usize;
-        matches!(self.queue.get(place), Some(PendingReply::Waiting | PendingReply::Unwanted))
+        let index = number.wrapping_sub(self.front) as usize;
+        matches!(self.queue.get(index), Some(PendingReply::Waiting | PendingReply::Unwanted))
     }
 
-    /// Returns whether a push message may bypass the reply queue: it is empty, or has only a blocked command.
+    /// Returns whether a push message may bypass the reply queue. It may if the queue is empty, or holds only the pending reply
+    /// of a blocked command.
     pub fn takes_messages_at_once(&self) -> bool {
         self.queue.is_empty() || self.waiting.is_some() && self.queue.len() == 1
     }
@@ -265,7 +275,7 @@ impl Client {
         }
     }
 
-    /// Returns its approximate memory usage in bytes.
+    /// Returns the client's approximate memory usage in bytes.
     pub fn memory(&self) -> usize {
         let session = &self.session;
         let queued = session.multi.as_ref().map_or(0, |transaction| transaction.bytes);
@@ -298,11 +308,11 @@ impl Client {
     /// Returns the size of the replies waiting for the socket, for earlier replies or for confirmation.
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
-            self.queue.iter().map(|owed| if let PendingReply::Ready(bytes) = owed { bytes.len() } else { 0 }).sum();
+            self.queue.iter().map(|entry| if let PendingReply::Ready(bytes) = entry { bytes.len() } else { 0 }).sum();
         self.backlog.bytes() + queued + self.withheld_bytes()
     }
 
-    /// Returns how many bytes of replies wait to be confirmed.
+    /// Returns the size of the replies that are withheld until their `ack-policy` is satisfied.
     pub fn withheld_bytes(&self) -> usize {
         self.withheld.as_ref().map_or(0, |withheld| withheld.bytes())
     }
@@ -312,18 +322,18 @@ impl Client {
         self.session.reply_mode = ReplyMode::Discard;
         self.refresh_fast_path();
         (self.backlog.unsent, self.backlog.parcels) = (Vec::new(), None);
-        for owed in &mut self.queue {
-            *owed = match owed {
+        for entry in &mut self.queue {
+            *entry = match entry {
                 PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),
                 PendingReply::Waiting | PendingReply::Unwanted => PendingReply::Unwanted,
             };
         }
     }
 
-    /// Returns whether a client exceeds `client-output-buffer-limit`, and logs it if so. `fresh` counts reply bytes
-    /// about to be sent.
+    /// Returns whether the client exceeds `client-output-buffer-limit`, and logs a warning if so. `new_bytes` is the size of the
+    /// replies that are about to be sent, which `output_bytes` does not include yet.
     #[inline]
-    pub fn exceeds_output_limit(&mut self, mut fresh: usize, settings: &Settings, now: u64) -> bool {
+    pub fn exceeds_output_limit(&mut self, mut new_bytes: usize, settings: &Settings, now: u64) -> bool {
         let mut limit =
             if self.session.is_listening() { settings.output_limit_pubsub } else { settings.output_limit_normal };
         if limit.hard == 0 && limit.soft == 0 && self.session.login.authenticated {
@@ -332,11 +342,11 @@ impl Client {
         if !self.session.login.authenticated {
             limit.hard = limits::MAX_STRANGER_OUTPUT;
             if self.backlog.in_flight == 0 {
-                // Count only what remains unsent: the socket may accept all of it.
-                fresh = 0;
+                // No send is in flight, so the socket may accept all of the new replies. Do not count them against the limit yet.
+                new_bytes = 0;
             }
         }
-        let bytes = (self.output_bytes() + fresh) as u64;
+        let bytes = (self.output_bytes() + new_bytes) as u64;
         let over_hard = limit.hard > 0 && bytes > limit.hard;
         let over_soft = limit.soft > 0 && bytes > limit.soft;
         if !over_soft {
@@ -346,7 +356,7 @@ impl Client {
         }
         let too_long = over_soft && now.saturating_sub(self.backlog.over_soft_since) > limit.soft_seconds * 1000;
         if over_hard || too_long {
-            self.backlog.in_flight += fresh;
+            self.backlog.in_flight += new_bytes;
 
             let line = self.describe_for_log(now);
             log::warn!("Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.");
@@ -354,7 +364,7 @@ impl Client {
         over_hard || too_long
     }
 
-    /// Returns whether it is blocked in WAIT or WAITAOF.
+    /// Returns whether the client is blocked in WAIT or WAITAOF.
     pub fn waits_for_replicas(&self) -> bool {
         let command = self.session.activity.executing.map(|command| command.spec.full_name());
         matches!(command, Some("wait" | "waitaof")) && self.stall == Some(StallReason::Answer)
@@ -367,20 +377,20 @@ impl Client {
         }
     }
 
-    /// Authenticates it as `user`.
+    /// Authenticates the client as `user`.
     pub fn log_in(&mut self, user: Arc<User>, password: Option<Arc<[u8]>>) {
         self.session.login = Login { user, identified: true, authenticated: true, password };
         self.session.renew_acting_user();
         self.refresh_fast_path();
     }
 
-    /// Returns the ACL identity for its script, or `None` if unrestricted.
+    /// Returns the ACL identity under which the client's scripts run, or `None` if its user is unrestricted.
     pub fn run_as(&self, now: u64) -> Option<Box<RunAs>> {
         let user = self.session.acting_user();
         (!user.is_unrestricted()).then(|| Box::new(RunAs { user: user.clone(), client: self.describe(now) }))
     }
 
-    /// Leaves MULTI.
+    /// Ends the MULTI state, clears ASKING, and returns the transaction, if any.
     pub fn take_transaction(&mut self) -> Option<Box<Transaction>> {
         let transaction = self.session.multi.take();
         self.session.asking = false;

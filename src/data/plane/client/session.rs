@@ -27,7 +27,7 @@ pub enum ReplyMode {
     SkipNext,
     /// The reply of this command is not sent.
     Skip,
-    /// The client is gone. Overrides CLIENT REPLY.
+    /// The connection is lost or being closed, so no reply is sent. CLIENT REPLY cannot change this mode.
     Discard,
 }
 
@@ -48,15 +48,16 @@ impl ReplyMode {
     }
 }
 
-/// The user of a connection.
+/// The authentication state of a connection.
 pub struct Login {
     /// The ACL user.
     pub user: Arc<User>,
-    /// Whether it authenticated explicitly, or needed no password when it connected.
+    /// Whether the client authenticated explicitly, or needed no password when it connected.
     pub identified: bool,
-    /// Whether it may use commands that need a password: it is identified, or the default user needs none now.
+    /// Whether the client may run commands that require authentication. True if `identified` is set, or if the default user
+    /// currently needs no password.
     pub authenticated: bool,
-    /// Its password, kept in cluster mode for the proxy's upstream connections.
+    /// The client's password. It is kept in cluster mode, so that the proxy can log in to other nodes as the same user.
     pub password: Option<Arc<[u8]>>,
 }
 
@@ -70,7 +71,8 @@ pub struct Activity {
     pub active: u64,
     /// The last command.
     pub last: Option<&'static Spec>,
-    /// The session command being executed, which may wait.
+    /// The last command dispatched to a session handler. It identifies the command that a stalled client is waiting in, such as
+    /// WAIT.
     pub executing: Option<&'static Command>,
     /// Measures the duration of the current command, if that command completes asynchronously.
     pub timer: Option<Box<CommandTimer>>,
@@ -83,7 +85,7 @@ pub struct Library {
     pub name: Vec<u8>,
     /// The library version, from CLIENT SETINFO LIB-VER.
     pub version: Vec<u8>,
-    /// CAPA REDIRECT: a standalone replica redirects it to the primary.
+    /// CAPA REDIRECT: a standalone replica may redirect the client to the primary.
     pub redirects: bool,
     /// NO-TOUCH: the client's commands do not update LRU or LFU data.
     pub no_touch: bool,
@@ -112,7 +114,7 @@ pub struct Session {
     pub id: ClientId,
     /// The name set by CLIENT SETNAME.
     pub name: Vec<u8>,
-    /// Its declared options, if any.
+    /// The options and capabilities that the client has declared, if any.
     pub library: Option<Box<Library>>,
     /// The connection's addresses and transport.
     pub ends: Ends,
@@ -128,17 +130,17 @@ pub struct Session {
     pub reply_mode: ReplyMode,
     /// Whether CLIENT NO-EVICT is on.
     pub no_evict: bool,
-    /// Whether it is in MONITOR mode.
+    /// Whether the client is in MONITOR mode.
     pub monitors: bool,
-    /// Whether it is in READONLY mode.
+    /// Whether the client is in READONLY mode.
     pub readonly: bool,
     /// Whether ASKING applies to the next command.
     pub asking: bool,
-    /// Whether it is to be closed once its replies are sent.
+    /// Whether the connection is to be closed once its replies are sent.
     pub closing: bool,
     /// Its transaction, from MULTI to EXEC.
     pub multi: Option<Box<Transaction>>,
-    /// Keys it watches.
+    /// The keys watched with WATCH.
     pub watches: Vec<Watch>,
     /// Its REPLCONF options.
     pub replica_info: Option<Box<ReplicaInfo>>,
@@ -204,7 +206,7 @@ impl Session {
         }
     }
 
-    /// Returns the access mode of `command` for a fast-path client.
+    /// Returns the `SlotAccess` for routing `command`. Valid only for a client on the fast path (see `is_plain`).
     #[inline]
     pub fn plain_slot_access(&self, command: &Spec) -> SlotAccess {
         SlotAccess {
@@ -216,12 +218,13 @@ impl Session {
         }
     }
 
-    /// Returns its declared options.
+    /// Returns the options that the client has declared, or the defaults.
     pub fn library(&self) -> &Library {
         self.library.as_deref().unwrap_or(&UNKNOWN)
     }
 
-    /// Returns whether its commands need no session checks.
+    /// Returns whether the client's commands can skip the session checks: the client is authenticated as an unrestricted user,
+    /// and is in no special mode, such as MULTI, pub/sub or tracking.
     #[inline]
     pub fn is_plain(&self) -> bool {
         self.multi.is_none() && self.is_plain_but_for_multi()
@@ -243,12 +246,12 @@ impl Session {
             && self.login.user.is_unrestricted()
     }
 
-    /// Returns the session's ack policy, falling back to that of its user.
+    /// Returns the session's ack policy, or its user's policy if the session has none.
     pub fn ack_policy(&self) -> Option<AckPolicy> {
         self.library().ack_policy.or(self.login.user.ack_policy)
     }
 
-    /// Sets the reply mode, unless the client is gone.
+    /// Sets the reply mode, unless the current mode is `Discard`.
     pub fn set_reply_mode(&mut self, mode: ReplyMode) {
         if self.reply_mode != ReplyMode::Discard {
             self.reply_mode = mode;
@@ -273,14 +276,15 @@ impl Session {
         queueing.and_then(|transaction| transaction.queued_db).unwrap_or(self.db)
     }
 
-    /// Updates a running transaction's user after the transaction itself changed the login.
+    /// Makes a running transaction continue as the currently logged-in user. Call it when one of the transaction's own commands
+    /// has changed the login or the user's permissions.
     pub fn renew_acting_user(&mut self) {
         if let Some(user) = self.multi.as_mut().and_then(|transaction| transaction.user.as_mut()) {
             *user = self.login.user.clone();
         }
     }
 
-    /// Returns the access mode of `command`.
+    /// Returns the `SlotAccess` for routing `command`.
     pub(crate) fn slot_access_for(&self, command: &Command) -> SlotAccess {
         let slot_access = self.slot_access();
         SlotAccess {
@@ -292,7 +296,7 @@ impl Session {
         }
     }
 
-    /// Returns a command's flags or, for EXEC, those of the queued commands.
+    /// Returns the command's flags. For EXEC, returns the combined flags of the queued commands, if there are any.
     pub(crate) fn flags_in_effect(&self, command: &Command) -> u32 {
         match &self.multi {
             Some(transaction) if command.spec.full_name() == "exec" && !transaction.commands.is_empty() => {
@@ -302,13 +306,13 @@ impl Session {
         }
     }
 
-    /// Returns the access mode of EXEC.
+    /// Returns the `SlotAccess` for routing EXEC.
     pub(crate) fn exec_slot_access(&self) -> SlotAccess {
         let flags = self.multi.as_ref().map_or(0, |transaction| transaction.flags);
         SlotAccess { write: flags & flag::WRITE != 0, ..self.slot_access() }
     }
 
-    /// Returns whether it is a subscriber or a monitor.
+    /// Returns whether the client is a subscriber or a monitor.
     pub fn is_listening(&self) -> bool {
         self.subscriptions.is_some() || self.monitors
     }

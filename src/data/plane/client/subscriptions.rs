@@ -47,22 +47,22 @@ impl Subscriptions {
         (self.channels.len(), self.patterns.len(), self.shards.len())
     }
 
-    /// Returns their approximate memory usage in bytes.
+    /// Returns the approximate memory usage of the subscriptions in bytes.
     pub fn memory(&self) -> usize {
         // The overhead per subscription: entries in the client's set, the core's table and the node's directory.
-        const EACH: usize = 256;
+        const OVERHEAD: usize = 256;
         let all = self.channels.iter().chain(&self.patterns).chain(&self.shards);
-        all.map(|channel| channel.len() + EACH).sum()
+        all.map(|channel| channel.len() + OVERHEAD).sum()
     }
 
-    /// Returns whether `user` has permission for all of them.
+    /// Returns whether `user` has permission for every subscribed channel and pattern.
     pub fn all_allowed(&self, user: &User) -> bool {
         let mut channels = self.channels.iter().chain(&self.shards);
         channels.all(|channel| user.may_hear(channel, false))
             && self.patterns.iter().all(|pattern| user.may_hear(pattern, true))
     }
 
-    /// Returns the count for (un)subscribe replies. Shard channels are counted separately.
+    /// Returns the subscription count that (un)subscribe replies report. Shard channels are counted separately.
     pub(crate) fn reply_count(&self, kind: Kind) -> usize {
         if kind == Kind::Shard { self.shards.len() } else { self.channels.len() + self.patterns.len() }
     }

@@ -6,27 +6,27 @@ use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 /// The clients of one core, by index.
 #[derive(Default)]
 pub struct Clients {
-    places: Vec<Option<Box<Client>>>,
+    entries: Vec<Option<Box<Client>>>,
     count: usize,
-    /// Where [`next_references`](Self::next_references) resumes.
+    /// The index at which [`next_references`](Self::next_references) resumes.
     cursor: usize,
     /// The pseudo-client at [`SCRIPT_CLIENT`], excluded from counts and iteration.
     script: Option<Box<Client>>,
 }
 
 impl Clients {
-    /// Puts a client at its reference's index.
+    /// Inserts a client at `client.reference.index`.
     pub fn insert(&mut self, client: Client) {
         if client.reference.index == SCRIPT_CLIENT {
             self.script = Some(Box::new(client));
             return;
         }
         let index = client.reference.index.0 as usize;
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
+        if self.entries.len() <= index {
+            self.entries.resize_with(index + 1, || None);
         }
-        self.count += usize::from(self.places[index].is_none());
-        self.places[index] = Some(Box::new(client));
+        self.count += usize::from(self.entries[index].is_none());
+        self.entries[index] = Some(Box::new(client));
     }
 
     /// Removes the pseudo-client at [`SCRIPT_CLIENT`].
@@ -38,7 +38,7 @@ impl Clients {
     pub fn remove(&mut self, reference: ClientRef) -> Option<Box<Client>> {
         self.get(reference)?;
         self.count -= 1;
-        self.places[reference.index.0 as usize].take()
+        self.entries[reference.index.0 as usize].take()
     }
 
     /// Returns the client with this reference, if it is still connected.
@@ -48,23 +48,23 @@ impl Clients {
 
     /// Returns the client at this index.
     pub fn at(&self, index: ClientSlot) -> Option<&Client> {
-        match self.places.get(index.0 as usize) {
-            Some(place) => place.as_deref(),
+        match self.entries.get(index.0 as usize) {
+            Some(entry) => entry.as_deref(),
             None if index == SCRIPT_CLIENT => self.script.as_deref(),
             None => None,
         }
     }
 
-    /// Returns the client with this reference mutably.
+    /// Like `get`, but returns a mutable reference.
     pub fn get_mut(&mut self, reference: ClientRef) -> Option<&mut Client> {
         self.at_mut(reference.index).filter(|client| client.reference == reference)
     }
 
-    /// Returns the client at this index mutably.
+    /// Like `at`, but returns a mutable reference.
     #[inline]
     pub fn at_mut(&mut self, index: ClientSlot) -> Option<&mut Client> {
-        match self.places.get_mut(index.0 as usize) {
-            Some(place) => place.as_deref_mut(),
+        match self.entries.get_mut(index.0 as usize) {
+            Some(entry) => entry.as_deref_mut(),
             None if index == SCRIPT_CLIENT => self.script.as_deref_mut(),
             None => None,
         }
@@ -75,14 +75,14 @@ impl Clients {
         self.count
     }
 
-    /// Returns whether there are none.
+    /// Returns whether there are no clients.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
     /// Iterates over all clients.
     pub fn iter(&self) -> impl Iterator<Item = &Client> {
-        self.places.iter().filter_map(|place| place.as_deref())
+        self.entries.iter().filter_map(|entry| entry.as_deref())
     }
 
     /// Returns references to all clients, for loops that modify the table.
@@ -90,15 +90,15 @@ impl Clients {
         self.iter().map(|client| client.reference).collect()
     }
 
-    /// Returns up to `most` references, cycling through the table across calls.
-    pub fn next_references(&mut self, most: usize) -> Vec<ClientRef> {
-        let next = self.places[self.cursor..].iter().flatten().map(|client| client.reference);
-        let next: Vec<ClientRef> = next.take(most).collect();
-        self.cursor = next.get(most - 1).map_or(0, |last| last.index.0 as usize + 1);
+    /// Returns up to `limit` references, cycling through the table across calls.
+    pub fn next_references(&mut self, limit: usize) -> Vec<ClientRef> {
+        let next = self.entries[self.cursor..].iter().flatten().map(|client| client.reference);
+        let next: Vec<ClientRef> = next.take(limit).collect();
+        self.cursor = next.get(limit - 1).map_or(0, |last| last.index.0 as usize + 1);
         next
     }
 
-    /// Returns the client of this core that has this id.
+    /// Looks up a client of this core by its ID.
     pub(crate) fn find(&self, id: ClientId) -> Option<ClientRef> {
         self.iter().find(|client| client.session.id == id).map(|client| client.reference)
     }

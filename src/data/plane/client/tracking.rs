@@ -10,7 +10,7 @@ pub struct Tracking {
     pub mode: Mode,
     /// The REDIRECT target.
     pub redirect: Option<Redirect>,
-    /// NOLOOP: whether to suppress invalidations for its own writes.
+    /// NOLOOP: whether to suppress invalidations caused by the client's own writes.
     pub no_loop: bool,
 }
 
@@ -63,7 +63,7 @@ pub enum Caching {
     This,
 }
 
-/// A client that receives another's invalidations.
+/// The REDIRECT target: the client that receives invalidation messages on behalf of a tracking client.
 pub struct Redirect {
     /// Its client ID.
     pub id: ClientId,

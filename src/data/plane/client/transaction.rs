@@ -24,48 +24,50 @@ pub struct Transaction {
     pub flags: u32,
     /// Whether a command was rejected while queueing, which aborts EXEC.
     pub broken: bool,
-    /// The database of the last queued SELECT, in which later commands are authorized.
+    /// The database chosen by the last queued SELECT. The ACL checks of the commands queued after it use this database.
     pub queued_db: Option<Db>,
     /// The slot of its keys, if any. Set by EXEC in cluster mode.
     pub slot: Option<Slot>,
-    /// The shards that it needs while executing. They are locked unless temporarily released.
+    /// The shards that the transaction uses, or `None` until EXEC starts it. They stay locked, except while `is_unlocked` is set.
     pub running: Option<Vec<CoreId>>,
-    /// Whether it has released its shard locks while one of its commands waits for the answer to a query. It relocks to continue.
+    /// Whether the transaction has released its shard locks while one of its commands waits for the answer to a query. It relocks
+    /// to continue.
     pub is_unlocked: bool,
-    /// Whether other work ran since it started, so that its writes must be rechecked.
+    /// Whether the transaction has released its locks at any point. If so, the node may have become a read-only replica in the
+    /// meantime, so each remaining write checks the role again.
     pub interrupted: bool,
-    /// The Unix time in milliseconds that all its commands see.
+    /// The Unix time in milliseconds at which the transaction began executing. All its commands use it as the current time.
     pub began_ms: u64,
     /// The value of `cluster-confine-scripts` that EXEC used to choose the shards.
     pub(crate) confines_scripts: bool,
-    /// The user captured at EXEC. Only the transaction itself can change it.
+    /// The ACL user as of EXEC. Later ACL changes affect it only if the transaction itself makes them.
     pub user: Option<Arc<User>>,
-    /// The conditions that rejected writes at EXEC. They also apply to its scripts.
+    /// The results of the write checks made at EXEC. Scripts in the transaction use the same results.
     pub write_checks: WriteChecks,
     /// The EXEC command name exactly as the client sent it, for MONITOR.
     pub exec_name: Option<Vec<u8>>,
-    /// What it has logged so far, while it executes.
+    /// The writes that the transaction has logged so far. They are committed as one atomic unit.
     pub unit: Unit,
-    /// Its stores, while it is suspended.
+    /// The stores of the locked shards, which are kept here while the transaction is suspended.
     pub(crate) stores: Withdrawn,
-    /// Replies to its next commands, which the bus core has executed together with an earlier one.
+    /// The replies to upcoming commands that the bus core has already executed, in one batch with an earlier command.
     replies: VecDeque<Vec<u8>>,
-    /// Published messages that must not appear inside the EXEC reply.
+    /// Push messages that arrived for the client during EXEC. They are sent afterwards, to keep them out of the EXEC reply.
     pub messages: Vec<u8>,
 }
 
 impl Transaction {
-    /// Queues a command with these effective flags, unless the transaction would exceed `limit` bytes.
+    /// Queues a command, and merges `flags` into the transaction's flags. Fails if the transaction would exceed `limit` bytes.
     #[inline]
     pub fn push(&mut self, command: &'static Command, args: &[&[u8]], flags: u32, limit: usize) -> Result<(), Error> {
         self.bytes += args.iter().map(|arg| arg.len() + 24).sum::<usize>();
         if self.bytes > limit {
             return Err(Error::new("ERR transaction exceeds client-query-buffer-limit"));
         }
-        // The transaction has STALE or LOADING only if every command has that flag. It has any other flag if one command does.
-        const ALLOWS: u32 = flag::STALE | flag::LOADING;
-        let before = if self.commands.is_empty() { ALLOWS } else { self.flags };
-        self.flags = (before | flags) & !ALLOWS | before & flags & ALLOWS;
+        // STALE and LOADING are set only if every queued command has them. Other flags are set if any queued command has them.
+        const PERMISSIVE_FLAGS: u32 = flag::STALE | flag::LOADING;
+        let before = if self.commands.is_empty() { PERMISSIVE_FLAGS } else { self.flags };
+        self.flags = (before | flags) & !PERMISSIVE_FLAGS | before & flags & PERMISSIVE_FLAGS;
         self.commands.push(command, args);
         Ok(())
     }
@@ -166,6 +168,6 @@ pub struct Watch {
     pub db: Db,
     /// The key.
     pub key: Box<[u8]>,
-    /// Its version when it was watched, counted from 1.
+    /// The key's version at the time of WATCH. Versions start at 1.
     pub version: u64,
 }

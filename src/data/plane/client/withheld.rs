@@ -1,4 +1,5 @@
-//! A client's replies that await confirmation, and those queued after them.
+//! Withholds a client's replies until their `ack-policy` is confirmed (by an fsync or by replicas). Later replies queue behind
+//! them.
 
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
 use crate::resp::frame::first_length;
@@ -10,17 +11,17 @@ use std::collections::VecDeque;
 pub struct Guard {
     /// The required acknowledgements.
     pub policy: AckPolicy,
-    /// Whether its command may have written.
+    /// Whether the command that produced the reply may have written data.
     pub is_write: bool,
 }
 
 /// Replies that are released together.
 #[derive(Default)]
-struct Parcel {
+struct ReplyGroup {
     bytes: Vec<u8>,
-    /// The offsets of guarded replies.
+    /// The replies that need confirmation: the offset of each in `bytes`, and its guard.
     guards: Vec<(usize, Guard)>,
-    /// The pending confirmation, or `None` if only earlier parcels delay this one.
+    /// The ID of the pending confirmation request, or `None` if this group waits only for earlier groups.
     ticket: Option<u64>,
 }
 
@@ -28,8 +29,8 @@ struct Parcel {
 #[derive(Default)]
 pub struct Withheld {
     /// Replies with no confirmation request yet.
-    open: Parcel,
-    sealed: VecDeque<Parcel>,
+    open: ReplyGroup,
+    sealed: VecDeque<ReplyGroup>,
     sealed_bytes: usize,
 }
 
@@ -44,12 +45,12 @@ impl Withheld {
         self.bytes() == 0 && self.open.guards.is_empty()
     }
 
-    /// Marks the next reply as needing confirmation. `made` is the size of the earlier replies not yet passed to
-    /// [`add`](Self::add).
-    pub fn guard(&mut self, made: usize, guard: Guard) {
-        const USUAL_PIPELINE: usize = 16;
-        self.open.guards.reserve(if self.open.guards.is_empty() { USUAL_PIPELINE } else { 0 });
-        self.open.guards.push((self.open.bytes.len() + made, guard));
+    /// Marks the next reply as needing confirmation. `preceding_bytes` is the size of the earlier replies that have not been
+    /// passed to [`add`](Self::add) yet.
+    pub fn guard(&mut self, preceding_bytes: usize, guard: Guard) {
+        const TYPICAL_PIPELINE_DEPTH: usize = 16;
+        self.open.guards.reserve(if self.open.guards.is_empty() { TYPICAL_PIPELINE_DEPTH } else { 0 });
+        self.open.guards.push((self.open.bytes.len() + preceding_bytes, guard));
     }
 
     /// Removes the last guard.
@@ -62,51 +63,51 @@ impl Withheld {
         self.open.bytes.extend_from_slice(bytes);
     }
 
-    /// Groups the replies added so far, which must be complete, into one parcel. `ask` requests confirmation under a policy and
-    /// returns a ticket that identifies the request. Error replies need no confirmation.
-    pub fn seal(&mut self, ask: impl FnOnce(AckPolicy) -> u64) {
+    /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
+    /// `request_confirmation` with their combined policy to get a ticket (a request ID). Error replies need no confirmation.
+    pub fn seal(&mut self, request_confirmation: impl FnOnce(AckPolicy) -> u64) {
         if self.open.bytes.is_empty() {
             return;
         }
-        let Parcel { bytes, mut guards, .. } = std::mem::take(&mut self.open);
+        let ReplyGroup { bytes, mut guards, .. } = std::mem::take(&mut self.open);
         guards.retain_mut(|(at, guard)| {
             while bytes.get(*at) == Some(&b'>') {
                 *at += first_length(&bytes[*at..]);
             }
             if *at >= bytes.len() {
-                // The guarded command is still in flight, so keep the guard for the next parcel.
+                // The guarded command is still in flight, so keep the guard for the next group.
                 self.guard(0, *guard);
             }
             bytes.get(*at).is_some_and(|kind| *kind != b'-')
         });
-        let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(ask);
+        let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(request_confirmation);
         self.sealed_bytes += bytes.len();
-        self.sealed.push_back(Parcel { bytes, guards, ticket });
+        self.sealed.push_back(ReplyGroup { bytes, guards, ticket });
     }
 
     /// Applies a confirmation result. Returns the number of replies replaced by errors.
     pub fn settle(&mut self, ticket: u64, verdict: Result<(), Shortfall>) -> usize {
-        let Some(parcel) = self.sealed.iter_mut().find(|parcel| parcel.ticket == Some(ticket)) else { return 0 };
-        parcel.ticket = None;
+        let Some(group) = self.sealed.iter_mut().find(|group| group.ticket == Some(ticket)) else { return 0 };
+        group.ticket = None;
         let Err(shortfall) = verdict else { return 0 };
-        let (made, mut next) = (std::mem::take(&mut parcel.bytes), 0);
-        let mut reply = Reply::new(&mut parcel.bytes, Proto::Resp2);
-        for (at, guard) in &parcel.guards {
-            let Some(before) = made.get(next..*at) else { continue };
+        let (original, mut next) = (std::mem::take(&mut group.bytes), 0);
+        let mut reply = Reply::new(&mut group.bytes, Proto::Resp2);
+        for (at, guard) in &group.guards {
+            let Some(before) = original.get(next..*at) else { continue };
             let what = if guard.is_write { "The write was made here" } else { "The value was read here" };
             reply.raw(before);
             reply.error(&Error::new(format!("UNCONFIRMED {what} but is not confirmed: {shortfall}")));
-            next = at + first_length(&made[*at..]);
+            next = at + first_length(&original[*at..]);
         }
-        reply.raw(&made[next..]);
-        self.sealed_bytes = self.sealed_bytes + parcel.bytes.len() - made.len();
-        parcel.guards.len()
+        reply.raw(&original[next..]);
+        self.sealed_bytes = self.sealed_bytes + group.bytes.len() - original.len();
+        group.guards.len()
     }
 
-    /// Takes the next releasable replies.
+    /// Removes and returns the oldest sealed group of replies, unless it still awaits confirmation.
     pub fn release(&mut self) -> Option<Vec<u8>> {
-        let parcel = self.sealed.pop_front_if(|parcel| parcel.ticket.is_none())?;
-        self.sealed_bytes -= parcel.bytes.len();
-        Some(parcel.bytes)
+        let group = self.sealed.pop_front_if(|group| group.ticket.is_none())?;
+        self.sealed_bytes -= group.bytes.len();
+        Some(group.bytes)
     }
 }
