@@ -1,4 +1,4 @@
-//! Routes messages and the end of a turn to the subsystems.
+//! Dispatches incoming messages to the subsystems, and runs their end-of-turn work.
 
 use crate::base::ids::CoreId;
 use crate::contract::settings::Settings;
@@ -17,8 +17,8 @@ impl Plane {
     /// Sets the mesh timestamp of the next message or client input.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.cross_core.stamp = stamp;
-        // Advance the log only to the previous timestamp: everything this event depends on is older, and a round with
-        // the same timestamp may still arrive.
+        // Advance the log only to `stamp - 1`, because a round with the same timestamp may still arrive. This is far enough:
+        // everything that the message or input depends on has an older timestamp.
         self.replication.log.pass(stamp.saturating_sub(1));
     }
 
@@ -54,7 +54,7 @@ impl Plane {
             ) if self.cross_core.lock.is_locked() => {
                 self.cross_core.stall(from, Message::Notice(notice));
             }
-            Message::Notice(Notice::BusyScript(news)) => self.handle_script_status(from, news, bump),
+            Message::Notice(Notice::BusyScript(status)) => self.handle_script_status(from, status, bump),
             Message::Notice(Notice::Readers(size)) => {
                 self.push.invalidations.set_table_size(CoreId(from.0 as u8), size)
             }
@@ -118,19 +118,21 @@ impl Plane {
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
-            Notice::Evicted(made) => self.on_evicted(made),
+            Notice::Evicted(has_helped) => self.on_evicted(has_helped),
             Notice::ReleaseLocks(query) => self.release_locks(query),
             Notice::ChangesRole(query) => self.change_role_within(query),
             Notice::EvictClients => self.evict_clients(),
             Notice::MakePart(number) => self.replication.snapshots.request(number),
             Notice::EndSnapshot(number) => self.replication.snapshots.abandon(self.stores.home_mut(), number),
-            Notice::Invalidate(what) => self.with_tracking(|tracking, to| tracking.invalidate(to, &what)),
+            Notice::Invalidate(invalidation) => {
+                self.with_tracking(|tracking, to| tracking.invalidate(to, &invalidation))
+            }
             Notice::Redirected { from, to, keys } => {
                 self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
-            // `message` handles the notices in the next arm, and `WasStopped`. The other ignored ones are for the driver or the
-            // bus core.
+            // `Plane::message` handles `WasStopped` and the four notices in this arm. The other notices that are ignored below
+            // are meant for the driver or the bus core.
             Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::Evict | Notice::BusyScript(_) => {}
             Notice::Load(_)
             | Notice::Confirm(..)
@@ -177,7 +179,8 @@ impl Plane {
         self.has_ready() || unblocked || locks || self.has_runnable_waiters() || self.is_drained()
     }
 
-    /// Serves keys signaled outside client commands, then resumes unblocked clients and shard lock waiters.
+    /// Serves the blocked commands whose keys became ready outside a client command. Then resumes the unblocked clients and the
+    /// work that was waiting for the shard lock.
     pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
         self.serve_ready(bump);
         for key in self.cross_core.wakeups.take_parked() {
@@ -190,7 +193,8 @@ impl Plane {
         self.answer_if_drained(bump);
     }
 
-    /// Moves this turn's pending messages to the output. Returns whether they need an ordered flush.
+    /// Moves this turn's pending messages to the outbox queue. Returns whether they need an ordered flush of the mesh, which all
+    /// cores receive in the same order relative to other ordered flushes.
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
         self.flush_invalidations();

@@ -1,4 +1,4 @@
-//! Builds the execution context for keyed command handlers.
+//! Builds the execution context for the handlers of commands that access keys.
 
 use super::Plane;
 use super::request::Command;
@@ -131,7 +131,8 @@ impl Plane {
         HandlerContext { stores, effects, settings, hasher: options.hasher }.run(handler, args, call, out)
     }
 
-    /// Counts and times commands of client `at`, and logs one that was slow.
+    /// Records the call counts and durations of `requests`, which client `at` has just run. A command can enter the slow log only
+    /// if it was timed alone.
     #[inline]
     pub(crate) fn record_time(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
         if requests.is_empty() {
@@ -147,10 +148,11 @@ impl Plane {
         }
     }
 
-    /// Samples and counts the commands executed since the clock was last read. Returns the elapsed nanoseconds.
-    pub(crate) fn count(&mut self, of: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
+    /// Records the commands executed since the clock was last read, in the statistics and in the load sampler. Returns the
+    /// elapsed nanoseconds.
+    pub(crate) fn count(&mut self, client: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
         if self.options.cores > 1 {
-            self.stats.sampler.note(|| Some(self.clients.at(of?)?.reference), requests);
+            self.stats.sampler.note(|| Some(self.clients.at(client?)?.reference), requests);
         }
         self.stats.count_all(requests, |it| (it.command.map(Command::id), it.outcome.get()), &mut self.now)
     }

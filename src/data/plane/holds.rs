@@ -1,7 +1,8 @@
-//! The reasons for which a core delays its clients' commands, or takes them off the fast path.
+//! A *hold* is a condition under which a core delays its clients' commands, or takes them off the fast path.
 //!
-//! To add one, add a [`Reason`], and call `Plane::hold` where it starts and `Plane::lift` where it ends. Dispatch, expiry,
-//! eviction and the resumption of clients look only at its [`Scope`]. If it delays commands, also name it in [`board::CAUSES`].
+//! To add a kind of hold, add a [`Reason`]. Call `Plane::hold` when the condition starts and `Plane::lift` when it ends.
+//! Dispatch, expiry, eviction and the resumption of clients depend only on the hold's [`Scope`]. If the hold delays commands,
+//! also list its reason in [`board::CAUSES`].
 
 pub mod board;
 
@@ -41,13 +42,14 @@ pub enum Reason {
     Monitor,
     /// A script has exceeded `busy-reply-threshold`.
     BusyScript,
-    /// A blocked command has keys here and on other cores.
+    /// A blocked command has keys both on this core and on other cores.
     MultiCoreWaiter,
     /// `ack-policy` or `read-policy` delays replies.
     Confirmation,
 }
 
-/// Which commands a hold delays. All but the last three are *pauses*, which also stop expiry and eviction.
+/// The commands that a hold delays. `Input`, `Commands`, `Writes` and `SlotWrites` are *pauses*: they also stop expiry and,
+/// except for `SlotWrites`, eviction.
 #[derive(Clone, Debug)]
 pub enum Scope {
     /// All input, before it is validated.
@@ -67,14 +69,14 @@ pub enum Scope {
     Check,
 }
 
-/// One reason to hold commands.
+/// An active hold.
 #[derive(Clone, Debug)]
 pub struct Hold {
     /// Why the commands are held.
     pub reason: Reason,
     /// The commands that are held.
     pub scope: Scope,
-    /// The monotonic time in milliseconds at which it expires.
+    /// The monotonic time in milliseconds at which the hold expires, or `u64::MAX` if it never does.
     pub until: u64,
 }
 
@@ -112,7 +114,7 @@ impl Holds {
         self.get(reason).is_some()
     }
 
-    /// Returns whether commands may take the fast path.
+    /// Returns whether no hold is active, so that commands may take the fast path.
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -124,7 +126,7 @@ impl Holds {
         self.0.iter().all(|hold| hold.reason == reason)
     }
 
-    /// Returns a hold that has expired.
+    /// Returns the reason of an expired hold, if there is one.
     pub fn expired(&self, now_ms: u64) -> Option<Reason> {
         self.0.iter().find(|hold| hold.until <= now_ms).map(|hold| hold.reason)
     }
@@ -146,7 +148,7 @@ impl Holds {
         self.any(|scope| matches!(scope, Scope::SlotWrites(slots) if slot.is_none_or(|slot| slots.has(slot))))
     }
 
-    /// Returns whether writes are paused whatever their slot.
+    /// Returns whether writes to all slots are paused.
     #[inline]
     pub fn pauses_all_writes(&self) -> bool {
         self.any(|scope| matches!(scope, Scope::Input | Scope::Commands | Scope::Writes))
@@ -173,7 +175,7 @@ impl Holds {
         self.0.iter().any(|hold| test(&hold.scope))
     }
 
-    /// Returns the pauses that apply to the whole node, in the order in which INFO prefers them.
+    /// Returns the pauses that apply to the whole node, in order of precedence. INFO reports the first one.
     pub fn node_pauses(&self) -> impl Iterator<Item = Hold> {
         let reasons = [Reason::ClientPause, Reason::Failover, Reason::SlotMigration];
         reasons.into_iter().filter_map(|reason| self.get(reason).cloned())

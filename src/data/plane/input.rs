@@ -30,7 +30,7 @@ struct Batch {
     spans: Args,
     /// Where each command begins in the input.
     starts: [usize; BATCH],
-    /// Each command's end offset in the input and in `spans`.
+    /// For each command: its end offset in the input, and the end index of its arguments in `spans`.
     ends: [(usize, usize); BATCH],
     count: usize,
     /// The input offset at which parsing stopped.
@@ -40,12 +40,12 @@ struct Batch {
 }
 
 impl Batch {
-    /// Returns the bytes and argument spans of each command from index `first`.
+    /// Returns the bytes and argument spans of each command, starting with the command at index `first`.
     #[inline(always)]
     fn texts<'a>(&'a self, first: usize, input: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [Span])> {
         let mut next = first.checked_sub(1).map_or(0, |before| self.ends[before].1);
-        let places = self.starts[first..].iter().zip(&self.ends[first..]);
-        places.map(move |(start, (end, last))| {
+        let bounds = self.starts[first..].iter().zip(&self.ends[first..]);
+        bounds.map(move |(start, (end, last))| {
             (&input[*start..*end], &self.spans[std::mem::replace(&mut next, *last)..*last])
         })
     }
@@ -62,10 +62,10 @@ impl Batch {
     ) {
         let authenticated = session.login.authenticated;
         let limits = Limits::new(settings.proto_max_bulk_len, authenticated);
-        let most = if authenticated { BATCH } else { 1 };
+        let max_commands = if authenticated { BATCH } else { 1 };
         (self.count, self.position) = (0, *used);
         self.spans.clear();
-        while self.count < most && self.position < input.len() {
+        while self.count < max_commands && self.position < input.len() {
             self.starts[self.count] = self.position;
             match parse::parse(&input[self.position..], state, &limits, &mut self.spans) {
                 Parsed::Command { consumed } => {
@@ -101,15 +101,15 @@ pub struct Input {
     /// The serial number of the most recently connected client.
     pub last_serial: u64,
     /// Unix time in milliseconds of the last warning about an HTTP request.
-    warned_of_http: u64,
+    last_http_warning_ms: u64,
 }
 
 impl Input {
     /// Detects an HTTP request, which indicates cross-protocol scripting. Warns at most once a minute.
     pub(super) fn detect_http(&mut self, name: &[u8], now_ms: u64) -> bool {
         let is_http = name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:");
-        if is_http && now_ms.saturating_sub(self.warned_of_http) > 60_000 {
-            self.warned_of_http = now_ms;
+        if is_http && now_ms.saturating_sub(self.last_http_warning_ms) > 60_000 {
+            self.last_http_warning_ms = now_ms;
             log::warn!(
                 "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands to Redis. \
                  This is likely due to an attacker attempting to use Cross Protocol Scripting to compromise your Redis \
@@ -154,7 +154,8 @@ impl Plane {
         }
     }
 
-    /// Returns whether enough of a long argument is outstanding to justify receiving directly into its buffer.
+    /// Returns whether the client is sending a long argument, and so many of its bytes are still missing that the driver should
+    /// receive them directly into the argument's buffer.
     pub fn awaits_long_argument(&self, client: ClientRef) -> bool {
         self.clients
             .get(client)
@@ -162,13 +163,13 @@ impl Plane {
             .is_some_and(|long| long.missing() >= Threshold::LandedFrom.get())
     }
 
-    /// Lends the buffer of an incomplete long argument to the driver, with the number of bytes it can take.
+    /// Hands the buffer of an incomplete long argument to the driver. Also returns the number of bytes to receive into it.
     pub fn lend_long_argument(&mut self, client: ClientRef) -> Option<(Vec<u8>, usize)> {
         let long = self.clients.get_mut(client)?.long_argument.as_mut()?;
         (long.missing() > 0).then(|| long.lend())
     }
 
-    /// Takes back a long argument's buffer. `tail` holds the bytes received beyond it.
+    /// Takes a long argument's buffer back from the driver. `tail` holds any further bytes that were received.
     pub fn long_argument_landed(&mut self, client: ClientRef, bytes: Vec<u8>, tail: &[u8], bump: &Bump) {
         let open = self.clients.get_mut(client).filter(|client| !client.session.closing);
         if let Some(long) = open.and_then(|client| client.long_argument.as_mut()) {
@@ -254,8 +255,8 @@ impl Plane {
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        // Reading resumes once a client has been blocked for two ticks (see `read_while_blocked`). A pipeline of
-        // briefly blocking commands therefore stays under backpressure.
+        // Backpressure ends once a client has been blocked for two ticks, so that a disconnect is detected (see
+        // `read_while_blocked`). A pipeline of commands that block only briefly stays under backpressure.
         let waiting = client.stall.is_some() && client.reading.blocked_ticks < 2;
         if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
@@ -271,7 +272,7 @@ impl Plane {
         }
     }
 
-    /// Executes commands of `input`. Returns how many bytes it used, or `None` when the client is gone.
+    /// Executes the commands in `input`. Returns the number of bytes consumed, or `None` if the client no longer exists.
     fn run(&mut self, at: ClientSlot, input: &[u8], state: &mut ParseState, bump: &Bump) -> Option<usize> {
         self.clients[at].reading.bytes = input.len();
         let mut used = 0;
@@ -306,7 +307,7 @@ impl Plane {
         result
     }
 
-    /// Like [`run`](Self::run), when the first command has a long argument.
+    /// Like [`run`](Self::run), for input whose first command has a long argument that was received into a separate buffer.
     #[cold]
     fn run_long(
         &mut self,
@@ -403,7 +404,8 @@ impl Plane {
         local
     }
 
-    /// Executes a batch until the client stalls or closes. Quick commands are timed together, others individually.
+    /// Executes a batch until the client stalls or closes. Consecutive quick commands are timed together, and other commands
+    /// individually. `Break` carries the value for `run` to return.
     #[inline(always)]
     fn dispatch_batch(
         &mut self,

@@ -1,5 +1,5 @@
-//! Sans-I/O outbound connections for the [`proxy`](super::proxy) and [`MIGRATE`](super::cross_core::migrate). The
-//! driver executes their [`Order`]s and reports events here.
+//! *Links* are the outbound connections of the [`proxy`](super::proxy) and [`MIGRATE`](super::cross_core::migrate). The plane
+//! does no I/O on them: the driver executes each [`Order`], and reports socket events through the methods in this module.
 
 use super::Plane;
 use bumpalo::Bump;
@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 pub struct LinkId(pub(super) u64);
 
 impl LinkId {
-    /// Set in the IDs of MIGRATE links.
+    /// The bit that is set in the IDs of MIGRATE links, and clear in the IDs of proxy links.
     pub(super) const OF_MIGRATE: u64 = 1 << 63;
 
-    fn is_of_migrate(self) -> bool {
+    fn is_migrate_link(self) -> bool {
         self.0 & LinkId::OF_MIGRATE != 0
     }
 }
@@ -23,7 +23,7 @@ impl LinkId {
 pub enum Order {
     /// Connect to the address.
     Dial(LinkId, SocketAddr),
-    /// Send [`Plane::take_link_output`] once the socket is idle.
+    /// Send the bytes from [`Plane::take_link_output`] once the socket is idle.
     Send(LinkId),
     /// Close the socket.
     Close(LinkId),
@@ -50,7 +50,7 @@ impl Plane {
 
     /// Takes the bytes that are ready to send.
     pub fn take_link_output(&mut self, link: LinkId) -> Vec<u8> {
-        if link.is_of_migrate() {
+        if link.is_migrate_link() {
             let (hasher, now) = (self.options.hasher, self.now.unix_ms);
             let take = |plane: &mut Plane| {
                 plane.cross_core.migrations.take_output(link, &mut plane.stores, hasher, &plane.settings, now)
@@ -66,14 +66,14 @@ impl Plane {
 
     /// Handles an established link: the socket has accepted data and any TLS handshake is complete.
     pub fn link_connected(&mut self, link: LinkId) {
-        if link.is_of_migrate() {
+        if link.is_migrate_link() {
             self.cross_core.migrations.connected(link);
         }
     }
 
     /// Handles bytes received on a link.
     pub fn link_received(&mut self, link: LinkId, bytes: &[u8], bump: &Bump) {
-        match link.is_of_migrate() {
+        match link.is_migrate_link() {
             true => _ = self.drive_migrations(bump, |migrations, now| migrations.received(link, bytes, now)),
             false => self.drive_proxy(bump, |relay| relay.received(link, bytes)),
         }
@@ -81,7 +81,7 @@ impl Plane {
 
     /// Handles a disconnect or a failed connection attempt.
     pub fn link_lost(&mut self, link: LinkId, bump: &Bump) {
-        match link.is_of_migrate() {
+        match link.is_migrate_link() {
             true => _ = self.drive_migrations(bump, |migrations, now| migrations.link_lost(link, now)),
             false => self.drive_proxy(bump, |relay| relay.link_lost(link)),
         }

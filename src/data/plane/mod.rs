@@ -109,13 +109,13 @@ pub struct PlaneOptions {
     pub cores: usize,
     /// The assignment of slots to cores.
     pub owners: OwnerMap,
-    /// The process's key hash.
+    /// The process-wide key hasher.
     pub hasher: KeyHasher,
     /// Returns monotonic time in nanoseconds.
     pub clock: fn() -> u64,
     /// The random number generator's seed.
     pub seed: u64,
-    /// Unix time in microseconds.
+    /// Returns Unix time in microseconds.
     pub wall_clock: fn() -> u64,
     /// Returns the calling thread's CPU time in nanoseconds.
     pub cpu_clock: fn() -> u64,
@@ -137,9 +137,9 @@ pub struct Plane {
     topology: Arc<Topology>,
     /// The core that serves each slot, derived from `topology`.
     routes: Routes,
-    /// All commands.
+    /// The command table.
     registry: &'static Registry,
-    /// This core's store and those granted to it.
+    /// This core's store, and the stores of the other shards that this core has locked.
     stores: Stores,
     /// Clients of this core.
     pub clients: Clients,
@@ -156,7 +156,7 @@ pub struct Plane {
     pub outbox: Outbox,
     /// ACL users and the ACL log.
     pub access: Access,
-    /// Cross-core work.
+    /// The state of hops, shard locks, queries and blocked commands.
     pub cross_core: CrossCore,
     /// Scripts and functions.
     scripts: Scripts,
@@ -168,7 +168,7 @@ pub struct Plane {
     proxy: proxy::Proxy,
     /// Subscribers, monitors, and clients that track keys.
     pub push: Push,
-    /// Connections that move to other cores.
+    /// Connections that are being moved to other cores.
     pub relocations: reassign::relocation::Relocations,
     /// Memory limits.
     pub memory: MemoryLimits,
@@ -227,7 +227,7 @@ impl Plane {
         self.options.core
     }
 
-    /// Reads the clocks after work that was not timed.
+    /// Updates `now` without attributing the elapsed time to any command.
     pub fn read_clocks(&mut self) {
         self.stats.lap(&mut self.now);
     }
@@ -265,7 +265,7 @@ impl Plane {
         self.clients[at].session.proto
     }
 
-    /// Returns whether commands need no checks but those for [`Reason::Confirmation`].
+    /// Returns whether commands may skip the checks for holds: no hold is active, except possibly [`Reason::Confirmation`].
     #[inline(always)]
     fn may_skip_checks(&self) -> bool {
         self.holds.is_empty_except(Reason::Confirmation)
@@ -276,14 +276,14 @@ impl Plane {
         self.hold_until(reason, scope, u64::MAX);
     }
 
-    /// Like `hold`, but expires at a monotonic time in milliseconds.
+    /// Like `hold`, but the hold expires at `until`, a monotonic time in milliseconds.
     fn hold_until(&mut self, reason: Reason, scope: Scope, until: u64) {
         self.holds.insert(Hold { reason, scope, until });
         self.publish_holds();
         self.sync_store();
     }
 
-    /// Ends a hold. Its clients resume at the end of the turn.
+    /// Removes a hold. The clients that it delayed resume at the end of the turn.
     #[inline]
     fn lift(&mut self, reason: Reason) {
         if self.holds.remove(reason) {
@@ -333,13 +333,14 @@ impl Plane {
         }
     }
 
-    /// Panics if the subsystems disagree. The order checker calls this after every turn, and debug builds on every tick.
+    /// Panics if the state of the subsystems is inconsistent. The order checker (`order_tests.rs`) calls this after every turn,
+    /// and debug builds call it on every tick.
     pub fn check_invariants(&mut self) {
         #[cfg(debug_assertions)]
         self.stores.iter_mut().for_each(|(_, store)| store.check_invariants());
         let (core, work) = (self.core(), &self.cross_core);
         work.lock.check_invariants(core.into(), self.stores.at(core).is_some() || self.stores.is_home_withdrawn());
-        assert!(!self.replication.log.is_in_unit(), "suspended work takes its log unit with it");
+        assert!(!self.replication.log.is_in_unit(), "suspended work must not leave a log unit open");
         work.blocked.check_invariants(&self.clients);
         work.round.check_invariants(&self.outbox);
         work.queries.check_invariants(&self.clients);

@@ -1,5 +1,5 @@
-//! The order checker. Clients send random pipelines, disconnect and pause writes while slots move between cores. Some
-//! serial order must explain their replies and the final data.
+//! The order checker. Clients send random pipelines, disconnect and pause writes while slots move between cores. The test passes
+//! if some serial order of the commands produces the same replies and the same final data.
 
 mod messages;
 mod model;
@@ -22,23 +22,23 @@ struct Client {
     /// The index of the first unanswered event. `reply` holds the replies received for it so far.
     answered: usize,
     reply: Vec<String>,
-    has_left: bool,
+    is_disconnected: bool,
 }
 
 impl Client {
     fn new(connection: Connection) -> Client {
-        Client { connection, events: Vec::new(), answered: 0, reply: Vec::new(), has_left: false }
+        Client { connection, events: Vec::new(), answered: 0, reply: Vec::new(), is_disconnected: false }
     }
 
-    fn send(&mut self, node: &mut Node, now: u64, ops: Vec<Op>, leaves: bool) {
+    fn send(&mut self, node: &mut Node, now: u64, ops: Vec<Op>, disconnects: bool) {
         let bytes = ops.iter().flat_map(Op::commands).flat_map(|line| encode(&line)).collect();
-        node.post(self.connection, bytes, leaves);
+        node.post(self.connection, bytes, disconnects);
         self.events.extend(ops.into_iter().map(|op| Event { op, sent: now, done: u64::MAX, reply: None }));
-        self.has_left = leaves;
+        self.is_disconnected = disconnects;
     }
 
     /// Returns whether the client may be blocked on a key. If so, its later commands run only if it stays connected.
-    fn may_wait(&self) -> bool {
+    fn may_block(&self) -> bool {
         self.events[self.answered..].iter().any(|event| matches!(event.op, Op::AwaitAny(_) | Op::AwaitMove(..)))
     }
 
@@ -58,9 +58,9 @@ impl Client {
     }
 }
 
-struct Chance(Xoshiro256PlusPlus);
+struct Generator(Xoshiro256PlusPlus);
 
-impl Chance {
+impl Generator {
     fn below(&mut self, bound: usize) -> usize {
         (self.0.next_u64() % bound as u64) as usize
     }
@@ -91,16 +91,17 @@ impl Chance {
         }
     }
 
-    /// Returns a random pipeline. It has only one step for a `patient` client, which waits for its replies before sending more.
-    fn pipeline(&mut self, leaves: bool, patient: bool) -> Vec<Op> {
+    /// Returns a random pipeline. It has only one step for a `synchronous` client, which waits for its replies before sending
+    /// more.
+    fn pipeline(&mut self, disconnects: bool, synchronous: bool) -> Vec<Op> {
         let mut ops = Vec::new();
-        for _ in 0..1 + if patient { 0 } else { self.below(4) } {
+        for _ in 0..1 + if synchronous { 0 } else { self.below(4) } {
             let (one, other) = self.two(&STRINGS);
             let (list, to) = self.two(&LISTS);
             match self.below(20) {
-                0 if !leaves => ops.push(Op::AwaitAny(LISTS[..1 + self.below(3)].to_vec())),
-                1 if !leaves => ops.push(Op::AwaitAny(vec![list])),
-                2 if !leaves => ops.push(Op::AwaitMove(list, to)),
+                0 if !disconnects => ops.push(Op::AwaitAny(LISTS[..1 + self.below(3)].to_vec())),
+                1 if !disconnects => ops.push(Op::AwaitAny(vec![list])),
+                2 if !disconnects => ops.push(Op::AwaitMove(list, to)),
                 3 => ops.push(Op::Script(one, other, true)),
                 4 => ops.push(Op::Script(one, other, false)),
                 5 => ops.extend([Op::Watch(one), Op::Get(other), Op::Transaction(vec![Op::Incr(one)])]),
@@ -112,9 +113,9 @@ impl Chance {
                 }
                 8 if self.below(3) == 0 => ops.push(Op::Flush),
                 // The job queue pattern: store the job, then push its ID to wake a consumer.
-                9 | 10 if !patient => ops.extend([Op::Set(one, 7), Op::Push(list, 7)]),
-                11 | 12 if !patient => ops.extend([Op::Incr(one), Op::Incr(other)]),
-                13 if !patient => ops.extend([Op::Push(list, 1), Op::Push(to, 2)]),
+                9 | 10 if !synchronous => ops.extend([Op::Set(one, 7), Op::Push(list, 7)]),
+                11 | 12 if !synchronous => ops.extend([Op::Incr(one), Op::Incr(other)]),
+                13 if !synchronous => ops.extend([Op::Push(list, 1), Op::Push(to, 2)]),
                 _ => ops.push(self.simple()),
             }
         }
@@ -122,49 +123,49 @@ impl Chance {
     }
 }
 
-/// Runs one random history. Returns an error if no serial order explains it.
-fn play(seed: u64) -> Result<(), String> {
-    let mut chance = Chance(Xoshiro256PlusPlus::seed_from_u64(seed));
-    let (cores, patient) = (2 + chance.below(7), chance.below(4) == 0);
+/// Runs one random history. Returns an error if no serial order produces the same replies.
+fn check_history(seed: u64) -> Result<(), String> {
+    let mut generator = Generator(Xoshiro256PlusPlus::seed_from_u64(seed));
+    let (cores, synchronous) = (2 + generator.below(7), generator.below(4) == 0);
     let mut node = Node::slow(cores, seed, Settings::default());
     // Disable batch splitting: other clients may run between the parts of a batch with very long replies.
     node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = usize::MAX);
     let mut clients: Vec<Client> =
-        (0..2 + chance.below(3)).map(|_| Client::new(node.connect(chance.below(cores)))).collect();
+        (0..2 + generator.below(3)).map(|_| Client::new(node.connect(generator.below(cores)))).collect();
     // A dedicated client sends the pauses, so that its UNPAUSE is never stuck behind a paused write.
-    clients.push(Client::new(node.connect(chance.below(cores))));
-    let (mut now, mut gone) = (0, Vec::new());
-    for _ in 0..3 + chance.below(7) {
-        let place = chance.below(clients.len() - 1);
+    clients.push(Client::new(node.connect(generator.below(cores))));
+    let (mut now, mut disconnected) = (0, Vec::new());
+    for _ in 0..3 + generator.below(7) {
+        let index = generator.below(clients.len() - 1);
         now += 1;
-        if seed % 2 == 1 && chance.below(2) == 0 {
-            let keys: Vec<Key> = STRINGS.into_iter().chain(LISTS).filter(|_| chance.below(4) == 0).collect();
+        if seed % 2 == 1 && generator.below(2) == 0 {
+            let keys: Vec<Key> = STRINGS.into_iter().chain(LISTS).filter(|_| generator.below(4) == 0).collect();
             node.reassign(&keys);
         }
         if seed % 4 == 2 {
             // Set backpressure on a random subset of cores, because it reaches real cores at different times.
-            node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(chance.below(2) == 0));
+            node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(generator.below(2) == 0));
         }
-        if patient && clients[place].is_pending() {
+        if synchronous && clients[index].is_pending() {
             continue;
         }
-        match chance.below(12) {
+        match generator.below(12) {
             0 | 1 => {
-                let op = if chance.below(2) == 0 { Op::Pause } else { Op::Unpause };
+                let op = if generator.below(2) == 0 { Op::Pause } else { Op::Unpause };
                 clients.last_mut().expect("a client").send(&mut node, now, vec![op], false);
             }
             number => {
-                let leaves = number == 2 && !clients[place].may_wait();
-                let ops = chance.pipeline(leaves, patient);
-                clients[place].send(&mut node, now, ops, leaves);
-                if leaves {
+                let disconnects = number == 2 && !clients[index].may_block();
+                let ops = generator.pipeline(disconnects, synchronous);
+                clients[index].send(&mut node, now, ops, disconnects);
+                if disconnects {
                     // Replace the disconnected client.
-                    let new = Client::new(node.connect(chance.below(cores)));
-                    gone.push(std::mem::replace(&mut clients[place], new));
+                    let new = Client::new(node.connect(generator.below(cores)));
+                    disconnected.push(std::mem::replace(&mut clients[index], new));
                 }
             }
         }
-        for _ in 0..chance.below(4 * cores) {
+        for _ in 0..generator.below(4 * cores) {
             node.turn();
             now += 1;
             clients.iter_mut().for_each(|client| client.read(&mut node, now));
@@ -172,8 +173,8 @@ fn play(seed: u64) -> Result<(), String> {
     }
     node.planes.iter_mut().for_each(|plane| plane.set_aof_backpressure(false));
     node.settle();
-    clients.append(&mut gone);
-    let mut last = Client::new(node.connect(chance.below(cores)));
+    clients.append(&mut disconnected);
+    let mut last = Client::new(node.connect(generator.below(cores)));
     for ops in [vec![Op::Unpause], [STRINGS.map(Op::Get).to_vec(), LISTS.map(Op::Pop).to_vec()].concat()] {
         now += 1;
         last.send(&mut node, now, ops, false);
@@ -182,7 +183,7 @@ fn play(seed: u64) -> Result<(), String> {
         clients.iter_mut().chain([&mut last]).for_each(|client| client.read(&mut node, now));
         clients
             .iter_mut()
-            .filter(|client| client.has_left)
+            .filter(|client| client.is_disconnected)
             .flat_map(|client| &mut client.events)
             .for_each(|event| event.done = event.done.min(now));
     }
@@ -204,9 +205,15 @@ fn multi_core_histories_are_serializable() {
     let range = std::env::var("ORDER_SEEDS").unwrap_or_else(|_| "900-1200".to_owned());
     let (first, last) = range.split_once('-').expect("FIRST-LAST");
     let (first, last): (u64, u64) = (first.parse().expect("a number"), last.parse().expect("a number"));
-    let mut wrong: Vec<String> = (first..last).filter_map(|seed| play(seed).err()).collect();
-    wrong.sort_by_key(String::len);
-    assert!(wrong.is_empty(), "{} of {}:\n{}", wrong.len(), last - first, wrong[..wrong.len().min(3)].join("\n"));
+    let mut failures: Vec<String> = (first..last).filter_map(|seed| check_history(seed).err()).collect();
+    failures.sort_by_key(String::len);
+    assert!(
+        failures.is_empty(),
+        "{} of {}:\n{}",
+        failures.len(),
+        last - first,
+        failures[..failures.len().min(3)].join("\n")
+    );
 }
 
 #[test]
@@ -231,7 +238,7 @@ fn a_wake_up_on_several_cores_does_not_split_a_round() {
 }
 
 #[test]
-fn a_lock_does_not_pass_a_round_that_waits_for_eviction() {
+fn a_lock_does_not_overtake_a_round_that_waits_for_eviction() {
     use crate::data::plane::holds::{Reason, Scope};
     for seed in 0..6 {
         let mut node = Node::new(2, seed, Settings::default());

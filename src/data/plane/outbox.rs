@@ -1,4 +1,5 @@
-//! A core's outgoing messages. Forwarded commands are batched per core, and only invalidations overtake them.
+//! A core's outgoing messages. Forwarded commands are collected in one batch per destination core. Later messages are sent after
+//! those batches, except for tracking invalidations, which are sent first.
 
 use crate::base::gate::Gate;
 use crate::base::ids::CoreId;
@@ -12,7 +13,7 @@ pub struct Outbox {
     messages: Vec<(ThreadId, Message)>,
     /// Messages that precede all others of the turn.
     first: Vec<(ThreadId, Message)>,
-    /// The open batch for each data core.
+    /// For each data core, the *open* batch: the one that is still collecting commands.
     batches: Vec<Option<Box<HopBatch>>>,
     has_batches: bool,
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
@@ -34,7 +35,7 @@ impl Outbox {
         self.batches.resize_with(cores, || None);
     }
 
-    /// Sends a message after the open batches, because it may depend on them.
+    /// Sends all open batches and then `message`, which may depend on the commands in those batches.
     #[inline]
     pub fn send(&mut self, to: impl Into<ThreadId>, message: Message) {
         self.flush_batches();
@@ -108,7 +109,7 @@ impl Outbox {
         }
     }
 
-    /// Takes back a completed batch.
+    /// Records that a batch has returned with all its replies, and keeps it for reuse unless there are enough spare batches.
     #[inline]
     pub fn recycle(&mut self, mut batch: Box<HopBatch>) {
         (self.in_flight, batch.pass) = (self.in_flight - 1, None);
@@ -123,7 +124,8 @@ impl Outbox {
         self.has_batches || self.in_flight > 0
     }
 
-    /// Returns whether a short batch is in flight, whose replies may arrive sooner than this core could sleep and wake.
+    /// Returns whether batches are in flight and the last one sent was short. Its replies may then arrive in less time than this
+    /// core would need to sleep and wake up.
     pub fn awaits_short_hop(&self) -> bool {
         self.in_flight > 0 && self.is_last_short
     }

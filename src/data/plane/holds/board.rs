@@ -7,12 +7,12 @@ use crate::base::limits::MAX_CORES;
 use crate::mesh::shared_stats::SharedStats;
 
 /// Waits that are part of normal operation are reported only once they last this long.
-const NOTABLE_NS: u64 = 1_000_000_000;
+const MIN_REPORTED_WAIT_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Hold(Reason),
-    /// One request has the shard lock.
+    /// The core's shard is locked. Each lock request is timed separately.
     ShardLock,
     /// Replies wait for their writes to be committed.
     Commit,
@@ -67,7 +67,7 @@ pub static CAUSES: [Cause; COUNT] = [
 
 const COUNT: usize = 14;
 
-/// A cause that delays commands now.
+/// A cause that is currently delaying commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveHold {
     /// The cause of the delay.
@@ -78,7 +78,7 @@ pub struct ActiveHold {
     pub cores: usize,
 }
 
-/// For each core and cause, the monotonic start time in nanoseconds, or 0.
+/// For each core and cause, the monotonic time in nanoseconds at which the delay began, or 0 if there is no delay.
 #[derive(Clone)]
 pub struct HoldBoard(SharedStats<COUNT>);
 
@@ -103,13 +103,15 @@ impl HoldBoard {
         });
     }
 
-    /// Publishes since when a core's shard is locked and its replies are withheld, and when it will publish again.
+    /// Publishes a core's waits other than holds. `locked` is when its shard was locked, `withheld` is when its oldest withheld
+    /// replies began to wait, and `next_ns` is when its next tick is due. All are monotonic times in nanoseconds.
     pub fn publish_waits(&self, core: CoreId, locked: Option<u64>, withheld: Option<u64>, now_ns: u64, next_ns: u64) {
-        let notable = |since: Option<u64>| since.filter(|since| since + NOTABLE_NS <= now_ns).unwrap_or(0);
+        let if_reportable =
+            |since: Option<u64>| since.filter(|since| since + MIN_REPORTED_WAIT_NS <= now_ns).unwrap_or(0);
         self.update(core, |source, since| match source {
             Source::Hold(_) => since,
-            Source::ShardLock => notable(locked),
-            Source::Commit => notable(withheld),
+            Source::ShardLock => if_reportable(locked),
+            Source::Commit => if_reportable(withheld),
             Source::Tick => next_ns,
         });
     }
@@ -119,12 +121,12 @@ impl HoldBoard {
         self.0.show(core.index(), std::array::from_fn(|index| since(CAUSES[index].source, row[index])));
     }
 
-    /// Returns the holds of the first `cores` cores.
+    /// Returns the causes that are active on any of the first `cores` cores.
     pub fn active(&self, cores: usize, now_ns: u64) -> Vec<ActiveHold> {
         let rows = Vec::from_iter((0..cores).map(|core| self.0.see(core)));
         let summarize = |(index, cause): (usize, &'static Cause)| {
             let ages = rows.iter().filter(|row| row[index] != 0).map(|row| now_ns.saturating_sub(row[index]));
-            let ages = ages.filter(|age| cause.source != Source::Tick || *age >= NOTABLE_NS);
+            let ages = ages.filter(|age| cause.source != Source::Tick || *age >= MIN_REPORTED_WAIT_NS);
             Some(ActiveHold { cause, age_ms: ages.clone().max()? / 1_000_000, cores: ages.count() })
         };
         CAUSES.iter().enumerate().filter_map(summarize).collect()

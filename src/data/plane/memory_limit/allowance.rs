@@ -1,6 +1,7 @@
-//! The memory that internal caches may keep at `maxmemory`. Anything beyond that is dropped before keys are evicted.
+//! A cache's *allowance* is the memory that it may keep when the node is at `maxmemory`. Cache entries beyond the allowance are
+//! dropped before any key is evicted.
 //!
-//! The caches keep an allowance because an evicting node is always at its limit, so they would otherwise always be empty.
+//! A node that evicts keys is always at its limit, so without an allowance its caches would always be empty.
 
 const MINIMUM: u64 = 1 << 20;
 

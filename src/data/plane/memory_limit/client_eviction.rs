@@ -1,8 +1,9 @@
 //! Client memory accounting and `maxmemory-clients` eviction.
 //!
-//! While that limit or `maxmemory` is set, clients are measured in every turn in which they have I/O, so eviction is immediate.
-//! The limit is node-wide. As in Redis, clients are bucketed by size. The core with the largest bucket evicts first, and on a tie
-//! the higher-numbered one. A core that finds the node over the limit notifies that core.
+//! While `maxmemory-clients` or `maxmemory` is set, a client is measured in every turn in which it has I/O, so eviction is
+//! immediate. `maxmemory-clients` applies to the whole node. As in Redis, clients are grouped into size classes. The core with a
+//! client in the highest class evicts first; on a tie, the higher-numbered core does. Any core that finds the node over the limit
+//! notifies the core that must evict.
 
 use crate::base::ids::{ClientRef, ClientSlot};
 use crate::contract::settings::Settings;
@@ -16,7 +17,7 @@ use crate::data::plane::message::Notice;
 /// Memory usage of this core's clients.
 #[derive(Default)]
 pub struct ClientMemory {
-    /// Whether a limit requires accounting.
+    /// Whether client memory is measured, which is the case if `maxmemory` or `maxmemory-clients` is set.
     is_enabled: bool,
     /// Total bytes at the last measurement.
     total: u64,
@@ -56,7 +57,7 @@ impl ClientMemory {
         }
     }
 
-    /// Turns accounting on if a limit needs it.
+    /// Enables accounting if `maxmemory` or `maxmemory-clients` is set, and disables it otherwise.
     pub fn configure(&mut self, settings: &Settings) {
         self.is_enabled = settings.maxmemory_clients != 0 || settings.maxmemory != 0;
     }
@@ -79,7 +80,7 @@ impl ClientMemory {
         }
     }
 
-    /// Measures those of the `listed` clients that still exist.
+    /// Measures the memory of each client in `listed` that still exists.
     pub fn measure(&mut self, listed: impl IntoIterator<Item = ClientRef>, clients: &mut Clients) {
         for client in listed {
             let Some(client) = clients.get_mut(client) else { continue };
@@ -109,7 +110,7 @@ impl Plane {
         self.clients.get(reference).is_none()
     }
 
-    /// Measures the changed clients, and evicts if over the limit.
+    /// Measures the clients marked as changed, and evicts clients if the node exceeds `maxmemory-clients`.
     #[inline]
     pub fn measure_changed_clients(&mut self) {
         if !self.memory.clients.changed.is_empty() {
@@ -120,7 +121,8 @@ impl Plane {
         }
     }
 
-    /// Closes the largest clients of the node, if they are this core's, until the rest are within `maxmemory-clients`.
+    /// Closes this core's clients, largest first, until the node is within `maxmemory-clients`. If the node's largest client is
+    /// on another core, asks that core to continue instead.
     pub(crate) fn evict_clients(&mut self) {
         let limit = self.settings.maxmemory_clients;
         if limit == 0 {
@@ -134,9 +136,10 @@ impl Plane {
         let mut sizes: Vec<(u64, ClientSlot)> =
             evictable.map(|client| (client.weight.bytes, client.reference.index)).collect();
         sizes.sort_unstable();
-        let rival = |usage: &NodeUsage| usage.of_others().map(|(core, used)| (used.largest_client, core)).max();
+        let largest_elsewhere =
+            |usage: &NodeUsage| usage.of_others().map(|(core, used)| (used.largest_client, core)).max();
         while let (true, Some((bytes, at))) = (self.memory.clients.total() + others.clients > limit, sizes.pop()) {
-            if rival(&self.memory.usage) > Some((class(bytes), self.core())) {
+            if largest_elsewhere(&self.memory.usage) > Some((class(bytes), self.core())) {
                 break;
             }
             log::info!("Evicting client: {}", self.clients[at].describe_for_log(self.now.unix_ms));
@@ -144,7 +147,7 @@ impl Plane {
             self.close(at);
         }
         if self.memory.clients.total() + others.clients > limit
-            && let Some(first @ (1.., core)) = rival(&self.memory.usage)
+            && let Some(first @ (1.., core)) = largest_elsewhere(&self.memory.usage)
             && first > (self.memory.clients.largest(), self.core())
         {
             self.outbox.notify(core, Notice::EvictClients);
@@ -163,16 +166,16 @@ mod tests {
 
     #[test]
     fn tracks_largest_evictable_client() {
-        let mut weights = ClientMemory::default();
+        let mut accounting = ClientMemory::default();
         let (small, large) =
             (MeasuredMemory { bytes: 10, evictable: true }, MeasuredMemory { bytes: 1000, evictable: true });
-        let spared = MeasuredMemory { evictable: false, ..large };
-        weights.replace(MeasuredMemory::default(), small);
-        weights.replace(MeasuredMemory::default(), large);
-        assert_eq!((weights.total, weights.largest()), (1010, class(1000)));
-        weights.replace(large, spared);
-        assert_eq!((weights.total, weights.largest()), (1010, class(10)));
-        weights.replace(small, MeasuredMemory::default());
-        assert_eq!((weights.total, weights.largest()), (1000, 0));
+        let exempt = MeasuredMemory { evictable: false, ..large };
+        accounting.replace(MeasuredMemory::default(), small);
+        accounting.replace(MeasuredMemory::default(), large);
+        assert_eq!((accounting.total, accounting.largest()), (1010, class(1000)));
+        accounting.replace(large, exempt);
+        assert_eq!((accounting.total, accounting.largest()), (1010, class(10)));
+        accounting.replace(small, MeasuredMemory::default());
+        assert_eq!((accounting.total, accounting.largest()), (1000, 0));
     }
 }

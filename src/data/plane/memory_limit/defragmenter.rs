@@ -1,8 +1,9 @@
-//! Decides when a core defragments its store, and how much time that gets.
+//! Decides when a core defragments its store, and how much CPU time it spends on defragmentation.
 //!
-//! A cycle starts at the configured threshold, and takes the configured share of the CPU. If fragmentation pushes the node over
-//! `maxmemory`, a cycle starts even below the threshold. Its CPU share then begins at [`URGENT_EFFORT`] and grows with the
-//! excess, which slows the writes that cause the fragmentation.
+//! A *cycle* consists of *passes* over the arena or the heap, which run in short steps. It starts when fragmentation reaches the
+//! configured threshold, and uses the configured percentage of CPU time, its *effort*. If fragmentation pushes the node over
+//! `maxmemory`, an *urgent* cycle starts even below the threshold. Its effort begins at [`URGENT_EFFORT`] and grows with the
+//! excess memory. This slows down the writes that cause the fragmentation.
 
 use crate::base::heap::{HeapStats, Relocator};
 use crate::contract::settings::{DefragSettings, Settings};
@@ -11,13 +12,13 @@ use crate::mesh::shared_stats::{Counts, SharedStats};
 
 /// The percentage of CPU time spent on defragmentation when the node is above `maxmemory`, or after MEMORY PURGE.
 pub const URGENT_EFFORT: u64 = 75;
-/// The percentage by which fragmentation may exceed `maxmemory` before it is urgent.
+/// Defragmentation becomes urgent once fragmentation pushes the node more than this percentage over `maxmemory`.
 const TOLERATED_PERCENT: u64 = 3;
 /// The minimum duration of a step, which applies on a lightly loaded core. A busy core takes longer steps, in proportion to the
 /// duration of its turns.
 const MIN_STEP_NS: u64 = 20_000;
 const MAX_URGENT_STEP_NS: u64 = 5_000_000;
-/// Bounds a step even if the clock does not advance.
+/// The maximum number of work units in a step. Ends the step even if the clock does not advance.
 const MAX_UNITS_PER_STEP: usize = 4096;
 const MS: u64 = 1_000_000;
 
@@ -52,7 +53,7 @@ impl HeapGauge {
         self.limit.see(0)[0]
     }
 
-    /// Makes every core run a full cycle, whatever the settings.
+    /// Makes every core run a full defragmentation cycle, regardless of the settings.
     pub fn request_purge(&self) {
         self.purges.add(0, 1);
     }
@@ -96,7 +97,7 @@ struct ArenaPass {
 struct HeapPass {
     cursor: HeapCursor,
     relocator: Relocator,
-    /// A pass that moves no more than this is considered ineffective.
+    /// The pass is considered ineffective if it moves no more than this many bytes.
     expected_bytes: u64,
 }
 
@@ -105,13 +106,13 @@ struct Cycle {
     arena: Option<ArenaPass>,
     heap: Option<HeapPass>,
     effort: u64,
-    /// If set, overrides `effort`, and `credit_ns` is ignored.
+    /// The CPU percentage of an urgent or forced cycle. While it is set, `effort` and `credit_ns` are ignored.
     urgent_effort: Option<u64>,
     is_forced: bool,
     credit_ns: i64,
     spent_ns: u64,
     started_at: u64,
-    /// The part of this turn that preceded the last reading of the clock.
+    /// The time that this turn had already taken when the plane last read its clocks. Set by `extend_turn`.
     earlier_ns: u64,
 }
 
@@ -123,19 +124,21 @@ pub struct Defragmenter {
     next_check: u64,
     arena_residue: Residue,
     heap_residue: Residue,
-    /// The heap measurement at the end of the last pass. It is stale, because it does not reflect that pass yet.
+    /// The heap measurement that was current when the last heap pass ended. It does not reflect that pass, so it must not start
+    /// another cycle.
     outdated: HeapStats,
     cycle: Option<Cycle>,
 }
 
-/// Returns the CPU percentage for this much fragmentation, if it reaches the thresholds.
+/// Returns the percentage of CPU time to spend on `fragmented` bytes, or `None` if they are below the configured thresholds.
 fn effort_for(settings: &DefragSettings, fragmented: u64, used: u64) -> Option<u64> {
-    let ([lower, upper], [least, most]) = (settings.thresholds, settings.efforts);
+    let ([lower, upper], [min, max]) = (settings.thresholds, settings.efforts);
     let above = (fragmented * 100 / used.max(1)).checked_sub(lower).filter(|_| fragmented >= settings.ignore_bytes)?;
-    Some((least + above * most.saturating_sub(least) / upper.saturating_sub(lower).max(1)).min(most))
+    Some((min + above * max.saturating_sub(min) / upper.saturating_sub(lower).max(1)).min(max))
 }
 
-/// Returns the CPU percentage if more than `allowed` is fragmented. The clients' share falls with the square of the excess.
+/// Returns the percentage of CPU time for an urgent cycle, or `None` if `fragmented` is within `allowed`. The time left for
+/// clients is inversely proportional to the square of `fragmented / allowed`.
 fn urgent_effort_for(fragmented: u64, allowed: u64) -> Option<u64> {
     (fragmented > allowed).then(|| 100 - ((100 - URGENT_EFFORT) * allowed / fragmented * allowed / fragmented).max(1))
 }
@@ -209,7 +212,8 @@ impl Defragmenter {
         self.cycle.iter_mut().for_each(|cycle| cycle.earlier_ns = busy_ns);
     }
 
-    /// Works for a time in proportion to the turn, which began at `turn_started`. Returns [`wants_time`](Self::wants_time).
+    /// Runs one defragmentation step. Its duration is proportional to the time since `turn_started`. Returns the new value of
+    /// [`wants_time`](Self::wants_time).
     pub fn step(&mut self, store: &mut Store, settings: &Settings, turn_started: u64, clock: fn() -> u64) -> bool {
         let Some(cycle) = &mut self.cycle else { return false };
         let (effort, longest) = match cycle.urgent_effort {

@@ -1,9 +1,11 @@
-//! Enforces the node-wide `maxmemory` on one core, from its own usage and what the others publish ([`usage`](super::usage)).
+//! One core's part in enforcing the node-wide `maxmemory`, based on the [`usage`](super::usage) that each core publishes.
 //!
-//! Above the limit, a core evicts its own keys until another core's are clearly colder. It then asks that core to evict, and
-//! its writes wait for the answer. Writes fail only if the current usage shows no core with evictable keys.
+//! Above the limit, a core evicts its own keys until another core's keys are clearly *colder*: better candidates under the
+//! eviction policy. It then asks that core to evict, and delays its own writes until the answer arrives. Writes fail only if the
+//! latest published usage shows no core with evictable keys.
 //!
-//! The node can exceed the limit by what each core allocates in one turn. A core answers at once, so there is no deadlock.
+//! The node can exceed the limit by what each core allocates in one turn. A core answers an eviction request without waiting for
+//! its own request to be answered, so requests cannot deadlock.
 
 use super::allowance;
 use super::usage::NodeUsage;
@@ -14,18 +16,18 @@ use crate::contract::settings::Settings;
 use crate::data::script::texts::Gauge;
 use crate::data::store::{Rank, Store, Stores};
 
-/// Eviction steps that one write may take. A large value can displace thousands of small keys.
+/// The maximum number of eviction steps for one write. One large value can displace thousands of small keys.
 const MAX_STEPS: usize = 256;
 
 const _: () = assert!(limits::MAX_CORES <= u128::BITS as usize);
 
 /// The node's memory as one core sees it.
 pub struct Memory<'a> {
-    /// The stores that are on this core.
+    /// The stores that this core holds.
     pub stores: &'a mut Stores,
-    /// What the cores have published.
+    /// The memory usage that the cores have published.
     pub usage: &'a mut NodeUsage,
-    /// The limit and the policy.
+    /// The settings, including `maxmemory` and the eviction policy.
     pub settings: &'a Settings,
     /// Bytes used by this core's clients.
     pub clients: u64,
@@ -47,12 +49,12 @@ impl Memory<'_> {
 
     #[inline]
     fn budget(&mut self, core: CoreId) -> u64 {
-        self.settings.maxmemory.saturating_sub(self.others_than(core))
+        self.settings.maxmemory.saturating_sub(self.usage_excluding(core))
     }
 
     /// Returns the bytes that count towards the limit, except for the store of `core`.
     #[inline]
-    fn others_than(&mut self, core: CoreId) -> u64 {
+    fn usage_excluding(&mut self, core: CoreId) -> u64 {
         let others = if core == self.stores.home_core() && !self.stores.has_lent() {
             self.usage.others().bytes()
         } else {
@@ -66,7 +68,7 @@ impl Memory<'_> {
     }
 
     fn excess(&mut self, core: CoreId) -> u64 {
-        let total = self.others_than(core) + self.stores.at(core).map_or(0, |store| store.used_bytes() as u64);
+        let total = self.usage_excluding(core) + self.stores.at(core).map_or(0, |store| store.used_bytes() as u64);
         if self.settings.maxmemory == 0 { 0 } else { total.saturating_sub(self.settings.maxmemory) }
     }
 
@@ -90,8 +92,9 @@ impl Memory<'_> {
                 > 0
     }
 
-    /// Shrinks a store toward `target` bytes, for a bounded number of steps. `rival` is the rank of the coldest other
-    /// core. Returns false if it stopped early, because no key is evictable or that core's keys are clearly colder.
+    /// Shrinks the store of `core` toward `target` bytes, for a bounded number of steps. `rival` is the eviction rank of the
+    /// other core with the coldest keys. Returns false if it stopped early, because no key is evictable or because the other
+    /// core's keys are clearly colder.
     pub fn shrink(&mut self, core: CoreId, target: u64, rival: Option<Rank>) -> bool {
         let Some(store) = self.stores.at(core) else { return true };
         let (policy, samples) = (self.settings.maxmemory_policy, self.settings.maxmemory_samples);
@@ -119,13 +122,14 @@ impl Memory<'_> {
         true
     }
 
-    /// Evicts on behalf of `asker`, slightly more than needed so that it does not ask again soon. Returns false if this
-    /// core advertises evictable keys but cannot evict them, so that asking again is pointless.
-    pub fn donate(&mut self, asker: CoreId, may_evict: bool) -> bool {
+    /// Evicts this core's keys on behalf of `requester`. Frees slightly more than needed, to avoid another request soon after.
+    /// Returns false if this core advertises evictable keys but cannot evict them, in which case asking again is pointless.
+    pub fn donate(&mut self, requester: CoreId, may_evict: bool) -> bool {
         self.usage.look();
-        let (home, rival) = (self.stores.home_core(), self.usage.of(asker).coldest.map(|(rank, _)| rank));
+        let (home, rival) = (self.stores.home_core(), self.usage.of(requester).coldest.map(|(rank, _)| rank));
         if !may_evict {
-            // Eviction is paused here. Return true so that the requester retries: the pause will soon end or apply to it too.
+            // Eviction is paused on this core. Return true so that the requester retries: the pause will soon either end or reach
+            // the requester too.
             return true;
         }
         RarePath::EvictionForOtherCore.reached();
@@ -143,11 +147,11 @@ impl Memory<'_> {
     }
 }
 
-/// One core's eviction progress, and its request to another core.
+/// One core's eviction state, including any outstanding request for another core to evict.
 #[derive(Default)]
 pub struct Evictor {
     is_due: bool,
-    /// The core that should be asked to evict, until the request is sent.
+    /// The core to ask for eviction. Cleared when the request is sent.
     request: Option<CoreId>,
     /// The core whose answer is outstanding.
     awaited: Option<CoreId>,
@@ -172,7 +176,8 @@ impl Evictor {
         self.is_due
     }
 
-    /// Takes one step towards the limit.
+    /// Runs one step of background eviction. Schedules another if the node is still over `maxmemory` and this core can evict
+    /// more.
     pub fn run_background(&mut self, memory: &mut Memory<'_>) {
         let home = memory.stores.home_core();
         self.is_due = self.step(memory, home) && memory.exceeded_budget(home).is_some();
@@ -192,8 +197,8 @@ impl Evictor {
         true
     }
 
-    /// Runs one eviction step. Returns false if this core cannot continue, after requesting eviction from another core
-    /// if possible.
+    /// Runs one eviction step. Returns false if no more can be evicted from the store of `core`. In that case, also requests
+    /// eviction from another core if possible.
     fn step(&mut self, memory: &mut Memory<'_>, core: CoreId) -> bool {
         if memory.evict_scripts(core) {
             return true;
@@ -226,12 +231,12 @@ impl Evictor {
         excess == self.backlog
     }
 
-    /// Takes the core that is to be asked to [`donate`](Memory::donate).
+    /// Takes the unsent eviction request, if any. Returns the core that the caller must ask to [`donate`](Memory::donate).
     pub fn take_request(&mut self) -> Option<CoreId> {
         self.request.take()
     }
 
-    /// Returns whether an answer is outstanding.
+    /// Returns whether this core is waiting for another core to answer an eviction request.
     pub fn is_waiting(&self) -> bool {
         self.awaited.is_some()
     }
@@ -247,7 +252,8 @@ impl Evictor {
         }
     }
 
-    /// Allows asking other cores again, and takes samples so that the published rank is current.
+    /// Forgets which cores failed to evict, so that they can be asked again. Also samples this core's keys, to keep its published
+    /// eviction rank current.
     pub fn tick(&mut self, memory: &mut Memory<'_>) {
         self.exhausted = 0;
         let Settings { maxmemory, maxmemory_policy, maxmemory_samples, .. } = *memory.settings;
@@ -271,7 +277,7 @@ mod tests {
         let shared = SharedState::default();
         for (core, keys) in [(1, 9 << 20), (2, 1 << 20)] {
             let coldest = Some((Rank { warmth: keys, turnover: 0 }, CoreId(core)));
-            NodeUsage::new(&shared, CoreId(core), 3).show(Usage { keys, coldest, ..Usage::default() });
+            NodeUsage::new(&shared, CoreId(core), 3).set_usage(Usage { keys, coldest, ..Usage::default() });
         }
         let settings =
             &Settings { maxmemory: 8 << 20, maxmemory_policy: EvictionPolicy::AllKeysLru, ..Settings::default() };

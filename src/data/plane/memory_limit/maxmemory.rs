@@ -10,7 +10,7 @@ use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::{Notice, ThreadId};
 
 impl Plane {
-    /// Schedules a check of the limit for the end of this turn.
+    /// Schedules a `maxmemory` check for the end of this turn.
     #[inline]
     pub(crate) fn evict_soon(&mut self) {
         self.memory.evictor.set_due(self.may_evict());
@@ -35,7 +35,7 @@ impl Plane {
         (&mut self.memory.evictor, Memory { stores: &mut self.stores, usage, settings: &self.settings, clients, now })
     }
 
-    /// Runs `work`, then logs its evictions and sends its requests.
+    /// Runs `work` with the evictor. Then logs the evicted keys, and sends any eviction request to the chosen core.
     pub(crate) fn with_evictor<R>(&mut self, work: impl FnOnce(&mut Evictor, &mut Memory<'_>) -> R) -> R {
         let (evictor, mut memory) = self.evictor();
         let result = work(evictor, &mut memory);
@@ -95,20 +95,23 @@ impl Plane {
         self.memory.evictor.is_waiting()
     }
 
-    /// Adds the time since `started` to the turn duration that sizes a defragmentation step. Call this after rereading
-    /// the clocks.
+    /// Includes the time since `started` in the turn duration, which determines the length of the next defragmentation step. Call
+    /// this after rereading the clocks in the middle of a turn.
     pub fn continue_turn(&mut self, started: u64) {
         self.memory.defragmenter.extend_turn(self.now.mono_ns.saturating_sub(started));
     }
 
-    /// Runs the defragmenter on this core's store, which must be present. Returns whether it wants another turn at once.
+    /// Runs the defragmenter on this core's store, which must not be granted to another core. Returns whether another step is due
+    /// immediately.
     #[inline]
     pub(crate) fn defragment(&mut self) -> bool {
         let MemoryLimits { defragmenter, usage, clients, .. } = &mut self.memory;
         let (store, now) = (self.stores.home_mut(), self.now.mono_ns);
         if defragmenter.is_check_due(now) {
-            let node =
-                NodeSize { bytes: usage.note(store.used_bytes() as u64 + clients.total()), cores: usage.cores as u64 };
+            let node = NodeSize {
+                bytes: usage.publish_size(store.used_bytes() as u64 + clients.total()),
+                cores: usage.cores as u64,
+            };
             defragmenter.check(store, &self.settings, node, now);
         }
         defragmenter.wants_time() && defragmenter.step(store, &self.settings, now, self.options.clock)

@@ -60,11 +60,11 @@ fn core_without_evictable_keys_evicts_remotely() {
         assert!(refused.is_some_and(|stored| stored > 100), "{policy:?} {refused:?}");
         assert_eq!(node.planes[1].stores.home().len(Db(0)), 0, "all evictable keys were evicted");
         assert!(used(&node) < limit + 2 * VALUE as u64);
-        let lasting = keys(0, 2).nth(5).expect("the iterator is infinite");
-        assert!(node.call(client, &format!("GET {lasting}")).starts_with('$'));
+        let persistent = keys(0, 2).nth(5).expect("the iterator is infinite");
+        assert!(node.call(client, &format!("GET {persistent}")).starts_with('$'));
         // Memory freed by DEL can be reused.
         keys(0, 2).skip(5).take(2).for_each(|key| _ = node.call(client, &format!("DEL {key}")));
-        assert_eq!(set(&mut node, client, &lasting), "+OK\r\n");
+        assert_eq!(set(&mut node, client, &persistent), "+OK\r\n");
         node.assert_at_rest();
     }
 }
@@ -87,7 +87,7 @@ fn empty_core_reclaims_memory_from_full_core() {
 }
 
 #[test]
-fn the_coldest_keys_of_the_node_go_first() {
+fn coldest_keys_of_the_node_are_evicted_first() {
     use EvictionPolicy::*;
     for policy in [AllKeysLru, VolatileLrm, AllKeysLfu, VolatileTtl] {
         let mut node = node(3, 2_000_000, policy);
@@ -111,11 +111,11 @@ fn largest_client_is_evicted_across_cores() {
     let settings = Settings { maxmemory_clients: 300_000, ..Settings::default() };
     let mut node = Node::new(3, 1, settings);
     let clients: Vec<Connection> = (0..3).map(|core| node.connect(core)).collect();
-    let begun = |bytes: usize| format!("*2\r\n${bytes}\r\n{}", "x".repeat(bytes - 1));
-    node.send(clients[2], begun(200_000).as_bytes());
+    let partial_command = |bytes: usize| format!("*2\r\n${bytes}\r\n{}", "x".repeat(bytes - 1));
+    node.send(clients[2], partial_command(200_000).as_bytes());
     node.pass(1);
-    node.send(clients[0], begun(60_000).as_bytes());
-    node.send(clients[1], begun(70_000).as_bytes());
+    node.send(clients[0], partial_command(60_000).as_bytes());
+    node.send(clients[1], partial_command(70_000).as_bytes());
     node.pass(1);
     node.settle();
     let left = |core: usize| node.planes[core].clients.get(clients[core].client).is_some();
@@ -194,7 +194,7 @@ fn reads_in_flight_of_a_closed_client_leave_no_tracking_entries() {
 }
 
 #[test]
-fn excess_tracking_entries_of_another_core_go_before_keys() {
+fn excess_tracking_entries_on_another_core_are_evicted_before_keys() {
     for policy in [EvictionPolicy::NoEviction, EvictionPolicy::AllKeysLru] {
         let mut node = node(2, 1_300_000, policy);
         let (client, tag) = (node.connect(0), keys(1, 2).next().unwrap());

@@ -1,8 +1,9 @@
-//! The clients that may have entries in the stores' tracking tables. Every core sweeps its table against this set.
+//! The set of clients that may have entries in the stores' tracking tables. Every core *sweeps* its table, removing the entries
+//! of clients that are not in the set.
 //!
-//! A client is added before its first tracked read, and removed after it has left its core. So a sweep never drops a needed
-//! entry, and it also removes entries that appear after their client has left, because a command was still in flight or a slot
-//! moved between cores.
+//! A client is added before its first tracked read, and removed only after its core has dropped it. A sweep therefore never
+//! removes an entry that is still needed. It does remove entries that appear after their client was dropped, which happens when a
+//! command was still in flight or a slot moved between cores.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::data::origin::Origin;
@@ -11,10 +12,10 @@ use crate::data::store::Store;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// The set, shared by all cores.
+/// The clients that may have tracking entries. Shared by all cores.
 pub(super) type Connected = Arc<RwLock<BTreeSet<Origin>>>;
 
-/// One core's access to the set.
+/// One core's handle to the shared set of tracking clients.
 pub(crate) struct Trackers {
     core: CoreId,
     connected: Connected,
@@ -39,14 +40,14 @@ impl Trackers {
         self.stopped.insert(client);
     }
 
-    /// Removes the clients that have left this core.
+    /// Removes the clients that are no longer connected to this core from the shared set.
     pub fn retire(&mut self, clients: &Clients) {
         for client in self.stopped.extract_if(.., |client| clients.get(*client).is_none()) {
             self.connected.write().unwrap_or_else(PoisonError::into_inner).remove(&Origin { core: self.core, client });
         }
     }
 
-    /// Takes one step of the sweep. Returns whether another step is worthwhile.
+    /// Runs one step of the sweep over the tracking table of `store`. Returns whether another step is worthwhile.
     pub fn sweep(&self, store: &mut Store) -> bool {
         store.tracking_bytes() > 0 && {
             let connected = self.connected.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,7 @@
 //! Per-core memory usage, published to enforce the node-wide `maxmemory` and `maxmemory-clients`.
 //!
-//! While a limit is set, each core publishes at the end of its turn and caches the others' values for a turn. The node
-//! can therefore exceed a limit by one turn's allocations.
+//! While a limit is set, each core publishes its usage at the end of every turn, and caches the other cores' usage for one turn.
+//! The node can therefore exceed a limit by one turn's allocations.
 
 use super::allowance;
 use super::defragmenter::HeapGauge;
@@ -25,9 +25,9 @@ pub struct SharedState {
     pub log_numbers: [Sequence; 3],
     /// IDs of ACL LOG entries.
     pub denial_numbers: Sequence,
-    /// Orders blocked commands.
+    /// Sequence numbers that record the order in which commands blocked.
     pub waiters: Sequence,
-    /// The slots in which a blocked command that needs several cores is waiting for a key.
+    /// The slots that contain a key on which a multi-core command is blocked.
     pub awaited: AwaitedSlots,
     /// Approximate client count per core.
     pub clients: Counts,
@@ -46,7 +46,7 @@ pub struct SharedState {
     pub(crate) scripts: Texts,
     pub(super) trackers: Connected,
     /// Memory usage per core.
-    taken: SharedStats<FIELDS>,
+    usage: SharedStats<FIELDS>,
 }
 
 impl Default for SharedState {
@@ -66,7 +66,7 @@ impl Default for SharedState {
             clients: Counts::new(MAX_CORES),
             scripts: Texts::default(),
             trackers: Connected::default(),
-            taken: SharedStats::new(MAX_CORES),
+            usage: SharedStats::new(MAX_CORES),
         }
     }
 }
@@ -74,10 +74,10 @@ impl Default for SharedState {
 impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
     pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
-        let mut metrics = self.taken.see(core);
+        let mut metrics = self.usage.see(core);
         // The store may have received evictable keys from another core, so set `EVICTABLE` if any core has that flag.
-        metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.taken.see(other)[0] & EVICTABLE);
-        self.taken.show(core, metrics);
+        metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.usage.see(other)[0] & EVICTABLE);
+        self.usage.show(core, metrics);
     }
 }
 
@@ -90,13 +90,14 @@ const EVICTABLE: u64 = 1 << 63;
 /// A core's memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of its store.
+    /// Bytes used by the core's store.
     pub keys: u64,
-    /// Bytes of its clients.
+    /// Bytes used by the core's clients.
     pub clients: u64,
     /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
-    /// The rank of the core's eviction candidates and its ID, if any key is evictable. Adding usages keeps the lowest rank.
+    /// The rank of the core's eviction candidates, and the core's ID. `None` if no key is evictable. The sum of two `Usage`
+    /// values has the lower of their ranks.
     pub coldest: Option<(Rank, CoreId)>,
 }
 
@@ -127,19 +128,20 @@ pub struct NodeUsage {
     core: CoreId,
     /// The number of data cores.
     pub(crate) cores: usize,
-    shown: Usage,
-    /// This core's last recorded size. Used for the peak and for defragmentation.
-    noted: u64,
+    published: Usage,
+    /// This core's store and client memory in bytes, as last passed to `publish_size`. Used to compute the peak usage and to
+    /// schedule defragmentation.
+    size: u64,
     peak: u64,
-    /// The other cores' total, cached for this turn.
+    /// The total usage of the other cores, cached for this turn.
     others: Option<Usage>,
 }
 
 impl NodeUsage {
     /// Creates the view for `core`.
     pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
-        let (board, scripts) = (common.taken.clone(), common.scripts.clone());
-        NodeUsage { board, scripts, core, cores, shown: Usage::default(), noted: 0, peak: 0, others: None }
+        let (board, scripts) = (common.usage.clone(), common.scripts.clone());
+        NodeUsage { board, scripts, core, cores, published: Usage::default(), size: 0, peak: 0, others: None }
     }
 
     /// Returns the usage published by `core`.
@@ -159,7 +161,7 @@ impl NodeUsage {
         (0..self.cores as u8).map(CoreId).filter(move |other| *other != core)
     }
 
-    /// Returns the other cores' total, cached for this turn.
+    /// Returns the total usage of the other cores, cached for this turn.
     #[inline]
     pub fn others(&mut self) -> Usage {
         match self.others {
@@ -168,33 +170,33 @@ impl NodeUsage {
         }
     }
 
-    /// Reloads the other cores' total.
+    /// Rereads the usage that the other cores have published. Caches and returns its total.
     pub fn look(&mut self) -> Usage {
-        *self.others.insert(self.of_others().fold(Usage::default(), |sum, (_, taken)| sum + taken))
+        *self.others.insert(self.of_others().fold(Usage::default(), |sum, (_, usage)| sum + usage))
     }
 
-    pub(super) fn show(&mut self, taken: Usage) {
+    pub(super) fn set_usage(&mut self, usage: Usage) {
         self.others = None;
         // Also compare with the published value, which `correct_keys` may have changed.
-        if taken != self.shown || taken != self.of(self.core) {
-            self.shown = taken;
+        if usage != self.published || usage != self.of(self.core) {
+            self.published = usage;
             self.publish();
         }
     }
 
-    /// Publishes this core's size even without a limit. Returns the node's total.
-    pub(super) fn note(&mut self, bytes: u64) -> u64 {
-        if bytes != self.noted {
-            self.noted = bytes;
+    /// Publishes this core's store and client memory in bytes, even if no limit is set. Returns the sum over all cores.
+    pub(super) fn publish_size(&mut self, bytes: u64) -> u64 {
+        if bytes != self.size {
+            self.size = bytes;
             self.publish();
         }
         (0..self.cores).map(|core| self.board.see(core)[FIELDS - 1]).sum()
     }
 
     fn publish(&self) {
-        let Usage { keys, clients, largest_client, coldest } = self.shown;
+        let Usage { keys, clients, largest_client, coldest } = self.published;
         let Rank { warmth, turnover } = coldest.map(|(rank, _)| rank).unwrap_or_default();
-        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover, self.noted];
+        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover, self.size];
         self.board.show(self.core.index(), report);
     }
 
@@ -214,7 +216,7 @@ impl Plane {
             let clients = self.memory.clients.total();
             let largest_client = self.memory.clients.largest();
             // While this core's store is granted to another core, publish its last known size.
-            let Usage { keys, coldest, .. } = self.memory.usage.shown;
+            let Usage { keys, coldest, .. } = self.memory.usage.published;
             let (keys, coldest) = self.stores.at(core).map_or((keys, coldest), |store| {
                 // If the tracking table exceeds its allowance, publish the lowest rank, so that other cores ask this core to
                 // evict first.
@@ -223,7 +225,7 @@ impl Plane {
                 let rank = has_excess.then(Rank::default).or_else(|| store.eviction_rank(policy));
                 (store.used_bytes() as u64, rank.zip(Some(core)))
             });
-            self.memory.usage.show(Usage { keys, clients, largest_client, coldest });
+            self.memory.usage.set_usage(Usage { keys, clients, largest_client, coldest });
         }
     }
 
@@ -231,7 +233,7 @@ impl Plane {
     pub(crate) fn note_memory(&mut self, clients: u64) {
         if let Some(store) = self.stores.at(self.options.core) {
             let usage = &mut self.memory.usage;
-            usage.peak = usage.peak.max(usage.note(store.used_bytes() as u64 + clients));
+            usage.peak = usage.peak.max(usage.publish_size(store.used_bytes() as u64 + clients));
         }
     }
 }
@@ -245,16 +247,16 @@ mod tests {
         let common = SharedState::default();
         let mut cores: Vec<NodeUsage> = (0..3).map(|core| NodeUsage::new(&common, CoreId(core), 3)).collect();
         let coldest = Some((Rank { warmth: 3, turnover: 4 }, CoreId(2)));
-        let taken =
+        let usage =
             |keys, evictable| Usage { keys, clients: 1, largest_client: keys, coldest: coldest.filter(|_| evictable) };
-        cores[1].show(taken(10, false));
-        cores[2].show(taken(20, true));
+        cores[1].set_usage(usage(10, false));
+        cores[2].set_usage(usage(20, true));
         let both = Usage { keys: 30, clients: 2, largest_client: 20, coldest };
         assert_eq!((cores[0].others(), cores[0].others().bytes()), (both, 32));
-        cores[1].show(taken(15, false));
+        cores[1].set_usage(usage(15, false));
         assert_eq!((cores[0].others().keys, cores[0].look().keys), (30, 35));
-        cores[2].show(taken(21, true));
-        cores[0].show(taken(1, true));
+        cores[2].set_usage(usage(21, true));
+        cores[0].set_usage(usage(1, true));
         assert_eq!((cores[0].others().keys, cores[0].of(CoreId(0)).keys), (36, 1));
     }
 }

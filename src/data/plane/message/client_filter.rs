@@ -1,4 +1,4 @@
-//! Filters for CLIENT LIST and CLIENT KILL: conjunctions of conditions, each negatable with `NOT-`.
+//! Filters for CLIENT LIST and CLIENT KILL. A client matches if it meets all conditions. Most can be negated with `NOT-`.
 
 use crate::base::ids::{ClientId, Db};
 use crate::base::number;
@@ -103,7 +103,7 @@ pub struct ClientFilter {
     /// Each condition with its expected result.
     conditions: Vec<(Condition, bool)>,
     skip: Option<ClientId>,
-    /// The calling client, which is handled last.
+    /// The client that sent CLIENT KILL. If it matches the filter, it is closed only after it has been sent the reply.
     pub asked_by: Option<ClientId>,
 }
 
@@ -120,31 +120,31 @@ pub struct FilterContext<'p> {
 
 impl ClientFilter {
     /// Parses the arguments of CLIENT LIST.
-    pub fn for_list(args: &[&[u8]], asker: FilterContext<'_>) -> Result<ClientFilter, Error> {
+    pub fn for_list(args: &[&[u8]], context: FilterContext<'_>) -> Result<ClientFilter, Error> {
         let mut filter = ClientFilter::default();
         let any = |text: &[u8]| number::parse_i64(text).map(|id| id as u64);
-        filter.read(args, asker, any, "ERR Invalid client ID")?;
+        filter.read(args, context, any, "ERR Invalid client ID")?;
         Ok(filter)
     }
 
     /// Parses CLIENT KILL. Also returns whether it has the legacy address-only form.
-    pub fn for_kill(args: &[&[u8]], asker: FilterContext<'_>) -> Result<(ClientFilter, bool), Error> {
-        let mut filter = ClientFilter { asked_by: Some(asker.me), ..Default::default() };
+    pub fn for_kill(args: &[&[u8]], context: FilterContext<'_>) -> Result<(ClientFilter, bool), Error> {
+        let mut filter = ClientFilter { asked_by: Some(context.me), ..Default::default() };
         if let [addr] = args {
             filter.conditions.push((Condition::Addr(addr.to_vec()), true));
             return Ok((filter, true));
         }
-        filter.skip = Some(asker.me);
+        filter.skip = Some(context.me);
         let positive = |text: &[u8]| number::parse_i64(text).filter(|id| *id > 0).map(|id| id as u64);
-        filter.read(args, asker, positive, "ERR client-id should be greater than 0")?;
+        filter.read(args, context, positive, "ERR client-id should be greater than 0")?;
         Ok((filter, false))
     }
 
-    /// Parses all conditions, using `id` for client IDs.
+    /// Parses all conditions. `id` parses a client ID, and `bad_id` is the error message for an invalid one.
     fn read(
         &mut self,
         mut args: &[&[u8]],
-        asker: FilterContext<'_>,
+        context: FilterContext<'_>,
         id: impl Fn(&[u8]) -> Option<u64>,
         bad_id: &'static str,
     ) -> Result<(), Error> {
@@ -155,7 +155,7 @@ impl ClientFilter {
             let condition = match name {
                 b"skipme" if wanted => {
                     self.skip = match value.to_ascii_lowercase().as_slice() {
-                        b"yes" => Some(asker.me),
+                        b"yes" => Some(context.me),
                         b"no" => None,
                         _ => return Err(Error::Syntax),
                     };
@@ -169,7 +169,7 @@ impl ClientFilter {
                 }
                 b"maxage" if wanted => Condition::Age(seconds(value, "maxage")?),
                 b"idle" if wanted => Condition::Idle(seconds(value, "idle")?),
-                name => Condition::of_value(name, value, wanted, asker)?,
+                name => Condition::parse(name, value, wanted, context)?,
             };
             self.conditions.retain(|(old, old_wanted)| {
                 *old_wanted != wanted || std::mem::discriminant(old) != std::mem::discriminant(&condition)
@@ -187,21 +187,21 @@ impl ClientFilter {
 }
 
 impl Condition {
-    fn of_value(name: &[u8], value: &[u8], wanted: bool, asker: FilterContext<'_>) -> Result<Condition, Error> {
+    fn parse(name: &[u8], value: &[u8], wanted: bool, context: FilterContext<'_>) -> Result<Condition, Error> {
         let (value, filter) = (value.to_vec(), |negated| if wanted { "provided" } else { negated });
         Ok(match name {
             b"type" => Condition::Kind(client_type(&value)?),
             b"addr" => Condition::Addr(value),
             b"laddr" => Condition::Laddr(value),
             b"ip" => Condition::Ip(value),
-            b"user" if asker.users.get(&value).is_none() => {
+            b"user" if context.users.get(&value).is_none() => {
                 return Err(Error::new(format!("ERR No such user '{}'", String::from_utf8_lossy(&value))));
             }
             b"user" => Condition::User(value),
             b"name" => Condition::Name(value),
             b"lib-name" => Condition::Library(value),
             b"lib-ver" => Condition::Version(value),
-            b"db" => Condition::Db(database(&value, asker.databases)?),
+            b"db" => Condition::Db(database(&value, context.databases)?),
             b"flags" => Condition::Flags(letters(value, FLAGS, "flags", filter("NOT-FLAGS"))?),
             b"capa" => Condition::Capabilities(letters(value, CAPABILITIES, "capa", filter("NOT-CAPA"))?),
             _ => return Err(Error::Syntax),
@@ -231,7 +231,7 @@ fn letters(value: Vec<u8>, known: &[u8], what: &str, filter: &str) -> Result<Vec
     Err(Error::new(format!("ERR Unknown {what} found in the {filter} filter: {shown}")))
 }
 
-/// Reads one of the client types of CLIENT LIST and CLIENT KILL.
+/// Parses the value of the TYPE filter of CLIENT LIST and CLIENT KILL.
 pub(crate) fn client_type(name: &[u8]) -> Result<ClientType, Error> {
     match name.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(ClientType::Normal),

@@ -23,7 +23,7 @@ pub struct HopCommand {
     pub client: ClientRef,
     /// The reply's sequence number for that client.
     pub number: u32,
-    /// Its position among the sender's hops in this turn.
+    /// The command's position among all commands that the sender forwarded in this turn.
     pub order: u32,
     /// The command's index in the command table.
     pub command: u16,
@@ -33,7 +33,7 @@ pub struct HopCommand {
     pub argc: u32,
     /// The slot of its first key.
     pub slot: Slot,
-    /// The table hash of its first key.
+    /// The hash of its first key, as used by the store's hash tables.
     pub hash: u64,
     /// The argument index of its first key.
     pub key: u32,
@@ -41,7 +41,7 @@ pub struct HopCommand {
     pub proto: Proto,
     /// Whether CLIENT TRACKING records its reads.
     pub tracks: bool,
-    /// The client's access mode.
+    /// The properties of the command and its client that routing depends on, such as READONLY and ASKING.
     pub slot_access: SlotAccess,
 }
 
@@ -56,21 +56,21 @@ pub struct HopBatch {
     pub(crate) spans: Vec<Span>,
     /// The concatenated replies.
     pub replies: Vec<u8>,
-    /// Where each reply ends.
+    /// The end offset of each reply in `replies`.
     pub ends: Vec<usize>,
     /// The index and duration in microseconds of each slow command.
     pub slow: Vec<(usize, u64)>,
-    /// The ACL identity of a script sent alone, unless it is unrestricted.
+    /// If the batch consists of one script: the ACL identity that the script runs as. `None` for an unrestricted user.
     pub run_as: Option<Box<RunAs>>,
-    /// For each client whose command may block: the permission check that it has passed.
+    /// For each client with a command that may block, a record of the ACL check that the command passed.
     pub grants: HashMap<ClientRef, Grant>,
     /// The commands that blocked, by index.
     pub deferred: Vec<(usize, Waiting)>,
-    /// Long reply strings by command index. `replies` has only their headers.
+    /// Long bulk string replies, each with its command's index. `replies` contains only their RESP headers.
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
     pub(crate) is_rest: bool,
-    /// The user table version (`users_number`) that authorized the commands.
+    /// The version of the ACL user table against which the commands were authorized.
     pub(crate) allowed_by: u64,
     /// A token that counts this batch as work in flight on the sending core.
     pub(crate) pass: Option<crate::base::gate::Pass>,
@@ -79,15 +79,15 @@ pub struct HopBatch {
     /// Whether the batch's only command may wake a blocked command that needs several cores. If so, the issuing client's later
     /// commands wait for its reply.
     pub(crate) may_wake: bool,
-    /// The round to which it belongs.
+    /// The round to which the batch belongs, if any.
     pub(crate) round: Option<RoundId>,
-    /// The threads to which its commands have published messages during that round.
+    /// The threads to which the batch's commands have sent pub/sub messages during the round.
     pub(crate) listeners: Listeners,
     /// Identifies this batch's part (its *share*) of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
-    /// The mesh timestamp of its first delivery.
+    /// The mesh timestamp with which the batch was first delivered.
     pub(crate) stamp: Option<u64>,
-    /// Whether the start of its share has been logged.
+    /// Whether the start of `share` has been recorded in the log.
     pub(crate) has_begun: bool,
 }
 
@@ -102,7 +102,8 @@ impl HopBatch {
         self.commands.push(command);
     }
 
-    /// Adds a command with a single copy. `spans` locates its arguments in `text`.
+    /// Adds a command by copying its encoded `text` whole, instead of one argument at a time. `spans` locates the arguments in
+    /// `text`.
     #[inline(always)]
     pub fn push_text(&mut self, command: HopCommand, text: &[u8], spans: &[Span]) {
         self.commands.push(command);
@@ -134,13 +135,13 @@ impl HopBatch {
 
     /// Clears the batch for reuse, retaining bounded capacity.
     pub fn reset(&mut self) {
-        const KEEP: usize = 256 * 1024;
+        const MAX_RETAINED_BYTES: usize = 256 * 1024;
         self.commands.clear();
         self.bytes.clear();
-        self.bytes.shrink_to(KEEP);
+        self.bytes.shrink_to(MAX_RETAINED_BYTES);
         self.spans.clear();
         self.clear_replies();
-        self.replies.shrink_to(KEEP);
+        self.replies.shrink_to(MAX_RETAINED_BYTES);
         self.run_as = None;
         self.grants.clear();
         (self.is_rest, self.has_begun, self.may_wake) = (false, false, false);
@@ -154,7 +155,7 @@ impl HopBatch {
         Some(if self.share.is_some() { Place { stamp, order: command.order.into() } } else { Place::behind(stamp) })
     }
 
-    /// Returns the position of a command's messages, if it belongs to a round.
+    /// Returns the position that orders the pub/sub messages of `command`, or `None` if the batch is not part of a round.
     #[inline]
     pub(crate) fn position_of(&self, command: &HopCommand) -> Option<RoundPosition> {
         Some(RoundPosition { round: self.round?, stamp: self.stamp?, order: command.order })
@@ -191,22 +192,22 @@ impl HopBatch {
 
     /// Returns the long string that completes the reply to command number `index`.
     pub(crate) fn attachment_of(&self, index: usize) -> Option<&Arc<Vec<u8>>> {
-        let place = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        Some(&self.attachments[place].1)
+        let position = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+        Some(&self.attachments[position].1)
     }
 }
 
-/// The record of a blocked command that its client's core keeps.
+/// The state of a blocked command, kept on its client's core.
 pub struct Waiting {
     /// Its reply number.
     pub(crate) number: u32,
     /// The cores on which it is queued.
     pub(crate) cores: Vec<CoreId>,
-    /// The slots of its keys. Includes at least the first key's, and all of them if the keys span cores.
+    /// The slots of its keys. If all keys are on one core, this may contain only the slot of the first key.
     pub(crate) slots: Vec<Slot>,
     pub(crate) deadline: Option<u64>,
     pub(crate) timeout_reply: TimeoutReply,
-    /// Approximate bytes of its arguments and its entries in the queues of its keys.
+    /// The approximate memory in bytes used by the command's arguments and by its entries in the keys' wait queues.
     pub(crate) bytes: usize,
 }
 

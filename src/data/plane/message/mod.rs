@@ -39,8 +39,8 @@ impl ThreadId {
     pub const BUS: ThreadId = ThreadId(u16::MAX);
 
     /// Returns the thread at a mesh index. The bus core is first, so that data cores can be appended.
-    pub fn at(place: usize) -> ThreadId {
-        ThreadId((place as u16).wrapping_sub(1))
+    pub fn at(index: usize) -> ThreadId {
+        ThreadId((index as u16).wrapping_sub(1))
     }
 }
 
@@ -84,12 +84,13 @@ pub enum Message {
     },
     /// Denies a late lock that would deadlock two scripts.
     Denied(BorrowId),
-    /// Grants a shard lock. The holder must return the store, and must order its log entries after the given log position.
+    /// Grants a shard lock. The holder must return the store, and must order its log entries after the given log position. The
+    /// `Cut`, if any, is the point up to which the owner has processed its messages.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
-    /// Temporarily returns a granted store to its owner, which executes earlier work so that all locked shards show the same
-    /// point in time.
+    /// Temporarily returns a granted store to its owner. The owner executes the earlier work that is queued for the store, so
+    /// that all locked shards reflect the same point in time.
     CatchUp(Box<CatchUp>),
-    /// A store sent to catch up will not be granted back. The receiver must restart its request.
+    /// Answers `CatchUp` if the owner cannot grant the store again. The receiver must restart its lock request.
     RestartLock(BorrowId),
     /// Releases a shard lock and returns the store.
     Unlock(Box<Store>, LogEnd),
@@ -97,11 +98,11 @@ pub enum Message {
     Snapshot(SnapshotPart),
     /// Hands a replica's connection to the bus core.
     Depart(Box<ReplicaHandoff>),
-    /// What the sender logged in this turn. Its driver submits that to the commit log.
+    /// The sender's log batch for this turn. The sender's driver submits it to the commit log.
     Log(Box<LogBatch>),
     /// A task that routes part of a replicated command stream. Acknowledged with [`Notice::Routed`].
     Route(Box<dyn FnOnce() + Send>),
-    /// Commands of this node's primary to execute.
+    /// Replicated commands for the receiver to execute.
     Apply(Box<ApplyBatch>),
     /// An executed `Apply` batch.
     Applied(Box<ApplyBatch>),
@@ -111,9 +112,9 @@ pub enum Message {
     Resolve(u64, Box<(String, u16)>),
     /// The result of the `Resolve` with this ID.
     Resolved(u64, Vec<std::net::SocketAddr>),
-    /// A connection that does not count toward `maxclients` yet.
+    /// A new connection for the receiver to serve. It has not been counted toward `maxclients` yet.
     Adopt(Box<NewClient>),
-    /// A connection that another core has accepted and counted.
+    /// A new connection for the receiver to serve. The sender has already counted it toward `maxclients`.
     Admitted(Box<NewClient>),
     /// Asks the receiver to help accept a burst of connections on this listener.
     Accept(Arc<OwnedFd>, ListenerKind),
@@ -123,15 +124,15 @@ pub enum Message {
     Listen(Vec<ClientListener>),
     /// A step of slot reassignment between cores.
     Reassign(reassign::Step),
-    /// The mesh link and ring of a new data core.
+    /// Connects the receiver to a new data core. Carries the mesh link to that core and the file descriptor of its I/O ring.
     Attach(Box<Link<Message>>, RawFd),
     /// A one-way notice.
     Notice(Notice),
 }
 
 impl Message {
-    /// Returns whether this message only serves the lock protocol or reports log positions. Such a message carries no commands,
-    /// so a locked shard never needs to catch up with it.
+    /// Returns whether this message only belongs to the lock protocol or reports log positions. These messages carry no commands,
+    /// so they never make a `CatchUp` necessary.
     pub fn is_passive(&self) -> bool {
         use Message::{CatchUp, Granted, Lock, Unlock};
         matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
@@ -146,7 +147,7 @@ pub(crate) struct Stalled {
     pub(crate) message: Message,
 }
 
-/// A granted store, returned to its owner to catch up.
+/// The payload of `Message::CatchUp`.
 pub struct CatchUp {
     /// The lock request.
     pub(crate) number: BorrowId,
@@ -167,11 +168,11 @@ pub struct ClientListener {
 /// Options for a listener's connections.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ListenerKind {
-    /// Whether they are distributed across all cores.
+    /// Whether the connections are distributed across all cores.
     pub is_shared: bool,
-    /// Whether they use TLS.
+    /// Whether the connections use TLS.
     pub tls: bool,
-    /// Whether they are [proxied](crate::data::plane::proxy).
+    /// Whether the connections are [proxied](crate::data::plane::proxy).
     pub is_proxied: bool,
 }
 
@@ -191,7 +192,7 @@ pub struct Relocated {
     pub tls: Option<Box<dyn Any + Send>>,
     /// Its session and input, opaque to the driver.
     pub client: Box<dyn Any + Send>,
-    /// Its reference on the sending core.
+    /// The reference that the client had on the sending core.
     pub former: ClientRef,
 }
 
@@ -202,21 +203,21 @@ pub struct Ends {
     pub addr: String,
     /// The local address.
     pub laddr: String,
-    /// Whether it uses TLS.
+    /// Whether the connection uses TLS.
     pub tls: bool,
-    /// Whether it uses IPv6.
+    /// Whether the connection uses IPv6.
     pub ipv6: bool,
     /// Whether the peer is on this machine.
     pub local: bool,
-    /// Whether it connected to its core's dedicated port.
+    /// Whether the client connected to the dedicated port of a core.
     pub is_core_port: bool,
-    /// Whether its commands are sent on to the nodes that own their slots.
+    /// Whether the client's commands are forwarded to the nodes that own their slots.
     pub is_proxied: bool,
 }
 
-/// An operation that the bus core needs to be atomic across all shards.
+/// An operation that the bus core requests, and that a data core runs atomically with all shards locked.
 pub enum GlobalOp {
-    /// Start this snapshot, of all slots or the given ones, and mark the cut in the log.
+    /// Start the snapshot with this number, and mark its cut in the log. It covers the given slots, or all slots if `None`.
     Cut(u64, Option<Arc<SlotSet>>),
     /// Replace all stores, in core order, and all function libraries.
     Replace(Vec<Box<Store>>, Vec<Vec<u8>>),
@@ -225,14 +226,14 @@ pub enum GlobalOp {
     Add {
         /// The stores, in the order of the cores.
         stores: Vec<Box<Store>>,
-        /// The sources of the libraries.
+        /// The source code of each function library.
         functions: Vec<Vec<u8>>,
         /// Whether to overwrite existing entries.
         replaces: bool,
     },
     /// Delete all keys, and log that as FLUSHALL.
     FlushAll,
-    /// Execute commands of the primary whose keys lie on several cores.
+    /// Execute replicated commands whose keys belong to several cores.
     Apply(Box<ApplyBatch>),
 }
 
@@ -240,11 +241,11 @@ pub enum GlobalOp {
 pub enum Notice {
     /// Releases references to watched keys.
     Unwatch(Vec<(Db, Box<[u8]>)>),
-    /// Messages from other nodes, of which some have subscribers on the receiver.
+    /// Pub/sub messages from other nodes. At least one has a subscriber on the receiver.
     Publish(Arc<Publications>),
-    /// Messages published on the sending core, of which some have subscribers on the receiver.
+    /// Pub/sub messages published on the sending core. At least one has a subscriber on the receiver.
     Published(Arc<SourcedMessages>),
-    /// All commands of this round have run, so all its messages have arrived.
+    /// All commands of this round have run, so the receiver has all the pub/sub messages that they published.
     RoundEnded(RoundId),
     /// Invalidations for the receiver's clients.
     Invalidate(Box<Invalidation>),
@@ -261,14 +262,14 @@ pub enum Notice {
     RedirectionBroke(ClientRef),
     /// The number of tracked keys in the sender's store.
     Readers(usize),
-    /// The transaction that sent this query must release its shard locks until it is answered.
+    /// The transaction that sent this query must release its shard locks until the query is answered.
     ReleaseLocks(QueryId),
     /// The query with this ID changes the node's role. The transaction that sent the query must let the new role take effect
     /// instead of deferring it.
     ChangesRole(QueryId),
     /// Asks the receiver to evict keys for `maxmemory` and report back.
     Evict,
-    /// Answers `Evict`: whether memory is now available or some was freed.
+    /// Answers `Evict`. The flag is false if the sender failed to evict, so that asking it again is pointless.
     Evicted(bool),
     /// The node is above `maxmemory-clients`, and the receiver has the largest clients.
     EvictClients,
@@ -280,12 +281,12 @@ pub enum Notice {
     MakePart(u64),
     /// Reports a FLUSHALL to the bus core, which may start a save.
     FlushedAll,
-    /// Resets the change counter after FLUSHALL, if save points are configured. When sent to the bus core, it can name the client
-    /// and reply number to answer after the save.
+    /// Resets the change counter after FLUSHALL, if save points are configured. The copy for the bus core may identify a client
+    /// and a reply number. The bus core then sends that reply after the save.
     ResetChangeCount(Option<(ClientRef, u32)>),
-    /// Cancels this snapshot.
+    /// Cancels the snapshot with this number.
     EndSnapshot(u64),
-    /// Reports to the bus core that a replicated command of this window failed.
+    /// Reports to the bus core that a replicated command failed. Carries the window number, the command name and the error.
     CannotApply(u64, Box<str>, Box<Error>),
     /// Reports to the bus core that this replicated command was skipped because of `rdb-skip-unsupported-keys`.
     SkippedWrite(Box<str>),
@@ -293,51 +294,52 @@ pub enum Notice {
     CancelWait(ClientId),
     /// A busy script's status.
     BusyScript(BusyStatus),
-    /// Ends a client's wait for replicas, with this error or the current acknowledgement count.
+    /// Ends a client's wait for replicas. The reply is this error or, if `None`, the current number of acknowledgements.
     EndWait(ClientId, Option<Error>),
     /// A script that the sender has compiled.
     Script(Arc<[u8]>),
-    /// A script or function is confined to its slot (true), or accesses undeclared keys on several cores.
+    /// Reports which keys the named script or function accesses: only keys in its own slot (true), or undeclared keys on several
+    /// cores (false).
     ScriptReach(Box<[u8]>, bool),
-    /// Messages that clients of the sender published, for the other nodes of the cluster.
+    /// Asks the bus core to send these pub/sub messages, which were published on the sender, to the other nodes.
     Broadcast(Box<SourcedMessages>),
-    /// Clients of the sender read from this replica.
+    /// Reports to the bus core that clients are reading from this replica.
     ReplicaInUse,
-    /// A client of this writable replica set a TTL on a key of the receiver, whose shard the sender has locked.
+    /// A client of this writable replica set a TTL on one of the receiver's keys, while the sender had that shard locked.
     LocalTtl(Db, Box<[u8]>),
     /// The sender has run a [`Message::Route`].
     Routed,
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.
     CaughtUpAt(u64),
-    /// Asks the bus core to confirm this ticket once all writes so far meet the policy. The sender's driver submits the request
-    /// to the commit log.
+    /// Asks the bus core to send `Confirmed` with this ticket number once all writes so far satisfy the policy. The sender's
+    /// driver submits the request to the commit log.
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
-    /// The number of a log batch for each core. The sender's next messages may expose writes up to these batches, which may not
-    /// be committed yet, so the receiver's replies must wait for them too.
+    /// One log batch number per core. The sender's next messages may expose writes up to these batches. The batches may not be
+    /// committed yet, so the receiver must also withhold its replies until they are.
     Unconfirmed(Arc<[u64]>),
-    /// Asks the bus core to acknowledge this number once the sender's server log lines are written.
+    /// Asks the bus core to send `Written` with this number once it has written the sender's pending server log lines.
     LogBarrier(u64),
-    /// The receiver's server log lines up to this number are written.
+    /// Answers `LogBarrier`: the server log lines that preceded the barrier with this number have been written.
     Written(u64),
-    /// Tells the bus core that the sender's thread was suspended. The bus core sends the notice back after any resulting state
-    /// changes, and the sender then resumes writes.
+    /// Reports to the bus core that the sender's thread was suspended. The bus core sends the notice back after any resulting
+    /// state changes, and the sender then resumes writes.
     WasStopped(u64),
-    /// Recent slot samples for the bus core.
+    /// The slots of a sample of recent commands. The bus core uses them to balance the load across the data cores.
     Load(Vec<Slot>),
     /// DEBUG PAUSE-CRON, for the bus core.
     PauseCron(bool),
     /// Turns AOF backpressure on or off.
     HoldWrites(bool),
-    /// Sent to the bus core: whether the sender's snapshot exceeds its memory budget. Sent by the bus core: whether any
-    /// core's does.
+    /// From a data core to the bus core: whether that data core's snapshot exceeds its memory budget. From the bus core to a data
+    /// core: whether the budget is exceeded on any core.
     SnapshotFull(bool),
     /// Stops the receiver.
     Stop,
     /// The sender's MONITOR output.
     Lines(Arc<[Line]>),
-    /// This core has no MONITOR clients left.
+    /// The given core has no MONITOR clients left.
     MonitorsGone(CoreId),
     /// Confirms that the sender has taken over this client from the receiver.
     Relocated(ClientRef),
@@ -358,6 +360,6 @@ pub enum Notice {
     WokenInRound(Box<(Source, Notice)>),
     /// A blocked command whose ACL permission was revoked. It has been dequeued, and the receiver must send the error reply.
     Revoked(Arc<Waiter>, Denied),
-    /// Cancels a blocked command with this reply, or `None` if the client is already answered or gone.
+    /// Cancels a blocked command. Carries the reply to send, or `None` if the client already has a reply or has disconnected.
     Cancel(WaiterId, Option<Vec<u8>>),
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// Invalidations for one core's clients.
 #[derive(Default)]
 pub struct Invalidation {
-    /// Each changed key, a client that read it, and whether that client made the change.
+    /// Each entry holds a changed key, a client that read the key, and whether that client made the change itself.
     pub(crate) reads: Vec<(Arc<[u8]>, ClientRef, bool)>,
     /// Changed keys for clients in broadcast mode.
     pub(crate) broadcast: Arc<[ChangedKey]>,
@@ -19,7 +19,7 @@ pub struct Invalidation {
 /// A changed key and the client that changed it.
 pub(crate) type ChangedKey = (Arc<[u8]>, Option<Origin>);
 
-/// A command as monitoring clients see it.
+/// One line of MONITOR output.
 #[derive(Clone, Debug)]
 pub struct Line {
     /// Unix time in microseconds.
@@ -31,9 +31,9 @@ pub struct Line {
 /// Identifies a [round](crate::data::plane::cross_core::round).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundId {
-    /// The core that sent it.
+    /// The core that sent the round.
     pub(crate) sender: u8,
-    /// That core's turn.
+    /// The number of the turn in which `sender` sent the round.
     pub(crate) turn: u64,
 }
 
@@ -51,12 +51,12 @@ pub struct RoundPosition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Source {
     pub(crate) client: Option<Origin>,
-    /// One bit for each shard that the command held.
+    /// A bit set of the shards whose stores the command held.
     pub(crate) shards: u128,
     pub(crate) position: Option<RoundPosition>,
 }
 
-/// The threads that were sent messages of a round, and hold them until it ends.
+/// The threads that were sent pub/sub messages during a round. They delay delivery until the round ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Listeners {
     /// One bit per data core.
@@ -74,7 +74,8 @@ impl Listeners {
 #[derive(Default)]
 pub struct SourcedMessages {
     messages: Publications,
-    /// Runs of consecutive messages: their source, a bit set of the cores with subscribers, and the message count.
+    /// One entry per run of consecutive messages with the same source and receivers: the source, a bit set of the cores with
+    /// subscribers, and the number of messages.
     runs: Vec<(Source, u128, usize)>,
 }
 
@@ -92,12 +93,12 @@ impl SourcedMessages {
         &self.messages
     }
 
-    /// Drops the sources.
+    /// Consumes `self`, and returns the messages without their sources.
     pub fn into_messages(self) -> Publications {
         self.messages
     }
 
-    /// Returns the distinct consecutive sources.
+    /// Returns the source of each run of consecutive messages. A source may appear more than once.
     pub fn sources(&self) -> impl Iterator<Item = &Source> {
         self.runs.iter().map(|(source, ..)| source)
     }

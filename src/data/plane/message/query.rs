@@ -19,12 +19,12 @@ use std::sync::Arc;
 /// The per-core part of a command. `Plane::on_cores` and `Plane::on_shards` create it and downcast its results.
 pub type Task = Arc<dyn Fn(&mut Plane, CoreId) -> Answer + Send + Sync>;
 
-/// A query to a core, which may be the sender.
+/// A request that expects an answer. A core may also send a query to itself.
 #[derive(Clone)]
 pub enum Query {
-    /// Runs on the receiver at once.
+    /// Runs a task on the receiver immediately.
     Run(Task),
-    /// Needs the receiver's store.
+    /// A query that needs the receiver's store.
     Store(StoreQuery),
     /// Reads or resets statistics.
     Stats(StatsQuery),
@@ -36,7 +36,7 @@ pub enum Query {
     ClientList(Arc<ClientFilter>),
     /// CLIENT KILL. Returns the IDs of the killed clients.
     ClientKill(Arc<ClientFilter>),
-    /// Installs a user table. Names the client that changed it, if any.
+    /// Installs an ACL user table. Also identifies the client that changed the table, if any.
     AdoptUsers(Arc<Users>, Option<ClientId>),
     /// CLIENT PAUSE and UNPAUSE.
     Pause(Option<Pause>),
@@ -44,7 +44,7 @@ pub enum Query {
     PauseWrites(Option<u64>),
     /// Pauses writes to slots about to change owner. `None` resumes them.
     PauseSlots(Option<Arc<SlotSet>>),
-    /// Answered once the work that the receiver's clients have in flight, on any core, has drained.
+    /// Answered once all in-flight work of the receiver's clients has completed, including work on other cores.
     Drain,
     /// SCRIPT KILL and FUNCTION KILL.
     KillScript {
@@ -55,8 +55,8 @@ pub enum Query {
     SetState(Arc<NodeState>),
     /// Installs new settings or a new topology.
     Adopt(Option<Arc<Settings>>, Option<Arc<Topology>>),
-    /// Evicts clients while the node exceeds `maxmemory-clients` and the receiver has the largest. Returns its total
-    /// eviction count.
+    /// Evicts clients as long as the node exceeds `maxmemory-clients` and the receiver has the node's largest client. Returns the
+    /// total number of clients that the receiver has evicted.
     EvictClients,
     /// Answered once all earlier messages have been processed.
     Barrier,
@@ -67,7 +67,7 @@ pub enum Query {
 /// A query to a core's store.
 #[derive(Clone)]
 pub enum StoreQuery {
-    /// Runs on the core that holds the store.
+    /// Runs a task on the core that holds the store.
     Run(Task),
     /// Counts all keys.
     Size,
@@ -75,13 +75,14 @@ pub enum StoreQuery {
     Flush,
     /// Counts the keys of a slot in all databases.
     SlotSize(Slot),
-    /// The slots that hold keys.
+    /// Lists the slots that contain keys.
     PopulatedSlots,
     /// Estimates the memory of these slots.
     SlotBytes(Arc<SlotSet>),
     /// Deletes the keys of slots that another node now owns.
     DropSlots(Arc<[Slot]>),
-    /// Replaces the set of hidden slots. Returns 1 if previously hidden keys may have been lost.
+    /// Replaces the set of slots that are hidden from clients while they are imported. Returns 1 if keys may have been lost while
+    /// they were hidden.
     HideSlots(Option<Arc<SlotSet>>),
     /// WATCH. Returns the version of each key, or 0 for a key of another shard.
     Watch(Db, Arc<[Box<[u8]>]>),
@@ -92,12 +93,12 @@ pub enum StoreQuery {
 pub enum StatsQuery {
     /// The metrics for INFO and related commands.
     Report {
-        /// Whether to include per-command statistics, which dominate the size.
+        /// Whether to include per-command statistics, which make up most of the report's size.
         commands: bool,
     },
     /// All metrics, with client statistics from the last tick.
     Scrape,
-    /// This core's change counter.
+    /// The receiver's count of changes to the data set.
     Changes,
     /// CONFIG RESETSTAT.
     ResetStats,
@@ -118,12 +119,13 @@ pub struct BusCommand {
     pub local: bool,
     /// The local address of the client's connection, without the port.
     pub reached: String,
-    /// Whether it came over TLS.
+    /// Whether the client's connection uses TLS.
     pub tls: bool,
     /// The number of keys on the node, or in the slot for a single-slot command, if the sender has counted them. In a transaction
     /// only the sender can count keys, because it holds all shards.
     pub keys: Option<u64>,
-    /// The time by which every command whose reply this client has been sent had completed. `u64::MAX` means now.
+    /// A monotonic time in nanoseconds by which all of the client's answered commands had completed. `u64::MAX` means the current
+    /// time. Used by WAIT and WAITAOF.
     pub answered_ns: u64,
 }
 
@@ -143,21 +145,22 @@ pub enum Answer {
     StatsReport(Box<StatsReport>),
     /// Replication and persistence metrics from the bus core.
     Replication(Box<(NodeReport, SaveFacts)>),
-    /// Stores whose data was replaced, to be freed.
+    /// The stores left over after the data set was replaced or merged. The receiver must free them.
     Stores(Vec<Box<Store>>),
     /// The result of killing a script.
     Kill(Kill),
     /// An encoded reply or an error.
     Reply(Result<Vec<u8>, Error>),
-    /// A reply to send once the receiver has applied its deferred changes. The other cores have already applied theirs.
+    /// The reply to a CLUSTER command. The receiver must apply any state changes that it has deferred before it sends the reply
+    /// to the client. The other cores have already applied the command's changes.
     ReplyAfterChanges(Vec<u8>),
 }
 
 /// An active CLIENT PAUSE.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause {
-    /// Monotonic time in ms when it ends.
+    /// The monotonic time in milliseconds at which the pause ends.
     pub until: u64,
-    /// Whether reads wait too.
+    /// Whether all commands are paused, instead of only writes.
     pub all: bool,
 }

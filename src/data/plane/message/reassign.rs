@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A step of the [`reassign`](crate::data::plane::reassign) protocol.
 pub enum Step {
-    /// Stop starting commands.
+    /// Do not start any new commands.
     Halt,
     /// Answers `Halt`: whether all work in flight has drained.
     Halted(bool),
@@ -28,7 +28,7 @@ pub enum Step {
 
 /// The per-core state that moves with slots.
 pub struct ShardState {
-    /// Its store.
+    /// The core's store.
     pub store: Box<Store>,
     /// Keys given a TTL by clients of a writable replica.
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
@@ -41,7 +41,7 @@ pub struct ShardState {
 /// The result of a reassignment step.
 pub struct Changed {
     pub(crate) owners: OwnerMap,
-    /// Commands that wait for keys of slots that have moved.
+    /// The commands that are blocked on keys in the moved slots.
     pub(crate) waiters: Vec<Arc<Waiter>>,
     /// [`ShardState::logged`] of each core.
     pub(crate) logged: Vec<u64>,
@@ -53,7 +53,7 @@ pub struct InitialState {
     pub settings: Arc<Settings>,
     /// The topology.
     pub topology: Arc<Topology>,
-    /// Installs the rest, such as users and scripts.
+    /// Installs the remaining state, such as ACL users and scripts, in the new core's plane.
     pub(crate) install: Box<dyn FnOnce(&mut Plane) + Send>,
 }
 

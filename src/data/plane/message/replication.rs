@@ -14,19 +14,21 @@ use std::sync::Arc;
 /// Replicated commands to apply on one core, or with all shards locked.
 #[derive(Default)]
 pub struct ApplyBatch {
-    /// The replication stream window that they belong to.
+    /// The number of the replication stream window that the commands belong to.
     pub window: u64,
     /// Whether Valkey wrote the stream.
     pub from_valkey: bool,
-    /// The part of the stream that contains them.
+    /// The part of the replication stream that contains the commands.
     pub stream: Bytes,
     /// Argument ranges in `stream`.
     pub spans: Vec<Span>,
     /// Each command's database, argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
-    /// This batch's share of the window, if the node keeps its own log and the window spans cores.
+    /// Identifies this batch's part of the window in the log. Set if the node keeps its own log and the window spans several
+    /// cores.
     pub share: Option<Share>,
-    /// A token shared by the batches of a few windows. Only the core that drops the last reference wakes the bus core.
+    /// A token shared by the batches of a few consecutive windows. To save wakeups, only the core that drops the last reference
+    /// wakes the bus core.
     pub group: Option<Arc<()>>,
 }
 
@@ -62,8 +64,8 @@ pub struct SnapshotPart {
     pub core: CoreId,
     /// The serialized records.
     pub bytes: Vec<u8>,
-    /// Their checksum, or 0 if the snapshot needs none from the cores.
+    /// The checksum of `bytes`, or 0 if the data cores do not compute checksums for this snapshot.
     pub checksum: u64,
-    /// The snapshot step that produced them.
+    /// The result of the snapshot step that produced `bytes`.
     pub step: Step,
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub struct LateLock {
     /// The core that runs the script.
     pub from: ThreadId,
-    /// The request ID on that core.
+    /// The ID of the lock request on the script's core.
     pub number: BorrowId,
     /// Determines which script wins a lock conflict.
     pub priority: Priority,
@@ -19,7 +19,7 @@ pub struct LateLock {
 /// Determines which script proceeds when two need each other's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// The script holds the node's script permit.
+    /// The script holds the node's only script permit, which lets it write before it is known which shards it needs.
     Permit,
     /// The script has had side effects, so it cannot be restarted.
     Acted,
@@ -51,7 +51,7 @@ pub enum BusyStatus {
 /// The result of SCRIPT KILL or FUNCTION KILL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kill {
-    /// No script runs here.
+    /// No script is running on the queried core.
     NotBusy,
     /// The script will be terminated.
     Done,
@@ -64,7 +64,7 @@ pub enum Kill {
 /// A busy script's description, shared with all cores.
 #[derive(Clone, Debug)]
 pub struct SlowScript {
-    /// Its SHA-1 or the function's name.
+    /// The script's SHA-1 digest, or the function's name.
     pub name: Vec<u8>,
     /// Whether it is a function.
     pub is_function: bool,
@@ -77,7 +77,7 @@ pub struct SlowScript {
 /// A change to the function libraries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// FUNCTION LOAD: the text, and whether it may replace a library.
+    /// FUNCTION LOAD: the library's source code, and whether it may replace an existing library.
     Load(Arc<[u8]>, bool),
     /// FUNCTION DELETE.
     Delete(Arc<[u8]>),

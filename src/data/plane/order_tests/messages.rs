@@ -1,4 +1,4 @@
-//! The order of published messages and invalidations, under seeded scheduling.
+//! Tests the order of pub/sub messages and tracking invalidations, with the cores scheduled from a random seed.
 
 use crate::base::ids::QueryId;
 use crate::base::notify::Class;
@@ -32,7 +32,8 @@ fn node_with_events(seed: u64) -> Node {
     node
 }
 
-/// Returns commands that each publish `{tag}client:number`. A script appends the value of its key's counter.
+/// Returns a random command or transaction that publishes `{tag}client:number`, directly or as a keyspace event. A script also
+/// increments its key, and appends the new value to the message.
 fn publishing_commands(node: &mut Node, client: usize, sent: &mut u32) -> Vec<u8> {
     const SCRIPT: &str =
         "for i = 1, ARGV[2] do end redis.call('publish', 'c', ARGV[1] .. ':' .. redis.call('incr', KEYS[1]))";
@@ -98,12 +99,10 @@ fn an_acknowledged_message_precedes_a_later_unsubscription() {
 }
 
 /// Races a tracking client that has cached `a` against a writer. Returns the tracking client's output.
-fn race_with_tracking(seed: u64, prepared: &str, reads: &[&str], writes: &[&str]) -> String {
+fn race_with_tracking(seed: u64, setup: &str, reads: &[&str], writes: &[&str]) -> String {
     let mut node = Node::slow(1 + seed as usize % 4, seed, Settings::default());
     let [reader, writer] = [(); 2].map(|()| connect(&mut node));
-    ["HELLO 3", "SET a old", "CLIENT TRACKING ON", "GET a", prepared]
-        .iter()
-        .for_each(|line| _ = node.call(reader, line));
+    ["HELLO 3", "SET a old", "CLIENT TRACKING ON", "GET a", setup].iter().for_each(|line| _ = node.call(reader, line));
     node.post(writer, lines(writes), false);
     (0..node.draw(8)).for_each(|_| _ = node.turn());
     node.post(reader, lines(reads), false);
@@ -113,8 +112,8 @@ fn race_with_tracking(seed: u64, prepared: &str, reads: &[&str], writes: &[&str]
 }
 
 #[test]
-fn an_invalidation_precedes_what_shows_a_later_write() {
-    for (prepared, reads, writes) in [
+fn an_invalidation_precedes_output_that_reveals_a_later_write() {
+    for (setup, reads, writes) in [
         ("BLPOP b 0", &[][..], ["SET a new", "LPUSH b job"]),
         ("BLPOP b c 0", &[], ["SET a new", "LPUSH b job"]),
         ("BLPOP b 0", &[], ["FLUSHDB", "LPUSH b job"]),
@@ -122,7 +121,7 @@ fn an_invalidation_precedes_what_shows_a_later_write() {
         ("PING", &["BLPOP {a}q 0"], ["SET a new", "LPUSH {a}q job"]),
     ] {
         for seed in 0..32 {
-            let output = race_with_tracking(seed, prepared, reads, &writes);
+            let output = race_with_tracking(seed, setup, reads, &writes);
             assert!(output.split_once("job").unwrap().0.contains("invalidate"), "seed {seed}, {writes:?}: {output:?}");
         }
     }
@@ -135,8 +134,11 @@ fn an_invalidation_follows_the_reply_with_the_old_value() {
         [(&["GET b", "GET a"][..], "SET a new"), (&["MGET {a}1 a"], "SET a new"), (&[script], "PING")]
     {
         let outputs = (0..40).map(|seed| race_with_tracking(seed, "PING", reads, &[writes]));
-        let rests: Vec<String> = outputs.filter_map(|output| Some(output.split_once("old")?.1.to_owned())).collect();
-        assert!(!rests.is_empty() && rests.iter().all(|rest| rest.contains("invalidate")), "{reads:?}: {rests:?}");
+        let suffixes: Vec<String> = outputs.filter_map(|output| Some(output.split_once("old")?.1.to_owned())).collect();
+        assert!(
+            !suffixes.is_empty() && suffixes.iter().all(|rest| rest.contains("invalidate")),
+            "{reads:?}: {suffixes:?}"
+        );
     }
 }
 

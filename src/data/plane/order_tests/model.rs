@@ -102,8 +102,8 @@ pub struct Model {
 }
 
 impl Model {
-    /// Returns whether a client waits for a list.
-    pub fn awaits(&self, client: usize) -> bool {
+    /// Returns whether a client is blocked on a list.
+    pub fn is_blocked(&self, client: usize) -> bool {
         self.waiters.iter().any(|waiter| waiter.client == client)
     }
 
@@ -116,12 +116,12 @@ impl Model {
         while !self.ready.is_empty() {
             for key in std::mem::take(&mut self.ready) {
                 while self.lists.contains_key(key)
-                    && let Some(place) = self.waiters.iter().position(|waiter| waiter.keys.contains(&key))
+                    && let Some(index) = self.waiters.iter().position(|waiter| waiter.keys.contains(&key))
                 {
-                    let waiter = self.waiters.remove(place);
+                    let waiter = self.waiters.remove(index);
                     let reply = match waiter.to {
                         Some(to) => self.move_element(key, to),
-                        None => self.pop(key).map(|value| named(key, value)),
+                        None => self.pop(key).map(|value| key_and_value(key, value)),
                     };
                     replies.push((waiter.client, reply.unwrap_or_default()));
                 }
@@ -142,7 +142,7 @@ impl Model {
     }
 
     /// Executes a single command. Returns its reply, or `None` if it blocks.
-    fn execute_one(&mut self, client: usize, op: &Op, may_wait: bool) -> Option<String> {
+    fn execute_one(&mut self, client: usize, op: &Op, may_block: bool) -> Option<String> {
         Some(match op {
             Op::Get(key) => text(self.strings.get(key)),
             Op::Set(key, value) => {
@@ -167,12 +167,12 @@ impl Model {
             Op::Pop(key) => text(self.pop(key).as_ref()),
             Op::Move(from, to) => self.move_element(from, to).unwrap_or_else(|| text(None)),
             Op::Length(key) => number(self.lists.get(key).map_or(0, |list| list.len() as i64)),
-            Op::AwaitAny(keys) => match keys.iter().find_map(|key| Some(named(key, self.pop(key)?))) {
-                None if may_wait => return self.wait(client, keys.clone(), None),
+            Op::AwaitAny(keys) => match keys.iter().find_map(|key| Some(key_and_value(key, self.pop(key)?))) {
+                None if may_block => return self.wait(client, keys.clone(), None),
                 reply => reply.unwrap_or_else(|| "*-1\r\n".to_owned()),
             },
             Op::AwaitMove(from, to) => match self.move_element(from, to) {
-                None if may_wait => return self.wait(client, vec![from], Some(to)),
+                None if may_block => return self.wait(client, vec![from], Some(to)),
                 reply => reply.unwrap_or_else(|| text(None)),
             },
             Op::Script(one, other, _) => {
@@ -281,6 +281,6 @@ fn text(value: Option<&i64>) -> String {
     value.map_or_else(|| "$-1\r\n".to_owned(), |value| format!("${}\r\n{value}\r\n", value.to_string().len()))
 }
 
-fn named(key: Key, value: i64) -> String {
+fn key_and_value(key: Key, value: i64) -> String {
     format!("*2\r\n${}\r\n{key}\r\n{}", key.len(), text(Some(&value)))
 }

@@ -1,5 +1,5 @@
-//! A memoized backtracking search for a serial order that explains the replies. It respects each client's order, and puts
-//! a command after all that were answered before it was sent.
+//! A memoized backtracking search for a serial order that produces the observed replies. The order must preserve each client's
+//! command order. Also, if command A was answered before command B was sent, A must precede B.
 
 use super::model::{Model, Op};
 use std::collections::HashSet;
@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 #[derive(Debug)]
 pub struct Event {
     pub op: Op,
-    /// When it was sent.
+    /// The logical time at which the operation was sent.
     pub sent: u64,
     /// The time by which it is known to have completed, or `u64::MAX` if it never did.
     pub done: u64,
@@ -20,9 +20,9 @@ pub struct Event {
 /// One client's progress in a candidate order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Progress {
-    /// How many of its commands are answered.
+    /// The number of the client's operations that have completed.
     executed: usize,
-    /// Whether the next one waits for a key.
+    /// Whether the client's next operation is blocked on a key.
     waits: bool,
 }
 
@@ -55,33 +55,33 @@ impl Search<'_> {
         if !self.seen.insert(hasher.finish()) {
             return false;
         }
-        let left = self.left(state);
-        if left.is_empty() {
+        let next_operations = self.next_operations(state);
+        if next_operations.is_empty() {
             return true;
         }
         let first_done =
-            left.iter().map(|(client, place)| self.clients[*client][*place].done).min().unwrap_or(u64::MAX);
-        let mut wrong = Vec::new();
-        for (client, place) in left {
-            let event = &self.clients[client][place];
+            next_operations.iter().map(|(client, index)| self.clients[*client][*index].done).min().unwrap_or(u64::MAX);
+        let mut mismatches = Vec::new();
+        for (client, index) in next_operations {
+            let event = &self.clients[client][index];
             if event.sent > first_done || state.clients[client].waits || state.model.is_paused && event.op.writes() {
                 continue;
             }
-            match self.execute(state, client, place) {
+            match self.execute(state, client, index) {
                 Ok(after) if self.search_from(&after) => return true,
                 Ok(_) => {}
-                Err(reason) => wrong.push(reason),
+                Err(reason) => mismatches.push(reason),
             }
         }
         let executed = state.clients.iter().map(|progress| progress.executed).sum();
         if executed >= self.best.0 {
-            self.best = (executed, format!("after {:?}, {:?}:\n{}", state.clients, state.model, wrong.join("\n")));
+            self.best = (executed, format!("after {:?}, {:?}:\n{}", state.clients, state.model, mismatches.join("\n")));
         }
         false
     }
 
-    /// Returns each client's next operation, except those that stay blocked forever.
-    fn left(&self, state: &State) -> Vec<(usize, usize)> {
+    /// Returns the client index and event index of each client's next operation. Omits operations that stay blocked forever.
+    fn next_operations(&self, state: &State) -> Vec<(usize, usize)> {
         let next = |(client, progress): (usize, &Progress)| {
             let event = self.clients[client].get(progress.executed)?;
             (!progress.waits || event.done != u64::MAX).then_some((client, progress.executed))
@@ -90,17 +90,17 @@ impl Search<'_> {
     }
 
     /// Executes an operation on the model. Returns the next state, or a description of the reply that does not match.
-    fn execute(&self, state: &State, client: usize, place: usize) -> Result<State, String> {
+    fn execute(&self, state: &State, client: usize, index: usize) -> Result<State, String> {
         let mut after = state.clone();
-        let replies = after.model.execute(client, &self.clients[client][place].op);
-        after.clients[client].waits = after.model.awaits(client);
-        for (who, reply) in replies {
-            let executed = after.clients[who].executed;
-            let event = &self.clients[who][executed];
+        let replies = after.model.execute(client, &self.clients[client][index].op);
+        after.clients[client].waits = after.model.is_blocked(client);
+        for (recipient, reply) in replies {
+            let executed = after.clients[recipient].executed;
+            let event = &self.clients[recipient][executed];
             if event.done == u64::MAX || event.reply.as_ref().is_some_and(|got| *got != reply) {
-                return Err(format!("{who} {event:?} would get {reply:?}"));
+                return Err(format!("{recipient} {event:?} would get {reply:?}"));
             }
-            after.clients[who] = Progress { executed: executed + 1, waits: false };
+            after.clients[recipient] = Progress { executed: executed + 1, waits: false };
         }
         Ok(after)
     }
