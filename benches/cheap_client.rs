@@ -63,7 +63,7 @@ struct Pipelines {
 }
 
 impl Pipelines {
-    /// Makes the requests for the keys of a core, in random order.
+    /// Builds requests for the keys that `core` owns, in random order.
     fn new(options: &Options, core: usize) -> Pipelines {
         let (owners, mut random) = (OwnerMap::new(options.ports.len(), true), Xoshiro256PlusPlus::seed_from_u64(7));
         let names = (1..=options.keys).map(|number| format!("memtier-{number}"));
@@ -72,10 +72,10 @@ impl Pipelines {
         keys.sort_by_cached_key(|_| random.next_u64());
         let pipeline = |first: usize| {
             let mut bytes = Vec::new();
-            for key in (first..first + options.pipeline).map(|place| keys[place % keys.len()].as_bytes()) {
-                let words: &[&[u8]] = if options.writes { &[b"SET", key, &VALUE] } else { &[b"GET", key] };
+            for key in (first..first + options.pipeline).map(|index| keys[index % keys.len()].as_bytes()) {
+                let args: &[&[u8]] = if options.writes { &[b"SET", key, &VALUE] } else { &[b"GET", key] };
                 let mut request = Reply::new(&mut bytes, Proto::Resp2);
-                request.bulks(words);
+                request.bulks(args);
             }
             bytes
         };
@@ -92,7 +92,7 @@ impl Pipelines {
 }
 
 /// Returns the expected replies to one pipeline.
-fn expect_replies(options: &Options) -> Vec<u8> {
+fn expected_replies(options: &Options) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Proto::Resp2);
     match options.writes {
@@ -114,7 +114,8 @@ fn main() -> io::Result<()> {
         ring.receive(socket);
         ports[port_of(socket)].send(socket, &mut buffer);
     }
-    let (expected, mut received, mut completions) = (expect_replies(&options), vec![0; buffer.sends.len()], Vec::new());
+    let (expected, mut received, mut completions) =
+        (expected_replies(&options), vec![0; buffer.sends.len()], Vec::new());
     let (began, mut waiting) = (Instant::now(), received.len());
     let mut last_event = began;
     while waiting > 0 {

@@ -1,9 +1,11 @@
 //! A baseline server that replies without parsing, to measure the cost of io_uring and TCP alone.
 //!
-//! It uses a data core's ring and event loop (read all input, one send per client, one system call), but has no parser or
-//! store. It scans for asterisks: `*2` starts a GET and gets `VALUE` bytes, and `*3` starts a SET and gets OK. Keys and values
-//! must therefore contain no asterisk, and a fragmented request is answered as soon as its start arrives. `scripts/bench
-//! --floor` runs it next to the real servers: any cost above this baseline is the server's own.
+//! It uses the same ring and event loop as a data core: read all input, queue one send per client, make one system call. It has
+//! no parser or store, and only scans for asterisks. It treats `*2` as a GET and replies with `VALUE` bytes, and treats `*3` as
+//! a SET and replies OK. Keys and values must therefore contain no asterisk, and a fragmented request is answered as soon as
+//! its start arrives.
+//!
+//! `scripts/bench --floor` runs it alongside the real servers, to show how much cost each of them adds to this baseline.
 //!
 //! `cargo run --release --example floor -- --port 7300`; other server options are accepted and ignored.
 
@@ -16,8 +18,9 @@ use std::time::Duration;
 /// The value size in bytes.
 const VALUE: usize = 64;
 
-/// Like a data core (`cores::data_core::busy`, `batch-wait-us`), the server waits for input from half of its clients.
-const SHARE: usize = 2;
+/// The server batches input by waiting until `1 / CLIENT_DIVISOR` of its clients have sent a request. This imitates a data core
+/// with `batch-wait-us` set; see `cores::data_core::activity`.
+const CLIENT_DIVISOR: usize = 2;
 const MIN_EVENTS: usize = 4;
 const MAX_EVENTS: usize = 32;
 const BATCH_WAIT: Duration = Duration::from_micros(150);
@@ -28,18 +31,18 @@ struct Floor {
     clients: usize,
     /// The number of SETs received, which DBSIZE reports.
     sets: u64,
-    /// For each socket, whether its input so far ends with an asterisk, so that the next read starts with an argument count.
-    begun: Vec<bool>,
+    /// For each socket, whether the last byte received was an asterisk. If so, the next read starts with an argument count.
+    ends_with_asterisk: Vec<bool>,
 }
 
 impl Floor {
-    /// Appends the replies to `input` to `out`.
+    /// Appends one reply to `out` for each request in `input`. `slot` is the index of the socket.
     fn answer(&mut self, slot: usize, input: &[u8], out: &mut Vec<u8>) {
         const GET: [u8; VALUE + 7] = get_reply();
-        let begun = self.begun[slot].then_some(0);
-        self.begun[slot] = input.last() == Some(&b'*');
+        let leading_count = self.ends_with_asterisk[slot].then_some(0);
+        self.ends_with_asterisk[slot] = input.last() == Some(&b'*');
         let counts = memchr::memchr_iter(b'*', input).map(|asterisk| asterisk + 1);
-        for at in begun.into_iter().chain(counts).filter(|at| *at < input.len()) {
+        for at in leading_count.into_iter().chain(counts).filter(|at| *at < input.len()) {
             match (input[at], input.get(at + 4)) {
                 (b'2', _) => out.extend_from_slice(&GET),
                 // A six-letter command without arguments is assumed to be DBSIZE.
@@ -54,7 +57,7 @@ impl Floor {
 
     /// Returns how long to sleep.
     fn wait(&self) -> Wait {
-        match self.clients / SHARE {
+        match self.clients / CLIENT_DIVISOR {
             0..MIN_EVENTS => Wait::AtMost(IDLE),
             share => Wait::Gather { events: share.min(MAX_EVENTS), patience: BATCH_WAIT, time: IDLE },
         }
@@ -104,8 +107,8 @@ fn main() -> io::Result<()> {
                 Completion::Readable(_) => {
                     while let Ok((stream, _)) = listener.accept() {
                         stream.set_nodelay(true)?;
-                        let socket = Socket { slot: floor.begun.len() as u32, generation: 0 };
-                        floor.begun.push(false);
+                        let socket = Socket { slot: floor.ends_with_asterisk.len() as u32, generation: 0 };
+                        floor.ends_with_asterisk.push(false);
                         floor.clients += 1;
                         ring.adopt(socket, OwnedFd::from(stream))?;
                         ring.receive(socket);

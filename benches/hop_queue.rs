@@ -12,33 +12,33 @@ use std::time::{Duration, Instant};
 /// A message the size of a forwarded request, including its pointers to scratch memory.
 type Message = [u64; 8];
 
-/// Stops the echo thread.
+/// A message that starts with this value stops the echo thread.
 const STOP: u64 = u64::MAX;
 
 /// Starts an echo thread pinned to another CPU. Returns the local endpoint and the thread's handle.
 fn echo() -> (Endpoint<Message>, JoinHandle<()>) {
     let mut ports = Mesh::new(1024, monotonic_ns).begin::<Message>(2);
-    let (mut there, here) = (ports.pop().expect("two ports"), ports.pop().expect("two ports"));
+    let (mut remote, local) = (ports.pop().expect("two ports"), ports.pop().expect("two ports"));
     let cores = core_affinity::get_core_ids().unwrap_or_default();
     cores.first().map(|core| core_affinity::set_for_current(*core));
     let echoing = std::thread::spawn(move || {
         cores.last().map(|core| core_affinity::set_for_current(*core));
         loop {
-            there.look();
-            while let Some((_, message)) = there.take() {
+            remote.look();
+            while let Some((_, message)) = remote.take() {
                 if message[0] == STOP {
                     return;
                 }
-                there.push(0, message).expect("the messages in flight fit in the queue");
+                remote.push(0, message).expect("the messages in flight fit in the queue");
             }
-            there.flush(|_| {});
+            remote.flush(|_| {});
             spin_loop();
         }
     });
-    (here, echoing)
+    (local, echoing)
 }
 
-/// Sends `batch` messages, waits for all of them to come back, `rounds` times.
+/// Sends `batch` messages and waits for all of their echoes. Repeats this `rounds` times, and returns the total time.
 fn round_trips(port: &mut Endpoint<Message>, rounds: u64, batch: u64) -> Duration {
     let start = Instant::now();
     for _ in 0..rounds {

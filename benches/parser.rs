@@ -47,7 +47,7 @@ fn whole_buffers(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn pieces(criterion: &mut Criterion) {
+fn fragmented_input(criterion: &mut Criterion) {
     let arguments = 100_000;
     let input = [format!("*{arguments}\r\n").into_bytes(), b"$1\r\nx\r\n".repeat(arguments)].concat();
     let limits = Limits::new(512 << 20, true);
@@ -68,5 +68,5 @@ fn pieces(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, whole_buffers, pieces);
+criterion_group!(benches, whole_buffers, fragmented_input);
 criterion_main!(benches);

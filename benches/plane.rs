@@ -1,6 +1,8 @@
-//! Measures a data core's user-space cost per command, from pipelined request bytes to replies. The `_hop` scenarios use two
-//! cores, and include the work of both and the queues between them. The remote core owns every key (`get_hop`) or half of the
-//! keys (`get_half_hop`). One client sends per event loop iteration, or several in `get_busy_hop`.
+//! Measures a data core's user-space cost per command, from pipelined request bytes to replies.
+//!
+//! The `_hop` scenarios use two cores, and include the work of both cores and the cost of the queues between them. The clients
+//! connect to one core, and the other core owns every key (`get_hop`) or half of the keys (`get_half_hop`). In each event loop
+//! iteration, one client sends a pipeline; in the `busy` scenarios, several clients do.
 //!
 //! `cargo bench --bench plane` reports wall time; `valgrind --tool=callgrind --toggle-collect='*measured*' BENCH get 100`
 //! counts instructions (BENCH: the binary that `cargo bench --no-run` prints). `BENCH scaling set 64` runs 64 cores in cluster
@@ -114,7 +116,7 @@ impl Core {
 }
 
 /// Each scenario's name, setup command (run per key), measured command and key count. `K` is the current key, `R` a random key,
-/// `V` a 64-byte value and `N` a small number. Commands separated by semicolons count as one.
+/// `V` a 64-byte value and `N` a random number. Commands separated by semicolons are measured as a single request.
 const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("get", "SET K V", "GET K", 200_000),
     ("set", "SET K V", "SET K V", 200_000),
@@ -153,7 +155,8 @@ const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
 ];
 
-/// Rewinds the consumer group first, so that every read can return the same entry.
+/// The commands of the `xreadgroup` scenario. They first rewind the consumer group, so that every read can return the same
+/// entry.
 const CONSUME: &str = "XGROUP SETID K g 0;XREADGROUP GROUP g c COUNT 1 STREAMS K >;XACK K g 1-1";
 
 /// Returns the key name for a key number.
@@ -161,26 +164,26 @@ fn name_of(key: u64) -> String {
     format!("memtier-{key:08}")
 }
 
-/// Returns the commands of a template as a client sends them.
+/// Expands the placeholders in `template`, and returns the commands encoded as RESP.
 fn command(template: &str, key: u64, random: &mut Xoshiro256PlusPlus) -> Vec<u8> {
     if template.contains(';') {
         return template.split(';').flat_map(|one| command(one, key, random)).collect();
     }
     let number = random.next_u64() % 100_000;
-    let words = template.split(' ').map(|word| match word {
+    let args = template.split(' ').map(|arg| match arg {
         "K" => name_of(key),
         "{K}" => format!("{{{}}}", name_of(key)),
         "R" => name_of(random.next_u64() % 100_000),
         "V" => "x".repeat(64),
         "N" => number.to_string(),
-        word => word
+        arg => arg
             .replace("fieldN", &format!("field{number}"))
             .replace("elementN", &format!("element:{number:012}"))
             .replace('\u{a0}', " "),
     });
-    let words: Vec<String> = words.collect();
-    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    format!("*{}\r\n{bulks}", words.len()).into_bytes()
+    let args: Vec<String> = args.collect();
+    let bulks: String = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
+    format!("*{}\r\n{bulks}", args.len()).into_bytes()
 }
 
 #[inline(never)]
@@ -197,22 +200,22 @@ fn measured(plane: &mut Plane, client: ClientRef, pipelines: &[Vec<u8>], bump: &
 /// Runs the pipelines on two cores, with `clients` clients sending in each event loop iteration.
 #[inline(never)]
 fn measured_hops(cores: &mut [Core], clients: usize, pipelines: &[Vec<u8>], bump: &mut Bump) {
-    let [here, there] = cores else { unreachable!("two cores") };
+    let [local, remote] = cores else { unreachable!("two cores") };
     for turn in pipelines.chunks(clients) {
-        turn.iter().zip(0..).for_each(|(bytes, client)| here.plane.received(ClientSlot(client), bytes, bump));
-        here.flush_messages();
-        there.take_messages(bump);
-        there.flush_messages();
-        here.take_messages(bump);
+        turn.iter().zip(0..).for_each(|(bytes, client)| local.plane.received(ClientSlot(client), bytes, bump));
+        local.flush_messages();
+        remote.take_messages(bump);
+        remote.flush_messages();
+        local.take_messages(bump);
         // The replies for a core's own keys can also pass through the mesh, so flush and receive once more if any are missing.
-        if here.has_pending_replies() {
-            here.flush_messages();
-            here.take_messages(bump);
+        if local.has_pending_replies() {
+            local.flush_messages();
+            local.take_messages(bump);
         }
-        here.plane.output.replies.close();
-        assert!(here.plane.output.replies.segments.len() == turn.len() && !here.has_pending_replies());
-        here.plane.output.replies.clear();
-        (0..turn.len()).for_each(|client| here.plane.clients[ClientSlot(client as u32)].segment = NO_SEGMENT);
+        local.plane.output.replies.close();
+        assert!(local.plane.output.replies.segments.len() == turn.len() && !local.has_pending_replies());
+        local.plane.output.replies.clear();
+        (0..turn.len()).for_each(|client| local.plane.clients[ClientSlot(client as u32)].segment = NO_SEGMENT);
         bump.reset();
     }
 }
@@ -230,7 +233,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
         .collect();
     let (mut random, mut bump) = (Xoshiro256PlusPlus::seed_from_u64(7), Bump::new());
     let client = ClientRef { index: ClientSlot(0), generation: 1 };
-    // The `busy` scenarios use half as many clients as `scripts/bench`, which is the share of each of two saturated cores.
+    // The `busy` scenarios model one of two saturated cores, so they use half as many clients as `scripts/bench`.
     let clients = match depth {
         _ if !name.contains("busy") => 1,
         1 => 25,
@@ -254,7 +257,8 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
 const SCALING_REQUESTS: usize = 40_960;
 const CLIENTS_PER_CORE: usize = 10;
 
-/// Gives each client one pipeline, and runs all cores until everything is answered. Returns the number of messages.
+/// Sends one pipeline from each client, and runs all cores until every request has its reply. Returns the number of messages
+/// that the cores exchanged.
 fn serve_wave(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) -> usize {
     let (mut messages, mut inputs) = (0, pipelines.chunks(CLIENTS_PER_CORE));
     while inputs.len() > 0 || cores.iter_mut().any(|core| core.endpoint.has_messages()) {
@@ -284,7 +288,8 @@ fn measured_waves(cores: &mut [Core], pipelines: &[Vec<u8>], bump: &mut Bump) ->
     pipelines.chunks(cores.len() * CLIENTS_PER_CORE).map(|wave| serve_wave(cores, wave, bump)).sum()
 }
 
-/// Runs a command with random keys, one subscriber, and no replica or AOF. Prints the messages per request.
+/// Runs the workload `name` on `count` cores, with random keys, one subscriber, and no replica or AOF. Prints the average
+/// number of cross-core messages per request.
 fn run_scaling(name: &str, count: usize) {
     let (template, depth) = match name {
         "get" => ("GET K", 16),
@@ -293,7 +298,8 @@ fn run_scaling(name: &str, count: usize) {
         "publish" => ("PUBLISH news V", 16),
         _ => panic!("choose get, set, script or publish"),
     };
-    // Limit the address space, so that stores reserve it on demand. Valgrind has too little for 64 full reservations.
+    // Set an address space limit, which makes the stores reserve address space on demand. Under Valgrind, there is not enough
+    // for 64 stores to reserve their maximum in advance.
     let limit = rlimit::Resource::AS.get_soft().expect("the limit is readable").min(1 << 40);
     rlimit::Resource::AS.set(limit, limit).expect("a limit can be lowered");
     let endpoints = Mesh::new(128, clock).begin(count + 1).into_iter().skip(1);
@@ -310,7 +316,7 @@ fn run_scaling(name: &str, count: usize) {
         let mut each = || command(template, random.next_u64() % 10_000, &mut random);
         (0..SCALING_REQUESTS / depth).map(|_| (0..depth).flat_map(|_| each()).collect()).collect()
     };
-    // Creates the keys, and grows the buffers of all batches to their working size.
+    // Warm up: create the keys, and grow the buffers of all batches to their working size.
     let fill = if name == "get" { pipelines("SET K V") } else { Vec::new() };
     for wave in [fill, pipelines(template)].concat().chunks(count * CLIENTS_PER_CORE) {
         serve_wave(&mut cores, wave, &mut bump);

@@ -29,7 +29,7 @@ const VALUE: [u8; 90] = [b'v'; 90];
 /// The size budget of one snapshot step.
 const PART: usize = coreslot::base::limits::SNAPSHOT_PART;
 const NOW: u64 = 1_700_000_000_000;
-/// The environment variable that names the type a child process measures.
+/// This environment variable is set in child processes. Its value is the data type to measure.
 const ROUND: &str = "STEPS_ROUND_OF";
 
 fn main() {
@@ -46,14 +46,14 @@ fn main() {
     println!("{elements} elements; the least of {rounds} rounds, in us");
     println!("{:8} {:24} {:>9} {:>9} {:>9} {:>9}", "type", "step", "steps", "median", "p99.9", "max");
     for kind in types.split(',') {
-        let mut least = BTreeMap::new();
-        (0..rounds).for_each(|_| merge(&mut least, &run(kind, &elements)));
-        for (step, mut times) in least {
+        let mut minimums = BTreeMap::new();
+        (0..rounds).for_each(|_| merge(&mut minimums, &run(kind, &elements)));
+        for (step, mut times) in minimums {
             let longest = (0..times.len()).max_by_key(|&at| times[at]).unwrap_or(0);
             times.sort_unstable();
             let at = |part: f64| f64::from(times[((times.len() - 1) as f64 * part) as usize]) / 1000.0;
-            let (median, late, most) = (at(0.5), at(0.999), at(1.0));
-            println!("{kind:8} {step:24} {:9} {median:9.1} {late:9.1} {most:9.1}  at {longest}", times.len());
+            let (median, p999, maximum) = (at(0.5), at(0.999), at(1.0));
+            println!("{kind:8} {step:24} {:9} {median:9.1} {p999:9.1} {maximum:9.1}  at {longest}", times.len());
         }
     }
 }
@@ -77,11 +77,11 @@ fn run(kind: &str, elements: &str) -> BTreeMap<String, Vec<u32>> {
     text.lines().filter_map(line).collect()
 }
 
-fn merge(least: &mut BTreeMap<String, Vec<u32>>, round: &BTreeMap<String, Vec<u32>>) {
+fn merge(minimums: &mut BTreeMap<String, Vec<u32>>, round: &BTreeMap<String, Vec<u32>>) {
     for (step, times) in round {
-        let known = least.entry(step.clone()).or_insert_with(|| times.clone());
+        let known = minimums.entry(step.clone()).or_insert_with(|| times.clone());
         known.truncate(times.len());
-        known.iter_mut().zip(times).for_each(|(least, time)| *least = (*least).min(*time));
+        known.iter_mut().zip(times).for_each(|(minimum, time)| *minimum = (*minimum).min(*time));
     }
 }
 
@@ -105,7 +105,7 @@ fn round(kind: &str) {
     let mut big = Big::new(kind);
     (0..elements).for_each(|number| times.of("1 grow", || big.add(number)));
     big.save(elements, &mut times);
-    big.end(&mut times, ["6 delete", "7 free", "7 allocate after that"]);
+    big.delete_and_free(&mut times, ["6 delete", "7 free", "7 allocate after that"]);
     // Build a value on a loader thread, as a replica does, and delete it on this thread.
     let name = kind.to_owned();
     let loader = std::thread::spawn(move || {
@@ -114,7 +114,7 @@ fn round(kind: &str) {
         big
     });
     let mut loaded = loader.join().expect("the loader does not panic");
-    loaded.end(&mut times, ["8 delete what was loaded", "9 free what was loaded", "9 allocate after that"]);
+    loaded.delete_and_free(&mut times, ["8 delete what was loaded", "9 free what was loaded", "9 allocate after that"]);
     let mut out = std::io::stdout().lock();
     for (step, times) in times.0 {
         let times: Vec<String> = times.iter().map(u32::to_string).collect();
@@ -212,8 +212,8 @@ impl Big {
         while times.of("5 free the copy", || self.store.reclaim(1)) {}
     }
 
-    /// Deletes the value and frees it incrementally, interleaved with allocations like those that clients cause.
-    fn end(&mut self, times: &mut Times, [delete, free, allocate]: [&'static str; 3]) {
+    /// Deletes the value and frees it incrementally. Allocates a few buffers between the steps, to simulate client activity.
+    fn delete_and_free(&mut self, times: &mut Times, [delete, free, allocate]: [&'static str; 3]) {
         times.of(delete, || self.store.remove(Db(0), &self.key, NOW));
         while times.of(free, || self.store.reclaim(1)) {
             times.of(allocate, || drop(black_box([100, 2000, 20_000].map(Vec::<u8>::with_capacity))));

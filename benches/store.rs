@@ -1,6 +1,6 @@
 //! Measures the store's cost per key, with and without batch prefetching.
 //!
-//! Keys are drawn at random from 200 thousand, with values of 64 bytes, as in the project's main measurement.
+//! The store holds 200,000 keys with 64-byte values, as in the project's main benchmark. Keys are accessed at random.
 //! `STORE_KEYS` overrides the key count.
 
 use coreslot::base::ids::Db;
@@ -51,7 +51,7 @@ fn name(number: usize) -> [u8; 16] {
 
 fn find(store: &mut Store, keys: &[Key<'_>]) {
     for key in keys {
-        let handle = store.find(Db(0), key, NOW).expect("the key is there");
+        let handle = store.find(Db(0), key, NOW).expect("the key exists");
         black_box(store.string(handle));
     }
 }

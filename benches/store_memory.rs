@@ -69,8 +69,8 @@ fn measure(keys: usize, value: usize) {
         slowest = slowest.max(set.elapsed());
     }
     let filled = start.elapsed() / keys as u32;
-    let beyond = |bytes: usize| bytes as f64 / keys as f64 - (KEY + value) as f64;
-    let (counted, seen) = (beyond(store.used_bytes()), beyond(resident() - before));
+    let overhead = |bytes: usize| bytes as f64 / keys as f64 - (KEY + value) as f64;
+    let (counted, rss) = (overhead(store.used_bytes()), overhead(resident() - before));
     let flush = Instant::now();
     store.flush(None);
     let (flush, mut longest, mut more) = (flush.elapsed(), Duration::ZERO, true);
@@ -80,7 +80,7 @@ fn measure(keys: usize, value: usize) {
         longest = longest.max(step.elapsed());
     }
     println!(
-        "values of {value:3}: counted {counted:5.1}, resident {seen:5.1}; SET {filled:?}, the slowest {slowest:?}; \
+        "values of {value:3}: counted {counted:5.1}, resident {rss:5.1}; SET {filled:?}, the slowest {slowest:?}; \
          flush {flush:?}, longest step of freeing {longest:?}"
     );
 }

@@ -17,7 +17,7 @@ pub fn git(directory: &Path, args: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
 
-/// Returns the first eight digits of a valid hash.
+/// Returns the first eight digits of a commit hash, or `None` if `hash` is too short or not hexadecimal.
 pub fn abbreviate(hash: &str) -> Option<String> {
     hash.get(..8).filter(|_| hash.bytes().all(|byte| byte.is_ascii_hexdigit())).map(str::to_ascii_lowercase)
 }

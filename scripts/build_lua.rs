@@ -21,12 +21,13 @@ pub fn link() {
         directory
     });
     println!("cargo:rustc-link-search=native={}", directory.display());
-    // Link the whole archive, because mlua comes after it on the linker's command line.
+    // Link the whole archive. mlua comes later on the linker's command line, so the linker could otherwise omit Lua functions
+    // that mlua needs.
     println!("cargo:rustc-link-lib=static:+whole-archive=lua5.1");
 }
 
-/// Returns the cache key of the compiled library. The modification time of this build script's executable stands in for the
-/// version of `lua-src`, which is linked into it.
+/// Returns the cache key of the compiled library. To detect a new version of `lua-src`, the key includes the modification time
+/// of this build script's executable, which links that crate.
 fn inputs() -> String {
     let is_relevant = |name: &str| {
         ["OUT_DIR", "OPT_LEVEL", "DEBUG", "CARGO_ENCODED_RUSTFLAGS"].contains(&name)

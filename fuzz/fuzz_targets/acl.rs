@@ -6,7 +6,7 @@
 use coreslot::data::acl::Users;
 use libfuzzer_sys::fuzz_target;
 
-const WORDS: &[&str] = &[
+const TOKENS: &[&str] = &[
     "user ",
     "\nuser ",
     "default ",
@@ -50,7 +50,7 @@ fuzz_target!(|bytes: &[u8]| {
     let mut file = Vec::new();
     for byte in bytes {
         match byte {
-            0x80.. => file.extend_from_slice(WORDS[usize::from(byte & 0x7F) % WORDS.len()].as_bytes()),
+            0x80.. => file.extend_from_slice(TOKENS[usize::from(byte & 0x7F) % TOKENS.len()].as_bytes()),
             byte => file.push(*byte),
         }
     }

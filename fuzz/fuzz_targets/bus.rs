@@ -18,8 +18,8 @@ use std::sync::LazyLock;
 
 const NODES: usize = 4;
 
-/// Returns the nodes.conf of node `me`: three primaries and a replica of the first. Few slots are assigned, so it loads
-/// quickly.
+/// Returns the nodes.conf of node `me`. The cluster has three primaries, the first of which has a replica. Only a few slots are
+/// assigned, so that the file loads quickly.
 fn nodes_conf(me: usize) -> String {
     let id = |node: usize| char::from(b'a' + node as u8).to_string().repeat(40);
     let line = |node: usize| {
@@ -46,7 +46,8 @@ fn node(me: usize, now: Now) -> Cluster {
 
 const START: Now = Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000_000 };
 
-/// Valid packets from each node: those that it sends at startup, and the other message types with the same header.
+/// Valid encoded packets to mutate. For each node, these are the packets that it sends at startup, plus packets of other
+/// message types that reuse the header of its first packet.
 static TEMPLATES: LazyLock<Vec<Vec<u8>>> =
     LazyLock::new(|| (0..NODES).flat_map(|me| packets_of(me).into_iter().map(|packet| encoded(&packet))).collect());
 
@@ -96,12 +97,12 @@ fuzz_target!(|input: &[u8]| {
     let mut dialed: Vec<LinkId> = Vec::new();
     while let Some((step, more)) = rest.split_first_chunk::<8>() {
         rest = more;
-        let [what, which, kind, places @ ..] = *step;
-        let link = match dialed.get(usize::from(which % 8)) {
-            Some(link) if which >= 128 => *link,
-            _ => LinkId(LinkId::INBOUND + u64::from(which % 8)),
+        let [operation, link_selector, kind, mutation @ ..] = *step;
+        let link = match dialed.get(usize::from(link_selector % 8)) {
+            Some(link) if link_selector >= 128 => *link,
+            _ => LinkId(LinkId::INBOUND + u64::from(link_selector % 8)),
         };
-        let actions = match what % 8 {
+        let actions = match operation % 8 {
             0 => {
                 now.mono_ms += u64::from(kind) * 100;
                 now.unix_ms += u64::from(kind) * 100;
@@ -111,11 +112,11 @@ fuzz_target!(|input: &[u8]| {
             2 => cluster.closed(link, if kind & 1 == 0 { LinkEnd::Refused } else { LinkEnd::Lost }, now),
             _ => {
                 let mut bytes = TEMPLATES[usize::from(kind) % TEMPLATES.len()].clone();
-                // One byte is changed anywhere, and one in the epochs or the offset.
-                let [high, low, value, early, early_value] = places;
+                // Mutate one byte anywhere in the packet, and one byte in the header's epochs or replication offset.
+                let [high, low, value, header_offset, header_value] = mutation;
                 let at = usize::from(u16::from_be_bytes([high, low])) % bytes.len();
                 bytes[at] ^= value;
-                bytes[16 + usize::from(early % 24)] ^= early_value;
+                bytes[16 + usize::from(header_offset % 24)] ^= header_value;
                 let Ok(packet) = decode(&bytes) else { continue };
                 assert_eq!(decode(&encoded(&packet)).as_ref(), Ok(&packet));
                 cluster.received(link, packet, "10.0.0.7", now)

@@ -16,7 +16,7 @@ fuzz_target!(|bytes: &[u8]| {
     if let Ok(length) = need(bytes) {
         check(bytes.get(..length).unwrap_or(bytes));
     }
-    check(&laid_over_a_packet(bytes));
+    check(&xor_onto_valid_packet(bytes));
 });
 
 fn check(frame: &[u8]) {
@@ -26,14 +26,14 @@ fn check(frame: &[u8]) {
     assert_eq!(decode(&written), Ok(packet));
 }
 
-fn laid_over_a_packet(bytes: &[u8]) -> Vec<u8> {
+fn xor_onto_valid_packet(bytes: &[u8]) -> Vec<u8> {
     let mut frame = vec![0; HEADER];
     frame[..4].copy_from_slice(b"RCmb");
     frame[9] = 1; // The version.
     frame[40..SLOTS.start].fill(b'a');
     frame[BUS_PORT] = 1;
-    let places = HEADER - SLOTS.len() - 8;
-    let (over_header, body) = bytes.split_at(bytes.len().min(places));
+    let mutable_len = HEADER - SLOTS.len() - 8;
+    let (over_header, body) = bytes.split_at(bytes.len().min(mutable_len));
     for (at, byte) in (8..SLOTS.start).chain(SLOTS.end..HEADER).zip(over_header) {
         frame[at] ^= byte;
     }

@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 use std::slice;
 
 /// Directives that access the file system as soon as they are parsed. Inputs that contain them are skipped.
-const OUTSIDE: &[&str] = &["include", "logfile", "dir", "loadmodule", "aclfile"];
+const FILE_DIRECTIVES: &[&str] = &["include", "logfile", "dir", "loadmodule", "aclfile"];
 
 fuzz_target!(|bytes: &[u8]| {
     let rows: Vec<&Directive> = table::all().collect();
@@ -34,7 +34,7 @@ fuzz_target!(|bytes: &[u8]| {
         text.push(b'\n');
     }
     let lower = text.to_ascii_lowercase();
-    if OUTSIDE.iter().any(|word| lower.windows(word.len()).any(|window| window == word.as_bytes())) {
+    if FILE_DIRECTIVES.iter().any(|name| lower.windows(name.len()).any(|window| window == name.as_bytes())) {
         return;
     }
     let mut config = Config::default();
@@ -52,7 +52,7 @@ fuzz_target!(|bytes: &[u8]| {
 fn value(row: &Directive, which: usize) -> &'static str {
     let values: &[&'static str] = match row.kind {
         Kind::Bool => &["yes", "no"],
-        Kind::Choice(words) | Kind::Choices(words) => words,
+        Kind::Choice(choices) | Kind::Choices(choices) => choices,
         _ => slice::from_ref(&row.default),
     };
     values[which % values.len()]

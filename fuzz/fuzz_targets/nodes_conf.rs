@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 
-const REAL: &str = "\
+const VALID_FILE: &str = "\
 aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 10.0.0.1:7000@17000,host-1 myself,master - 0 1 3 connected 0-7 9 [11->-bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb]
 bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb 10.0.0.2:7000@17000 master,fail? - 5 1 2 connected 10 12-20 [21-<-aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]
 cccccccccccccccccccccccccccccccccccccccc 10.0.0.3:7000@17000,,tls-port=0,shard-id=dddddddddddddddddddddddddddddddddddddddd slave,nofailover aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 0 1 3 disconnected
@@ -38,14 +38,14 @@ fn load(text: &str) -> Result<Cluster, coreslot::cluster::load::LoadError> {
 
 /// Mutates the valid file. Each mutation is a two-byte offset and a byte to write or insert; a byte above 0x7F deletes instead.
 fn changed(changes: &[u8]) -> String {
-    let mut text = REAL.as_bytes().to_vec();
+    let mut text = VALID_FILE.as_bytes().to_vec();
     for change in changes.chunks_exact(3) {
-        let place = usize::from(u16::from_be_bytes([change[0], change[1]]));
-        let (place, insert) = (place % text.len(), place & 0x8000 != 0);
+        let offset = usize::from(u16::from_be_bytes([change[0], change[1]]));
+        let (offset, insert) = (offset % text.len(), offset & 0x8000 != 0);
         match change[2] {
-            0x80.. => _ = text.remove(place),
-            byte if insert => text.insert(place, byte),
-            byte => text[place] = byte,
+            0x80.. => _ = text.remove(offset),
+            byte if insert => text.insert(offset, byte),
+            byte => text[offset] = byte,
         }
     }
     String::from_utf8_lossy(&text).into_owned()

@@ -6,13 +6,13 @@ use coreslot::resp::parse::{Args, Limits, ParseState, Parsed, ProtocolError, par
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: (u8, bool, &[u8])| {
-    let (piece, authenticated, bytes) = input;
+    let (chunk_size, authenticated, bytes) = input;
     let limits = Limits::new(1 << 20, authenticated);
-    assert_eq!(commands(bytes, usize::from(piece) + 1, &limits), commands(bytes, bytes.len().max(1), &limits));
+    assert_eq!(commands(bytes, usize::from(chunk_size) + 1, &limits), commands(bytes, bytes.len().max(1), &limits));
 });
 
-/// Parses `bytes` in chunks of `piece` bytes. Returns the commands and any protocol error.
-fn commands(bytes: &[u8], piece: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
+/// Parses `bytes` in chunks of `chunk_size` bytes. Returns the commands and any protocol error.
+fn commands(bytes: &[u8], chunk_size: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let (mut state, mut out, mut commands) = (ParseState::default(), Args::new(), Vec::new());
     let (mut start, mut end) = (0, 0);
     loop {
@@ -31,7 +31,7 @@ fn commands(bytes: &[u8], piece: usize, limits: &Limits) -> (Vec<Vec<Vec<u8>>>, 
             Parsed::Error(error) => return (commands, Some(error)),
             Parsed::Incomplete { .. } if end == bytes.len() => return (commands, None),
             Parsed::Incomplete { .. } => {
-                end = bytes.len().min(end + piece);
+                end = bytes.len().min(end + chunk_size);
                 0
             }
         };

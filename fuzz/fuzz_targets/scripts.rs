@@ -28,16 +28,16 @@ thread_local! {
     };
 }
 
-// The first byte selects a script, and the second sets the length of its second argument.
+// The first input byte selects a script. The second sets the length of `ARGV[2]`.
 fuzz_target!(|input: (u8, u8, &[u8])| {
     let (script, length, bytes) = input;
     let (second, first) = bytes.split_at(bytes.len().min(usize::from(length % 16)));
     let script = SCRIPTS[usize::from(script) % SCRIPTS.len()].as_bytes();
-    let words: [&[u8]; 5] = [b"EVAL", script, b"0", first, second];
-    let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        request.extend_from_slice(word);
+    let args: [&[u8]; 5] = [b"EVAL", script, b"0", first, second];
+    let mut request = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        request.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        request.extend_from_slice(arg);
         request.extend_from_slice(b"\r\n");
     }
     NODE.with_borrow_mut(|(node, client)| {

@@ -25,8 +25,8 @@ fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
 
 /// Converts a name or option to lowercase. Allocates only for long input.
 #[inline]
-pub fn to_lower(word: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut lower = SmallVec::from_slice(word);
+pub fn to_lower(text: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut lower = SmallVec::from_slice(text);
     lower.make_ascii_lowercase();
     lower
 }
@@ -40,10 +40,10 @@ mod tests {
         for length in 0..70 {
             let text = vec![b'x'; length];
             assert!(are_equal(&text, &text.clone()) && !are_equal(&text, &vec![b'x'; length + 1]));
-            for place in 0..length {
+            for position in 0..length {
                 let mut other = text.clone();
-                other[place] = b'y';
-                assert!(!are_equal(&text, &other), "{place} of {length}");
+                other[position] = b'y';
+                assert!(!are_equal(&text, &other), "{position} of {length}");
             }
         }
     }

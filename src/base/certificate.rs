@@ -1,6 +1,6 @@
 //! Certificate data that is used outside the TLS module.
 
-/// The certificate field that names a client's user.
+/// The field of a client certificate that contains the ACL user name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameField {
     /// The subject's first common name.
@@ -12,7 +12,7 @@ pub enum NameField {
 /// What INFO reports about a certificate. Ordered by expiry time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CertificateInfo {
-    /// Unix time in seconds.
+    /// The expiry time, as Unix time in seconds.
     pub expires_at: i64,
     /// The serial number in hex.
     pub serial: String,

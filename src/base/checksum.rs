@@ -33,12 +33,13 @@ pub fn checksum(bytes: &[u8]) -> u64 {
 
 /// Returns the checksum of two concatenated strings, given their checksums and the `length` of the second.
 pub fn concatenate(first: u64, second: u64, length: usize) -> u64 {
-    // This CRC starts at zero and has no final XOR, so appending a byte multiplies it by x^8.
+    // This CRC starts at zero and has no final XOR, so the result is `first * x^(8 * length) + second` in polynomial
+    // arithmetic.
     let powers = POWERS.iter().enumerate().filter(|(bit, _)| length >> bit & 1 == 1);
     powers.fold(first, |sum, (_, power)| multiply(sum, *power)) ^ second
 }
 
-/// x^(8 * 2^n) modulo the CRC's polynomial.
+/// Element n is x^(8 * 2^n) modulo the CRC polynomial.
 const POWERS: [u64; usize::BITS as usize] = {
     let (mut powers, mut n) = ([1 << (63 - 8); _], 1);
     while n < powers.len() {
@@ -48,7 +49,7 @@ const POWERS: [u64; usize::BITS as usize] = {
     powers
 };
 
-/// Multiplies two polynomials modulo the CRC's. The highest bit is the coefficient of x^0.
+/// Multiplies two polynomials modulo the CRC polynomial. The highest bit is the coefficient of x^0.
 const fn multiply(mut one: u64, mut other: u64) -> u64 {
     let mut product = 0;
     while one != 0 {
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn checksums_of_parts_combine_to_that_of_the_whole() {
+    fn concatenate_matches_checksum_of_whole_input() {
         let bytes: Vec<u8> = (0..200_000_u32).map(|number| (number % 251) as u8).collect();
         for split in [0, 1, 777, 65_536, 199_999, 200_000] {
             let (first, second) = bytes.split_at(split);
@@ -75,8 +76,8 @@ mod tests {
     fn matches_redis_crc64() {
         // Source: the test in Redis's `crc64.c`.
         assert_eq!(checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
-        let mut pieces = Checksum::default();
-        b"123456789".chunks(2).for_each(|piece| pieces.update(piece));
-        assert_eq!(pieces.value(), 0xe9c6_d914_c4b8_d9ca);
+        let mut incremental = Checksum::default();
+        b"123456789".chunks(2).for_each(|chunk| incremental.update(chunk));
+        assert_eq!(incremental.value(), 0xe9c6_d914_c4b8_d9ca);
     }
 }

@@ -74,7 +74,7 @@ impl<T> Chunks<T> {
         if index == self.len() { Some(last) } else { Some(std::mem::replace(&mut self[index], last)) }
     }
 
-    /// Relocates one chunk, if it exists, and the list of chunks.
+    /// Defragments the chunk at index `number` and the list of chunks. Does nothing if there is no such chunk.
     pub fn defrag_chunk(&mut self, number: usize, relocator: &mut Relocator) {
         if let Some(chunk) = self.chunks.get_mut(number) {
             relocator.vec(chunk);
@@ -85,8 +85,8 @@ impl<T> Chunks<T> {
     /// Returns the allocated size in bytes.
     pub fn bytes(&self) -> usize {
         let Some(last) = self.chunks.last() else { return 0 };
-        let places = (self.chunks.len() - 1) * CHUNK + last.capacity();
-        self.chunks.capacity() * size_of::<Vec<T>>() + places * size_of::<T>()
+        let capacity = (self.chunks.len() - 1) * CHUNK + last.capacity();
+        self.chunks.capacity() * size_of::<Vec<T>>() + capacity * size_of::<T>()
     }
 }
 

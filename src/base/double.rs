@@ -4,7 +4,7 @@ use std::io::Write;
 
 /// Significant digits that Redis prints, enough for every double to round-trip.
 const DIGITS: i32 = 17;
-/// The longest text: `-1.2345678901234567e-308`.
+/// The maximum length of a formatted number, such as `-1.2345678901234567e-308`.
 const MAX_LEN: usize = 24;
 /// Below this value, `%.17g` prints an integer without an exponent.
 const LARGEST_INTEGER: f64 = 1e17;
@@ -43,7 +43,7 @@ impl Buffer {
 
     /// Formats a fractional or very large number.
     fn format_general(&mut self, value: f64) -> &[u8] {
-        // `d.dddddddddddddddde-xxx`: the digits and the exponent, correctly rounded.
+        // Format as `d.dddddddddddddddde-xxx` first, to obtain the correctly rounded digits and the exponent.
         let mut text = [0; MAX_LEN + 8];
         let mut rest = &mut text[..];
         write!(rest, "{:.*e}", DIGITS as usize - 1, value.abs()).expect("the buffer fits 17 digits");

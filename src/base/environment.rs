@@ -1,5 +1,5 @@
 //! Relocation of the process environment.
-#![allow(unsafe_code)] // Setting a variable.
+#![allow(unsafe_code)] // For `std::env::set_var`.
 
 /// Copies all environment variables to the heap, so that their original memory after `argv` can be overwritten. Call this before
 /// starting threads.

@@ -1,7 +1,7 @@
 //! Escaping of untrusted text for line-oriented output: logs, INFO, CLIENT LIST and terminals.
 //!
-//! The result is for display and ordinary text is unchanged, so backslashes are not escaped. Text that must be parsed
-//! again needs `resp::quote`.
+//! Backslashes are not escaped, so that ordinary text stays unchanged. The result is therefore only suitable for display. Use
+//! `resp::quote` for text that must be parsed again.
 
 use std::borrow::Cow;
 use std::fmt::Write;

@@ -1,6 +1,6 @@
 //! Waits for work in flight to drain, while new work keeps starting.
 //!
-//! Work holds a [`Pass`]. A waiter is released when all passes issued before it arrived have been dropped.
+//! Each operation in flight holds a [`Pass`]. A waiter is released once every pass that predates it has been dropped.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ pub struct Pass(Arc<()>);
 /// A gate with waiters of type `W`.
 pub struct Gate<W> {
     current: Pass,
-    /// The previous generation's pass, and the waiters to release once all its clones have been dropped.
+    /// The previous value of `current`, and the waiters to release once all clones of that pass have been dropped.
     draining: Option<(Pass, Vec<W>)>,
-    /// Waiters that arrived while the previous generation was draining.
+    /// Waiters that arrived while `draining` was occupied. They move there when its waiters are released.
     waiting: Vec<W>,
 }
 

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_and_question_marks_stand_for_any_bytes() {
+    fn wildcards_match_any_bytes() {
         for (pattern, text) in
             [("*", "x"), ("*", ""), ("h?llo", "hello"), ("h*o", "ho"), ("*a*b*", "xxaxxb"), ("a**", "a")]
         {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_hold_bytes_ranges_and_escapes() {
+    fn classes_support_literals_ranges_and_escapes() {
         for (pattern, text) in
             [("h[ae]llo", "hallo"), ("[a-c]", "b"), ("[c-a]", "b"), ("[^a]", "b"), ("[\\]]", "]"), ("[ab", "b")]
         {

@@ -1,7 +1,8 @@
 //! The heap: all memory outside the stores' arenas. The allocator is jemalloc, as in Redis.
 //!
-//! glibc's allocator defers work and then does it in one call, which stalled a core for milliseconds after a million frees.
-//! jemalloc gives each thread a cache, and its own arena as long as there are at most four threads per CPU.
+//! glibc's allocator is unsuitable because it defers work and then does it all in one call, which can stall a core for
+//! milliseconds after a million frees. jemalloc gives each thread its own cache. Each thread also gets its own jemalloc arena,
+//! as long as there are at most four threads per CPU.
 
 #[cfg(not(any(miri, fuzzing)))]
 mod allocator;
@@ -30,17 +31,18 @@ pub const fn is_sparse(len: usize, capacity: usize) -> bool {
     capacity > 256 && len < capacity / 64
 }
 
-/// Returns the bytes that the allocator takes for an `Arc` of `size` bytes.
+/// Returns the allocation size of an `Arc` whose value has `size` bytes.
 pub const fn rounded_arc(size: usize) -> usize {
     rounded(2 * size_of::<usize>() + size)
 }
 
-/// Returns the bytes that the allocator takes for a shared string.
+/// Returns the heap memory that a shared string uses, in bytes, including its `Arc`.
 pub fn shared_bytes(string: &std::sync::Arc<Vec<u8>>) -> usize {
     rounded_arc(size_of::<Vec<u8>>()) + touched(string.capacity())
 }
 
-/// Works like [`rounded`], but leaves out the end of a very large allocation, which is never written and so not resident.
+/// Returns the resident size of an allocation of `size` bytes. This equals [`rounded`] up to 1 MiB. Larger sizes are not
+/// rounded up, because the padding is never written and so never becomes resident.
 pub const fn touched(size: usize) -> usize {
     if size > 1 << 20 { size } else { rounded(size) }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Formatter};
 
-/// A data core of this process: 0-based, dense. The bus core has no `CoreId`.
+/// Identifies a data core of this process. Data cores are numbered consecutively from 0. The bus core has no `CoreId`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u8);
 
@@ -23,13 +23,13 @@ impl ClientId {
     /// How many low bits hold the core.
     pub const CORE_BITS: u32 = 8;
 
-    /// The `serial`-th client of `core`.
+    /// Returns the ID of the client with the serial number `serial` on `core`.
     pub fn new(serial: u64, core: CoreId) -> Self {
         ClientId(serial << Self::CORE_BITS | u64::from(core.0))
     }
 }
 
-/// An index into a core's client table. The driver's socket slot has the same index.
+/// An index into a core's client table. The I/O driver uses the same index for the client's socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientSlot(pub u32);
 
@@ -55,7 +55,7 @@ impl QueryId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BorrowId(pub u64);
 
-/// A logical database, as SELECT numbers them.
+/// The number of a logical database, as passed to SELECT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Db(pub u32);
 
@@ -94,10 +94,10 @@ impl Display for Db {
     }
 }
 
-/// The databases as a command sees them.
+/// A command's selected database, and the number of databases.
 #[derive(Clone, Copy, Debug)]
 pub struct DbContext {
-    /// The database that it runs in.
+    /// The database that the command runs in.
     pub selected: Db,
     /// How many databases the node has.
     pub count: usize,

@@ -1,6 +1,7 @@
 //! All limits in one place, with assertions between those that depend on each other.
 //!
-//! The simulator shrinks the limits that have a [`Threshold`](super::simulation::Threshold), so code must read them through it.
+//! If a limit has a [`Threshold`](super::simulation::Threshold), code must read the threshold instead of the constant, so that
+//! the simulator can shrink the limit.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ pub const MAX_DATABASES: usize = 16384;
 /// Maximum number of arguments per command. Source: Redis 7.0 `processMultibulkBuffer`.
 pub const MAX_ARGS: usize = 1024 * 1024;
 
-/// Maximum size to which a command from the primary or the AOF can grow a string, unless `proto-max-bulk-len` is larger. Keeps a
-/// corrupt offset from exhausting memory.
+/// Maximum length in bytes of a string that is extended by a command from the primary or the AOF. If `proto-max-bulk-len` is
+/// larger, it applies instead. The limit prevents a corrupt offset argument from exhausting memory.
 pub const MAX_APPLIED_STRING: u64 = 2 << 30;
 
 /// Maximum bytes of unread replies for an unauthenticated client. Source: Redis's fix of CVE-2025-21605.
@@ -36,13 +37,13 @@ pub const REDIS_VERSION: &str = "7.4.0";
 /// The Redis version whose file format this node writes, unless the data requires a newer one.
 pub const REDIS_FILE_VERSION: &str = "7.0.15";
 
-/// Bytes of unexecuted input at which reading from a waiting client pauses.
+/// A core stops reading from a waiting client once that client has this many bytes of unexecuted input.
 pub const PAUSE_INPUT: usize = 1024 * 1024;
 
 /// Capacity in bytes that a client's empty input buffer retains.
 pub const KEEP_INPUT: usize = 64 * 1024;
 
-/// Replies outstanding from other cores at which a client's execution pauses.
+/// A core stops executing a client's commands once that client is waiting for this many replies from other cores.
 pub const MAX_OWED_REPLIES: usize = 4096;
 
 /// Maximum bytes of unsent commands per proxy link.
@@ -62,7 +63,8 @@ pub const PROXY_REPLY: usize = 2 << 30;
 /// unexecuted. Small in tests, to exercise that path.
 pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };
 
-/// Maximum number of commands in a short batch, which a running core answers within a few microseconds.
+/// A batch of up to this many forwarded commands is considered short: if the receiving core is awake, it replies within a few
+/// microseconds.
 pub const SHORT_BATCH: usize = 16;
 
 /// Maximum bytes of a client's replies that are held back while other cores execute the rest of its pipeline. Holding them saves
@@ -72,13 +74,14 @@ pub const HELD_REPLIES: usize = 8 * 1024;
 /// Maximum size in bytes of a script whose source is analyzed to determine whether it accesses only declared keys.
 pub const JUDGED_SCRIPT: usize = 32 * 1024;
 
-/// Bytes read per turn from clients whose input fills whole receive buffers.
+/// Budget in bytes per turn for bulk input, meaning reads that fill a whole receive buffer. Further bulk input is deferred to
+/// the next turn.
 pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 
 /// Minimum size in bytes of an argument that gets its own buffer. Source: Redis 7.0 `PROTO_MBULK_BIG_ARG`.
 pub const LONG_ARGUMENT: usize = 32 * 1024;
 
-/// If at least this many bytes of a long argument remain after the first buffer, they are received directly into its allocation.
+/// If at least this many bytes of a long argument have yet to arrive, they are read directly into the argument's own buffer.
 pub const LANDED_FROM: usize = 32 * 1024;
 
 /// Maximum bytes per direct receive, which reads from the socket straight into a long argument's allocation.
@@ -93,18 +96,20 @@ pub const INPUTS_AHEAD: usize = 64;
 /// Minimum size in bytes of a string that GET attaches to the reply by reference, without copying it.
 pub const ATTACHED_FROM: usize = 16 * 1024;
 
-/// Maximum bytes of attached strings in one send with a client's other replies. Larger amounts are sent in pieces.
+/// Maximum total bytes of attached strings (see `ATTACHED_FROM`) that share one send with a client's other replies. Larger
+/// amounts are sent in chunks.
 pub const ATTACHED_AT_ONCE: usize = FLUSH_OUTPUT + ATTACHMENT_PIECE;
 
 const _: () = assert!(2 * (ATTACHED_AT_ONCE / ATTACHED_FROM) < libc::UIO_MAXIOV as usize);
 
-/// Size in bytes of each piece of an attached string, for both sending and encryption.
+/// The chunk size in bytes for sending and encrypting an attached string.
 pub const ATTACHMENT_PIECE: usize = 256 * 1024;
 
 /// Minimum size in bytes at which a separate send or TLS record is cheaper than copying a string.
 pub const SENT_ALONE_FROM: usize = 64 * 1024;
 
-/// Bytes of separately buffered messages above which they are merged into the turn's output.
+/// A core merges its spill buffers into the turn's output when they exceed this many bytes in total. A spill buffer holds
+/// messages that have yet to be appended to one client's segment of that output.
 pub const SPILLED_OUTPUT: usize = 512 * 1024;
 
 /// Bytes of output that trigger a flush before the end of the turn.
@@ -113,16 +118,17 @@ pub const FLUSH_OUTPUT: usize = 1024 * 1024;
 /// Capacity in bytes that the per-turn arena retains between turns.
 pub const KEEP_ARENA: usize = 4 * 1024 * 1024;
 
-/// Connections that core 0 accepts from a shared port in one turn. If there are more, the other cores help.
+/// Number of connections that core 0 accepts from a shared port in one turn. If more are pending, it asks the other data cores
+/// to accept connections too.
 pub const ACCEPT_BURST: usize = 32;
 
-/// Message budget of a turn, to be multiplied by the number of threads.
+/// In one turn, a core processes at most this many mesh messages multiplied by the number of threads in the mesh.
 pub const MESSAGES_PER_TURN: usize = 64;
 
 /// Capacity in messages of a queue between two threads.
 pub const MESH_CAPACITY: usize = 1024;
 
-/// How long the bus core waits at shutdown for room in the mesh queues, so that it can tell the data cores to stop.
+/// How long the bus core waits at shutdown for room in the mesh queues, so that it can send each data core its stop message.
 pub const STOP_DELIVERY: Duration = Duration::from_secs(30);
 
 /// Maximum number of replication stream windows in flight to a replica's data cores.
@@ -134,7 +140,7 @@ pub const APPLY_NS: u64 = 300_000;
 /// A window of the replication stream or the AOF ends when one core's share reaches this many bytes.
 pub const APPLY_WINDOW: usize = 60 * 1024;
 
-/// A frame with at least this many arguments is routed by a data core instead of the reading thread.
+/// A frame of the replication stream with at least this many arguments is routed by a data core instead of the reader thread.
 pub const ROUTED_BY_CORES: usize = 1024;
 
 /// Minimum size in bytes at which logged commands are shared between the backlog, the AOF and replicas instead of copied.
@@ -143,25 +149,27 @@ pub const SHARED_FROM: usize = 1024;
 /// Maximum size in bytes of a commit that a data core writes directly to an idle replica or AOF.
 pub const INLINE_COMMIT: usize = 32 * 1024;
 
-/// Bytes of a block of small commands in the replication backlog. Also the minimum of `repl-backlog-size`.
+/// Size in bytes of the blocks in which the replication backlog stores small commands. Also the minimum `repl-backlog-size`.
 pub const BACKLOG_BLOCK: usize = 16 * 1024;
 
-/// Bytes of the replication stream awaiting dispatch to the cores at which a replica pauses reading.
+/// A replica stops reading from its primary while more than this many bytes of the stream await dispatch to the data cores.
 pub const LINK_INPUT: usize = 2 * 1024 * 1024;
 
-/// Replaces `LINK_INPUT` while the replica loads a snapshot. Only a disk-based sync sends the stream that early.
+/// The limit that applies instead of `LINK_INPUT` while a replica loads a snapshot. Only in a disk-based sync does the primary
+/// send the replication stream before the load has finished.
 pub const EARLY_INPUT: usize = 256 << 20;
 
-/// Maximum bytes that a replica drains from its primary on promotion. Exceeds the socket buffers of both sides.
+/// Maximum bytes that a replica drains from the connection to its primary when it is promoted. The value is larger than the
+/// send and receive buffers of that connection.
 pub const LAST_WORDS: usize = 64 * 1024 * 1024;
 
-/// Bytes queued for a replica's socket at which no more are added.
+/// No more data is queued for a replica's socket once this many bytes are waiting to be sent.
 pub const LINK_OUTPUT: usize = 256 * 1024;
 
-/// Bytes of the stream that wait in memory during a full sync, before the rest is spooled to disk.
+/// Maximum bytes of the replication stream that a primary buffers in memory during a full sync. The excess is spooled to disk.
 pub const SPOOL_FROM: usize = 32 << 20;
 
-/// Unsent bytes of a slot migration at which backpressure starts.
+/// The source of a slot migration applies backpressure once this many bytes are waiting to be sent to the target.
 pub const EXPORT_WINDOW: usize = 8 * LINK_OUTPUT;
 
 /// Approximate bytes that a busy core serializes per snapshot step.
@@ -170,8 +178,8 @@ pub const SNAPSHOT_PART: usize = 64 * 1024;
 /// Approximate bytes that a lightly loaded core serializes per snapshot step.
 pub const SMALL_SNAPSHOT_PART: usize = 16 * 1024;
 
-/// Maximum heap size of a value that a snapshot serializes in one step, and of a string that it compresses. Lower in tests, whose
-/// values are small.
+/// Maximum heap size in bytes of a value that a snapshot serializes in one step. Also the maximum length of a string that a
+/// snapshot compresses. Lower in tests, because they use small values.
 pub const WRITTEN_AT_ONCE: usize = if cfg!(test) { 600 } else { 128 * 1024 };
 
 /// Bytes of a large allocation that are returned to the OS per step.
@@ -180,7 +188,7 @@ pub const FREED_AT_ONCE: usize = 1 << 20;
 /// Bytes of a snapshot that a core collects over several steps, and delivers as one chunk.
 pub const SNAPSHOT_CHUNK: usize = 512 * 1024;
 
-/// Chunks that each core may have in flight.
+/// Maximum number of snapshot chunks that the bus core requests in advance from each data core.
 pub const PARTS_AHEAD: usize = 3;
 
 /// Bytes of AOF commands that are split into windows at once.
@@ -192,16 +200,16 @@ pub const LOAD_PIECE: usize = 1 << 20;
 /// Bytes of a snapshot file that are written at once with `O_DIRECT`.
 pub const DIRECT_BLOCK: usize = 2 << 20;
 
-/// Pieces of a primary's snapshot that may wait for the loader thread.
+/// Maximum number of received snapshot chunks that a replica queues for its loader thread.
 pub const LOAD_QUEUE: usize = 32;
 
 /// Bytes read at once from a busy replication connection. Other connections read an eighth of this amount.
 pub const STREAM_READ: usize = 512 * 1024;
 
-/// Messages waiting for space in another thread's queue at which a core stops accepting writes.
+/// A core stops accepting writes once this many of its messages are waiting for space in another thread's queue.
 pub const MAX_UNSENT: usize = 256;
 
-/// Bytes of unwritten AOF data at which write commands are held.
+/// Write commands are delayed once this many bytes are waiting to be written to the AOF.
 pub const LOG_UNWRITTEN: usize = 64 * 1024 * 1024;
 
 /// Milliseconds that the commit log's sequencer waits for a core to finish its part of a round. The wait is bounded because a
@@ -223,7 +231,7 @@ pub const BALANCED_SLOT_KEYS: usize = 10_000;
 /// Maximum bytes of replies that a core withholds until their writes reach the AOF. Above this, it executes no new commands.
 pub const GATED_REPLIES: usize = 64 * 1024 * 1024;
 
-/// Maximum number of keys with locally set TTLs that each core of a writable replica tracks and expires itself.
+/// A writable replica expires keys itself if their TTL was set locally. Each of its cores tracks at most this many such keys.
 pub const MAX_OWN_DEADLINES: usize = 10_000;
 
 /// Maximum number of watched keys per client.
@@ -247,8 +255,9 @@ pub const EXPIRE_PER_TURN: usize = 200;
 /// Lazy-free steps per turn. Each takes less than 0.2 ms.
 pub const RECLAIM_PER_TURN: usize = 1;
 
-/// Grace period in nanoseconds for loading at startup or after a full sync. Clients wait during it instead of receiving LOADING
-/// errors. At startup it also lasts until `loading-process-events-interval-bytes` have been loaded, as in Redis.
+/// Grace period in nanoseconds at the start of a load, whether at startup or after a full sync. During this period, clients
+/// wait instead of receiving LOADING errors. At startup, the period is extended until `loading-process-events-interval-bytes`
+/// have been loaded, as in Redis.
 pub const LOAD_UNSEEN_NS: u64 = 500_000_000;
 
 /// Upper bound on the `LOAD_UNSEEN_NS` grace period, for a load that does not reach `loading-process-events-interval-bytes`.
@@ -257,7 +266,7 @@ pub const STUCK_LOAD_UNSEEN_NS: u64 = 10_000_000_000;
 /// Maximum extra bytes that a core evicts, beyond the shortfall, when asked to free memory.
 pub const ROOM_AHEAD: u64 = 256 * 1024;
 
-/// Keys evicted to make room for one command.
+/// Maximum number of keys evicted to make room for one command.
 pub const EVICT_PER_COMMAND: usize = 64;
 
 /// Maximum number of inbound cluster bus links from unidentified peers.
@@ -275,41 +284,45 @@ pub const MAX_SUSPECTS_TOLD: usize = 256;
 /// Maximum size in bytes of a cluster bus packet. Fits a PUBLISH whose channel and message both reach `proto-max-bulk-len`.
 pub const MAX_BUS_PACKET: usize = 1025 * 1024 * 1024;
 
-/// Maximum number of concurrent MIGRATE commands per core, and of host name lookups for them.
+/// Maximum number of concurrent MIGRATE commands per core. Also the maximum number of concurrent DNS lookups for MIGRATE.
 pub const MIGRATIONS: usize = 64;
 
-/// Nanoseconds that a core stays awake waiting for the next step of a slot move.
+/// Nanoseconds that a core stays awake waiting for the next step of a slot migration.
 pub const NEXT_STEP_NS: u64 = 1_500_000;
 
-/// Approximate bytes that MIGRATE serializes per turn and sends within one timeout. Source: Redis 7.0 `migrateCommand`.
+/// Approximate size in bytes of the chunk that MIGRATE serializes per turn. The command's timeout applies to sending each
+/// chunk. Source: Redis 7.0 `migrateCommand`.
 pub const MIGRATE_PIECE: usize = 64 * 1024;
 
-/// The store's size divided by this is a snapshot's default memory budget for preserved old values. Above the budget, writes
-/// wait.
+/// By default, a snapshot may use `1 / SNAPSHOT_SHARE` of the store's size to preserve old values. Writes wait while this
+/// memory budget is exceeded.
 pub const SNAPSHOT_SHARE: usize = 16;
 
 /// The minimum of a snapshot's default memory budget, in bytes.
 pub const SNAPSHOT_BUDGET: usize = 4 << 20;
 
-/// Bytes by which a core may exceed its snapshot memory budget while its snapshot frees nothing.
+/// Extra bytes added to a core's snapshot memory budget when the snapshot stalls and frees no memory, so that writes can
+/// resume.
 pub const SNAPSHOT_WAITING: usize = 256 * 1024 * 1024;
 
-/// Approximate limit in bytes on a store's schemas, the field names that its hashes share.
+/// Approximate limit in bytes on a store's schemas. A schema is a list of field names that several hashes share.
 pub const SCHEMA_BYTES: usize = 1 << 20;
 
-/// Maximum number of members in a sorted set, whose element IDs have 32 bits. A full set takes 200 GiB.
+/// Maximum number of members in a sorted set, because member IDs have 32 bits. A set of this size takes 200 GiB.
 pub const MAX_ZSET_MEMBERS: usize = u32::MAX as usize;
 
 /// Maximum number of elements that a command samples with repetition if the client has no output limit.
 pub const MAX_SAMPLES: u64 = 10_000_000;
 
-/// Maximum bytes written directly to another node's socket. Anything more is left to the connection's task.
+/// Maximum size in bytes of a buffer that is written immediately to another node's socket. A larger buffer is sent by the
+/// connection's async task.
 pub const SENT_AT_ONCE: usize = 64 * 1024;
 
-/// Timestamped replication offsets retained for WAIT. They cover a few seconds on a busy node.
+/// Number of timestamped replication offsets retained for WAIT. This is a few seconds of history on a busy node.
 pub const TIMELINE: usize = 4096;
 
-/// Bytes of published messages that a core sends before its publishers wait for the receiving threads.
+/// Maximum bytes of pub/sub messages that a core sends without confirmation. Above this limit, publishing clients wait until
+/// the receiving threads have processed the messages.
 pub const PUBLISH_AHEAD: usize = 256 * 1024;
 
 /// Hard limit on unsent bytes per cluster bus link, regardless of `cluster-link-sendbuf-limit`.
@@ -339,8 +352,8 @@ pub const SCRIPT_MEMORY: usize = 1 << 30;
 
 const _: () = assert!(SCRIPT_MEMORY < i32::MAX as usize);
 
-/// Maximum bytes that a script can produce outside the Lua heap, as command arguments or encoder output. A single Lua value may
-/// be copied there many times. Lower in tests, whose values are small.
+/// Maximum bytes that a script can produce outside the Lua heap, as command arguments or encoder output. `SCRIPT_MEMORY` does
+/// not bound this output, because a single Lua value may be copied many times. Lower in tests, because they use small values.
 pub const SCRIPT_OUTPUT: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 
 /// Size in bytes at which a script's reply stops growing.
@@ -376,18 +389,21 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 /// Time slice in nanoseconds after which a script yields.
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
 
-/// Total nanoseconds for which the clients that share a lock request may continue their pipelines while its shard locks are held.
+/// Clients that share a lock request may continue their pipelines under its shard locks. This limits the total time for which
+/// they do so, in nanoseconds.
 pub const LOCKED_PIPELINE_NS: u64 = 2_000_000;
 
-/// Turns for which a script waits for the node's single write permit (see `late_lock.rs`) before it locks all shards instead.
+/// Maximum number of turns that a script waits for the node-wide script permit, which it may need before its first write (see
+/// `late_lock.rs`). After that, the script locks all shards instead.
 pub const PERMIT_TURNS: u32 = 200;
 
-/// Maximum number of scripts remembered as accessing undeclared keys on several cores.
+/// Capacity of the set that records which scripts have accessed undeclared keys on several cores.
 pub const WIDE_SCRIPTS: usize = 10_000;
 
 /// Timeout in nanoseconds for loading a function library. Source: Redis 7.0 `LOAD_TIMEOUT_MS`.
 pub const LIBRARY_LOAD_NS: u64 = 500_000_000;
 
-/// After a sleep or turn longer than this, a data core checks with the bus core before writing: the process may have been
-/// suspended, and another node may have taken over. A one-second sleep due to a low `hz` also triggers the check, which is cheap.
+/// If a sleep or a turn takes more than this many nanoseconds, the process may have been suspended, and another node may have
+/// taken over. The data core therefore checks with the bus core before it executes more writes. A one-second sleep due to a low
+/// `hz` also triggers the check, which is cheap.
 pub const STOP_NS: u64 = 500_000_000;

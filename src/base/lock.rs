@@ -1,4 +1,4 @@
-//! Mutexes and condition variables without poisoning. A panic ends the process, so no thread can see a poisoned lock.
+//! Mutexes and condition variables without poisoning. A panic terminates the process, so no thread can see a poisoned lock.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

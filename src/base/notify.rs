@@ -1,6 +1,6 @@
 //! Kinds of keyspace event.
 
-/// The kinds of keyspace event, as bits; letters are those of `notify-keyspace-events`.
+/// A bit set of keyspace event classes. Each flag below is documented with its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Class(pub u32);
 
@@ -37,7 +37,7 @@ impl Class {
     pub const OVERWRITTEN: Class = Class(1 << 15);
     /// c: keys whose type changes.
     pub const TYPE_CHANGED: Class = Class(1 << 16);
-    /// a: arrays. These never occur.
+    /// a: arrays. This node never emits events of this class.
     pub const ARRAY: Class = Class(1 << 17);
     /// S: publish hash fields to `__subkeyspace@db__:key`.
     pub const SUBKEYSPACE: Class = Class(1 << 18);
@@ -48,7 +48,7 @@ impl Class {
     /// V: publish hash fields to `__subkeyspaceevent@db__:event|key`.
     pub const SUBKEYSPACE_EVENT: Class = Class(1 << 21);
 
-    /// The channels that name hash fields.
+    /// All channel types whose notifications include hash field names.
     pub const SUBKEY_CHANNELS: Class =
         Class(Self::SUBKEYSPACE.0 | Self::SUBKEYEVENT.0 | Self::SUBKEYSPACE_ITEM.0 | Self::SUBKEYSPACE_EVENT.0);
     /// The events that depend on what a key held before a write.

@@ -42,19 +42,20 @@ pub fn address_space_is_limited() -> bool {
 pub struct Pages(#[cfg(not(miri))] memmap2::MmapMut, #[cfg(miri)] Vec<u8>);
 
 impl Pages {
-    /// Reserves `most` bytes. On failure, retries with half the size as long as that is at least `least`.
+    /// Reserves `max_len` bytes. On failure, retries with half the size as long as that is at least `min_len`.
     #[cfg(not(miri))]
-    pub fn reserve(most: usize, least: usize) -> io::Result<Pages> {
-        let mut length = most;
+    pub fn reserve(max_len: usize, min_len: usize) -> io::Result<Pages> {
+        let mut length = max_len;
         loop {
             match memmap2::MmapOptions::new().len(length).no_reserve_swap().map_anon() {
                 Ok(map) => {
-                    // Huge pages did not speed up random access to 10 million keys, and the first write to each stalls for 0.2 ms
-                    // (5 ms in a VM). This is only a hint, so failure is harmless.
+                    // Avoid huge pages. They gave no speedup in a benchmark of random access to 10 million keys, and the first
+                    // write to each huge page stalls for 0.2 ms (5 ms in a VM). The advice is only a hint, so a failure is
+                    // harmless.
                     let _ = map.advise(memmap2::Advice::NoHugePage);
                     return Ok(Pages(map));
                 }
-                Err(_) if length / 2 >= least => length /= 2,
+                Err(_) if length / 2 >= min_len => length /= 2,
                 Err(error) => return Err(error),
             }
         }
@@ -62,8 +63,8 @@ impl Pages {
 
     /// Allocates enough memory for a test.
     #[cfg(miri)]
-    pub fn reserve(most: usize, _least: usize) -> io::Result<Pages> {
-        Ok(Pages(vec![0; most.min(1 << 20)]))
+    pub fn reserve(max_len: usize, _min_len: usize) -> io::Result<Pages> {
+        Ok(Pages(vec![0; max_len.min(1 << 20)]))
     }
 
     /// Extends the mapping to `length` bytes. It may move, but no data is copied.

@@ -12,9 +12,9 @@ pub struct Parcel {
 }
 
 impl Parcel {
-    /// Splits off up to `most` bytes from the front.
-    pub fn take_front(&mut self, most: usize) -> Parcel {
-        let end = self.range.start + most.min(self.range.len());
+    /// Splits off up to `max_len` bytes from the front.
+    pub fn take_front(&mut self, max_len: usize) -> Parcel {
+        let end = self.range.start + max_len.min(self.range.len());
         Parcel { bytes: self.bytes.clone(), range: std::mem::replace(&mut self.range.start, end)..end }
     }
 }
@@ -39,11 +39,12 @@ impl Deref for Parcel {
     }
 }
 
-/// Inserts each of `strings` into `bytes` at its offset. Strings too short to justify a separate send are copied.
+/// Inserts each of `strings` into `bytes` at the given offset, and returns the result as a list of buffers to send. Long
+/// strings are shared, and strings too short to justify a separate send are copied.
 pub fn interleave(bytes: &[u8], strings: impl Iterator<Item = (usize, Parcel)>) -> Vec<Parcel> {
     let (mut parts, mut gathered, mut start) = (Vec::new(), Vec::new(), 0);
-    for (place, string) in strings {
-        gathered.extend_from_slice(&bytes[std::mem::replace(&mut start, place)..place]);
+    for (offset, string) in strings {
+        gathered.extend_from_slice(&bytes[std::mem::replace(&mut start, offset)..offset]);
         if string.len() < limits::SENT_ALONE_FROM {
             gathered.extend_from_slice(&string);
         } else {

@@ -9,10 +9,10 @@ pub fn prefetch_lines(bytes: &[u8], lines: usize) {
     bytes.iter().step_by(64).take(lines).for_each(prefetch);
 }
 
-/// Prefetches the first cache line of `place`. Does nothing on unsupported architectures.
+/// Prefetches the first cache line of `value`. Does nothing on unsupported architectures.
 #[inline(always)]
-pub fn prefetch<T: ?Sized>(place: &T) {
-    let address: *const u8 = std::ptr::from_ref(place).cast();
+pub fn prefetch<T: ?Sized>(value: &T) {
+    let address: *const u8 = std::ptr::from_ref(value).cast();
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY:
     // - a prefetch reads nothing the program can see and never faults, whatever the address;

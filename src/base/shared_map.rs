@@ -112,7 +112,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let is_before = |entry: &(K, V)| entry.0.borrow() <= key;
-        // Check the last entry before searching, because streams mostly access that one.
+        // Check the last entry before searching, because the stream data type mostly accesses its newest entry.
         if self.last().is_none_or(is_before) { self.len() } else { self.0.partition_point(is_before) }
     }
 }

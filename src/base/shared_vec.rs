@@ -28,7 +28,8 @@ impl<T> Default for SharedVec<T> {
     }
 }
 
-/// Returns the child that holds `index`, and the index within it. `len` maps to the end of the last child.
+/// Returns the position of the child that holds element `index`, and the element's index within that child. `len` is the total
+/// number of elements; an `index` equal to `len` maps to the end of the last child.
 fn locate<T>(children: &[SharedVec<T>], len: usize, mut index: usize) -> (usize, usize) {
     let last = children.len() - 1;
     if let Some(inside) = index.checked_sub(len - children[last].len) {
@@ -147,7 +148,7 @@ impl<T: Clone> SharedVec<T> {
         }
     }
 
-    /// Inserts an element before `index`, which may be the length.
+    /// Inserts an element at `index`. If `index` equals the length, the element is appended.
     pub fn insert(&mut self, index: usize, item: T) {
         if let Some(upper) = self.insert_below(index, item) {
             *self = SharedVec::from_node(Node::Branch(vec![std::mem::take(self), upper]));
@@ -221,7 +222,7 @@ impl<T: PartialEq> PartialEq for SharedVec<T> {
     }
 }
 
-/// The parts of the leaves that lie in a range.
+/// An iterator over a range of elements that yields one slice per leaf.
 struct Leaves<'a, T> {
     tree: &'a SharedVec<T>,
     range: Range<usize>,

@@ -1,11 +1,13 @@
-//! Hooks for the deterministic simulator: thresholds that it shrinks to make rare paths common, and probes that count them.
+//! Hooks for the deterministic simulator. The simulator shrinks *thresholds* so that rare code paths run often, and *probes*
+//! count how often each of these paths is taken.
 //!
-//! Both need debug assertions. Without them, a threshold is its constant and a probe compiles to nothing.
+//! The hooks are active only with debug assertions. Otherwise each threshold equals its constant in `limits`, and probes
+//! compile to nothing.
 
 use super::limits;
 use std::sync::OnceLock;
 
-/// The simulator's callbacks. Any thread may call them, also while it holds a lock.
+/// The simulator's callbacks. Any thread may call them, even while it holds a lock.
 pub struct Hooks {
     /// Returns the value of a threshold. It must be at least [`Threshold::minimum`], and constant for the life of the process.
     pub threshold: fn(Threshold) -> u64,
@@ -27,7 +29,7 @@ fn installed() -> Option<&'static Hooks> {
 
 macro_rules! thresholds {
     ($($(#[$doc:meta])* $name:ident: $limit:ident >= $minimum:literal,)*) => {
-        /// A limit that affects performance, but no guarantee.
+        /// A limit that the simulator may shrink, because it affects performance but not correctness.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Threshold {
             $(#[doc = concat!("[`limits::", stringify!($limit), "`].")] $(#[$doc])* $name,)*
@@ -73,24 +75,24 @@ thresholds! {
     /// At least 2, because backpressure ends at half of this limit.
     LogUnwritten: LOG_UNWRITTEN >= 2,
     LinkInput: LINK_INPUT >= 1,
-    /// Also the size of a send, so it bounds throughput.
+    /// This limit also caps the size of a send, so a lower value would reduce throughput.
     LinkOutput: LINK_OUTPUT >= 64,
     SpoolFrom: SPOOL_FROM >= 1,
     AcceptBurst: ACCEPT_BURST >= 1,
     MaxUnsent: MAX_UNSENT >= 1,
     PublishAhead: PUBLISH_AHEAD >= 1,
     ProxyWindow: PROXY_WINDOW >= 1,
-    /// Also the size of a send, so it bounds throughput.
+    /// This limit also caps the size of a send, so a lower value would reduce throughput.
     SentAtOnce: SENT_AT_ONCE >= 16,
-    /// `ATTACHED_AT_ONCE` and `ATTACHMENT_PIECE` scale with it.
+    /// `ATTACHED_AT_ONCE` and `ATTACHMENT_PIECE` scale with this limit.
     AttachedFrom: ATTACHED_FROM >= 64,
     /// The minimum ensures that a long argument is always too large for an arena cell.
     LongArgument: LONG_ARGUMENT >= 2048,
     LandedFrom: LANDED_FROM >= 1,
-    /// A turn must be able to drain the mesh before it reads input.
+    /// At least 2, because a turn must be able to drain the mesh before it reads input.
     MessagesPerTurn: MESSAGES_PER_TURN >= 2,
     MeshCapacity: MESH_CAPACITY >= 1,
-    /// `SMALL_SNAPSHOT_PART` scales with it. The minimum is the smallest snapshot step that a store takes.
+    /// `SMALL_SNAPSHOT_PART` scales with this limit. The minimum is the smallest snapshot step that a store takes.
     SnapshotPart: SNAPSHOT_PART >= 1024,
     WrittenAtOnce: WRITTEN_AT_ONCE >= 64,
     PartsAhead: PARTS_AHEAD >= 1,
@@ -112,7 +114,7 @@ thresholds! {
     BacklogBlock: BACKLOG_BLOCK >= 64,
     /// A lower value would limit throughput too much.
     MigratePiece: MIGRATE_PIECE >= 16,
-    /// The lag at which writes are paused scales with it.
+    /// A slot migration pauses writes once the target's lag is small enough. That lag threshold scales with this limit.
     ExportWindow: EXPORT_WINDOW >= 1024,
     /// Must exceed the time between two clock reads.
     HaltWorkNs: HALT_WORK_NS >= 1000,
@@ -121,7 +123,7 @@ thresholds! {
     AofReadBatch: AOF_READ_BATCH >= 1,
     /// A lower value would limit throughput too much.
     LoadPiece: LOAD_PIECE >= 16,
-    /// At least 2, because the loader wakes the bus core each time it has consumed half this many pieces.
+    /// At least 2, because the loader wakes the bus core each time it has consumed half this many chunks.
     LoadQueue: LOAD_QUEUE >= 2,
     /// A lower value would limit throughput too much.
     DirectBlock: DIRECT_BLOCK >= 512,
@@ -146,7 +148,7 @@ impl Threshold {
 
 macro_rules! rare_paths {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// A path where subsystems meet, which a simulation is expected to reach.
+        /// A rarely taken code path in which subsystems interact. Simulation runs are expected to reach each one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum RarePath {
             $($(#[$doc])* $name,)*
@@ -164,7 +166,7 @@ rare_paths! {
     ScriptSuspended,
     /// A transaction continues in a later turn.
     TransactionSuspended,
-    /// A suspended transaction released its locks for the bus core.
+    /// A suspended transaction released its shard locks while it waited for the bus core to answer a query.
     TransactionUnlocked,
     /// A change of role, topology, permissions or pause state waits for a script or transaction.
     ChangeDeferred,
@@ -180,17 +182,17 @@ rare_paths! {
     MeshOverflow,
     /// Withheld replies exceeded their limit.
     ReplyGateFull,
-    /// A stalled client is no longer read from.
+    /// A core stopped reading from a stalled client.
     InputPaused,
-    /// A client waits because other cores owe it too many replies.
+    /// A client was paused because too many of its replies were outstanding from other cores.
     OwedRepliesFull,
     /// A core finished interleaving a round before an earlier round was finished.
     CommitOutOfOrder,
-    /// A commit was too large for a data core to write.
+    /// A commit was too large for a data core to write, and was delegated to a writer thread.
     CommitDelegated,
     /// A data core wrote to the AOF.
     AofWrittenByDataCore,
-    /// A replica's socket was full, so that replies stopped waiting for it.
+    /// A replica's socket was full, so replies to clients stopped waiting for that replica.
     ReplicaSocketFull,
     /// A data core routed a frame of a stream.
     FrameRoutedByCore,
@@ -222,7 +224,7 @@ rare_paths! {
     DirectWrite,
     /// The start of an RDB record straddled two blocks.
     RecordAcrossBlocks,
-    /// An empty replica loaded a snapshot while storing it.
+    /// An empty replica loaded a snapshot while it was still receiving it.
     LoadedWhileReceiving,
     /// A primary accepted a partial resynchronization.
     PartialResync,
@@ -250,9 +252,9 @@ rare_paths! {
     FailoverAfterTimeout,
     /// A replica won the election of CLUSTER FAILOVER.
     ManualFailover,
-    /// Granted slots left their source.
+    /// An atomic slot handover transferred the slots to the target.
     HandoverCompleted,
-    /// An offer or a grant of slots ended with the slots still at their source.
+    /// An atomic slot handover was aborted, and the source kept the slots.
     HandoverAborted,
     /// A command was redirected with ASK.
     AskRedirect,
@@ -260,7 +262,7 @@ rare_paths! {
     SlotMovedBetweenCores,
     /// A core served a blocked client of another core.
     RemoteWaiterServed,
-    /// A message waits for the end of a round.
+    /// The delivery of a message to clients was delayed until the end of a round.
     MessageHeldForRound,
     /// A tracking client was sent an invalidation.
     InvalidationSent,

@@ -1,4 +1,4 @@
-//! `hide-user-data-from-log`. Like the log level, it applies to the whole process.
+//! Implements `hide-user-data-from-log`. Like the log level, this setting applies to the whole process.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ pub fn set_hidden(hidden: bool) {
     HIDDEN.store(hidden, Ordering::Relaxed);
 }
 
-/// Formats a key, value or name for the log.
+/// Formats a key, value or name for the log. Returns `*redacted*` if user data is hidden.
 pub fn show(data: impl Display) -> String {
     if HIDDEN.load(Ordering::Relaxed) { "*redacted*".to_owned() } else { data.to_string() }
 }

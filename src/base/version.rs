@@ -1,6 +1,7 @@
 //! Identifies this build. The build script provides the commit.
 //!
-//! The commit is behind functions that are not inlined, so that an incremental build recompiles only this module.
+//! The commit hash is read through a function that is never inlined, so that after a new commit an incremental build recompiles
+//! only this module.
 
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

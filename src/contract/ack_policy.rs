@@ -5,11 +5,11 @@ use std::fmt;
 /// Where a write must be stored before it is acknowledged. The default is `memory`: only this node's memory, as in Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AckPolicy {
-    /// This node's disk.
+    /// Whether the write must be on this node's disk.
     pub disk: bool,
-    /// The number of replicas that must have received it.
+    /// The number of replicas that must have received the write.
     pub replicas: u8,
-    /// The number of replicas that must have it on disk.
+    /// The number of replicas that must have the write on disk.
     pub replica_disks: u8,
 }
 
@@ -18,8 +18,8 @@ impl AckPolicy {
     pub const USAGE: &str = "the policy must be memory, disk, replicas N or replicas-disk N, with N from 1 to 255";
 
     /// Parses `memory`, `disk`, `replicas N` or `replicas-disk N`.
-    pub fn parse(words: &[&[u8]]) -> Option<AckPolicy> {
-        let (name, rest) = words.split_first()?;
+    pub fn parse(args: &[&[u8]]) -> Option<AckPolicy> {
+        let (name, rest) = args.split_first()?;
         let count = |text: &[u8]| str::from_utf8(text).ok()?.parse().ok().filter(|count| *count > 0);
         let memory = AckPolicy::default();
         match (name.to_ascii_lowercase().as_slice(), rest) {
@@ -41,7 +41,7 @@ impl AckPolicy {
         self.replicas > 0 || self.replica_disks > 0
     }
 
-    /// Returns the weakest policy that satisfies both.
+    /// Returns the weakest policy that satisfies both `self` and `other`.
     pub fn and(self, other: AckPolicy) -> AckPolicy {
         AckPolicy {
             disk: self.disk || other.disk,
@@ -62,9 +62,9 @@ impl fmt::Display for AckPolicy {
     }
 }
 
-/// The reason why a reply could not be confirmed.
+/// The reason why the conditions for sending a withheld reply were not met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[allow(missing_docs, reason = "the texts say it")]
+#[allow(missing_docs, reason = "the error messages describe the variants")]
 pub enum Shortfall {
     #[error("the disk did not have it within ack-timeout")]
     Disk,

@@ -6,21 +6,22 @@
 
 use crate::base::ids::{CoreId, Db};
 
-/// Starts the AOF annotation that records a replication offset.
+/// The prefix of the AOF annotation that records a replication offset.
 pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
 
-/// What one core logged in one turn.
+/// The writes that one core logged in one turn.
 #[derive(Debug, Default)]
 pub struct LogBatch {
     /// The core that logged it.
     pub core: CoreId,
     /// Its sequence number on that core, starting at 1.
     pub number: u64,
-    /// Whether it was logged on a replica. It then goes only to the local AOF; sub-replicas receive the primary's stream.
+    /// Whether the batch was logged on a replica. If so, it is written only to the local AOF, because sub-replicas receive the
+    /// primary's stream instead.
     pub of_replica: bool,
     /// Its creation time on the monotonic clock, in nanoseconds.
     pub made_ns: u64,
-    /// Batches of other cores that come before it.
+    /// The batches of other cores that must precede this batch in the merged stream.
     pub after: Vec<LogMark>,
     /// Commands in RESP, without SELECT.
     pub bytes: Vec<u8>,
@@ -40,38 +41,39 @@ pub struct LogMark {
 /// The destinations of logged commands. `All`, unless a script calls `redis.set_repl`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Audience {
-    /// Replicas and the append-only log.
+    /// Replicas and the AOF.
     #[default]
     All,
-    /// The append-only log.
+    /// Only the AOF.
     Disk,
-    /// Replicas.
+    /// Only replicas.
     Replicas,
 }
 
 /// A part of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogPart {
-    /// Commands on one database and for the same audience, up to this byte.
+    /// Consecutive commands with the same database and destinations.
     Commands {
         /// The database.
         db: Db,
-        /// Their destinations.
+        /// The destinations of the commands.
         to: Audience,
-        /// One past their last byte.
+        /// The offset in `LogBatch::bytes` at which the commands end (exclusive).
         end: usize,
     },
     /// The cut of the snapshot with this number. The snapshot contains all earlier writes and no later ones.
     Cut(u64),
-    /// Sets the node-wide position of the following parts. For the sequencer.
+    /// Sets the node-wide position of the following parts. The sequencer orders them by this position.
     At(Place),
-    /// The core begins a share of the round with this stamp. For the sequencer.
+    /// Marks, for the sequencer, where this core starts to execute its share of a round. The second field is the round's stamp.
     Begin(Share, u64),
-    /// The end of that share. For the sequencer.
+    /// Marks, for the sequencer, where this core finishes its share of a round.
     End(Share),
 }
 
-/// A position in the node-wide order. It never decreases within a core's log, or from a cause to its effect.
+/// A position in the node-wide order. Positions never decrease within a core's log, and a command never has a lower position
+/// than a command that causally precedes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The sequence number that the mesh assigned, which orders work across all cores.
@@ -87,7 +89,8 @@ impl Place {
     }
 }
 
-/// One batch of a *round*: an ordered sequence of commands that a thread has sent to several cores at once.
+/// Identifies one batch, or *share*, of a round. A round is an ordered sequence of commands that a thread has split into
+/// batches and sent to several cores at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Share {
     /// The sending thread.
@@ -98,20 +101,24 @@ pub struct Share {
     pub of: u32,
 }
 
-/// The end of a core's log when it handed over a store. All later writes to that store are ordered after it.
+/// The position that a core's log had reached when the core passed a store to another core. All later writes to that store are
+/// ordered after this position.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
-    /// Its last batch.
+    /// The core's last batch.
     pub mark: LogMark,
-    /// The stamp of its last position in the node-wide order.
+    /// The stamp of the core's last position in the node-wide order.
     pub stamp: u64,
 }
 
-/// Adds commands up to byte `end` to the parts of a batch.
+/// Records in `parts` that commands were appended to the batch, up to byte offset `end`. Extends the last part if it has the
+/// same database and destinations.
 #[inline]
 pub fn extend_parts(parts: &mut Vec<LogPart>, db: Db, to: Audience, end: usize) {
     match parts.last_mut() {
-        Some(LogPart::Commands { db: last, to: before, end: place }) if (*last, *before) == (db, to) => *place = end,
+        Some(LogPart::Commands { db: last_db, to: last_to, end: last_end }) if (*last_db, *last_to) == (db, to) => {
+            *last_end = end;
+        }
         _ => parts.push(LogPart::Commands { db, to, end }),
     }
 }

@@ -5,7 +5,7 @@
 pub enum DiskError {
     /// The last snapshot failed, and `stop-writes-on-bgsave-error` is on.
     Snapshot,
-    /// The append-only log can't be written, for this reason.
+    /// The AOF cannot be written. Contains the error message.
     Log(String),
 }
 
@@ -30,9 +30,9 @@ pub struct Disk {
     pub durable: bool,
     /// Whether the data is being loaded.
     pub loading: bool,
-    /// Whether loading is slow, so that connections are accepted and receive LOADING errors.
+    /// Whether the load has outlasted its grace period. If so, connections are accepted and receive LOADING errors.
     pub loads_long: bool,
-    /// Why writes are refused, if they are.
+    /// The failure that causes writes to be rejected, if any.
     pub error: Option<DiskError>,
 }
 
@@ -49,7 +49,7 @@ pub struct NodeState {
     pub handing_over: bool,
     /// On a replica, whether it is connected to its primary and synchronized.
     pub link_up: bool,
-    /// On a replica, whether the stream that it passes on to its own replicas comes from Valkey.
+    /// On a replica, whether the replication stream originates from Valkey. Sub-replicas receive the same stream.
     pub relays_valkey: bool,
     /// Whether the dataset is being loaded or replaced, and the old data must not be served.
     pub loading: bool,
@@ -57,13 +57,18 @@ pub struct NodeState {
     pub loading_beside: bool,
     /// The persistence state.
     pub disk: Disk,
-    /// Whether replicas receive the stream. If so, replies wait until it has been sent to them.
+    /// Whether any replica receives the replication stream. If so, replies wait until the writes have been sent to the
+    /// replicas.
     pub followed: bool,
     /// The number of replicas that have recently acknowledged the stream.
     pub good_replicas: usize,
-    /// The paused clients. When a state lifts a restriction, the affected clients wait until all cores have adopted it. Otherwise
-    /// a core could forward a write to one that does not log yet, or a client could be served by one core and rejected by
-    /// another. Writers also wait while a replica that is being promoted drains its former primary's stream.
+    /// The clients that are paused.
+    ///
+    /// When a new state lifts a restriction, the affected clients stay paused until all cores have adopted that state.
+    /// Otherwise a write could be forwarded to a core that is not yet logging writes, or a client could be served by one core
+    /// and rejected by another.
+    ///
+    /// Writes are also paused during a promotion, while the replica drains its former primary's stream.
     pub waits: PausedClients,
 }
 
@@ -75,18 +80,19 @@ impl NodeState {
         NodeState { loading: true, disk, ..NodeState::default() }
     }
 
-    /// Returns whether there are commands that may not be executed now.
+    /// Returns whether this state can cause commands to be rejected.
     pub fn restricts(&self) -> bool {
         self.replica || self.loading || self.disk.error.is_some()
     }
 
-    /// Returns whether new writes wait to be checked against the next state, because a replica may be about to be promoted.
-    /// Commands that were already admitted cannot wait, and use this state.
+    /// Returns whether new writes must wait for the next state before they are accepted or rejected. They wait because this
+    /// node may be a replica that is about to be promoted. Commands that were already admitted cannot wait, so they are checked
+    /// against the current state.
     pub fn defers_writes(&self) -> bool {
         self.waits != PausedClients::Nobody
     }
 
-    /// Returns the clients that this state serves and `before` rejected.
+    /// Returns the class of clients that were rejected in the state `before`, but are served in this state.
     pub fn opens_to(&self, before: &NodeState) -> PausedClients {
         if before.loading && !self.loading {
             PausedClients::Everybody

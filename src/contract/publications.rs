@@ -11,12 +11,13 @@ pub struct Published<'a> {
     pub message: &'a [u8],
 }
 
-/// Messages in order. Each is a byte that is 1 if it is sharded, two big-endian 32-bit lengths, the channel and the payload.
+/// An encoded sequence of messages. Each message consists of a flag byte (1 for a shard channel, otherwise 0), the channel
+/// length and the payload length as big-endian 32-bit integers, the channel, and the payload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Publications(Vec<u8>);
 
 impl Publications {
-    /// Validates bytes from another node.
+    /// Parses a batch received from another node. Returns `None` if it is malformed.
     pub fn parse(bytes: &[u8]) -> Option<Publications> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -40,7 +41,7 @@ impl Publications {
             .for_each(|part| self.0.extend_from_slice(part));
     }
 
-    /// Joins consecutive batches, up to `limit` bytes each.
+    /// Merges consecutive batches as long as the merged batch has at most `limit` bytes.
     pub fn coalesce(mut batches: Vec<Publications>, limit: usize) -> Vec<Publications> {
         batches.dedup_by(|next, last| {
             let fits = last.0.len() + next.0.len() <= limit;

@@ -6,38 +6,38 @@ pub mod snapshot_kind {
     pub const NO_DATA: u64 = 1 << 62;
     /// The snapshot omits function libraries.
     pub const NO_FUNCTIONS: u64 = 1 << 61;
-    /// It uses Valkey's RDB format, the only one from which Valkey loads field TTLs.
+    /// The snapshot uses Valkey's RDB format, because Valkey cannot load field TTLs from any other format.
     pub const FOR_VALKEY: u64 = 1 << 60;
-    /// All of these bits.
+    /// The mask of the three flags above, which affect the snapshot's contents.
     pub const ALL: u64 = NO_DATA | NO_FUNCTIONS | FOR_VALKEY;
     /// The data cores compute the checksum of each part. This does not change the contents.
     pub const CHECKSUMMED: u64 = 1 << 57;
 }
 
-/// The flag that marks a snapshot number, apply window or wait ticket as part of a slot migration.
+/// A flag bit that is set in the number of a snapshot, an apply window or a wait request if it belongs to a slot migration.
 pub const FOR_SLOTS: u64 = 1 << 59;
 
 /// A replica's address, capabilities and synchronization options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaInfo {
-    /// The address its connection comes from.
+    /// The source address of the replica's connection.
     pub ip: String,
-    /// `ip-address`.
+    /// `ip-address`: the address that the replica announces.
     pub announced_ip: Option<String>,
-    /// `listening-port`.
+    /// `listening-port`: the replica's client port.
     pub port: u16,
-    /// `capa eof`.
+    /// `capa eof`: the replica accepts a snapshot that has an end marker instead of a length prefix.
     pub knows_end_mark: bool,
-    /// `capa psync2`.
+    /// `capa psync2`: the replica accepts a new replication ID in a partial resynchronization.
     pub psync2: bool,
-    /// Whether it sent SYNC rather than PSYNC, and so sends no acknowledgments.
+    /// Whether the replica sent SYNC rather than PSYNC, and so sends no acknowledgments.
     pub is_old: bool,
-    /// `rdb-only`: it requests a snapshot without the replication stream.
+    /// `rdb-only`: the replica requests a snapshot without the replication stream.
     pub snapshot_only: bool,
     /// The [`snapshot_kind`] bits derived from `rdb-filter-only` and `version`.
     pub snapshot_kind: u64,
     /// `version`: the major version that a Valkey replica reports.
     pub valkey_version: u16,
-    /// `capa any-format`: it reports a version, but is not Valkey.
+    /// `capa any-format`: the replica is not Valkey even if it reports a `version`, so it does not need Valkey's RDB format.
     pub reads_any_format: bool,
 }

@@ -8,7 +8,7 @@ use super::ack_policy::AckPolicy;
 use super::server_settings::ServerSettings;
 use crate::base::notify::Class;
 
-/// How a victim is chosen when memory is full. Source: redis.conf, `maxmemory-policy`.
+/// Selects the keys to evict when memory is full. Source: redis.conf, `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
     /// Refuse writes.
@@ -37,9 +37,9 @@ pub enum EvictionPolicy {
 /// `client-output-buffer-limit` of one client class; 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutputLimit {
-    /// Bytes at which the client is closed at once.
+    /// The output buffer size in bytes at which the client is disconnected immediately.
     pub hard: u64,
-    /// Bytes that may not be exceeded for longer than `soft_seconds`.
+    /// The client is also disconnected if its output buffer exceeds this many bytes for longer than `soft_seconds`.
     pub soft: u64,
     /// How long `soft` may be exceeded, in seconds.
     pub soft_seconds: u64,
@@ -60,41 +60,41 @@ pub enum Fsync {
 /// The maximum sizes at which collections keep their compact encodings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodingLimits {
-    /// Fields of a hash that is a listpack.
+    /// Maximum number of fields in a listpack-encoded hash.
     pub hash_entries: usize,
-    /// Bytes of a field or value of a hash that is a listpack.
+    /// Maximum length in bytes of a field or value in a listpack-encoded hash.
     pub hash_value: usize,
     /// `list-max-listpack-size`: entries per list node if positive, a size class if negative.
     pub list_size: i32,
     /// Uncompressed nodes at each end of a list; 0 disables compression.
     pub list_compress_depth: usize,
-    /// Members of a set that is an intset.
+    /// Maximum number of members in an intset-encoded set.
     pub set_intset_entries: usize,
-    /// Members of a sorted set that is a listpack.
+    /// Maximum number of members in a listpack-encoded sorted set.
     pub zset_entries: usize,
-    /// Bytes of a member of a sorted set that is a listpack.
+    /// Maximum length in bytes of a member in a listpack-encoded sorted set.
     pub zset_value: usize,
-    /// Bytes of a HyperLogLog that is sparse.
+    /// Maximum size in bytes of a sparse HyperLogLog.
     pub hll_sparse_bytes: usize,
-    /// Bytes of a stream node; 0: no limit.
+    /// Maximum size in bytes of a stream node; 0: no limit.
     pub stream_node_bytes: usize,
-    /// Entries of a stream node; 0: no limit.
+    /// Maximum number of entries in a stream node; 0: no limit.
     pub stream_node_entries: usize,
     /// The limits that a stream gets when it first uses duplicate detection.
     pub stream_idempotency: IdempotencyLimits,
 }
 
-/// How much a stream remembers for `XADD IDMP`.
+/// Limits on the idempotent IDs that a stream retains to detect duplicates in `XADD IDMP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyLimits {
     /// The lifetime of an idempotent ID.
     pub seconds: u64,
-    /// Idempotent IDs per producer.
+    /// The maximum number of idempotent IDs per producer.
     pub max_size: u64,
 }
 
 impl IdempotencyLimits {
-    /// The largest allowed values. The smallest are 1.
+    /// The largest allowed values. The minimum for both fields is 1.
     pub const MAX: IdempotencyLimits = IdempotencyLimits { seconds: 86_400, max_size: 10_000 };
     /// The default values.
     pub const DEFAULT: IdempotencyLimits = IdempotencyLimits { seconds: 100, max_size: 100 };
@@ -106,7 +106,7 @@ impl Default for IdempotencyLimits {
     }
 }
 
-/// The defaults of new Bloom filters, and the memory that limits their size.
+/// The default parameters of new Bloom filters, and the memory limit that bounds a filter's size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BloomSettings {
     /// `bf-error-rate`.
@@ -133,21 +133,21 @@ pub struct Settings {
     pub cluster_enabled: bool,
     /// The port for clients.
     pub port: u16,
-    /// Logical databases.
+    /// The number of logical databases.
     pub databases: usize,
     /// Whether there are save points (`save`).
     pub has_save_points: bool,
-    /// Reject non-local clients when neither a password nor a bind address is configured.
+    /// Reject non-local clients if the default user has no password.
     pub protected_mode: bool,
-    /// Clients the node accepts, all cores together.
+    /// The maximum number of clients, across all cores.
     pub maxclients: usize,
     /// Seconds after which an idle client is closed; 0: never.
     pub timeout: u64,
     /// Seconds between TCP keepalive probes; 0: off.
     pub tcp_keepalive: u32,
-    /// The longest bulk a client may send, in bytes.
+    /// The longest bulk string that a client may send, in bytes.
     pub proto_max_bulk_len: u64,
-    /// The most unparsed input a client may have, in bytes.
+    /// The maximum size of a client's unparsed input, in bytes.
     pub client_query_buffer_limit: u64,
     /// Output limits of normal clients.
     pub output_limit_normal: OutputLimit,
@@ -155,17 +155,17 @@ pub struct Settings {
     pub output_limit_pubsub: OutputLimit,
     /// Output limits of replicas.
     pub output_limit_replica: OutputLimit,
-    /// Bytes of memory for data, all cores together; 0: no limit.
+    /// The memory limit for data in bytes, across all cores; 0: no limit.
     pub maxmemory: u64,
     /// When and how fast memory is defragmented.
     pub defrag: DefragSettings,
-    /// How victims are chosen.
+    /// The policy that selects the keys to evict.
     pub maxmemory_policy: EvictionPolicy,
     /// Keys sampled per eviction.
     pub maxmemory_samples: usize,
     /// How long eviction may delay clients, 0..=100; 100: no limit.
     pub maxmemory_eviction_tenacity: u32,
-    /// Bytes all clients together may use; 0: no limit.
+    /// The memory limit in bytes for all clients combined; 0: no limit.
     pub maxmemory_clients: u64,
     /// Redis's `lfu-log-factor`.
     pub lfu_log_factor: u32,
@@ -185,11 +185,11 @@ pub struct Settings {
     pub lazyfree_expire: bool,
     /// `lazyfree-lazy-eviction`: eviction is replicated as UNLINK rather than DEL.
     pub lazyfree_eviction: bool,
-    /// Sizes of compact encodings.
+    /// The size limits of the compact encodings.
     pub encodings: EncodingLimits,
-    /// The most members of a set that SSCAN returns in one reply, whatever its COUNT.
+    /// SSCAN returns a small set in one reply, regardless of COUNT. This is the maximum number of members in a small set.
     pub small_set_entries: usize,
-    /// The maximum member length in bytes of a set that SSCAN returns in one reply (see `small_set_entries`).
+    /// The maximum length in bytes of a member of a small set (see `small_set_entries`).
     pub small_set_value: usize,
     /// The settings of Bloom filters.
     pub bloom: BloomSettings,
@@ -197,7 +197,7 @@ pub struct Settings {
     pub notify: Class,
     /// Commands slower than this many microseconds are logged; negative: none.
     pub slowlog_log_slower_than: i64,
-    /// Entries the slow log keeps.
+    /// The maximum number of slow log entries.
     pub slowlog_max_len: usize,
     /// Which requests COMMANDLOG keeps.
     pub large_requests: LargeCommands,
@@ -217,13 +217,13 @@ pub struct Settings {
     pub lua_enable_deprecated_api: bool,
     /// The maximum number of keys in the tracking table; 0: no limit.
     pub tracking_table_max_keys: usize,
-    /// Entries ACL LOG keeps.
+    /// The maximum number of ACL LOG entries.
     pub acllog_max_len: usize,
     /// Whether DEBUG may be used: 0 no, 1 from this machine, 2 yes.
     pub enable_debug_command: u8,
     /// Long strings are compressed when they are serialised.
     pub rdb_compression: bool,
-    /// Snapshots end with a checksum, and it is verified.
+    /// Whether snapshot checksums are written when saving and verified when loading.
     pub rdb_checksum: bool,
     /// The RDB version to write; 0: the oldest that can represent the data.
     pub rdb_version: u16,
@@ -235,7 +235,7 @@ pub struct Settings {
     pub rdb_skip_unsupported_keys: bool,
     /// `rdb-key-save-delay`, in microseconds per key. A value of -N means one microsecond per N keys.
     pub rdb_key_save_delay: i64,
-    /// `snapshot-memory-budget`.
+    /// `snapshot-memory-budget`: the bytes that a snapshot may use to preserve old values; 0: a sixteenth of the data size.
     pub snapshot_memory_budget: usize,
     /// `key-load-delay`, in the same units as `rdb_key_save_delay`.
     pub key_load_delay: i64,
@@ -247,27 +247,27 @@ pub struct Settings {
     pub replica_read_only: bool,
     /// Serve stale data while the link to the primary is down.
     pub replica_serve_stale_data: bool,
-    /// A replica leaves eviction to its primary.
+    /// Whether a replica ignores `maxmemory`, and relies on its primary to evict keys.
     pub replica_ignore_maxmemory: bool,
-    /// Refuse writes with fewer good replicas; 0: off.
+    /// Writes are rejected unless at least this many replicas are within `min_replicas_max_lag`; 0: off.
     pub min_replicas_to_write: usize,
-    /// The maximum seconds since its last acknowledgment for a replica to count as good.
+    /// A replica counts toward `min_replicas_to_write` only if its last acknowledgment is at most this many seconds old.
     pub min_replicas_max_lag: u64,
     /// The proxy's settings.
     pub proxy: ProxySettings,
     /// `ack-policy`.
     pub ack_policy: AckPolicy,
-    /// `read-policy lease`.
+    /// Whether `read-policy` is `lease`, under which a primary never returns stale or unconfirmed data.
     pub reads_need_lease: bool,
-    /// `ack-in-mixed-cluster try`.
+    /// `ack-in-mixed-cluster try`: attempt `ack-policy` and `read-policy` even if the cluster has Redis or Valkey nodes.
     pub acks_in_mixed_cluster: bool,
     /// Whether connections move to the cores that own their keys.
     pub core_balancing: bool,
-    /// Whether each core port answers as a shard of its own.
+    /// Whether each data core's own port acts as a separate shard for SCAN, KEYS, DBSIZE and FUNCTION.
     pub core_port_shards: bool,
     /// Microseconds that a core with hops in flight polls its queues before it sleeps.
     pub hop_spin_us: u32,
-    /// Microseconds a fully busy core waits for more requests before it serves those it has; 0: none.
+    /// The maximum time in microseconds that a saturated core waits to collect more requests into a batch; 0: no waiting.
     pub batch_wait_us: u32,
     /// Microseconds that an idle core polls its ring before it sleeps.
     pub busy_poll_us: u32,
@@ -325,9 +325,9 @@ pub struct LargeCommands {
 pub struct DefragSettings {
     /// `activedefrag`.
     pub enabled: bool,
-    /// Fragmented bytes that are tolerated.
+    /// Defragmentation does not start while fewer than this many bytes are fragmented.
     pub ignore_bytes: u64,
-    /// The fragmentation percentages for the lowest and the highest effort.
+    /// The fragmentation percentages at which the minimum and the maximum effort apply.
     pub thresholds: [u64; 2],
     /// The minimum and maximum effort, as CPU percentages.
     pub efforts: [u64; 2],
@@ -340,7 +340,7 @@ pub struct DefragSettings {
 pub struct ProxySettings {
     /// `proxy-timeout`.
     pub timeout_ms: u64,
-    /// `proxy-in-doubt close`.
+    /// `proxy-in-doubt close`: if a proxied write's outcome is unknown, close the connection instead of replying UNCONFIRMED.
     pub closes_in_doubt: bool,
     /// `proxy-max-links`.
     pub max_links: usize,

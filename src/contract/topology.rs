@@ -25,12 +25,12 @@ pub enum Direction {
     Importing,
 }
 
-/// A node's name: 40 characters of `0-9a-z` (Redis generates hexadecimal ones, but accepts these).
+/// A node ID: 40 characters of `0-9a-z`. Redis generates only hexadecimal IDs, but accepts all of these characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId([u8; NodeId::LENGTH]);
 
 impl NodeId {
-    /// Characters of a node id. Source: the cluster specification.
+    /// The length of a node ID. Source: the cluster specification.
     pub const LENGTH: usize = 40;
 
     /// Parses a node ID. Returns `None` unless `text` is 40 characters of `0-9a-z`.
@@ -39,12 +39,12 @@ impl NodeId {
         bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z')).then_some(NodeId(bytes))
     }
 
-    /// The 40 characters.
+    /// Returns the ID as bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The 40 characters as text.
+    /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
@@ -62,7 +62,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A node's flags: a bit set whose values are those on the cluster bus.
+/// A node's flags. The bit values match the cluster bus protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeFlags(pub u16);
 
@@ -71,13 +71,13 @@ impl NodeFlags {
     pub const PRIMARY: NodeFlags = NodeFlags(1);
     /// The node is a replica.
     pub const REPLICA: NodeFlags = NodeFlags(2);
-    /// This node suspects that the node is down, but no majority has confirmed it.
+    /// The node is suspected to be down, but no majority has confirmed the failure.
     pub const PFAIL: NodeFlags = NodeFlags(4);
     /// A majority agreed that the node is down.
     pub const FAIL: NodeFlags = NodeFlags(8);
-    /// The node is this one.
+    /// The node is the local node.
     pub const MYSELF: NodeFlags = NodeFlags(16);
-    /// The first ping has yet to be answered: the id is a placeholder.
+    /// The node has not answered its first ping, so its ID is still a placeholder.
     pub const HANDSHAKE: NodeFlags = NodeFlags(32);
     /// The node's address is not known.
     pub const NO_ADDRESS: NodeFlags = NodeFlags(64);
@@ -85,7 +85,7 @@ impl NodeFlags {
     pub const MEET: NodeFlags = NodeFlags(128);
     /// Replicas of other primaries may migrate to this primary.
     pub const MIGRATE_TO: NodeFlags = NodeFlags(256);
-    /// The replica does not stand for election.
+    /// The replica does not attempt automatic failover.
     pub const NO_FAILOVER: NodeFlags = NodeFlags(512);
     /// The node accepts short packet headers. Only Valkey 8 and later set this.
     pub const LIGHT_HEADERS: NodeFlags = NodeFlags(2048);
@@ -97,12 +97,12 @@ impl NodeFlags {
         self.0 & other.0 != 0
     }
 
-    /// These flags and `other`'s.
+    /// Returns the union of `self` and `other`.
     pub const fn with(self, other: NodeFlags) -> NodeFlags {
         NodeFlags(self.0 | other.0)
     }
 
-    /// These flags without `other`'s.
+    /// Returns `self` with the flags in `other` cleared.
     pub const fn without(self, other: NodeFlags) -> NodeFlags {
         NodeFlags(self.0 & !other.0)
     }
@@ -121,7 +121,7 @@ pub enum DownReason {
     Rejoining,
 }
 
-/// How a client is connected, which selects the addresses that are reported to it.
+/// The properties of a client's connection that determine which node addresses are reported to the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transport {
     /// Whether it uses TLS.
@@ -145,21 +145,22 @@ pub struct NodeView {
     pub bus_port: u16,
     /// Its flags.
     pub flags: NodeFlags,
-    /// The node it replicates, by index, or [`NO_NODE`].
+    /// The index of its primary in `Topology::nodes`, or [`NO_NODE`].
     pub replicaof: u16,
-    /// Its configuration epoch; a replica's is its primary's.
+    /// Its configuration epoch. For a replica, this is the primary's epoch.
     pub config_epoch: u64,
-    /// `host:port` for clients: the preferred endpoint, and the TLS port if there are two.
+    /// The `host:port` that is reported to clients. The host is the preferred endpoint. If the node has both a TLS port and a
+    /// plaintext port, this uses the TLS port.
     pub endpoint: Box<str>,
-    /// The endpoint for clients without TLS, if it differs.
+    /// The endpoint for clients without TLS, if it differs from `endpoint`.
     pub plain_endpoint: Option<Box<str>>,
-    /// The host for IPv6 clients, if it differs.
+    /// The host for IPv6 clients, if it differs from the host in `endpoint`.
     pub ipv6_host: Option<Box<str>>,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
     pub zone: u32,
-    /// Whether it is Redis, Valkey or an older release.
+    /// Whether it runs Redis, Valkey or an older release of coreslot.
     pub is_foreign: bool,
 }
 
@@ -179,8 +180,8 @@ impl NodeView {
         }
     }
 
-    /// Returns whether a peer's `redirection` points to this node. The internal address also matches, because Redis peers know no
-    /// other.
+    /// Returns whether `redirection`, the `slot host:port` from a peer's MOVED or ASK, points to this node. The node's internal
+    /// address (`ip` and `port`) also matches, because it is the only address that Redis peers know.
     pub fn is_target_of(&self, redirection: &str, slot: Slot, tls: bool) -> bool {
         [false, true].into_iter().any(|ipv6| self.redirection(slot, Transport { tls, ipv6 }) == redirection)
             || redirection == format!("{} {}:{}", slot.number(), self.ip, self.port)
@@ -201,18 +202,20 @@ pub struct Topology {
     pub nodes: Vec<NodeView>,
     /// Each slot's owner: an index into `nodes`, or [`NO_NODE`].
     pub owners: Box<[u16; SLOTS]>,
-    /// Migrating slots and their targets. [`NO_NODE`] marks a slot that was granted to a target that has not yet confirmed the
-    /// takeover.
+    /// Migrating slots and their targets. The target is [`NO_NODE`] if the slot has been granted in an atomic handover, but the
+    /// new owner has not yet confirmed the takeover.
     pub migrating: Vec<(Slot, u16)>,
     /// Importing slots and their sources.
     pub importing: Vec<(Slot, u16)>,
     /// Why the cluster is down; `None` when it is not.
     pub down: Option<DownReason>,
-    /// The number of nodes without lease support: Redis, Valkey and older releases.
+    /// The number of nodes without lease support: Redis, Valkey and older releases of coreslot.
     pub foreign_nodes: usize,
-    /// Set on a replica whose primary supports atomic imports: the slots that the primary imports key by key instead.
+    /// The slots that this replica's primary is importing key by key. `hidden_slots` excludes them. `None` unless this node is
+    /// a replica and its primary may support atomic imports.
     pub visible_imports: Option<Vec<Slot>>,
-    /// On a replica, the primary's new slots whose keys may not have arrived yet, in ascending order.
+    /// On a replica, the slots that the primary has newly acquired, in ascending order. Their keys may not have been replicated
+    /// yet.
     pub unsynced: Vec<Slot>,
 }
 
@@ -244,7 +247,9 @@ impl Topology {
         primary != NO_NODE && self.owners[slot.index()] == primary
     }
 
-    /// Returns the slots of other shards, if this replica could hold an incomplete copy of them.
+    /// Returns the slots whose keys this replica must hide from clients, because an atomic import may have copied them only in
+    /// part. These are the slots of other primaries, except for `visible_imports`. Returns `None` if `visible_imports` is
+    /// `None`.
     pub fn hidden_slots(&self) -> Option<SlotSet> {
         let visible = self.visible_imports.as_ref()?;
         let mut hidden: SlotSet =

@@ -1,5 +1,5 @@
-//! The global allocator and its controls. The names are those of jemalloc's manual, section "mallctl namespace".
-#![allow(unsafe_code)] // An allocator, and calls into jemalloc that have no safe binding.
+//! The global allocator and its controls. The control names are documented in jemalloc's manual, under "mallctl namespace".
+#![allow(unsafe_code)] // For the `GlobalAlloc` implementation, and for calls into jemalloc that have no safe binding.
 
 use super::HeapStats;
 use std::alloc::{GlobalAlloc, Layout};
@@ -50,18 +50,19 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the same contract.
+        // SAFETY: the caller upholds this method's contract, and jemalloc's method has the same contract.
         unsafe { Jemalloc.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the same contract.
+        // SAFETY: the caller upholds this method's contract, and jemalloc's method has the same contract.
         unsafe { Jemalloc.realloc(pointer, layout, size) }
     }
 }
 
-/// Runs `work` without the thread cache, which would hand out the addresses that were just vacated.
+/// Runs `work` with jemalloc's thread cache bypassed. During defragmentation, the cache would reuse the addresses that were
+/// just freed, and so move data back into sparse slabs.
 pub(super) fn without_cache(work: impl FnOnce()) {
     BYPASSES_CACHE.set(true);
     work();
@@ -88,7 +89,7 @@ pub fn give_back_in_background(on: bool) {
     }
 }
 
-/// Releases all free pages now. The time is proportional to their number.
+/// Returns all free pages to the OS immediately. Takes time proportional to the number of free pages.
 pub fn purge() {
     // SAFETY: this control takes and returns nothing. 4096 is `MALLCTL_ARENAS_ALL`.
     unsafe { sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
@@ -96,7 +97,7 @@ pub fn purge() {
 
 /// Measures the heap. This locks each jemalloc arena in turn and so can block, which is why data cores do not call it.
 pub fn stats() -> HeapStats {
-    /// Regions and bytes per slab of each size class.
+    /// For each size class, the number of regions (allocations) that fit in a slab, and the slab size in bytes.
     static BINS: LazyLock<Vec<(u64, u64)>> = LazyLock::new(|| {
         let count = |name: String| -> u32 { name.as_bytes().name().read().unwrap_or(0) };
         let bin = |bin| (count(format!("arenas.bin.{bin}.nregs\0")), read(format!("arenas.bin.{bin}.slab_size\0")));
@@ -156,7 +157,7 @@ pub(super) unsafe fn is_in_sparse_slab(mut pointer: *const u8) -> bool {
     });
     let (mut slab, mut size) = (Utilization::default(), size_of::<Utilization>());
     let (output, input) = ((&raw mut slab).cast(), (&raw mut pointer).cast());
-    // SAFETY: both buffers have the stated sizes, and the caller guarantees an address that jemalloc knows.
+    // SAFETY: both buffers have the stated sizes, and the caller guarantees an address that jemalloc allocated.
     let status =
         unsafe { sys::mallctlbymib(QUERY.as_ptr(), QUERY.len(), output, &mut size, input, size_of::<usize>()) };
     status == 0

@@ -1,5 +1,5 @@
-//! Defragmentation of the heap: moves allocations out of sparse slabs, so that the allocator can release those.
-#![allow(unsafe_code)] // Asks the allocator about addresses, and moves values that have no placeholder.
+//! Defragmentation of the heap: moves allocations out of sparse slabs, so that the allocator can release the slabs.
+#![allow(unsafe_code)] // For allocator queries on raw pointers, and to replace a `Box` or `Arc` in place.
 
 use super::allocator::{is_in_sparse_slab, without_cache};
 use hashbrown::HashTable;
@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 /// A value that owns heap allocations.
 pub trait Defrag {
-    /// Relocates the bounded part of the value that has the number `part`, counted from 0. Returns whether more parts follow. The
-    /// value may change between calls. Relocation preserves contents and capacities, and skips allocations shared with a
-    /// snapshot.
+    /// Relocates one part of the value, and returns whether more parts follow. Parts are numbered from 0, and each takes a
+    /// bounded amount of work. The value may change between calls. Relocation preserves contents and capacities, and skips
+    /// allocations shared with a snapshot.
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool;
 }
 
@@ -29,7 +29,7 @@ impl Relocator {
         self.visited
     }
 
-    /// Returns the number of allocations that were moved, and their bytes.
+    /// Returns the number of allocations that were moved, and their total size in bytes.
     pub fn moved(&self) -> (u64, u64) {
         (self.moved, self.moved_bytes)
     }
@@ -64,7 +64,7 @@ impl Relocator {
         }
     }
 
-    /// Relocates an `Arc` and returns its value, unless it is shared.
+    /// Relocates an `Arc` and returns its value. If the `Arc` is shared, does nothing and returns `None`.
     pub fn arc<'a, T>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         // SAFETY: the value lies near the start of the `Arc`'s heap allocation, after the two reference counts.
         if unsafe { self.should_move(Arc::get_mut(arc)?, size_of::<T>()) } {
@@ -76,7 +76,7 @@ impl Relocator {
         Arc::get_mut(arc)
     }
 
-    /// Relocates an `Arc` of a slice and returns the slice, unless it is shared.
+    /// Relocates an `Arc` of a slice and returns the slice. If the `Arc` is shared, does nothing and returns `None`.
     pub fn arc_slice<'a, T: Default>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
         // SAFETY: a slice of nonzero size lies near the start of the `Arc`'s heap allocation, after the two reference counts.
         if unsafe { self.should_move(Arc::get_mut(arc)?.as_ptr(), size_of_val::<[T]>(arc)) } {

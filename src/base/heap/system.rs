@@ -1,5 +1,5 @@
 //! Replaces `allocator.rs` under Miri and the fuzzers, which bring their own allocators.
-#![allow(unsafe_code, missing_docs)] // The signatures match those of `allocator.rs`.
+#![allow(unsafe_code, missing_docs)] // These stubs mirror the functions in `allocator.rs`.
 
 pub fn init() {}
 

@@ -1,4 +1,4 @@
-//! The 80-bit `long double` of x86, which Redis computes INCRBYFLOAT and HINCRBYFLOAT in.
+//! The 80-bit `long double` of x86, which Redis uses for INCRBYFLOAT and HINCRBYFLOAT.
 //!
 //! Rust has no such type, so it is emulated with integers. Parsing, addition and formatting compute the exact result and round
 //! once, to nearest with ties to even, like the FPU and glibc. There are no known differences from Redis's output.
@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 const PRECISION: u64 = 64;
 /// The lowest exponent: the smallest denormal is `1 * 2^LOWEST`.
 const LOWEST: i64 = -16445;
-/// The highest exponent of a full mantissa.
+/// The highest exponent: the largest finite value is `u64::MAX * 2^HIGHEST`.
 const HIGHEST: i64 = 16384 - PRECISION as i64;
 /// Redis rejects a float of this many bytes or more. Source: `MAX_LONG_DOUBLE_CHARS`.
 const MAX_LEN: usize = 5 * 1024;
@@ -90,7 +90,8 @@ impl LongDouble {
 
     /// Compares two values. Positive and negative zero are equal.
     pub fn compare(self, other: LongDouble) -> Ordering {
-        // A mantissa's top bit is set unless the exponent is the lowest, so the exponents decide first.
+        // Mantissas are normalized except at the lowest exponent, so magnitudes can be compared by exponent and then by
+        // mantissa.
         let size = |value: LongDouble| match value {
             Infinite { negative } => (negative, (i64::MAX, 0)),
             Finite { negative, mantissa, exponent } => (negative && mantissa > 0, (exponent, mantissa)),
@@ -133,7 +134,7 @@ impl LongDouble {
     }
 }
 
-/// `mantissa / 2^shift` with at most [`DECIMALS`] decimals.
+/// Formats `mantissa / 2^shift` with at most [`DECIMALS`] decimal places.
 fn write_fixed(mantissa: u64, shift: u64) -> Vec<u8> {
     const UNIT: u128 = 10u128.pow(DECIMALS);
     let scaled = u128::from(mantissa) * UNIT; // below 2^121
@@ -179,17 +180,17 @@ fn round(negative: bool, value: u128, exponent: i64, inexact: bool) -> LongDoubl
     Finite { negative, mantissa: mantissa as u64, exponent }
 }
 
-/// `numerator / denominator * 2^exponent`, rounded.
+/// Rounds `numerator / denominator * 2^exponent` to a long double.
 fn round_ratio(negative: bool, numerator: BigUint, denominator: BigUint, exponent: i64) -> LongDouble {
-    const WANTED: i64 = 100; // more bits than are kept, fewer than round() takes
-    let shift = WANTED + denominator.bits() as i64 - numerator.bits() as i64;
+    const QUOTIENT_BITS: i64 = 100; // more than the mantissa's 64 bits, but within the 128 that `round` accepts
+    let shift = QUOTIENT_BITS + denominator.bits() as i64 - numerator.bits() as i64;
     let (numerator, denominator) = match shift {
         0.. => (numerator << shift, denominator),
         _ => (numerator, denominator << -shift),
     };
     let quotient = &numerator / &denominator;
     let inexact = &quotient * &denominator != numerator;
-    // At most 101 bits; the conversion cannot fail.
+    // The quotient has at most 101 bits, so the conversion cannot fail.
     round(negative, quotient.try_into().unwrap_or(u128::MAX), exponent - shift, inexact)
 }
 
@@ -221,8 +222,8 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
 
 /// Fast path for `digits * 10^ten_power`. Returns `None` if the number needs big integers.
 fn round_short_decimal(negative: bool, digits: &[u8], ten_power: i64) -> Option<LongDouble> {
-    const MAX_DIGITS: usize = 19; // fit in 64 bits
-    const MAX_POWER: u32 = 18; // 10^18 is below 2^60, so a quotient has 4 bits more than are kept
+    const MAX_DIGITS: usize = 19; // any 19 digits fit in a u64
+    const MAX_POWER: u32 = 18; // 10^18 is below 2^60, so the quotient has at least 4 bits more than the mantissa
     let power = u32::try_from(ten_power.unsigned_abs()).ok().filter(|&power| power <= MAX_POWER)?;
     if digits.len() > MAX_DIGITS {
         return None;
@@ -278,7 +279,7 @@ fn split(text: &[u8], is_digit: fn(&u8) -> bool, marker: u8) -> Option<(Vec<u8>,
 
 /// Parses `[sign]digits`, saturating far outside the valid exponent range.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
-    const FAR: i64 = 1_000_000_000;
+    const MAX_EXPONENT: i64 = 1_000_000_000;
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -287,7 +288,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let value = digits.iter().fold(0i64, |value, digit| (value * 10 + i64::from(digit - b'0')).min(FAR));
+    let value = digits.iter().fold(0i64, |value, digit| (value * 10 + i64::from(digit - b'0')).min(MAX_EXPONENT));
     Some(if negative { -value } else { value })
 }
 
@@ -296,7 +297,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Returns what INCRBYFLOAT gives for an `increment` to a key that holds `value`.
+    /// Returns the reply of INCRBYFLOAT when it adds `increment` to a key that holds `value`.
     fn sum(value: &[u8], increment: &[u8]) -> String {
         match (LongDouble::parse(value), LongDouble::parse(increment)) {
             (Some(value), Some(increment)) => match value.checked_add(increment) {
@@ -318,7 +319,7 @@ mod tests {
         }
     }
 
-    /// Rows of value, increment, reply, recorded from redis-server 7.0.15 on x86-64.
+    /// Each row of the file has a value, an increment and the reply that redis-server 7.0.15 gave on x86-64.
     #[test]
     fn sums_match_redis() {
         for row in include_str!("long_double.tsv").lines() {
