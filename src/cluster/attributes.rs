@@ -1,4 +1,5 @@
-//! Optional facts that a node announces about itself. They are not persisted: peers repeat them in every ping.
+//! Optional attributes that a node announces about itself. They are not persisted, because each node repeats its own in every
+//! ping.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,13 +23,13 @@ pub struct Attributes {
     pub ports: [u16; 2],
 }
 
-/// The hash of a machine's name. A hash suffices because peers only test machines for equality, whereas sanitizing the names as a
-/// [`Label`] could make different names equal.
+/// The hash of a machine's name. A hash suffices, because peers only compare machines for equality. A [`Label`] is not used,
+/// because sanitizing could make different names equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MachineId(pub(super) u64);
 
 impl MachineId {
-    /// Returns `None` if `name` is empty.
+    /// Hashes `name`. Returns `None` if it is empty.
     pub fn new(name: &[u8]) -> Option<MachineId> {
         (!name.is_empty()).then(|| MachineId(xxh3_64(name)))
     }

@@ -27,12 +27,12 @@ impl Claim {
         Claim { claimer, epoch, slots: Box::new(*slots), succeeds: None }
     }
 
-    /// Returns the claim in an UPDATE whose epoch is already known. It matters only for newly imported slots, which this node
-    /// kept despite the earlier claim (see `migration/arrivals.rs`).
+    /// Returns the claim in an UPDATE that repeats the config epoch already known for `node`. Applying the claim again matters
+    /// only for newly imported slots, which this node kept when it first received the claim (see `migration/arrivals.rs`).
     pub fn from_repeated_update(view: &View, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<Claim> {
-        // Ignore the UPDATE if Redis may have sent it (Redis forgets released slots on restart), if its epoch may predate this
-        // node's import of the slots, or if `node` itself has announced under that epoch that it claims none of this node's
-        // slots.
+        // Ignore the UPDATE if Redis may have sent it, because Redis forgets on restart which slots were released. Also ignore it
+        // if `epoch` may predate this node's import of the slots, or if `node` itself has sent a header with `epoch` that claims
+        // none of this node's slots.
         let is_denied = view.nodes[node].disjoint_in == Some(epoch);
         let is_new = epoch > view.myself().config_epoch() && view.foreign_nodes() == 0 && !is_denied;
         (view.nodes[node].config_epoch() == epoch && view.is_voter(node) && is_new).then(|| {
@@ -41,7 +41,8 @@ impl Claim {
         })
     }
 
-    /// Returns whether a header agrees with the slot map, and the sender's claim if applying it could change the map.
+    /// Returns whether a header agrees with the slot map. Also returns the sender's claim, if applying that claim could change
+    /// the map.
     pub fn from_header(view: &View, sender: NodeIx, header: &Header) -> (bool, Option<Claim>) {
         let owner = if view.nodes[sender].is_primary() { Some(sender) } else { view.nodes[sender].replicaof() };
         let agrees = owner.is_none_or(|owner| *view.slots.bits(owner) == *header.slots);
@@ -49,7 +50,8 @@ impl Claim {
         (agrees, is_new.then(|| Claim::new(sender, header.config_epoch, &accepted_slots(view, sender, header))))
     }
 
-    /// Demotes `sender` and claims its slots for its new primary. If the slots stayed unassigned, a stale claim could take them.
+    /// Marks `sender` as a replica, and returns a claim to its former slots on behalf of its new primary. If the slots stayed
+    /// unassigned, a stale claim could take them.
     pub fn demote(view: &mut View, migration: &mut Migration, sender: NodeIx, header: &Header) -> Option<Claim> {
         if view.nodes[sender].is_replica() {
             return None;
@@ -82,28 +84,30 @@ impl Claim {
         epoch: u64,
         claimed: &SlotBits,
     ) -> Option<Claim> {
-        let before = view.nodes[node].replicaof();
+        let old_primary = view.nodes[node].replicaof();
         view.set_primary(node);
-        let is_succeeded = |before: &NodeIx| {
-            let had = view.slots.bits(*before);
-            let is_of_shard = |source: NodeIx| source == *before || view.nodes[source].replicaof() == Some(*before);
+        let is_succeeded = |old_primary: &NodeIx| {
+            let old_slots = view.slots.bits(*old_primary);
+            let is_of_shard =
+                |source: NodeIx| source == *old_primary || view.nodes[source].replicaof() == Some(*old_primary);
             let has_arrived =
                 view.slots.arrivals().any(|(slot, source)| is_of_shard(source) && has_slot(claimed, slot));
-            has_arrived || view.nodes[*before].config_epoch() < epoch && overlap(had, claimed)
+            has_arrived || view.nodes[*old_primary].config_epoch() < epoch && overlap(old_slots, claimed)
         };
-        let succeeded = before.filter(is_succeeded);
-        if let Some(before) = succeeded {
-            migration.redirect_open_slots(view, before, node);
+        let succeeded = old_primary.filter(is_succeeded);
+        if let Some(old_primary) = succeeded {
+            migration.redirect_open_slots(view, old_primary, node);
         }
-        // The old primary may have bumped to the election's epoch just before failing, so the elected node wins a tie. A delayed
-        // packet from before the sender's demotion does not count as an election.
+        // The old primary may have bumped its config epoch to the election's epoch just before failing, so the elected node must
+        // win a tie. A delayed packet that `node` sent before its own demotion must not be mistaken for a won election.
         let is_elected = epoch > view.nodes[node].demoted_in;
-        let tied = before.filter(|before| view.nodes[*before].config_epoch() == epoch);
-        let before = tied.or(succeeded).filter(|_| is_elected)?;
-        Some(Claim { succeeds: Some(before), ..Claim::new(node, epoch, claimed) })
+        let tied = old_primary.filter(|old_primary| view.nodes[*old_primary].config_epoch() == epoch);
+        let old_primary = tied.or(succeeded).filter(|_| is_elected)?;
+        Some(Claim { succeeds: Some(old_primary), ..Claim::new(node, epoch, claimed) })
     }
 
-    /// Assigns the claimed slots that are unclaimed or held under a lower epoch. Returns the primary that this node must follow.
+    /// Assigns each slot of this claim to the claimer, if no other node claims the slot or its owner has a lower epoch. Returns
+    /// the primary that this node must start replicating as a result, if any.
     pub fn apply(&self, view: &mut View, migration: &mut Migration, lease: &mut Lease) -> Option<NodeIx> {
         let (claimer, claimed) = (self.claimer, &*self.slots);
         let mine = if view.myself().is_primary() { Some(view.me()) } else { view.myself().replicaof() };
@@ -162,7 +166,8 @@ impl Claim {
         next
     }
 
-    /// Compares epochs. The claimer wins ties for slots that are migrating to it, and against the primary that it succeeds.
+    /// Returns whether this claim overrides the current owner of `slot`. The higher config epoch wins. The claimer wins a tie if
+    /// the slot is migrating to it, or if it has replaced the owner. It always wins a slot that this node has granted to it.
     fn wins(&self, view: &View, migration: &Migration, slot: Slot) -> bool {
         let Claim { claimer, epoch, succeeds, .. } = *self;
         let Some(owner) = view.slots.claimed_owner(slot) else { return true };
@@ -197,7 +202,8 @@ pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header,
     view.pending.config_changed();
 }
 
-/// Records whether an applied header conflicts with this node's slots, and corrects its sender if it is stale.
+/// Records whether the slots in an already applied header overlap this node's slots. If the header's claims are stale, sends
+/// `sender` an UPDATE about each newer owner.
 pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, agrees: bool) {
     let is_disjoint = agrees || !overlap(view.slots.bits(view.me()), &header.slots);
     view.nodes[sender].disjoint_in = (view.nodes[sender].is_primary() && is_disjoint).then_some(header.config_epoch);
@@ -215,7 +221,8 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
 /// CLUSTERDOWN until the new owner's claim arrived. The UPDATE is sent on both the inbound and the outbound link, because either
 /// may carry this node's next header.
 ///
-/// Call this before the demotion: a replica's header has its primary's epoch, and the UPDATE would lose the tie.
+/// Call this before the demotion: a replica's header carries its primary's epoch, so the epoch in the UPDATE would only tie with
+/// this node's, which is not enough to take the slots.
 pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {
     let peers = view.nodes.iter().filter(|(ix, node)| *ix != successor && node.is_foreign());
     let links = peers.flat_map(|(_, node)| [node.link, node.inbound_link]).flatten().map(|link| link.id);
@@ -232,7 +239,7 @@ pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, head
     let node = &view.nodes[sender];
     let predates_role = match header.replicaof {
         // A known primary reports being a replica. Either the packet predates its promotion, or it ran CLUSTER RESET and
-        // REPLICATE. Only a fresh reply (see `Link::stale_pings`) can tell which.
+        // REPLICATE. Only a fresh reply (see `Link::stale_pings`) can distinguish the two cases.
         Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch(),
         // A known replica reports being a primary. If the packet predates its demotion, applying it would make elections overlook
         // that replica.
@@ -242,7 +249,7 @@ pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, head
 }
 
 /// Returns the slots to accept from a header. A delayed header, whose epoch is outdated, must not take slots from other nodes,
-/// because they would then be advertised under the sender's newer epoch.
+/// because those slots would then be advertised under the sender's newer epoch.
 fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
     if header.config_epoch >= view.nodes[sender].config_epoch() {
         return *header.slots;
@@ -252,8 +259,8 @@ fn accepted_slots(view: &View, sender: NodeIx, header: &Header) -> SlotBits {
     bits_of(slots_in(&header.slots).filter(is_harmless))
 }
 
-/// Returns whether to ignore a third party's claim to an importing slot. Unclaimed slots are exempt, or this node would never
-/// learn their owner.
+/// Returns whether to ignore the claim because this node is importing `slot` from a node other than `claimer`. Returns false if
+/// no node currently claims the slot, because this node would otherwise never learn its owner.
 fn is_imported_from_other(view: &View, slot: Slot, claimer: NodeIx) -> bool {
     let source = view.slots.opened(slot, Direction::Importing);
     source.is_some_and(|source| source != claimer) && view.slots.claimed_owner(slot).is_some()

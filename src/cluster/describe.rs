@@ -25,12 +25,13 @@ pub struct Describer<'c> {
     view: &'c View,
     /// Slot ranges, sorted by owner and then by slot.
     runs: Vec<Run>,
-    /// `None` selects the nodes.conf format, which omits handshakes and persists slots in `Phase::Arrived` as importing.
+    /// The transport of the requesting client, which selects the addresses to report. `None` selects the nodes.conf format, which
+    /// omits nodes that are still in a handshake, and lists slots in `Phase::Arrived` as importing.
     client: Option<Transport>,
 }
 
 /// Bytes preallocated per line.
-const USUAL_LINE: usize = 160;
+const TYPICAL_LINE_BYTES: usize = 160;
 
 impl<'c> Describer<'c> {
     pub fn new(view: &'c View, client: Option<Transport>) -> Self {
@@ -40,7 +41,7 @@ impl<'c> Describer<'c> {
     }
 
     pub fn all(&self) -> String {
-        let mut text = String::with_capacity(USUAL_LINE * self.view.nodes.len());
+        let mut text = String::with_capacity(TYPICAL_LINE_BYTES * self.view.nodes.len());
         for (ix, _) in self.view.nodes.iter().filter(|(_, node)| self.client.is_some() || !node.is_in_handshake()) {
             self.write_line(&mut text, ix);
             text.push('\n');
@@ -87,7 +88,8 @@ impl<'c> Describer<'c> {
         }
     }
 
-    /// Reports a slot that is open in both directions as migrating, as Redis does.
+    /// Returns the direction marker and the peer of each migrating or importing slot. A slot in both states is reported as
+    /// migrating, as in Redis.
     fn open_slots(&self) -> BTreeMap<Slot, (char, NodeIx)> {
         let importing = self.view.slots.all_open(Direction::Importing).map(|(slot, other)| (slot, ('<', other)));
         let migrating = self.view.slots.all_open(Direction::Migrating).map(|(slot, other)| (slot, ('>', other)));

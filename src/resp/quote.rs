@@ -38,8 +38,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn quoting_round_trips(word in proptest::collection::vec(any::<u8>(), 0..32)) {
-            prop_assert_eq!(split_args(&quote(&word)).unwrap(), vec![word]);
+        fn quoting_round_trips(arg in proptest::collection::vec(any::<u8>(), 0..32)) {
+            prop_assert_eq!(split_args(&quote(&arg)).unwrap(), vec![arg]);
         }
     }
 }

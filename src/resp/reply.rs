@@ -147,7 +147,7 @@ impl<'b> Reply<'b> {
         }
     }
 
-    /// Writes the key of a map entry. Its value follows.
+    /// Writes the key of a map entry. The caller must write the value next.
     pub fn field(&mut self, name: impl AsRef<[u8]>) -> &mut Self {
         self.bulk(name.as_ref());
         self

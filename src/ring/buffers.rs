@@ -15,21 +15,23 @@ use std::sync::atomic::{AtomicU16, Ordering};
 pub struct BufferId(pub(super) u16);
 
 pub(super) struct BufferPool {
-    /// The ring of free buffers, read by the kernel. It has `count` entries, and the first also stores the tail.
+    /// The ring of free buffers, read by the kernel. It has `count` entries, and the first entry also stores the tail index.
     ring: MmapMut,
-    /// The `count` buffers of `size` bytes each. Accessed only through raw pointers, because the kernel writes to those it owns.
+    /// The `count` buffers of `size` bytes each. Accessed only through raw pointers, because the kernel writes to the buffers
+    /// that it owns.
     memory: MmapMut,
     pub(super) size: usize,
     count: u16,
     tail: u16,
-    /// The number of buffers in circulation. The kernel cycles through them, so each one costs resident memory and cache space.
+    /// The number of buffers in circulation, whether free or filled. It grows only on demand, because the kernel cycles through
+    /// all of these buffers, so each one costs resident memory and cache space.
     offered: u16,
     /// The number of filled buffers that have not been released.
     taken: u16,
 }
 
 /// The initial number of buffers in circulation.
-const FIRST_OFFER: u16 = 32;
+const INITIAL_BUFFERS: u16 = 32;
 
 impl BufferPool {
     /// The only buffer group of a ring.
@@ -41,12 +43,12 @@ impl BufferPool {
         let map = |bytes| MmapMut::map_anon(bytes).map_err(Unavailable::Memory);
         let ring = map(count as usize * size_of::<BufRingEntry>())?;
         let memory = map(count as usize * size)?;
-        // SAFETY: `ring` is page-aligned, holds `count` entries, and is unmapped only after the ring that
-        // reads it (fields of `Uring` drop in order, the io_uring first).
+        // SAFETY: `ring` is page-aligned, holds `count` entries, and is unmapped only after the io_uring instance that reads it
+        // (fields of `Uring` drop in order, the io_uring first).
         unsafe { uring.submitter().register_buf_ring_with_flags(ring.as_ptr() as u64, count, Self::GROUP, 0) }
             .map_err(Unavailable::BufferRing)?;
         let mut pool = BufferPool { ring, memory, size, count, tail: 0, offered: 0, taken: 0 };
-        pool.offer(FIRST_OFFER);
+        pool.offer(INITIAL_BUFFERS);
         pool.publish();
         Ok(pool)
     }
@@ -64,6 +66,7 @@ impl BufferPool {
         }
     }
 
+    /// Increases the number of buffers in circulation to `wanted`, or to `count` if that is lower.
     fn offer(&mut self, wanted: u16) {
         let wanted = wanted.min(self.count);
         (std::mem::replace(&mut self.offered, wanted)..wanted).for_each(|id| self.put(BufferId(id)));

@@ -1,7 +1,8 @@
 //! The epoll backend: performs each operation when its socket is ready, and reports it as io_uring would.
 //!
 //! Sockets are edge-triggered, so starting and stopping a receive needs no system call. A socket that is readable and has a
-//! receive waits in a round-robin queue. A short read means that it is drained, which saves the read that would return EAGAIN.
+//! pending receive waits in a round-robin queue. After a short read, the socket is considered drained, which saves the read that
+//! would return EAGAIN.
 
 use super::landing::Landings;
 use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Wait, make_header};
@@ -29,7 +30,7 @@ const SENDABLE: EventFlags = EventFlags::OUT.union(EventFlags::HUP).union(EventF
 const INTEREST: EventFlags = EventFlags::IN.union(EXCEPTIONS).union(EventFlags::ET);
 const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
-/// Buffers that one socket may fill per turn.
+/// The maximum number of buffers that one socket may fill per turn.
 const READS_PER_TURN: usize = 8;
 /// The sleep between two polls while gathering events. The kernel's timer slack adds 50 µs.
 const GATHER_STEP: Duration = Duration::from_micros(50);
@@ -259,15 +260,16 @@ impl Epoll {
         self.readable.len() + self.writable.len() + self.completed.len()
     }
 
-    /// epoll cannot wait for several events, nor for less than a millisecond, so this polls between short sleeps.
-    fn gather(&mut self, events: usize, patience: Duration, time: Duration) -> io::Result<()> {
+    /// Implements `Wait::Gather` by polling between short sleeps, because epoll can wait neither for a minimum number of events
+    /// nor for less than a millisecond.
+    fn gather(&mut self, events: usize, max_delay: Duration, time: Duration) -> io::Result<()> {
         let start = Instant::now();
         self.poll(Duration::ZERO)?;
-        while self.ready() < events && start.elapsed() + GATHER_STEP < patience {
+        while self.ready() < events && start.elapsed() + GATHER_STEP < max_delay {
             std::thread::sleep(GATHER_STEP);
             self.poll(Duration::ZERO)?;
         }
-        if self.ready() == 0 && time > patience { self.poll(time - patience) } else { Ok(()) }
+        if self.ready() == 0 && time > max_delay { self.poll(time - max_delay) } else { Ok(()) }
     }
 
     fn poll(&mut self, timeout: Duration) -> io::Result<()> {
@@ -337,7 +339,7 @@ impl Epoll {
     /// # Safety
     /// If this is a direct receive (`Landing`), the kernel must have written `result` bytes into its buffers.
     unsafe fn end_receive(&mut self, socket: Socket, result: Result<usize, Errno>) {
-        // SAFETY: the caller guarantees the count.
+        // SAFETY: the caller guarantees that the kernel wrote `result` bytes.
         let landing = unsafe { self.landings.end(socket.slot, result.unwrap_or(0)) };
         self.completed.extend(landing.map(|landing| Completion::Landed(socket, landing)));
         let result = result.and_then(|length| if length == 0 { Ok(()) } else { Err(Errno::NOBUFS) });

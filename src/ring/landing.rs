@@ -3,7 +3,7 @@
 use super::make_header;
 use crate::base::hash::HashMap;
 
-/// Extra bytes to receive after the requested ones, for the rest of the command, such as its options.
+/// The maximum number of bytes to receive beyond the requested length. They hold the rest of the command, such as its options.
 const TAIL: usize = 128;
 
 /// The buffers of one direct receive. The kernel owns the whole struct until the completion.
@@ -41,12 +41,13 @@ pub(super) struct Landings {
 }
 
 impl Landings {
-    /// Registers a receive that appends up to `wanted` bytes to `bytes`. Returns its header, valid until [`end`](Self::end).
+    /// Registers a receive that appends up to `wanted` bytes to `bytes`. Returns its `msghdr`, which is valid until
+    /// [`end`](Self::end).
     pub(super) fn begin(&mut self, slot: u32, mut bytes: Vec<u8>, wanted: usize) -> *mut libc::msghdr {
         bytes.reserve_exact(wanted);
-        let nothing = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
+        let empty = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
         let header = make_header(std::ptr::null_mut(), 0);
-        let landing = Landing { bytes, wanted, tail: [0; TAIL], tail_length: 0, parts: [nothing; 2], header };
+        let landing = Landing { bytes, wanted, tail: [0; TAIL], tail_length: 0, parts: [empty; 2], header };
         self.wanted += wanted;
         let landing = self.all.try_insert(slot, Box::new(landing)).expect("a socket has one receive at a time");
         landing.parts = [
@@ -57,7 +58,7 @@ impl Landings {
         &raw mut landing.header
     }
 
-    /// Returns the header of the direct receive on `slot`, if any.
+    /// Returns the `msghdr` of the direct receive on `slot`, if any.
     pub(super) fn header(&mut self, slot: u32) -> Option<*mut libc::msghdr> {
         self.all.get_mut(&slot).map(|landing| &raw mut landing.header)
     }
@@ -68,12 +69,12 @@ impl Landings {
     /// The receive must have completed with `count` bytes.
     pub(super) unsafe fn end(&mut self, slot: u32, count: usize) -> Option<Box<Landing>> {
         let mut landing = self.all.remove(&slot)?;
-        let own = count.min(landing.wanted);
+        let appended = count.min(landing.wanted);
         self.wanted -= landing.wanted;
-        landing.tail_length = count - own;
+        landing.tail_length = count - appended;
         // SAFETY: `begin` reserved `wanted` bytes, and the kernel fills the first `iovec` before the second, so it has
-        // initialized `own` of them.
-        unsafe { landing.bytes.set_len(landing.bytes.len() + own) };
+        // initialized `appended` of them.
+        unsafe { landing.bytes.set_len(landing.bytes.len() + appended) };
         Some(landing)
     }
 }

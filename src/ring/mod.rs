@@ -38,13 +38,15 @@ pub struct Socket {
 pub enum Completion {
     /// Received data: its buffer and length. Return the buffer with [`Ring::release`].
     Received(Socket, BufferId, usize),
-    /// Returns the buffer of a [`Ring::receive_into`]. `ReceiveEnded` follows.
+    /// A [`Ring::receive_into`] has ended. Carries its buffer, with any received data appended. `ReceiveEnded` follows.
     Landed(Socket, Box<Landing>),
-    /// The receive ended with EOF (`Ok`) or an error. After `ENOBUFS` or `ECANCELED`, it must be rearmed to continue.
+    /// The receive ended with EOF (`Ok`) or an error. After `ENOBUFS` or `ECANCELED`, start another receive to continue reading.
+    /// `ENOBUFS` is also reported when a single-shot receive succeeds.
     ReceiveEnded(Socket, io::Result<()>),
-    /// The last turn's planned send with this index failed, or wrote only this many bytes (possibly 0).
+    /// A planned send of the last turn was incomplete. Carries its index in `SendBuffer::sends`, and either the number of bytes
+    /// written (possibly 0) or the error.
     SendShort(u32, io::Result<usize>),
-    /// An owned send completed in full or failed. Returns its buffer.
+    /// An owned send completed in full or failed. Carries its buffer.
     Sent(Socket, Parcel, io::Result<()>),
     /// The result of duplicating a socket as a regular file descriptor.
     Installed(Socket, io::Result<OwnedFd>),
@@ -59,14 +61,14 @@ pub enum Completion {
 pub enum Wait {
     /// Do not block.
     Poll,
-    /// Until something completes or this much time has passed.
+    /// Block until an operation completes or this much time has passed.
     AtMost(Duration),
-    /// Like `AtMost`, but waits up to `patience` for `events` completions, which batches work into fewer turns.
-    /// With io_uring before Linux 6.12, the same as `AtMost`.
+    /// Like `AtMost`, but waits up to `patience` for `events` completions, which batches work into fewer turns. With io_uring
+    /// before Linux 6.12, this is the same as `AtMost`.
     Gather {
         /// The number of completions that ends the wait immediately.
         events: usize,
-        /// The maximum time to wait for that many completions.
+        /// The maximum time to wait for `events` completions.
         patience: Duration,
         /// The timeout if nothing completes.
         time: Duration,
@@ -87,7 +89,7 @@ pub struct Overflows {
 /// The kernel interface behind a [`Ring`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
-    /// Needs Linux 6.1.
+    /// io_uring, which needs Linux 6.1.
     IoUring {
         /// Whether to use multishot receives: see [`has_reliable_multishot`].
         multishot: bool,
@@ -97,7 +99,7 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// Returns its name in the configuration and in INFO.
+    /// Returns the backend's name, as used in the configuration and in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Backend::IoUring { .. } => "io_uring",
@@ -150,7 +152,7 @@ impl Ring {
         dispatch!(&self.0, raw_fd())
     }
 
-    /// Reports once when `fd` is readable.
+    /// Requests a single `Completion::Readable(number)` when `fd` becomes readable.
     #[inline]
     pub fn watch(&mut self, fd: RawFd, number: u16) {
         dispatch!(&mut self.0, watch(fd, number))
@@ -162,25 +164,25 @@ impl Ring {
         dispatch!(&mut self.0, adopt(socket, fd))
     }
 
-    /// Receives until [`Completion::ReceiveEnded`].
+    /// Starts a receive that delivers buffers until [`Completion::ReceiveEnded`] is reported.
     #[inline]
     pub fn receive(&mut self, socket: Socket) {
         dispatch!(&mut self.0, receive(socket))
     }
 
-    /// Receives one buffer.
+    /// Starts a receive that ends after at most one buffer.
     #[inline]
     pub fn receive_once(&mut self, socket: Socket) {
         dispatch!(&mut self.0, receive_once(socket))
     }
 
-    /// Appends up to `wanted` received bytes to `bytes`, which [`Completion::Landed`] returns.
+    /// Starts a receive that appends up to `wanted` bytes to `bytes`. The buffer is returned in [`Completion::Landed`].
     #[inline]
     pub fn receive_into(&mut self, socket: Socket, bytes: Vec<u8>, wanted: usize) {
         dispatch!(&mut self.0, receive_into(socket, bytes, wanted))
     }
 
-    /// Returns the total `wanted` of the `receive_into` operations in flight.
+    /// Returns the total number of bytes requested by the `receive_into` operations in flight.
     #[inline]
     pub fn landing_bytes(&self) -> usize {
         dispatch!(&self.0, landing_bytes())
@@ -192,7 +194,7 @@ impl Ring {
         dispatch!(&mut self.0, stop_receiving(socket))
     }
 
-    /// Sends all of `bytes`, which [`Completion::Sent`] returns.
+    /// Starts an owned send of all of `bytes`. The buffer is returned in [`Completion::Sent`].
     #[inline]
     pub fn send_owned(&mut self, socket: Socket, bytes: impl Into<Parcel>) {
         dispatch!(&mut self.0, send_owned(socket, bytes))
@@ -261,7 +263,7 @@ impl Ring {
         dispatch!(&mut self.0, turn(send_buffer, wait))
     }
 
-    /// Takes all completions in order. A planned send without a [`Completion::SendShort`] was sent in full.
+    /// Appends all completions to `out`, in order. A planned send without a [`Completion::SendShort`] was sent in full.
     ///
     /// # Errors
     /// When the ring is unusable, or the kernel dropped a completion for lack of memory.
@@ -270,7 +272,7 @@ impl Ring {
         dispatch!(&mut self.0, completions(out))
     }
 
-    /// Returns the overflows since the last call.
+    /// Returns the overflow counts since the last call.
     #[inline]
     pub fn take_overflows(&mut self) -> Overflows {
         dispatch!(&mut self.0, take_overflows())

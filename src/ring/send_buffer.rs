@@ -30,15 +30,15 @@ pub struct PlannedSend {
 pub(super) struct LongString {
     /// The index of the send.
     send: usize,
-    /// Its insertion offset, relative to the start of the send's range.
-    place: usize,
+    /// The offset at which the string is inserted, relative to the start of the send's range.
+    offset: usize,
     bytes: Parcel,
 }
 
 impl SendBuffer {
     /// Adds a send, with each of `strings` inserted at its offset.
     pub fn push_with_strings(&mut self, send: PlannedSend, strings: impl Iterator<Item = (usize, Parcel)>) {
-        self.strings.extend(strings.map(|(place, bytes)| LongString { send: self.sends.len(), place, bytes }));
+        self.strings.extend(strings.map(|(offset, bytes)| LongString { send: self.sends.len(), offset, bytes }));
         self.sends.push(send);
     }
 
@@ -48,11 +48,11 @@ impl SendBuffer {
         !self.strings.is_empty() && !self.strings_of(index).is_empty()
     }
 
-    /// Returns the remainder of send `index` after its first `taken` bytes.
-    pub fn rest_of(&self, index: usize, mut taken: usize) -> Vec<Parcel> {
-        let strings = self.strings_of(index).iter().map(|string| (string.place, string.bytes.clone()));
+    /// Returns the remainder of send `index` after its first `sent` bytes.
+    pub fn rest_of(&self, index: usize, mut sent: usize) -> Vec<Parcel> {
+        let strings = self.strings_of(index).iter().map(|string| (string.offset, string.bytes.clone()));
         let mut parts = interleave(self.own_bytes(index), strings);
-        parts.iter_mut().for_each(|part| taken -= part.take_front(taken).len());
+        parts.iter_mut().for_each(|part| sent -= part.take_front(sent).len());
         parts
     }
 
@@ -80,13 +80,14 @@ impl SendBuffer {
         let (bytes, strings, mut start) = (self.own_bytes(index), self.strings_of(index), 0);
         let mut slices = Vec::with_capacity(2 * strings.len() + 1);
         for string in strings {
-            let before = &bytes[std::mem::replace(&mut start, string.place)..string.place];
+            let before = &bytes[std::mem::replace(&mut start, string.offset)..string.offset];
             slices.extend([IoSlice::new(before), IoSlice::new(&string.bytes)]);
         }
         slices.push(IoSlice::new(&bytes[start..]));
         slices
     }
 
+    /// Returns the range of `bytes` that belongs to send `index`. It excludes the long strings.
     #[inline]
     pub(super) fn own_bytes(&self, index: usize) -> &[u8] {
         &self.bytes[self.sends[index].start..self.sends[index].end]

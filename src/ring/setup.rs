@@ -1,4 +1,4 @@
-//! Creates an io_uring instance, and explains why if that fails.
+//! Creates an io_uring instance, and diagnoses setup failures.
 //!
 //! The kernel counts a ring's queues as locked memory, typically limited to a few MiB for all processes of a user. A process with
 //! many rings therefore shrinks them, aiming to use at most half of the limit.
@@ -22,8 +22,8 @@ pub struct RingOptions {
 }
 
 impl RingOptions {
-    /// Sizes that overflow under any load (`debug-tiny-io`). There are more buffers than completion entries, so a single
-    /// multishot receive can fill the completion queue.
+    /// Sizes so small that the queues overflow under any load (`debug-tiny-io`). There are more buffers than completion entries,
+    /// so a single multishot receive can fill the completion queue.
     pub const TINY: RingOptions = RingOptions { entries: 1, rings: 1, sockets: 16, buffers: 8, buffer_size: 512 };
 }
 
@@ -103,12 +103,13 @@ pub fn locked_kib(rings: usize) -> usize {
 /// The locked memory of the bus core's three rings, including their registered buffers.
 const BUS_CORE_BYTES: usize = 280 * 1024;
 
-/// The bus core does not start below this limit. Source: glommio 0.9, `Reactor::new`.
+/// The bus core cannot start if the locked-memory limit is below this many bytes. Source: glommio 0.9, `Reactor::new`.
 const MIN_MEMLOCK: usize = 512 * 1024;
 
-/// Returns the queue size, up to `most`, at which `rings` rings fit in half of `limit` bytes, or else the minimum size.
-fn entries_within(limit: usize, rings: usize, most: u32) -> u32 {
-    let mut entries = most;
+/// Returns a submission queue size at which `rings` rings fit in half of `limit` bytes. Halves `max_entries` until they fit or
+/// the size reaches `MIN_ENTRIES`.
+fn entries_within(limit: usize, rings: usize, max_entries: u32) -> u32 {
+    let mut entries = max_entries;
     while entries > MIN_ENTRIES && rings * locked_bytes(entries) > limit / 2 {
         entries /= 2;
     }
@@ -131,7 +132,7 @@ fn lockable_bytes() -> usize {
 fn allocate(options: &RingOptions) -> io::Result<IoUring> {
     let mut entries = entries_within(lockable_bytes(), options.rings, options.entries);
     loop {
-        let made = IoUring::builder()
+        let result = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
             .setup_taskrun_flag()
@@ -139,10 +140,10 @@ fn allocate(options: &RingOptions) -> io::Result<IoUring> {
             .setup_clamp()
             .setup_cqsize(entries * COMPLETIONS)
             .build(entries);
-        match made {
+        match result {
             // Retry with a smaller ring: other nodes of the same user may have used up the locked-memory limit.
             Err(error) if error.raw_os_error() == Some(libc::ENOMEM) && entries > MIN_ENTRIES => entries /= 2,
-            made => return made,
+            result => return result,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::net::TcpStream;
 
-/// A ring with one adopted socket and its peer.
+/// Returns a ring, a socket that the ring has adopted, and the other end of that connection.
 fn pair(backend: Backend) -> (Ring, Socket, TcpStream) {
     pair_with(backend, RingOptions { entries: 64, rings: 1, sockets: 16, buffers: 8, buffer_size: 1024 })
 }
@@ -54,7 +54,7 @@ fn reset_after_unread_input_ends_multishot_receive() {
     for size in (1..40).map(|step| step * 1000) {
         let options = RingOptions { entries: 1024, rings: 1, sockets: 16, buffers: 1024, buffer_size: 64 };
         let (mut ring, socket, mut peer) = pair_with(Backend::IoUring { multishot: true }, options);
-        let (mut received, mut is_over, mut events) = (0, false, Vec::new());
+        let (mut received, mut is_closed, mut events) = (0, false, Vec::new());
         ring.receive(socket);
         ring.turn(&SendBuffer::default(), Wait::Poll).unwrap();
         peer.write_all(&vec![0; size]).unwrap();
@@ -72,14 +72,14 @@ fn reset_after_unread_input_ends_multishot_receive() {
                     Completion::ReceiveEnded(_, Err(error)) if error.kind() != io::ErrorKind::ConnectionReset => {
                         ring.receive(socket)
                     }
-                    _ => is_over = true,
+                    _ => is_closed = true,
                 }
             }
-            if is_over {
+            if is_closed {
                 break;
             }
         }
-        assert_eq!((received, is_over), (size, true));
+        assert_eq!((received, is_closed), (size, true));
     }
 }
 
@@ -95,17 +95,17 @@ fn short_planned_send_reports_length(backend: Backend) {
     let (mut ring, socket, mut peer) = pair(backend);
     let size = 64 << 20;
     let first = turn(&mut ring, &one_send(socket, vec![1; size])).pop();
-    let Some(Completion::SendShort(0, Ok(mut taken))) = first else { panic!("{first:?}") };
-    assert!(taken > 0 && taken < size);
+    let Some(Completion::SendShort(0, Ok(mut written))) = first else { panic!("{first:?}") };
+    assert!(written > 0 && written < size);
     // Send repeatedly until the socket is full, because a delayed ACK can free part of the send buffer again.
     let is_full = (0..10).any(|_| {
         let next = turn(&mut ring, &one_send(socket, vec![1; size / 2])).pop();
         let Some(Completion::SendShort(0, Ok(more))) = next else { panic!("{next:?}") };
-        taken += more;
+        written += more;
         more == 0
     });
-    assert!(is_full, "the socket still accepts data after {taken} bytes");
-    ring.send_owned(socket, vec![2; size - taken]);
+    assert!(is_full, "the socket still accepts data after {written} bytes");
+    ring.send_owned(socket, vec![2; size - written]);
     let reader = std::thread::spawn(move || {
         let mut all = vec![0; size];
         peer.read_exact(&mut all).unwrap();
@@ -117,7 +117,7 @@ fn short_planned_send_reports_length(backend: Backend) {
         }
     };
     assert!(matches!(sent, Completion::Sent(to, _, Ok(())) if to == socket));
-    assert_eq!(reader.join().unwrap(), size - taken);
+    assert_eq!(reader.join().unwrap(), size - written);
 }
 
 fn vectored_send_preserves_order_and_remainder(backend: Backend) {
@@ -127,11 +127,11 @@ fn vectored_send_preserves_order_and_remainder(backend: Backend) {
     let strings = [(1, b"12".to_vec().into()), (2, long.clone().into())];
     buffer.push_with_strings(PlannedSend { socket, start: 1, end: 4 }, strings.into_iter());
     let short = turn(&mut ring, &buffer).pop();
-    let Some(Completion::SendShort(0, Ok(taken))) = short else { panic!("{short:?}") };
-    let mut got = vec![0; taken];
+    let Some(Completion::SendShort(0, Ok(written))) = short else { panic!("{short:?}") };
+    let mut got = vec![0; written];
     peer.read_exact(&mut got).unwrap();
-    buffer.rest_of(0, taken).iter().for_each(|part| got.extend_from_slice(part));
-    assert!(taken > 4 && got == [b"a12b", &long[..], b"c"].concat());
+    buffer.rest_of(0, written).iter().for_each(|part| got.extend_from_slice(part));
+    assert!(written > 4 && got == [b"a12b", &long[..], b"c"].concat());
 }
 
 fn direct_receive_continues_after_single_shot(backend: Backend) {
@@ -151,9 +151,9 @@ fn direct_receive_continues_after_single_shot(backend: Backend) {
 
 fn direct_receive_returns_buffer_on_cancel_or_eof(backend: Backend) {
     let (mut ring, socket, peer) = pair(backend);
-    let returns_buffer = |completions: &[Completion], is_end: bool| {
+    let returns_buffer = |completions: &[Completion], is_eof: bool| {
         matches!(completions, [Completion::Landed(_, landing), Completion::ReceiveEnded(_, result)]
-            if landing.bytes == b"ab" && landing.tail().is_empty() && result.is_ok() == is_end)
+            if landing.bytes == b"ab" && landing.tail().is_empty() && result.is_ok() == is_eof)
     };
     ring.receive_into(socket, b"ab".to_vec(), 4);
     ring.stop_receiving(socket);

@@ -1,13 +1,13 @@
 //! The io_uring backend.
 //!
-//! A turn makes one `io_uring_enter`, which submits all sends and waits for completions. A poll with nothing to submit or
-//! complete makes none.
+//! A turn makes one `io_uring_enter`, which submits all sends and waits for completions. With `Wait::Poll`, the call is skipped
+//! if there are no submissions and no pending completions.
 //!
 //! - **Receiving**: one multishot receive per socket, into a pool of provided buffers. An idle connection holds no buffer.
 //! - **Sending**: planned sends use `MSG_DONTWAIT | MSG_WAITALL` and `IOSQE_CQE_SKIP_SUCCESS`. The kernel finishes them during
 //!   submission and reports only short ones, so the [`SendBuffer`] is reusable when the call returns.
-//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit stay in the kernel until another
-//!   enter. A missing completion means "fully sent", so `completions` fetches them all.
+//! - **Overflow**: a full submission queue is submitted early. Completions that do not fit stay in the kernel until the next
+//!   `io_uring_enter`. `completions` must fetch them all, because a planned send without a completion is considered fully sent.
 //! - **Sockets** are direct descriptors: slot `i` of the file table is connection `i`.
 
 use super::buffers::BufferPool;
@@ -28,10 +28,11 @@ pub(super) struct Uring {
     landings: Landings,
     can_install: bool,
     multishot: bool,
-    /// For each slot, the generation of a socket that may use multishot receives: one whose peer has not hung up.
+    /// For each slot, the generation of its socket while that socket may use multishot receives. The entry becomes `None` when
+    /// the peer hangs up or the socket is closed.
     connected: Vec<Option<u32>>,
     overflows: Overflows,
-    /// A fatal error of an early submission, which the next turn returns.
+    /// A fatal error from submitting a full queue early. The next turn returns it.
     failure: Option<io::Error>,
 }
 
@@ -220,8 +221,8 @@ impl Uring {
                 let bytes = send_buffer.own_bytes(index);
                 opcode::Send::new(target, bytes.as_ptr(), bytes.len() as u32).flags(FLAGS).build()
             };
-            // MSG_DONTWAIT makes the kernel finish with all addresses while it processes the submission, and
-            // this function does not return before the submission queue is empty (see `enter`).
+            // The addresses stay valid long enough: with MSG_DONTWAIT, the kernel uses them only during submission, and this
+            // function does not return before the submission queue is empty (see `enter`).
             let data = user_data(Op::Send, send.socket.generation, index as u32);
             self.push(entry.flags(Flags::SKIP_SUCCESS).user_data(data));
         }
@@ -249,8 +250,7 @@ impl Uring {
     }
 
     fn drain_queue(&mut self, out: &mut Vec<Completion>) {
-        // The queue borrows the ring; a completion's bookkeeping needs the rest of it. The buffer pool and
-        // the owned sends are separate fields, so split the borrow by hand.
+        // Borrow the fields separately, because the completion queue borrows `uring` while `decode` updates the other fields.
         let Uring { uring, buffers, owned, owned_free, landings, overflows, .. } = self;
         let mut hangups = Vec::new();
         for entry in uring.completion() {
@@ -270,8 +270,9 @@ impl Uring {
     fn push(&mut self, entry: squeue::Entry) {
         while self.failure.is_none() {
             // SAFETY: every address in `entry` is valid until its completion:
-            // - planned sends: see `turn`; owned sends: see `send_owned`; `signal`: a static;
-            // - receives name the buffer group, whose memory lives as long as the ring, or see `receive_into`.
+            // - planned sends: see `turn`; owned sends: see `send_owned`; `signal` points to a static;
+            // - pooled receives use the buffer group, whose memory lives as long as the ring; direct receives: see
+            //   `receive_into`.
             if unsafe { self.uring.submission().push(&entry) }.is_ok() {
                 return;
             }
@@ -330,8 +331,8 @@ impl Uring {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        // Cancel all operations and wait for that: the kernel may still be using the buffers of owned sends and direct receives,
-        // which are about to be freed.
+        // Cancel all operations and wait until they have ended: the kernel may still be using the buffers of owned sends and
+        // direct receives, which are about to be freed.
         let cancel = types::CancelBuilder::any();
         let _ = self.uring.submitter().register_sync_cancel(None, cancel);
     }
@@ -367,7 +368,8 @@ fn decode(
                 let landing = unsafe { landings.end(socket.slot, *result.as_ref().unwrap_or(&0)) };
                 out.extend(landing.map(|landing| Completion::Landed(socket, landing)));
                 let ended = match result {
-                    // A single-shot receive completed, or the kernel ended a multishot. ENOBUFS makes the caller rearm it.
+                    // A single-shot receive completed, or the kernel ended a multishot receive. Report ENOBUFS, so that the
+                    // caller starts another receive.
                     Ok(length) if length > 0 => Err(io::Error::from_raw_os_error(libc::ENOBUFS)),
                     other => other.map(drop),
                 };

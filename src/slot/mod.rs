@@ -24,7 +24,7 @@ impl Slot {
         Slot(crc::crc16(hash_tag(key)) % SLOTS as u16)
     }
 
-    /// Its number, 0..16384.
+    /// Returns the slot number, from 0 to 16383.
     pub fn number(self) -> u16 {
         self.0
     }
@@ -38,7 +38,7 @@ impl Slot {
         found.map(|text| text.iter().map(|letter| char::from(*letter)).collect()).unwrap_or_default()
     }
 
-    /// Its index in per-slot arrays.
+    /// Returns the slot's index in per-slot arrays.
     pub fn index(self) -> usize {
         self.0 as usize
     }
@@ -49,7 +49,8 @@ impl Slot {
     }
 }
 
-/// Returns the hashed part of a key: the bytes between the first `{` and the next `}`, or the whole key if there are none.
+/// Returns the hashed part of a key: the bytes between the first `{` and the next `}`. Returns the whole key if a brace is
+/// missing or nothing is between them.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     if has(b'{', key) { tagged_part(key) } else { key }

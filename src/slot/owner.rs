@@ -1,7 +1,8 @@
 //! Assigns slots to this node's data cores.
 //!
-//! A node gains and loses slots in ranges, so slots are assigned to cores round-robin, in small stripes. Every core then has work
-//! whichever ranges the node serves, without moving slots between cores. The tables of one stripe's slots fit in one cache line.
+//! A node gains and loses slots in ranges, so slots are assigned to cores round-robin, in *stripes* of a few consecutive slots.
+//! Whichever ranges the node serves, every core then has work, and no slot has to move between cores. In a store's per-slot array
+//! of hash tables, one stripe's elements fit in one cache line.
 
 use super::Slot;
 use crate::base::ids::CoreId;
@@ -52,12 +53,12 @@ pub struct OwnerMap {
 }
 
 impl OwnerMap {
-    /// Creates the map for `cores` data cores. `core_ports` is whether each core has its own port.
+    /// Creates the map for `cores` data cores. `core_ports` is true if each core has its own port.
     pub fn new(cores: usize, core_ports: bool) -> OwnerMap {
         let mut map = OwnerMap::striped(cores, if core_ports { STRIPE_WITH_PORTS } else { STRIPE });
-        // With a multiple of four cores, the owner depends directly on two bits of the CRC that are correlated for numbered
-        // hash tags: some cores would get 45% more than their share. With per-core ports the map cannot be shuffled, because
-        // other nodes compute it too.
+        // If the core count is a multiple of four, round-robin picks the owner directly from two bits of the CRC. Those bits are
+        // correlated for numbered hash tags (`q:0`, `q:1`, ...), so some cores would get 45% more than their share. Shuffle the
+        // stripes to prevent that. With per-core ports the map cannot be shuffled, because other nodes compute it too.
         if !core_ports && cores.is_multiple_of(4) {
             for (group, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(4 * STRIPE)) {
                 let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -122,7 +123,7 @@ impl OwnerMap {
         slot.index() + self.owners[slot.index()..].iter().take_while(|owner| **owner == self.of(slot).0).count()
     }
 
-    /// Runs of slots with the same owner, in order.
+    /// Iterates over the ranges of consecutive slots that have the same owner, in slot order.
     pub fn ranges(&self) -> impl Iterator<Item = (Range<usize>, CoreId)> + '_ {
         let mut start = 0;
         self.owners.chunk_by(|a, b| a == b).map(move |run| {
@@ -168,8 +169,8 @@ mod tests {
                 let map = OwnerMap::striped(cores, stripe);
                 for node in 0..nodes {
                     let shares = shares(&map, SLOTS * node / nodes..SLOTS * (node + 1) / nodes);
-                    let (least, most) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());
-                    assert!(most - least <= stripe, "{cores} cores of one of {nodes} nodes: {shares:?}");
+                    let (min, max) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());
+                    assert!(max - min <= stripe, "{cores} cores of one of {nodes} nodes: {shares:?}");
                 }
             }
         }

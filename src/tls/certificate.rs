@@ -29,7 +29,7 @@ impl CertificateInfo {
         Some(CertificateInfo { expires_at: i64::from(time.days) * 86_400 + i64::from(time.secs), serial })
     }
 
-    /// The certificate in a PEM file that expires first.
+    /// Reads a PEM file, and returns the details of the certificate that expires first.
     pub(super) fn earliest_in(path: &Path) -> Option<CertificateInfo> {
         let certificates = X509::stack_from_pem(&std::fs::read(path).ok()?).ok()?;
         certificates.iter().filter_map(|certificate| CertificateInfo::of(certificate)).min()

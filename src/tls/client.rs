@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct ClientOptions {
     /// The client certificate.
     pub cert: Option<PathBuf>,
-    /// Its private key, if that is in another file.
+    /// The private key of the client certificate. If unset, the key is read from the `cert` file.
     pub key: Option<PathBuf>,
     /// A file of trusted CAs. If neither this nor `ca_dir` is set, the system's CAs are used.
     pub ca_file: Option<PathBuf>,

@@ -4,7 +4,7 @@
 //! Invariant: a failed load changes nothing.
 
 use super::native;
-use super::session::{Error, Session, words};
+use super::session::{Error, Session, format_error};
 use crate::base::certificate::CertificateInfo;
 use openssl::dh::Dh;
 use openssl::error::ErrorStack;
@@ -40,7 +40,7 @@ pub struct Options {
     pub ciphersuites: Option<String>,
     /// Whether the server's cipher preference overrides the client's.
     pub prefer_server_ciphers: bool,
-    /// Diffie-Hellman parameters.
+    /// A PEM file of Diffie-Hellman parameters.
     pub dh_params_file: Option<String>,
     /// Whether sessions can be resumed.
     pub session_caching: bool,
@@ -55,7 +55,7 @@ pub struct Options {
 pub struct Pair {
     /// The certificate, optionally followed by its chain.
     pub cert_file: Option<String>,
-    /// Its private key.
+    /// The certificate's private key.
     pub key_file: Option<String>,
     /// The password of the key.
     pub key_password: Option<String>,
@@ -80,8 +80,8 @@ pub struct Identity(Arc<RwLock<Option<Contexts>>>);
 #[derive(Clone, Debug)]
 struct Contexts {
     server: SslContext,
-    /// For the cluster bus. Separate, so that a peer cannot skip authentication by resuming a client session that
-    /// had no certificate.
+    /// The context for incoming cluster bus connections. It is separate from `server`, so that a peer cannot skip authentication
+    /// by resuming a client session that had no certificate.
     bus: SslContext,
     client: SslContext,
     client_auth: ClientAuth,
@@ -108,7 +108,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Returns whether a file has changed since it was loaded.
+    /// Returns whether a certificate, key, CA or DH parameter file has changed since it was loaded.
     pub fn is_outdated(&self, options: &Options) -> bool {
         self.contexts().is_some_and(|contexts| contexts.files.versions != options.file_versions())
     }
@@ -118,7 +118,7 @@ impl Identity {
         self.contexts().map(|contexts| contexts.files.certificates.clone()).unwrap_or_default()
     }
 
-    /// Replaces the contexts of this identity and all its clones with those of `other`.
+    /// Replaces the contexts of this identity and all its clones with the contexts that `other` has loaded.
     pub fn become_like(&self, other: &Identity) {
         let contexts = other.contexts();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = contexts;
@@ -177,7 +177,7 @@ fn accept(context: &SslContext, client_auth: ClientAuth) -> Result<Session, Erro
 impl Contexts {
     fn new(options: &Options) -> Result<Contexts, String> {
         options.check()?;
-        // Record the file versions before reading the files, so that one replaced during loading is later seen as changed.
+        // Record the file versions before reading the files, so that a file replaced during loading is later seen as changed.
         let versions = options.file_versions();
         let server = incoming(options, options.session_caching)?;
         let has_client_pair = options.client.cert_file.is_some() && options.client.key_file.is_some();
@@ -199,12 +199,12 @@ fn incoming(options: &Options, session_caching: bool) -> Result<SslContext, Stri
         server.set_session_cache_mode(SslSessionCacheMode::SERVER);
         server.set_session_cache_size(options.session_cache_size);
         native::set_session_timeout(&mut server, options.session_cache_timeout);
-        server.set_session_id_context(b"coreslot").map_err(|error| words(&error))?;
+        server.set_session_id_context(b"coreslot").map_err(|error| format_error(&error))?;
     } else {
         server.set_session_cache_mode(SslSessionCacheMode::OFF);
         // Also disable session tickets, which would allow resumption without the server's cache.
         server.set_options(SslOptions::NO_TICKET);
-        server.set_num_tickets(0).map_err(|error| words(&error))?;
+        server.set_num_tickets(0).map_err(|error| format_error(&error))?;
     }
     if options.prefer_server_ciphers {
         server.set_options(SslOptions::CIPHER_SERVER_PREFERENCE);
@@ -243,8 +243,8 @@ impl Options {
         if self.own.key_file.is_none() {
             return Err("No tls-key-file configured!".into());
         }
-        let trusts = self.ca_file.is_some() || self.ca_folder.is_some();
-        if !trusts && (self.client_auth != ClientAuth::No || self.opens_connections) {
+        let has_ca = self.ca_file.is_some() || self.ca_folder.is_some();
+        if !has_ca && (self.client_auth != ClientAuth::No || self.opens_connections) {
             return Err(
                 "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-cluster, tls-replication or \
                         tls-auth-clients are enabled!"
@@ -269,7 +269,7 @@ impl Options {
 
 /// Returns a builder with the settings common to client and server contexts.
 fn context(options: &Options, pair: &Pair) -> Result<SslContextBuilder, String> {
-    let mut context = SslContextBuilder::new(SslMethod::tls()).map_err(|error| words(&error))?;
+    let mut context = SslContextBuilder::new(SslMethod::tls()).map_err(|error| format_error(&error))?;
     context.set_options(
         disabled_versions(options.protocols.as_deref())?
             | SslOptions::NO_SSLV2
@@ -289,7 +289,9 @@ fn context(options: &Options, pair: &Pair) -> Result<SslContextBuilder, String> 
                 options.ca_file.as_deref().map(Path::new),
                 options.ca_folder.as_deref().map(Path::new),
             )
-            .map_err(|error| format!("Failed to configure CA certificate(s) file/directory: {}", words(&error)))?;
+            .map_err(|error| {
+                format!("Failed to configure CA certificate(s) file/directory: {}", format_error(&error))
+            })?;
     }
     if let Some(ciphers) = &options.ciphers {
         context.set_cipher_list(ciphers).map_err(|_| format!("Failed to configure ciphers: {ciphers}"))?;
@@ -304,21 +306,22 @@ fn load_pair(context: &mut SslContextBuilder, pair: &Pair) -> Result<(), String>
     let (cert, key) = (pair.cert_file.as_deref().unwrap_or_default(), pair.key_file.as_deref().unwrap_or_default());
     context
         .set_certificate_chain_file(cert)
-        .map_err(|error| format!("Failed to load certificate: {cert}: {}", words(&error)))?;
-    let refused = |reason: String| format!("Failed to load private key: {key}: {reason}");
-    let pem = fs::read(key).map_err(|error| refused(error.to_string()))?;
-    let loaded = read_key(&pem, pair.key_password.as_deref()).map_err(|error| refused(words(&error)))?;
-    context.set_private_key(&loaded).map_err(|error| refused(words(&error)))?;
-    context.check_private_key().map_err(|error| refused(words(&error)))
+        .map_err(|error| format!("Failed to load certificate: {cert}: {}", format_error(&error)))?;
+    let key_error = |reason: String| format!("Failed to load private key: {key}: {reason}");
+    let pem = fs::read(key).map_err(|error| key_error(error.to_string()))?;
+    let loaded = read_key(&pem, pair.key_password.as_deref()).map_err(|error| key_error(format_error(&error)))?;
+    context.set_private_key(&loaded).map_err(|error| key_error(format_error(&error)))?;
+    context.check_private_key().map_err(|error| key_error(format_error(&error)))
 }
 
-/// Parses a private key. Fails if a required password is missing, where OpenSSL would by default prompt on the terminal.
+/// Parses a private key. Fails if a required password is missing, instead of prompting on the terminal as OpenSSL does by
+/// default.
 fn read_key(pem: &[u8], password: Option<&str>) -> Result<PKey<Private>, ErrorStack> {
-    PKey::private_key_from_pem_callback(pem, |room| {
+    PKey::private_key_from_pem_callback(pem, |buffer| {
         let password = password.unwrap_or_default().as_bytes();
-        match room.get_mut(..password.len()) {
-            Some(room) if !password.is_empty() => {
-                room.copy_from_slice(password);
+        match buffer.get_mut(..password.len()) {
+            Some(buffer) if !password.is_empty() => {
+                buffer.copy_from_slice(password);
                 Ok(password.len())
             }
             _ => Err(ErrorStack::get()),
@@ -329,10 +332,13 @@ fn read_key(pem: &[u8], password: Option<&str>) -> Result<PKey<Private>, ErrorSt
 fn load_dh_params(context: &mut SslContextBuilder, file: &str) -> Result<(), String> {
     let pem = fs::read(file).map_err(|error| format!("Failed to load {file}: {error}"))?;
     let params = Dh::params_from_pem(&pem).map_err(|_| format!("{file}: failed to read DH params."))?;
-    context.set_tmp_dh(&params).map_err(|error| format!("Failed to load DH params file: {file}: {}", words(&error)))
+    context
+        .set_tmp_dh(&params)
+        .map_err(|error| format!("Failed to load DH params file: {file}: {}", format_error(&error)))
 }
 
-/// Returns the options that disable all versions not in `names`. By default, those before TLS 1.2 are disabled.
+/// Returns the options that disable all protocol versions not in `names`. If `names` is `None`, the versions before TLS 1.2 are
+/// disabled.
 fn disabled_versions(names: Option<&str>) -> Result<SslOptions, String> {
     const VERSIONS: [(&str, SslOptions); 4] = [
         ("TLSv1", SslOptions::NO_TLSV1),
@@ -340,13 +346,13 @@ fn disabled_versions(names: Option<&str>) -> Result<SslOptions, String> {
         ("TLSv1.2", SslOptions::NO_TLSV1_2),
         ("TLSv1.3", SslOptions::NO_TLSV1_3),
     ];
-    let mut refused = VERSIONS.iter().fold(SslOptions::empty(), |all, (_, version)| all | *version);
+    let mut disabled = VERSIONS.iter().fold(SslOptions::empty(), |all, (_, version)| all | *version);
     for name in names.unwrap_or("TLSv1.2 TLSv1.3").split(' ') {
         let known = VERSIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
         let (_, version) = known.ok_or(
             "Invalid tls-protocols specified. Use a combination of 'TLSv1', 'TLSv1.1', 'TLSv1.2' and 'TLSv1.3'.",
         )?;
-        refused.remove(*version);
+        disabled.remove(*version);
     }
-    Ok(refused)
+    Ok(disabled)
 }

@@ -1,7 +1,7 @@
 //! Encrypts and decrypts the data of one connection.
 //!
-//! Owned by the connection's thread. OpenSSL reads and writes an in-memory [`Wire`]. Invariant: between calls, it holds no unread
-//! input, and output stays there until the caller takes it.
+//! A session is owned by the connection's thread. OpenSSL reads and writes an in-memory [`Wire`] instead of a socket. Invariant:
+//! between calls, the `Wire` holds no unread input, and it keeps the output until the caller takes it.
 
 use crate::base::certificate::NameField;
 use openssl::error::ErrorStack;
@@ -70,8 +70,8 @@ impl Session {
             self.stream.get_mut().sent.reserve(encrypted_size(plain.len()));
         }
         while !plain.is_empty() {
-            let taken = self.stream.ssl_write(plain)?;
-            plain = &plain[taken..];
+            let written = self.stream.ssl_write(plain)?;
+            plain = &plain[written..];
         }
         Ok(())
     }
@@ -182,11 +182,11 @@ impl Wire {
 }
 
 impl Read for Wire {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.unread().is_empty() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let count = self.unread().read(room)?;
+        let count = self.unread().read(buffer)?;
         self.read += count;
         if self.unread().is_empty() {
             // Free the input buffer, so that an idle connection does not keep it allocated.
@@ -223,18 +223,18 @@ impl std::error::Error for Error {}
 
 impl From<ErrorStack> for Error {
     fn from(error: ErrorStack) -> Error {
-        Error(words(&error))
+        Error(format_error(&error))
     }
 }
 
 impl From<openssl::ssl::Error> for Error {
     fn from(error: openssl::ssl::Error) -> Error {
-        Error(error.ssl_error().map_or_else(|| error.to_string(), words))
+        Error(error.ssl_error().map_or_else(|| error.to_string(), format_error))
     }
 }
 
 /// Formats the first error on the stack as OpenSSL's tools do.
-pub(super) fn words(error: &ErrorStack) -> String {
+pub(super) fn format_error(error: &ErrorStack) -> String {
     let Some(first) = error.errors().first() else { return "unknown reason".into() };
     // For system errors, OpenSSL provides only the errno and no reason string.
     let number = (first.code() & 0x7fff_ffff) as i32;

@@ -23,9 +23,9 @@ pub struct Certificates(TempDir);
 impl Certificates {
     /// Generates the certificates and keys.
     pub fn make() -> Certificates {
-        let folder = tempfile::tempdir().expect("failed to create a directory");
+        let directory = tempfile::tempdir().expect("failed to create a directory");
         let write =
-            |name: &str, bytes: Vec<u8>| fs::write(folder.path().join(name), bytes).expect("failed to write a file");
+            |name: &str, bytes: Vec<u8>| fs::write(directory.path().join(name), bytes).expect("failed to write a file");
         let authority = sign("authority", None);
         write("ca.crt", authority.0.to_pem().expect("failed to encode PEM"));
         for (name, issuer) in [("node", Some(&authority)), ("client", Some(&authority)), ("stranger", None)] {
@@ -37,7 +37,7 @@ impl Certificates {
                 write("locked.key", locked.expect("failed to encode PEM"));
             }
         }
-        Certificates(folder)
+        Certificates(directory)
     }
 
     /// The path of one of the files.

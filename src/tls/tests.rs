@@ -19,15 +19,15 @@ fn identity(options: &Options) -> Identity {
     identity
 }
 
-fn refusal(options: &Options) -> String {
+fn load_error(options: &Options) -> String {
     Identity::default().load(options).unwrap_err()
 }
 
 /// Delivers the output of `from` to `to` in chunks of `size` bytes. Returns the plaintext.
-fn carry(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, Error> {
+fn deliver(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, Error> {
     let (mut wire, mut plain) = (Vec::new(), Vec::new());
     from.take_output(&mut wire);
-    wire.chunks(size).try_for_each(|piece| to.receive(piece, &mut plain))?;
+    wire.chunks(size).try_for_each(|chunk| to.receive(chunk, &mut plain))?;
     Ok(plain)
 }
 
@@ -35,8 +35,8 @@ fn carry(from: &mut Session, to: &mut Session, size: usize) -> Result<Vec<u8>, E
 fn handshake(client: &Identity, server: &Identity) -> Result<(Session, Session), Error> {
     let (mut client, mut server) = (client.connect()?, server.accept()?);
     for _ in 0..3 {
-        carry(&mut client, &mut server, usize::MAX)?;
-        carry(&mut server, &mut client, usize::MAX)?;
+        deliver(&mut client, &mut server, usize::MAX)?;
+        deliver(&mut server, &mut client, usize::MAX)?;
     }
     assert!(!client.is_handshaking() && !server.is_handshaking());
     Ok((client, server))
@@ -48,9 +48,9 @@ fn send_is_buffered_during_handshake() {
     let identity = identity(&options(files));
     let (mut client, mut server) = (identity.connect().unwrap(), identity.accept().unwrap());
     client.send(b"PING").unwrap();
-    let mut received = carry(&mut client, &mut server, 7).unwrap();
-    carry(&mut server, &mut client, 1).unwrap();
-    received.extend(carry(&mut client, &mut server, 3).unwrap());
+    let mut received = deliver(&mut client, &mut server, 7).unwrap();
+    deliver(&mut server, &mut client, 1).unwrap();
+    received.extend(deliver(&mut client, &mut server, 3).unwrap());
     assert_eq!(received, b"PING");
 }
 
@@ -61,10 +61,10 @@ fn close_notify_closes_one_direction() {
     let (mut client, mut server) = handshake(&identity, &identity).unwrap();
     client.send(b"QUIT").unwrap();
     client.close();
-    assert_eq!(carry(&mut client, &mut server, 100).unwrap(), b"QUIT");
+    assert_eq!(deliver(&mut client, &mut server, 100).unwrap(), b"QUIT");
     assert!(server.is_closed() && !client.is_closed());
     server.send(b"OK").unwrap();
-    assert_eq!(carry(&mut server, &mut client, 100).unwrap(), b"OK");
+    assert_eq!(deliver(&mut server, &mut client, 100).unwrap(), b"OK");
 }
 
 #[test]
@@ -80,10 +80,10 @@ fn rejected_client_receives_alert() {
     let files = &Certificates::make();
     let untrusted = identity(&Options { own: pair(files, "stranger"), ..options(files) });
     let (mut client, mut server) = (untrusted.connect().unwrap(), identity(&options(files)).accept().unwrap());
-    carry(&mut client, &mut server, 100).unwrap();
-    carry(&mut server, &mut client, 100).unwrap();
-    carry(&mut client, &mut server, 100).unwrap_err();
-    let error = carry(&mut server, &mut client, 100).unwrap_err();
+    deliver(&mut client, &mut server, 100).unwrap();
+    deliver(&mut server, &mut client, 100).unwrap();
+    deliver(&mut client, &mut server, 100).unwrap_err();
+    let error = deliver(&mut server, &mut client, 100).unwrap_err();
     assert!(error.to_string().contains("alert unknown ca"), "{error}");
 }
 
@@ -154,18 +154,20 @@ fn encrypted_key_requires_password() {
 #[test]
 fn load_errors_name_the_cause() {
     let files = &Certificates::make();
-    assert_eq!(refusal(&Options::default()), "No tls-cert-file configured!");
-    assert!(refusal(&Options { ca_file: None, ..options(files) }).starts_with("Either tls-ca-cert-file"));
+    assert_eq!(load_error(&Options::default()), "No tls-cert-file configured!");
+    assert!(load_error(&Options { ca_file: None, ..options(files) }).starts_with("Either tls-ca-cert-file"));
     let missing = Pair { cert_file: Some("/nowhere".into()), ..pair(files, "node") };
-    let refused = refusal(&Options { own: missing, ..options(files) });
-    assert!(refused.starts_with("Failed to load certificate: /nowhere: error:"), "{refused}");
-    assert!(refused.contains("No such file or directory"), "{refused}");
+    let error = load_error(&Options { own: missing, ..options(files) });
+    assert!(error.starts_with("Failed to load certificate: /nowhere: error:"), "{error}");
+    assert!(error.contains("No such file or directory"), "{error}");
     let mixed = Pair { key_file: pair(files, "client").key_file, ..pair(files, "node") };
-    assert!(refusal(&Options { own: mixed, ..options(files) }).contains("key values mismatch"));
+    assert!(load_error(&Options { own: mixed, ..options(files) }).contains("key values mismatch"));
     assert!(
-        refusal(&Options { protocols: Some("SSLv3".into()), ..options(files) }).starts_with("Invalid tls-protocols")
+        load_error(&Options { protocols: Some("SSLv3".into()), ..options(files) }).starts_with("Invalid tls-protocols")
     );
-    assert!(refusal(&Options { ciphers: Some("none\0".into()), ..options(files) }).starts_with("There is a zero byte"));
+    assert!(
+        load_error(&Options { ciphers: Some("none\0".into()), ..options(files) }).starts_with("There is a zero byte")
+    );
 }
 
 proptest! {
@@ -184,8 +186,8 @@ proptest! {
         client.take_output(&mut wire);
         let (mut rest, mut sizes) = (&wire[..], sizes.iter().cycle());
         while !rest.is_empty() {
-            let (piece, after) = rest.split_at(rest.len().min(*sizes.next().unwrap()));
-            server.receive(piece, &mut received).unwrap();
+            let (chunk, after) = rest.split_at(rest.len().min(*sizes.next().unwrap()));
+            server.receive(chunk, &mut received).unwrap();
             rest = after;
         }
         prop_assert!(received == messages.concat());

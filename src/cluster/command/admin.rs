@@ -1,6 +1,6 @@
 //! Subcommands that change this node's epoch, ID or nodes.conf.
 
-use super::{Call, Refusal, shown_short};
+use super::{Call, Refusal, format_arg_truncated};
 use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
 use crate::cluster::nodes::random_id;
@@ -13,8 +13,8 @@ pub(super) fn bump_epoch(view: &mut View, call: &Call<'_>, reply: &mut Reply<'_>
     if view.may_be_replaced(call.now) {
         return Err(Error::new("TRYAGAIN This master does not know yet whether it was replaced"));
     }
-    let word = if view.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
-    reply.simple(&format!("{word} {}", view.myself().config_epoch()));
+    let status = if view.bump_epoch(call.now)? { "BUMPED" } else { "STILL" };
+    reply.simple(&format!("{status} {}", view.myself().config_epoch()));
     Ok(())
 }
 
@@ -47,7 +47,7 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error>
         1 if call.is(0, "hard") => true,
         1 if call.is(0, "soft") => false,
         1 => return Err(Error::Syntax),
-        _ => return Err(Refusal::Grammar(shown_short(call.args[1])).into()),
+        _ => return Err(Refusal::Grammar(format_arg_truncated(call.args[1])).into()),
     };
     if cluster.view.myself().is_primary() && call.facts.keys != 0 {
         return Err(Refusal::ResetWithKeys.into());
@@ -64,7 +64,7 @@ fn forget_the_cluster(cluster: &mut Cluster) {
     if cluster.view.myself().is_replica() || cluster.view.nodes.replicas_of(cluster.view.me()).next().is_some() {
         cluster.leave_shard();
     }
-    // The bans must not spread to the next cluster that this node joins.
+    // Clear the CLUSTER FORGET bans, so that gossip does not spread them to the next cluster that this node joins.
     cluster.bus.bans = Default::default();
     cluster.view.own.is_strict = false;
     cluster.view.slots.close_all();

@@ -1,6 +1,6 @@
 //! Subcommands that change membership and replication roles.
 
-use super::{Call, Refusal, arity, find_node, shown, shown_short};
+use super::{Call, Refusal, arity, find_node, format_arg, format_arg_truncated};
 use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
 use crate::cluster::failover::manual::Mode;
@@ -14,16 +14,16 @@ pub(super) fn meet(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> 
     let (ip, port, bus_port) = match *call.parameters() {
         [ip, port] => (ip, port, None),
         [ip, port, bus_port] => (ip, port, Some(bus_port)),
-        _ => return Err(Refusal::Grammar(shown_short(call.args[1])).into()),
+        _ => return Err(Refusal::Grammar(format_arg_truncated(call.args[1])).into()),
     };
-    let base = parse_i64(port).ok_or_else(|| Refusal::InvalidBasePort(shown(port)))?;
+    let base = parse_i64(port).ok_or_else(|| Refusal::InvalidBasePort(format_arg(port)))?;
     let bus = match bus_port {
-        Some(text) => parse_i64(text).ok_or_else(|| Refusal::InvalidBusPort(shown(text)))?,
+        Some(text) => parse_i64(text).ok_or_else(|| Refusal::InvalidBusPort(format_arg(text)))?,
         None => base.saturating_add(i64::from(BUS_PORT_OFFSET)),
     };
     let address: Option<IpAddr> = std::str::from_utf8(ip).ok().and_then(|ip| ip.parse().ok());
     let (Some(address), Some(base), Some(bus)) = (address, port_number(base), port_number(bus)) else {
-        return Err(Refusal::InvalidAddress(shown(ip), shown(port)).into());
+        return Err(Refusal::InvalidAddress(format_arg(ip), format_arg(port)).into());
     };
     cluster.bus.start_handshake(&mut cluster.view, &address.to_string(), base, bus, true, call.now);
     Ok(())
@@ -92,7 +92,7 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
         1 if call.is(0, "force") => Mode::Forced,
         1 if call.is(0, "takeover") => Mode::Takeover,
         1 => return Err(Error::Syntax),
-        _ => return Err(Refusal::Grammar(shown_short(call.args[1])).into()),
+        _ => return Err(Refusal::Grammar(format_arg_truncated(call.args[1])).into()),
     };
     if cluster.view.myself().is_primary() {
         return Err(Refusal::FailoverOfPrimary.into());

@@ -24,7 +24,7 @@ pub use setslot::confirmation_timeout_ms;
 use slots::Change;
 use std::borrow::Cow;
 
-/// Inputs from the data plane. The caller collects those that [`Query::of`] requires.
+/// Inputs from the data plane. [`Query::of`] determines which key count the caller must collect for a command.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The local address of the client connection, or empty. It is reported as this node's address until the real one is known.
@@ -57,7 +57,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// Returns the query that must precede the CLUSTER command `args`.
+    /// Returns which key count the caller must collect before it executes the CLUSTER command `args`.
     pub fn of(args: &[&[u8]]) -> Query {
         let is =
             |index: usize, name: &str| args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -82,9 +82,9 @@ impl<'a> Call<'a> {
         &self.args[2..]
     }
 
-    /// Returns whether parameter `index` is `word`, ignoring case.
-    fn is(&self, index: usize, word: &str) -> bool {
-        self.parameters().get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    /// Returns whether parameter `index` is `keyword`, ignoring case.
+    fn is(&self, index: usize, keyword: &str) -> bool {
+        self.parameters().get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(keyword.as_bytes()))
     }
 }
 
@@ -131,8 +131,8 @@ const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
 ];
 
 impl Cluster {
-    /// Executes a CLUSTER command. Send the reply only after the actions complete. Changes are rejected while nodes.conf is not
-    /// writable.
+    /// Executes a CLUSTER command. Send the reply only after the returned actions complete. Changes are rejected while nodes.conf
+    /// is not writable.
     pub fn command(
         &mut self,
         args: &[&[u8]],
@@ -141,11 +141,11 @@ impl Cluster {
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Action>, Error> {
         self.execute(&Call { args, now, facts }, reply)?;
-        Ok(self.conclude(now))
+        Ok(self.finish_command(now))
     }
 
-    /// Atomically executes CLUSTER commands that need no [`Facts`], with one reply each. With `may_wait`, executes none while a
-    /// BUMPEPOCH among them awaits replica confirmation.
+    /// Atomically executes CLUSTER commands that need no [`Facts`], with one reply each. If `may_wait` is set and a BUMPEPOCH
+    /// among them needs a replica's confirmation first, executes nothing and returns an error, so that the caller can retry.
     pub fn commands(
         &mut self,
         all: &[Vec<&[u8]>],
@@ -162,7 +162,7 @@ impl Cluster {
                 reply.error(&error);
             }
         }
-        Ok(self.conclude(now))
+        Ok(self.finish_command(now))
     }
 
     fn execute(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
@@ -176,9 +176,9 @@ impl Cluster {
         }
     }
 
-    fn conclude(&mut self, now: Now) -> Vec<Action> {
-        // While saves fail, return no actions and leave the retry to the next tick, so that read-only commands do not wait for
-        // it.
+    fn finish_command(&mut self, now: Now) -> Vec<Action> {
+        // While nodes.conf cannot be saved, return no actions, so that read-only commands do not wait for another attempt to save
+        // it. The next tick retries the save.
         if self.view.saves_fail() { Vec::new() } else { self.settle(now) }
     }
 }
@@ -186,7 +186,7 @@ impl Cluster {
 fn find(args: &[&[u8]]) -> Result<Handler, Error> {
     let name = args.get(1).ok_or(Error::Arity("cluster".into()))?;
     let found = SUBCOMMANDS.iter().find(|(known, ..)| name.eq_ignore_ascii_case(known.as_bytes()));
-    let &(name, expected, handler) = found.ok_or_else(|| Refusal::UnknownSubcommand(shown_short(name)))?;
+    let &(name, expected, handler) = found.ok_or_else(|| Refusal::UnknownSubcommand(format_arg_truncated(name)))?;
     let given = args.len() as i32;
     let fits = if expected >= 0 { given == expected } else { given >= -expected };
     if fits { Ok(handler) } else { Err(arity(name)) }
@@ -197,7 +197,7 @@ fn arity(subcommand: &str) -> Error {
 }
 
 fn find_node(view: &View, id: &[u8]) -> Result<NodeIx, Refusal> {
-    NodeId::parse(id).and_then(|id| view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(shown(id)))
+    NodeId::parse(id).and_then(|id| view.nodes.find(id)).ok_or_else(|| Refusal::UnknownNode(format_arg(id)))
 }
 
 fn parse_slot(arg: &[u8]) -> Result<Slot, Refusal> {
@@ -206,14 +206,14 @@ fn parse_slot(arg: &[u8]) -> Result<Slot, Refusal> {
 }
 
 /// Formats an argument for an error message, stopping at NUL as Redis does.
-fn shown(arg: &[u8]) -> String {
+fn format_arg(arg: &[u8]) -> String {
     let end = arg.iter().position(|byte| *byte == 0).unwrap_or(arg.len());
     String::from_utf8_lossy(&arg[..end]).into_owned()
 }
 
 /// Formats at most 128 bytes of an argument for an error message.
-fn shown_short(arg: &[u8]) -> String {
-    shown(&arg[..arg.len().min(128)])
+fn format_arg_truncated(arg: &[u8]) -> String {
+    format_arg(&arg[..arg.len().min(128)])
 }
 
 fn text_field(reply: &mut Reply<'_>, name: &str, value: &str) {

@@ -76,7 +76,7 @@ pub(super) enum Refusal {
     ResetWithKeys,
 }
 
-/// Returns whether to retry the command after [`Action::Confirmed`](crate::cluster::Action).
+/// Returns whether a command that failed with `error` should be retried after [`Action::Confirmed`](crate::cluster::Action).
 pub fn awaits_confirmation(error: &Error) -> bool {
     matches!(error, Error::ReplicaUnconfirmed(_) | Error::SlotUnreleased(..))
 }

@@ -1,6 +1,7 @@
-//! CLUSTER SETSLOT: key-by-key slot migration. Each step is persisted in nodes.conf before its reply, as follows:
+//! CLUSTER SETSLOT: key-by-key slot migration. Each step is saved in nodes.conf. The table shows how much of that save must
+//! complete before the reply is sent:
 //!
-//! | step | waits for | otherwise a crash would |
+//! | step | the reply waits for | if a crash lost the step, the node would |
 //! |---|---|---|
 //! | MIGRATING | write(2) | treat migrated keys as nonexistent |
 //! | IMPORTING | write(2) | claim the slot under a stale epoch and lose it |
@@ -8,7 +9,7 @@
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 
-use super::{Call, Refusal, find_node, parse_slot, shown};
+use super::{Call, Refusal, find_node, format_arg, parse_slot};
 use crate::base::number::parse_i64;
 use crate::cluster::Cluster;
 use crate::cluster::migration::arrivals::slot_arrived;
@@ -72,7 +73,7 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     Ok(())
 }
 
-/// Checks that `slot` can migrate to the node `id`.
+/// Checks that `slot` can migrate to the node `id`, and returns that node.
 fn target(view: &View, slot: Slot, id: &[u8]) -> Result<NodeIx, Error> {
     if !view.owns(slot) {
         return Err(Refusal::NotOwner(slot.number()).into());
@@ -130,7 +131,7 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
 }
 
 fn find_primary(view: &View, id: &[u8], unknown: fn(String) -> Refusal) -> Result<NodeIx, Refusal> {
-    let found = find_node(view, id).map_err(|_| unknown(shown(id)))?;
+    let found = find_node(view, id).map_err(|_| unknown(format_arg(id)))?;
     if view.nodes[found].is_replica() {
         return Err(Refusal::TargetNotPrimary);
     }

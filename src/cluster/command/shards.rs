@@ -1,8 +1,8 @@
 //! CLUSTER SLOTS and CLUSTER SHARDS.
 //!
-//! If a primary has core ports, its ranges are split by data core so that clients can connect to the owning core. CLUSTER NODES,
-//! which redis-cli uses, reports each node's canonical (node-wide) port. Replicas are always listed with their canonical ports,
-//! because some clients look them up in CLUSTER NODES.
+//! If a primary has a port for each data core (*core ports*), its slot ranges are split by data core so that clients can connect
+//! to the owning core. CLUSTER NODES, which redis-cli uses, reports each node's canonical (node-wide) port. Replicas are always
+//! listed with their canonical ports, because some clients look them up in CLUSTER NODES.
 
 use super::{Call, Facts, int_field, text_field};
 use crate::cluster::nodes::{Node, NodeIx};
@@ -18,15 +18,16 @@ use std::collections::BTreeMap;
 pub(super) fn slots(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let writer = NodeWriter { view, facts: &call.facts };
     let runs = view.slots.runs().iter();
-    let pieces: Vec<_> = runs.flat_map(|run| writer.pieces(run).map(move |piece| (piece, run.owner))).collect();
+    let subranges: Vec<_> =
+        runs.flat_map(|run| writer.subranges(run).map(move |subrange| (subrange, run.owner))).collect();
     let replicas = replicas_by_primary(view);
-    reply.array(pieces.len());
-    for (piece, owner) in pieces {
+    reply.array(subranges.len());
+    for (subrange, owner) in subranges {
         let replicas = replicas.get(&owner).into_iter().flatten().filter(|replica| writer.is_available(**replica));
         reply.array(3 + replicas.clone().count());
-        reply.int(i64::from(piece.start.number()));
-        reply.int(i64::from(piece.end.number()));
-        writer.write_endpoint(reply, owner, piece.port);
+        reply.int(i64::from(subrange.start.number()));
+        reply.int(i64::from(subrange.end.number()));
+        writer.write_endpoint(reply, owner, subrange.port);
         for replica in replicas {
             writer.write_endpoint(reply, *replica, None);
         }
@@ -37,9 +38,9 @@ pub(super) fn slots(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Resu
 /// CLUSTER SHARDS
 pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let writer = NodeWriter { view, facts: &call.facts };
-    let mut shards: BTreeMap<(NodeIx, Option<u16>), Vec<Piece>> = BTreeMap::new();
+    let mut shards: BTreeMap<(NodeIx, Option<u16>), Vec<Subrange>> = BTreeMap::new();
     for run in view.slots.runs().iter().filter(|run| view.nodes[run.owner].is_primary()) {
-        writer.pieces(run).for_each(|piece| shards.entry((run.owner, piece.port)).or_default().push(piece));
+        writer.subranges(run).for_each(|subrange| shards.entry((run.owner, subrange.port)).or_default().push(subrange));
     }
     let mut members = replicas_by_primary(view);
     for (primary, node) in view.nodes.iter().filter(|(ix, node)| node.is_primary() && view.slots.count(*ix) == 0) {
@@ -51,13 +52,13 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
         }
     }
     reply.array(shards.len());
-    for ((primary, port), pieces) in shards {
+    for ((primary, port), subranges) in shards {
         reply.map(2);
         reply.bulk(b"slots");
-        reply.array(2 * pieces.len());
-        for piece in pieces {
-            reply.int(i64::from(piece.start.number()));
-            reply.int(i64::from(piece.end.number()));
+        reply.array(2 * subranges.len());
+        for subrange in subranges {
+            reply.int(i64::from(subrange.start.number()));
+            reply.int(i64::from(subrange.end.number()));
         }
         reply.bulk(b"nodes");
         let others = members.get(&primary).into_iter().flatten();
@@ -69,7 +70,7 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
 }
 
 /// Returns the node that has replaced a failed primary. A replaced primary that is not marked FAIL stays in a shard of its own,
-/// because clients could not distinguish it from its successor.
+/// because clients could not distinguish it from its successor if both were listed in one shard.
 fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
     let shard = primary.has_failed().then(|| primary.shard_id())?;
     view.slots.owners().find(|owner| view.is_voter(*owner) && view.nodes[*owner].shard_id() == shard)
@@ -77,7 +78,7 @@ fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
 
 /// A slot range served at one endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Piece {
+struct Subrange {
     start: Slot,
     end: Slot,
     /// The core port that serves the range, or `None` for the owner's canonical port.
@@ -101,11 +102,11 @@ struct NodeWriter<'c> {
 
 impl NodeWriter<'_> {
     /// Splits a slot range wherever its owner's core port changes.
-    fn pieces(&self, run: &Run) -> impl Iterator<Item = Piece> {
+    fn subranges(&self, run: &Run) -> impl Iterator<Item = Subrange> {
         let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
         let from = move |start: Slot| {
             let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
-            (start <= end).then(|| Piece { start, end, port: ports.port_of(start, tls) })
+            (start <= end).then(|| Subrange { start, end, port: ports.port_of(start, tls) })
         };
         std::iter::successors(from(run.start), move |last| from(Slot::new(last.end.number() + 1)?))
     }
@@ -126,7 +127,8 @@ impl NodeWriter<'_> {
         if node.is_myself() { self.facts.replication_offset } else { node.replication_offset }
     }
 
-    /// Returns the plaintext and TLS ports, or 0. `core_port` replaces the one for the client's transport.
+    /// Returns a node's plaintext and TLS ports with their field names. A disabled port is 0. If `core_port` is given, it
+    /// replaces the port of the transport that the client uses.
     fn ports_of(&self, ix: NodeIx, core_port: Option<u16>) -> [(&'static str, u16); 2] {
         let node = &self.view.nodes[ix];
         let (main, secondary) = (node.port, node.secondary_port);

@@ -1,6 +1,6 @@
 //! Subcommands that assign and unassign slots.
 
-use super::{Call, Refusal, arity, parse_slot, shown};
+use super::{Call, Refusal, arity, format_arg, parse_slot};
 use crate::cluster::migration::Migration;
 use crate::cluster::view::View;
 use crate::contract::topology::Direction;
@@ -42,7 +42,7 @@ pub(super) fn list(view: &mut View, migration: &Migration, call: &Call<'_>, chan
 pub(super) fn ranges(view: &mut View, migration: &Migration, call: &Call<'_>, change: Change) -> Result<(), Error> {
     let (ranges, rest) = call.parameters().as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(arity(&shown(call.args[1]).to_ascii_lowercase()));
+        return Err(arity(&format_arg(call.args[1]).to_ascii_lowercase()));
     }
     let mut chosen = SlotSet::default();
     for [start, end] in ranges {

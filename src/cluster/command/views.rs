@@ -33,7 +33,7 @@ pub(super) fn nodes(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Resu
     Ok(())
 }
 
-/// CLUSTER REPLICAS id, and by its old name CLUSTER SLAVES id
+/// CLUSTER REPLICAS id, and its deprecated alias CLUSTER SLAVES id
 pub(super) fn replicas(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
     let primary = find_node(view, call.parameters()[0])?;
     if view.nodes[primary].is_replica() {

@@ -6,20 +6,20 @@
 //!
 //! In a strict shard (see `eligibility.rs`), the replicas may hold confirmed writes, and the primary may be the partitioned node.
 //! The primary therefore keeps trying until the majority has either marked the replicas FAIL or had time to elect one. Elections
-//! need a majority, so this timer restarts while a replica is known to be ahead and no majority is reachable.
+//! need a majority, so the primary restarts its timeout while a replica is known to be ahead and no majority is reachable.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
 
-/// The timeout for collecting offsets. Equals a primary's startup delay.
+/// The timeout for collecting offsets. It equals a primary's startup delay.
 const COLLECT_TIMEOUT_MS: u64 = 2000;
 
-/// How long to wait for a replica that refuses connections, which may also be restarting.
-const REFUSED_MS: u64 = 500;
+/// How long to wait for a replica that refuses connections. The replica may be restarting too.
+const REFUSED_TIMEOUT_MS: u64 = 500;
 
 /// The timeout for the chosen replica to request votes.
-const SILENT_MS: u64 = 1000;
+const VOTE_REQUEST_TIMEOUT_MS: u64 = 1000;
 
 /// The data that a primary loaded at startup.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ pub enum Dataset {
 pub enum OffsetComparison {
     #[default]
     Done,
-    /// `requested` is when a replica was asked to take over. Until then, offsets are collected.
+    /// `requested` is when a replica was asked to take over. It is `None` while the offsets are being collected.
     Running { dataset: Dataset, began: Now, requested: Option<Now> },
 }
 
@@ -49,7 +49,7 @@ impl OffsetComparison {
         let began = *began;
         let keeps_trying =
             view.is_in_strict_shard() && now.since(began) <= view.options().node_timeout_ms + COLLECT_TIMEOUT_MS;
-        let timeout_ms = if is_electing { view.options().manual_failover_timeout_ms } else { SILENT_MS };
+        let timeout_ms = if is_electing { view.options().manual_failover_timeout_ms } else { VOTE_REQUEST_TIMEOUT_MS };
         match requested {
             _ if !view.is_voter(view.me()) => *self = Self::Done,
             Some(at) if now.since(at) <= timeout_ms => {}
@@ -62,10 +62,10 @@ impl OffsetComparison {
                 let replica = replica_ahead_of(view, dataset);
                 *self = replica.map_or(Self::Done, |_| Self::Running { dataset, began, requested: Some(now) });
                 let node = &view.nodes[replica?];
-                let need =
+                let hint =
                     if reaches_majority(view) { "" } else { " That needs a majority of the primaries: start them." };
                 log::warn!(
-                    "Replica {node} is ahead (offset {}): requesting a failover.{need}",
+                    "Replica {node} is ahead (offset {}): requesting a failover.{hint}",
                     node.replication_offset
                 );
                 return replica;
@@ -76,7 +76,8 @@ impl OffsetComparison {
 }
 
 fn awaits_replicas(view: &View, waited_ms: u64, keeps_trying: bool) -> bool {
-    let max_wait_ms = |node: &Node| if node.dialing.refused.is_some() { REFUSED_MS } else { COLLECT_TIMEOUT_MS };
+    let max_wait_ms =
+        |node: &Node| if node.dialing.refused.is_some() { REFUSED_TIMEOUT_MS } else { COLLECT_TIMEOUT_MS };
     candidates(view).any(|(_, node)| !has_reported(node) && (keeps_trying || waited_ms <= max_wait_ms(node)))
 }
 

@@ -1,11 +1,13 @@
-//! The election delay, which lets better replicas go first and avoids split votes.
+//! The election delay, which lets the replica with the highest offset request votes first, and avoids split votes.
 //!
 //! Redis waits 0.5 to 1 s plus 1 s per rank, partly for FAIL to propagate; Valkey 9 scales this by the node timeout. Here FAIL
 //! precedes the vote request on the same link, so the fixed delay only covers a partitioned primary that still accepts writes.
-//! After a crash or lease expiry, [`ElectionDelay::DEAD`] waits only for the siblings' offsets.
+//! After a crash or lease expiry, [`ElectionDelay::DEAD`] waits only for the offsets of the *siblings*, the other replicas of the
+//! same primary.
 //!
-//! If several primaries fail, their shards take turns in cyclic ID order, starting after the last vote request, which every node
-//! receives. The next shard starts immediately. Each later one adds a turn, so that a stalled candidate cannot block the rest.
+//! If several primaries fail, their shards take turns, in cyclic order of the primaries' IDs. Every node receives each vote
+//! request, and the order starts after the shard that sent the latest one. The first shard in that order starts immediately. Each
+//! later shard waits one more turn (at most `TURN_MS`), so that a stalled candidate cannot block the rest.
 
 use crate::cluster::lease::promised_until;
 use crate::cluster::nodes::{Node, NodeIx};
@@ -35,18 +37,19 @@ struct ElectionDelay {
     rank: u64,
     /// Added per sibling with an equal offset and a lower ID.
     tie: u64,
-    /// Added per failed shard that goes first.
+    /// Added per failed shard whose turn precedes this shard's.
     turn: u64,
     /// Added while a sibling has not reported its offset.
-    silence: u64,
+    unknown_offset: u64,
 }
 
 impl ElectionDelay {
     /// Source: Redis 7.0 `clusterHandleSlaveFailover`.
-    const REDIS: ElectionDelay = ElectionDelay { fixed: 500, random: 500, rank: 1000, tie: 0, turn: 0, silence: 0 };
+    const REDIS: ElectionDelay =
+        ElectionDelay { fixed: 500, random: 500, rank: 1000, tie: 0, turn: 0, unknown_offset: 0 };
     /// The delays for a primary that is known to have stopped serving.
     const DEAD: ElectionDelay =
-        ElectionDelay { fixed: 15, random: 35, rank: 200, tie: 100, turn: TURN_MS, silence: 150 };
+        ElectionDelay { fixed: 15, random: 35, rank: 200, tie: 100, turn: TURN_MS, unknown_offset: 150 };
 
     /// Scales Redis's delays to the node timeout. Source: Valkey 9 `clusterHandleReplicaFailover`.
     fn scaled(node_timeout_ms: u64) -> ElectionDelay {
@@ -58,28 +61,29 @@ impl ElectionDelay {
             rank: 2 * unit,
             tie: turn.max(unit / 5),
             turn,
-            silence: unit,
+            unknown_offset: unit,
         }
     }
 
     /// Shortens the fixed delay for a retry.
-    fn again(self) -> ElectionDelay {
+    fn for_retry(self) -> ElectionDelay {
         ElectionDelay { fixed: self.fixed.min(ElectionDelay::DEAD.fixed), ..self }
     }
 
-    /// Caps the delays at those of `other`, except those that prevent split votes.
-    fn at_most(self, other: ElectionDelay) -> ElectionDelay {
+    /// Caps `fixed`, `rank` and `unknown_offset` at their values in `other`. The remaining components are not capped, because
+    /// they prevent split votes.
+    fn capped_at(self, other: ElectionDelay) -> ElectionDelay {
         ElectionDelay {
             fixed: self.fixed.min(other.fixed),
             rank: self.rank.min(other.rank),
-            silence: self.silence.min(other.silence),
+            unknown_offset: self.unknown_offset.min(other.unknown_offset),
             ..self
         }
     }
 }
 
-/// Returns the retry timeout, which doubles up to Redis's four node timeouts. Early retries recover from lost packets
-/// and from elections that shared an epoch.
+/// Returns how long to wait for votes before retrying. With `fast_failover`, the timeout starts short and doubles on each retry,
+/// up to Redis's value of four node timeouts. Early retries recover from lost packets and from elections that shared an epoch.
 pub fn retry_ms(view: &View, retries: u32) -> u64 {
     let slow = view.vote_timeout_ms().saturating_mul(2);
     let fast = FIRST_RETRY_MS.saturating_mul(1 << retries.min(32));
@@ -96,9 +100,9 @@ impl Ranking<'_> {
     /// Returns the monotonic time at which to request votes.
     pub fn election_time(&self, primary: NodeIx, began: Now, jitter: u64, retries: u32, now: Now) -> u64 {
         let delays = self.delays(primary);
-        let delays = if retries > 0 && self.view.options().fast_failover { delays.again() } else { delays };
-        let silence = if self.all_offsets_known(primary, began) { 0 } else { delays.silence };
-        let own = began.mono_ms.saturating_add(delays.fixed + jitter % delays.random + silence);
+        let delays = if retries > 0 && self.view.options().fast_failover { delays.for_retry() } else { delays };
+        let unknown_offset = if self.all_offsets_known(primary, began) { 0 } else { delays.unknown_offset };
+        let own = began.mono_ms.saturating_add(delays.fixed + jitter % delays.random + unknown_offset);
         let turn = match self.last_request(now).filter(|_| delays.turn > 0) {
             None => 0,
             // A sibling has requested votes and is about to be elected, so give it one rank delay to finish.
@@ -113,11 +117,12 @@ impl Ranking<'_> {
             + delays.rank * self.rank_among_replicas(primary)
     }
 
-    /// Returns whether to leave the retry to a better sibling after a possible split vote.
+    /// Returns whether to delay this retry so that a better-ranked sibling retries first, because the two may have split the
+    /// vote.
     fn yields_retry(&self, primary: NodeIx, retries: u32) -> bool {
-        const TRIES: u32 = 4;
+        const MAX_YIELDED_RETRIES: u32 = 4;
         let better = || self.rank_among_replicas(primary) + self.tie_rank(primary);
-        self.view.options().fast_failover && (1..=TRIES).contains(&retries) && better() > 0
+        self.view.options().fast_failover && (1..=MAX_YIELDED_RETRIES).contains(&retries) && better() > 0
     }
 
     fn last_request(&self, now: Now) -> Option<Request> {
@@ -130,7 +135,7 @@ impl Ranking<'_> {
         }
         let scaled = ElectionDelay::scaled(self.view.options().node_timeout_ms);
         if self.view.looks_crashed(primary) || self.view.nodes[primary].terms().lapses {
-            ElectionDelay::DEAD.at_most(scaled)
+            ElectionDelay::DEAD.capped_at(scaled)
         } else {
             scaled
         }
@@ -159,7 +164,7 @@ impl Ranking<'_> {
         replicas.filter(|node| !node.is_myself() && node.is_electable())
     }
 
-    /// Counts the failed shards that are ready for an election and precede this one.
+    /// Counts the failed shards that are ready for an election and whose turn precedes this shard's.
     fn turns_before(&self, primary: NodeIx, fixed: u64, now: Now) -> u64 {
         let last = self.last_request(now).map(|last| last.primary);
         let position = |ix: NodeIx| {
@@ -185,7 +190,7 @@ mod tests {
     fn crash_delay_does_not_exceed_timeout_delay() {
         for node_timeout_ms in [0, 50, 500, 2000, 15_000, 1_000_000] {
             let scaled = ElectionDelay::scaled(node_timeout_ms);
-            let dead = ElectionDelay::DEAD.at_most(scaled);
+            let dead = ElectionDelay::DEAD.capped_at(scaled);
             assert!(dead.fixed + dead.random <= 50 && dead.random > 0, "{node_timeout_ms}");
             assert!(scaled.fixed <= ElectionDelay::REDIS.fixed && scaled.rank <= ElectionDelay::REDIS.rank);
             assert!(

@@ -14,10 +14,11 @@ use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 use std::collections::BTreeSet;
 
-/// The interval for logging an unchanged blocker. Source: Redis 7.0 `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
+/// The minimum interval between log messages about the same `Blocker`. Source: Redis 7.0 `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
 const RELOG_MS: u64 = 300_000;
-/// Blockers are not logged until this long after the node timeout. Source: Redis 7.0 `clusterLogCantFailover`.
-const SILENT_MS: u64 = 5000;
+/// Blockers other than `NotInSync` are not logged until the primary has been marked FAIL for the node timeout plus this long.
+/// Source: Redis 7.0 `clusterLogCantFailover`.
+const LOG_DELAY_MS: u64 = 5000;
 
 #[derive(Debug, Default)]
 pub struct Election {
@@ -39,7 +40,8 @@ struct Attempt {
 
 #[derive(Debug)]
 enum Stage {
-    /// `until` is a monotonic time, or `u64::MAX` while yielding to a sibling or not in sync.
+    /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while this replica is not in sync, or is waiting
+    /// for a sibling that may be ahead.
     Waiting { until: u64 },
     /// Votes were requested in `epoch`.
     Requesting { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
@@ -113,7 +115,7 @@ impl Election {
         Ok(Step::RequestVotes(epoch))
     }
 
-    /// Suspends the timer while this replica is not in sync.
+    /// Suspends the election delay timer while this replica is not in sync.
     pub fn await_sync(&mut self) -> Blocker {
         if let Some(Attempt { stage: Stage::Waiting { until }, .. }) = &mut self.attempt {
             *until = u64::MAX;
@@ -140,7 +142,8 @@ impl Election {
         retries > 0
     }
 
-    /// Counts a vote. Redis also accepts later epochs, but a vote for this attempt always carries exactly its epoch.
+    /// Counts a vote if its epoch equals the epoch of the request. Redis also accepts later epochs, but a vote for this attempt
+    /// never carries one.
     pub fn record_vote(&mut self, view: &View, sender: NodeIx, vote_epoch: u64) {
         if let Some(Attempt { stage: Stage::Requesting { epoch, voters, .. }, .. }) = &mut self.attempt
             && view.is_voter(sender)
@@ -197,8 +200,8 @@ impl Election {
         }
         self.last_logged = Some((blocker, now));
         let failed_at = view.nodes[primary].failed_at;
-        let usual = view.options().node_timeout_ms.saturating_add(SILENT_MS);
-        if blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= usual) {
+        let log_after_ms = view.options().node_timeout_ms.saturating_add(LOG_DELAY_MS);
+        if blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= log_after_ms) {
             log::warn!("Currently unable to failover: {blocker}");
         }
     }

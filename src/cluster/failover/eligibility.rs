@@ -1,19 +1,21 @@
 //! Election eligibility, and fencing under `ack-policy replicas N`.
 //!
-//! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe.
-//! Manual failovers bypass it. Rankings skip replicas marked FAIL ([`Node::is_electable`]) even while they may be eligible.
+//! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe of
+//! that replica. Manual failovers bypass it. Rankings skip replicas marked FAIL ([`Node::is_electable`]) even while they may be
+//! eligible.
 //!
-//! A shard is *strict* once any of its nodes has used `ack-policy` or `read-policy`. The winner must then also have the highest
-//! offset among its *siblings*, the replicas of the same primary:
+//! A shard is *strict* once any of its nodes has used `ack-policy` or `read-policy`. The winner of an election must then also
+//! have the highest offset among its *siblings*, the replicas of the same primary:
 //!
-//! 1. Only acknowledgements from replicas with failover enabled count. A replica that marks its primary FAIL is *fenced*: it
-//!    stops sending them, and reports that with its offset.
+//! 1. A write is confirmed only by acknowledgements from replicas with failover enabled. A replica that marks its primary FAIL is
+//!    *fenced*: its acknowledgements stop confirming writes, and it reports the fence together with its offset.
 //! 2. A replica requests votes only when every sibling is either marked FAIL, or fenced and not ahead.
-//! 3. A voter denies a candidate that does not assert this, or that it knows to be behind.
+//! 3. A voter denies a candidate that does not assert that rule 2 holds. It also denies a candidate that it knows to be behind.
 //! 4. If the primary recovers, the fence stays until every sibling reports being unfenced or all votes have expired.
 //!
-//! N replicas acknowledged each confirmed write before being fenced (1), and all hold prefixes of one stream. The winner is not
-//! behind any that survive (2), so it has the write unless all N are lost. The proof does not depend on clocks.
+//! Each confirmed write was acknowledged by N replicas before they were fenced (rule 1), and all replicas hold prefixes of one
+//! stream. The winner is not behind any surviving replica (rule 2), so it has the write unless all N are lost. The proof does not
+//! depend on clocks.
 //!
 //! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
@@ -52,8 +54,8 @@ impl Evidence {
         Evidence { is_enabled: !view.options().replica_no_failover, has_data: !data_missing, is_fresh }
     }
 
-    /// Collects what this node has observed of a peer. In doubt the peer counts as eligible, because an unreachable peer may be
-    /// on the majority side of a partition.
+    /// Collects what this node has observed of a peer. Without evidence to the contrary, the peer is considered eligible, because
+    /// an unreachable peer may be on the majority side of a partition.
     fn of_peer(view: &View, node: NodeIx, now: Now) -> Evidence {
         let replica = &view.nodes[node];
         let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
@@ -99,7 +101,7 @@ impl View {
         self.myself().replicaof().is_some() && self.replication.primary_silent_ms.is_some()
     }
 
-    /// Returns whether a node of this shard has used `ack-policy` or `read-policy`, or this one is configured to wait for
+    /// Returns whether a node of this shard has used `ack-policy` or `read-policy`, or this node is configured to wait for
     /// replicas.
     pub fn is_in_strict_shard(&self) -> bool {
         self.own.is_strict || self.options().ack_replicas > 0
@@ -130,9 +132,10 @@ impl View {
         self.myself().replicaof().is_some_and(|primary| self.nodes[primary].has_failed())
     }
 
-    /// Returns the other electable coreslot replicas of `primary`. Includes sub-replicas, whose role may be stale.
+    /// Returns the other electable coreslot replicas of `primary`. Includes replicas of those replicas, because this node's
+    /// record of their primary may be stale.
     pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
-        let follows = move |its: NodeIx| its == primary || self.nodes[its].replicaof() == Some(primary);
+        let follows = move |upstream: NodeIx| upstream == primary || self.nodes[upstream].replicaof() == Some(primary);
         let is_sibling =
             move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof().is_some_and(follows);
         let others = self.nodes.iter().filter(is_sibling).map(|(_, node)| node);
@@ -140,8 +143,8 @@ impl View {
     }
 }
 
-/// Keeps a replica fenced after its primary recovers (rule 4). Holds the primary's ID, and the last ping number and the time when
-/// it recovered.
+/// Keeps a replica fenced after its primary recovers (rule 4). Holds the primary's ID, the number of the last ping sent before
+/// the recovery, and the time of the recovery.
 #[derive(Debug, Default)]
 pub struct Fence(Option<(NodeId, u64, Now)>);
 
@@ -189,8 +192,8 @@ pub fn may_be_freshest(view: &View, candidate: NodeIx, primary: NodeIx) -> bool 
 
 /// Returns whether a sibling is ahead of a candidate. Offsets are compared only if both are eligible: an ineligible sibling is
 /// never ahead, and an eligible one is always ahead of an ineligible candidate.
-fn is_ahead((terms, its_offset): (Terms, u64), is_eligible: bool, offset: u64) -> bool {
-    terms.is_eligible && (!is_eligible || its_offset > offset)
+fn is_ahead((terms, sibling_offset): (Terms, u64), is_eligible: bool, offset: u64) -> bool {
+    terms.is_eligible && (!is_eligible || sibling_offset > offset)
 }
 
 #[cfg(test)]

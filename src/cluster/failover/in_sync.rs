@@ -1,12 +1,12 @@
 //! Before the node timeout, only a replica that is in sync may be elected: the primary may still return with more data.
 //!
 //! A replica cannot detect by itself that its stream has stalled. The primary therefore reports its offset over the bus
-//! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. Stream data is
-//! sent before any header that counts it, so a healthy replica always reaches that offset.
+//! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. The primary sends
+//! stream data before it reports an offset that includes the data, so a healthy replica always reaches that offset.
 //!
 //! Offsets are not comparable across a restart of the primary. A running replica stops trusting its own offset if the primary
 //! answers a ping after the replication link went down. A paused or partitioned replica may not notice the restart, so voters
-//! distrust a replica's offset until it has sent another packet.
+//! distrust a replica's offset until that replica has sent another packet.
 
 use crate::cluster::LinkId;
 use crate::cluster::gossip::Bus;
@@ -16,8 +16,8 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Contact, GossipKind, Header};
 use crate::contract::topology::NodeFlags;
 
-/// The number of voters that receive each report. This many can block an election among up to 34 primaries; larger clusters need
-/// several ticks.
+/// The number of voters that receive each report. That is enough to block an election in a cluster of up to 34 primaries. In a
+/// larger cluster, it takes several ticks to reach enough voters.
 const FANOUT: usize = 16;
 
 impl SyncEvidence {
@@ -26,7 +26,8 @@ impl SyncEvidence {
     }
 }
 
-/// Records the offset in a header.
+/// Records the offset that a primary reports in `header`. A decrease means that the primary has restarted, so its replicas'
+/// offsets are marked as untrusted.
 pub fn header_received(view: &mut View, sender: NodeIx, link: LinkId, header: &Header) {
     let has_failed = view.nodes[sender].has_failed();
     let has_primary = has_live_primary(view, sender);
@@ -60,12 +61,14 @@ impl View {
             && self.nodes.replicas_of(primary).all(|(_, replica)| !replica.is_electable() || is_stale(replica))
     }
 
-    /// Returns whether a reply from `node` would show that it has noticed its primary's restart.
+    /// Returns whether to ping the replica `node`, because it may have missed its primary's restart. A reply makes its offset
+    /// trusted again.
     pub fn must_confirm_restart(&self, node: NodeIx) -> bool {
         self.nodes[node].sync.missed_restart && has_live_primary(self, node)
     }
 
-    /// Returns whether `primary` has a short lease and must repeat its report in a reply; see [`required_offset`].
+    /// Returns whether to ping `primary`, so that it repeats its last announced offset in a reply. This is needed only if it has
+    /// a short lease; see [`required_offset`].
     pub fn must_confirm_report(&self, primary: NodeIx) -> bool {
         let node = &self.nodes[primary];
         node.terms().lapses && node.sync.announced > node.sync.replied
@@ -74,8 +77,8 @@ impl View {
 
 /// Returns the offset that a replica needs to be in sync, if it is known.
 ///
-/// With a short lease, the writes of a partitioned primary may be discarded. A primary that can send but not receive still
-/// announces them, so only the offsets in its replies count.
+/// With a short lease (see `lease.rs`), the writes of a partitioned primary may be discarded. A primary that can send but not
+/// receive still announces offsets that include those writes, so only the offsets in its replies to pings are used.
 fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
     let node = &view.nodes[primary];
     let is_partitioned = node.terms().lapses && view.contact(primary) != Contact::Closed;
@@ -109,7 +112,7 @@ pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now:
 /// The replica's side: detects a primary that keeps running without the replication link.
 #[derive(Debug, Default)]
 pub struct LinkWatch {
-    /// The number of the last ping before the link went down.
+    /// The number of the last ping sent before the replication link went down. `None` while the link is up.
     lost_after: Option<u64>,
 }
 
@@ -120,8 +123,8 @@ impl LinkWatch {
 
     /// Returns this replica's offset, unless the primary may have continued without it.
     fn offset(&self, view: &View, primary: NodeIx) -> Option<u64> {
-        let was_outlived = self.lost_after.is_some_and(|ping| view.nodes[primary].reply.ping > ping);
-        (view.replication.primary_silent_ms.is_some() && !was_outlived).then_some(view.replication.offset)
+        let primary_continued = self.lost_after.is_some_and(|ping| view.nodes[primary].reply.ping > ping);
+        (view.replication.primary_silent_ms.is_some() && !primary_continued).then_some(view.replication.offset)
     }
 
     /// Pings the primary while this replica is disconnected or behind. If the primary is down, the unanswered ping also starts
@@ -139,13 +142,13 @@ impl LinkWatch {
     }
 }
 
-/// The primary's side: reports new offsets to the replicas, and also to the voters if a replica is unresponsive or lagging, and
-/// so may not know that it is behind.
+/// The primary's side: reports new offsets to the replicas. If a replica is unresponsive or lagging, it may not know that it is
+/// behind, so the offsets are also reported to the voters.
 #[derive(Debug, Default)]
 pub struct OffsetReports {
     /// The offsets at the last two ticks, oldest first.
     ticks: [u64; 2],
-    /// The offset in the last report that did not wait for a tick.
+    /// The offset in the last immediate report (`report_now`).
     urgent: u64,
 }
 
@@ -179,13 +182,15 @@ impl OffsetReports {
     }
 }
 
-/// Returns the replicas that could be elected early. Crashed replicas are excluded, because they must resynchronize first.
+/// Returns the replicas that could be elected before the node timeout. Crashed replicas are excluded, because they must
+/// resynchronize first.
 fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
     let replicas = view.nodes.replicas_of(view.me());
     replicas.filter(|(ix, node)| !node.flags().any(NodeFlags::NO_FAILOVER) && !view.looks_crashed(*ix))
 }
 
-/// Returns the link to `node`, unless reports would only pile up on it.
+/// Returns the link to `node`, unless the node is marked PFAIL or FAIL, in which case reports would only accumulate in the send
+/// buffer.
 fn working_link(node: &Node) -> Option<LinkId> {
     node.link.filter(|_| !node.is_suspected() && !node.has_failed()).map(|link| link.id)
 }
@@ -197,7 +202,7 @@ fn report_to_replicas(view: &mut View, bus: &mut Bus, now: Now) {
     bus.send_header(view, &links, GossipKind::Ping);
 }
 
-/// Reports the current offset to up to `FANOUT` voters, choosing those whose last report is the most outdated.
+/// Reports the current offset to up to `FANOUT` voters, starting with the voters that were last sent the lowest offsets.
 fn report_to_voters(view: &mut View, bus: &mut Bus) {
     let offset = view.replication.offset;
     let voters = view.slots.owners().map(|ix| (ix, &view.nodes[ix]));

@@ -8,7 +8,7 @@
 //!  wins, PONG  ------------------>  becomes a replica and redirects the paused writes
 //! ```
 //!
-//! Both sides time out after `cluster-manual-failover-timeout`, the replica first.
+//! Both sides time out after `cluster-manual-failover-timeout`. The replica times out first.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -27,7 +27,7 @@ pub struct ManualFailover(Option<(Side, u64)>);
 enum Side {
     /// Writes are paused for the given replica.
     Primary(NodeId),
-    /// Waiting to receive, then to reach, the primary's offset.
+    /// This replica waits for the paused primary to report its offset, and then replicates up to that offset.
     Replica { primary_offset: Option<u64> },
     /// This replica may be elected though its primary has not failed.
     MayStart,
@@ -38,7 +38,7 @@ enum Side {
 pub enum Mode {
     /// Coordinates with the primary.
     Coordinated,
-    /// Needs only a quorum.
+    /// Starts the election without waiting for the primary. It still needs a quorum of votes.
     Forced,
     /// Skips the election.
     Takeover,

@@ -64,7 +64,8 @@ impl Failover {
         self.manual.catch_up(view)
     }
 
-    /// Advances the startup offset comparison and the lifting of the fence.
+    /// Advances the startup offset comparison (`comparison.rs`), and lifts this replica's fence once that is safe
+    /// (`eligibility.rs`).
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.poll_comparison(view, bus, now);
         self.fence.finish_unfencing(view, now);
@@ -117,7 +118,7 @@ impl Failover {
         false
     }
 
-    /// Reports the kind of election that was won to the simulator.
+    /// Reports to the simulator which kind of election was won.
     fn report_promotion(view: &View, primary: NodeIx, now: Now) {
         if !cfg!(debug_assertions) {
             return;
@@ -193,12 +194,14 @@ impl Failover {
         }
     }
 
+    /// Returns whether this replica's acknowledgements can confirm writes under `ack-policy`.
     pub fn acknowledgements_count(&self, view: &View) -> bool {
         let is_fenced = view.is_fenced() || self.fence.is_lifting();
         view.myself().replicaof().is_some() && Evidence::own(view).is_enabled && !is_fenced && !view.own.force_ack
     }
 
-    /// Sends FAIL to unfenced siblings and polls their offsets, while fencing depends on them.
+    /// Sends FAIL to unfenced siblings, and pings the siblings for their offsets and fence states. Does nothing unless this
+    /// replica needs their replies to request votes or to lift its fence.
     pub fn poll_siblings(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let waits = view.own.election_ping.is_some() && view.must_yield();
         let waits = waits && view.is_fenced() || self.fence.is_lifting();

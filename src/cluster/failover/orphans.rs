@@ -1,8 +1,9 @@
 //! Replica migration to orphaned primaries, which have lost all their replicas.
 //!
-//! Each replica applies the same rule. Where zones or machines make a difference, candidates take turns in the order of
-//! [`spread::rank`], so a candidate that fails to migrate only delays the next candidate. Otherwise Redis's rule applies: among
-//! the shards with the most healthy replicas, the lowest ID migrates. If views differ, two may migrate, which is harmless.
+//! Each replica applies the same rule. If the choice affects how a shard is spread over zones or machines, candidates take turns
+//! in the order of [`spread::rank`], so a candidate that fails to migrate only delays the next candidate. Otherwise Redis's rule
+//! applies: among the shards with the most healthy replicas, the replica with the lowest ID migrates. If nodes have different
+//! views of the cluster, two replicas may migrate, which is harmless.
 
 use super::spread;
 use crate::cluster::nodes::{Node, NodeIx};
@@ -11,22 +12,23 @@ use crate::cluster::view::View;
 use crate::contract::topology::NodeFlags;
 use std::collections::BTreeMap;
 
-/// Time for replicas to reattach after a failover. Source: Redis 7.0 `CLUSTER_SLAVE_MIGRATION_DELAY`.
+/// How long a primary must be orphaned before a replica migrates to it. This gives its own replicas time to reattach after a
+/// failover. Source: Redis 7.0 `CLUSTER_SLAVE_MIGRATION_DELAY`.
 const DELAY_MS: u64 = 5000;
-/// Time for a ranked candidate to migrate and announce it before the next one does.
+/// How long a candidate has to migrate and announce its new primary, before the next candidate in the ranking may migrate.
 const TURN_MS: u64 = 5000;
-/// Limits the cost of scanning all nodes.
+/// The minimum interval between scans for orphans. It limits their cost, because each scan visits all nodes.
 const SCAN_INTERVAL_MS: u64 = 500;
 
 /// The number of healthy replicas per primary.
-type Working = BTreeMap<NodeIx, usize>;
+type HealthyReplicas = BTreeMap<NodeIx, usize>;
 
 #[derive(Debug, Default)]
 pub struct Orphans {
     last_scan: Option<Now>,
     /// The orphans that can be given a replica now.
     waiting: Vec<NodeIx>,
-    /// When `waiting` last changed, which starts the first turn.
+    /// When `waiting` last changed. The first candidate's turn starts at that time.
     waiting_since: Now,
 }
 
@@ -37,8 +39,8 @@ impl Orphans {
             return None;
         }
         self.last_scan = Some(now);
-        let working = working_replicas(view);
-        mark_orphans(view, &working, now);
+        let healthy = healthy_replicas(view);
+        mark_orphans(view, &healthy, now);
         let may_migrate = view.options().allow_replica_migration && view.state.down().is_none();
         let orphans = if may_migrate { find_orphans(view, now) } else { Vec::new() };
         if orphans != self.waiting {
@@ -46,53 +48,53 @@ impl Orphans {
         }
         let first = *self.waiting.first().filter(|_| is_spare(view))?;
         let Some(moves) = spread::rank(view, &self.waiting) else {
-            return is_redis_choice(view, &working).then_some(first);
+            return is_redis_choice(view, &healthy).then_some(first);
         };
         let turn = (now.since(self.waiting_since) / TURN_MS) as usize;
         moves.iter().take(turn + 1).find(|candidate| candidate.replica == view.myself().id).map(|own| own.orphan)
     }
 }
 
-fn working_replicas(view: &View) -> Working {
-    let mut working = Working::new();
+fn healthy_replicas(view: &View) -> HealthyReplicas {
+    let mut healthy = HealthyReplicas::new();
     for (_, node) in view.nodes.iter().filter(|(_, node)| node.is_replica() && !node.has_failed()) {
         if let Some(primary) = node.replicaof() {
-            *working.entry(primary).or_default() += 1;
+            *healthy.entry(primary).or_default() += 1;
         }
     }
-    working
+    healthy
 }
 
-fn mark_orphans(view: &mut View, working: &Working, now: Now) {
+fn mark_orphans(view: &mut View, healthy: &HealthyReplicas, now: Now) {
     for ix in view.peers().into_iter().chain([view.me()]) {
         let node = &mut view.nodes[ix];
         let had_replicas = node.flags().any(NodeFlags::MIGRATE_TO);
-        let is_orphan = node.is_primary() && !node.has_failed() && had_replicas && !working.contains_key(&ix);
+        let is_orphan = node.is_primary() && !node.has_failed() && had_replicas && !healthy.contains_key(&ix);
         node.orphaned_since = is_orphan.then(|| node.orphaned_since.unwrap_or(now));
     }
 }
 
 /// Returns the slot owners that have been orphaned for [`DELAY_MS`].
 fn find_orphans(view: &View, now: Now) -> Vec<NodeIx> {
-    let lasting = |node: &Node| node.orphaned_since.is_some_and(|since| now.since(since) > DELAY_MS);
-    view.nodes.iter().filter(|(ix, node)| lasting(node) && view.slots.count(*ix) > 0).map(|(ix, _)| ix).collect()
+    let is_past_delay = |node: &Node| node.orphaned_since.is_some_and(|since| now.since(since) > DELAY_MS);
+    view.nodes.iter().filter(|(ix, node)| is_past_delay(node) && view.slots.count(*ix) > 0).map(|(ix, _)| ix).collect()
 }
 
-/// Returns whether this node's primary keeps enough replicas without it.
+/// Returns whether this node's primary keeps enough replicas if this node migrates away.
 fn is_spare(view: &View) -> bool {
     let Some(primary) = view.myself().replicaof() else { return false };
-    let doubtful = NodeFlags::FAIL.with(NodeFlags::PFAIL);
-    let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags().any(doubtful)).count();
+    let failure_flags = NodeFlags::FAIL.with(NodeFlags::PFAIL);
+    let left = view.nodes.replicas_of(primary).filter(|(_, node)| !node.flags().any(failure_flags)).count();
     left > view.options().migration_barrier
 }
 
 /// Returns whether Redis's rule selects this node.
-fn is_redis_choice(view: &View, working: &Working) -> bool {
-    let most = working.values().copied().max().unwrap_or(0);
+fn is_redis_choice(view: &View, healthy: &HealthyReplicas) -> bool {
+    let max_replicas = healthy.values().copied().max().unwrap_or(0);
     let is_candidate = |node: &Node| {
-        let siblings = node.replicaof().and_then(|primary| working.get(&primary));
-        node.is_replica() && !node.has_failed() && siblings == Some(&most)
+        let siblings = node.replicaof().and_then(|primary| healthy.get(&primary));
+        node.is_replica() && !node.has_failed() && siblings == Some(&max_replicas)
     };
     let first = view.nodes.iter().filter(|(_, node)| is_candidate(node)).map(|(_, node)| node.id).min();
-    most >= 2 && first == Some(view.myself().id)
+    max_replicas >= 2 && first == Some(view.myself().id)
 }

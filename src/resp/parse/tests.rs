@@ -7,11 +7,11 @@ type Commands = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
 const MAX_BULK: u64 = 512 << 20;
 
-/// Feeds `pieces` one after the other, as a connection does.
-fn feed<'p>(pieces: impl IntoIterator<Item = &'p [u8]>, limits: &Limits) -> Commands {
+/// Parses input that arrives as `fragments`, as a connection does. Returns the commands and the first protocol error, if any.
+fn feed<'p>(fragments: impl IntoIterator<Item = &'p [u8]>, limits: &Limits) -> Commands {
     let (mut buffer, mut state, mut out, mut commands) = (Vec::new(), ParseState::default(), Args::new(), Vec::new());
-    for piece in pieces {
-        buffer.extend_from_slice(piece);
+    for fragment in fragments {
+        buffer.extend_from_slice(fragment);
         loop {
             out.clear();
             let consumed = match parse(&buffer, &mut state, limits, &mut out) {
@@ -41,12 +41,12 @@ fn authenticated() -> Limits {
     Limits::new(MAX_BULK, true)
 }
 
-fn whole(input: &[u8]) -> Commands {
+fn parse_whole(input: &[u8]) -> Commands {
     feed([input], &authenticated())
 }
 
 fn error_of(input: &[u8]) -> Option<String> {
-    whole(input).1.map(|error| error.to_string())
+    parse_whole(input).1.map(|error| error.to_string())
 }
 
 fn encode(command: &[Vec<u8>]) -> Vec<u8> {
@@ -61,7 +61,7 @@ fn encode(command: &[Vec<u8>]) -> Vec<u8> {
 
 #[test]
 fn reads_a_multibulk() {
-    assert_eq!(whole(b"*2\r\n$3\r\nGET\r\n$0\r\n\r\n"), (vec![vec![b"GET".to_vec(), vec![]]], None));
+    assert_eq!(parse_whole(b"*2\r\n$3\r\nGET\r\n$0\r\n\r\n"), (vec![vec![b"GET".to_vec(), vec![]]], None));
 }
 
 #[test]
@@ -77,18 +77,18 @@ fn a_batch_shares_one_list_of_arguments() {
 fn reads_lengths_of_any_number_of_digits() {
     for len in [0, 9, 10, 99, 100, 999, 1000, 12_345, 100_000] {
         let command = vec![vec![b'x'; len]];
-        assert_eq!(whole(&encode(&command)), (vec![command], None), "{len}");
+        assert_eq!(parse_whole(&encode(&command)), (vec![command], None), "{len}");
     }
 }
 
 #[test]
 fn skips_empty_commands() {
-    assert_eq!(whole(b"*0\r\n*-1\r\n\r\n\n  \r\nPING\r\n"), (vec![vec![b"PING".to_vec()]], None));
+    assert_eq!(parse_whole(b"*0\r\n*-1\r\n\r\n\n  \r\nPING\r\n"), (vec![vec![b"PING".to_vec()]], None));
 }
 
 #[test]
 fn line_terminators_are_not_validated() {
-    assert_eq!(whole(b"*1\r-$4\r-PING--PING\n").0.len(), 2);
+    assert_eq!(parse_whole(b"*1\r-$4\r-PING--PING\n").0.len(), 2);
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn any_arg() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn any_stream() -> impl Strategy<Value = Vec<u8>> {
-    let piece = prop_oneof![
+    let fragment = prop_oneof![
         8 => prop::collection::vec(any_arg(), 1..6).prop_map(|command| encode(&command)),
         2 => "[a-c \"'\\\\xn4]{0,12}\r?\n".prop_map(String::into_bytes),
         1 => prop::sample::select(vec![&b"*0\r\n"[..], b"*-1\r\n", b"*1\r\n$-1\r\n", b"\r\n"]).prop_map(<[u8]>::to_vec),
         1 => "[*$0-9\r\n-]{0,12}".prop_map(String::into_bytes),
     ];
-    prop::collection::vec(piece, 0..6).prop_map(|pieces| pieces.concat())
+    prop::collection::vec(fragment, 0..6).prop_map(|fragments| fragments.concat())
 }
 
 proptest! {
@@ -195,13 +195,13 @@ proptest! {
         cuts.sort_unstable();
         cuts.push(stream.len());
         let starts = std::iter::once(0).chain(cuts.iter().copied());
-        let pieces: Vec<&[u8]> = starts.zip(&cuts).map(|(start, end)| &stream[start..*end]).collect();
-        prop_assert_eq!(feed(pieces, &authenticated()), whole(&stream));
+        let fragments: Vec<&[u8]> = starts.zip(&cuts).map(|(start, end)| &stream[start..*end]).collect();
+        prop_assert_eq!(feed(fragments, &authenticated()), parse_whole(&stream));
     }
 
     #[test]
     fn bytewise_input_does_not_change_result(stream in any_stream()) {
-        prop_assert_eq!(feed(stream.chunks(1), &authenticated()), whole(&stream));
+        prop_assert_eq!(feed(stream.chunks(1), &authenticated()), parse_whole(&stream));
     }
 
     #[test]
