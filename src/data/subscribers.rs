@@ -1,8 +1,8 @@
-//! How many subscribers each core has for each channel and pattern, shared by all cores. A publisher looks up its receiver count
-//! here instead of asking the other cores, and sends the message only where it is needed.
+//! A directory, shared by all cores, of the number of subscribers that each core has for each channel and pattern. A publisher
+//! looks up its receiver count here instead of querying the other cores, and sends the message only to cores with subscribers.
 //!
-//! A subscription is counted here before the client gets its confirmation, so every later publisher finds it. Looking up a
-//! channel without subscribers usually takes no lock; any other takes a read lock.
+//! A subscription is recorded here before the client gets its confirmation, so every later publisher finds it. A lookup takes a
+//! read lock only on non-empty tables, so a channel without subscribers usually needs no lock.
 
 use crate::base::glob::{self, Case};
 use crate::base::hash::HashMap;
@@ -14,7 +14,8 @@ use smallvec::SmallVec;
 use std::sync::{Arc, PoisonError, RwLock};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The number of tables for channels. Shard channels have the same number, and one final table holds the patterns.
+/// The number of tables that channels are hashed into. Shard channels have another `TABLES` tables, and one final table holds all
+/// patterns.
 const TABLES: usize = 128;
 const PATTERNS: usize = 2 * TABLES;
 
@@ -44,7 +45,7 @@ pub fn cores_in(mut bits: u128) -> impl Iterator<Item = CoreId> {
 #[derive(Clone)]
 pub struct Subscribers {
     tables: Arc<[RwLock<Table>]>,
-    /// The subscriptions in each table.
+    /// The number of subscriptions in each table, readable without a lock.
     sizes: Counts,
 }
 
@@ -55,12 +56,12 @@ impl Default for Subscribers {
 }
 
 impl Subscribers {
-    /// Adds `change` subscriptions of `core` to a channel.
+    /// Adds `change`, which may be negative, to the number of subscriptions that `core` has for a channel.
     pub fn count_channel(&self, channel: &Arc<[u8]>, sharded: bool, core: CoreId, change: i32) {
         self.count(table_of(channel, sharded), channel, core, change);
     }
 
-    /// Adds `change` subscriptions of `core` to a pattern.
+    /// Adds `change`, which may be negative, to the number of subscriptions that `core` has for a pattern.
     pub fn count_pattern(&self, pattern: &Arc<[u8]>, core: CoreId, change: i32) {
         self.count(PATTERNS, pattern, core, change);
     }
@@ -69,7 +70,7 @@ impl Subscribers {
         let mut table = self.tables[index].write().unwrap_or_else(PoisonError::into_inner);
         let cores = table.entry(name.clone()).or_default();
         let before = cores.iter().position(|(other, _)| *other == core).map_or(0, |at| cores.swap_remove(at).1);
-        debug_assert!(before.checked_add_signed(change).is_some(), "only subscriptions that were counted end");
+        debug_assert!(before.checked_add_signed(change).is_some(), "a subscription count is out of range");
         cores.extend(Some((core, before.saturating_add_signed(change))).filter(|(_, count)| *count > 0));
         if cores.is_empty() {
             table.remove(name);

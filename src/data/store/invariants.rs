@@ -9,7 +9,7 @@ use crate::slot::Slot;
 /// Stores with more keys than this are not scanned.
 const MAX_SCANNED: usize = 1024;
 
-/// Keys scanned per call, on average.
+/// The average number of keys that one call to `check_invariants` may scan.
 const SCANNED_PER_CALL: usize = 16;
 
 /// Limits the cost of [`Store::check_invariants`].
@@ -23,8 +23,8 @@ pub struct Schedule {
 }
 
 impl Store {
-    /// Panics if the store is inconsistent. Returns early if nothing has changed. Only small stores are scanned, and
-    /// less often the more keys they have.
+    /// Panics if the store is inconsistent. Returns early if nothing has changed. Only small stores have their entries scanned,
+    /// and the interval between scans grows with the number of keys.
     pub fn check_invariants(&mut self) {
         self.observers.check_interest();
         if self.checks.skips > 0 {
@@ -49,18 +49,19 @@ impl Store {
         assert_eq!(self.used.bookkeeping, bytes, "the size of the indexes is miscounted");
     }
 
-    /// Checks every entry, whatever that costs.
+    /// Checks every entry, regardless of the store's size.
     pub(crate) fn check_all(&self) {
         self.check_bookkeeping();
-        // Flushed entries are in no database but are counted until they are freed, so the totals match only if there are none.
-        let is_settled = self.observers.snapshot.is_none() && !self.lazy_free.has_flushed();
-        let heap: usize = Db::all(self.databases()).map(|db| self.check_database(db, is_settled)).sum();
+        // Flushed entries belong to no database, but the counters include them until they are freed. Exact totals can therefore
+        // be required only if neither a snapshot nor the lazy free list can hold flushed entries.
+        let is_exact = self.observers.snapshot.is_none() && !self.lazy_free.has_flushed();
+        let heap: usize = Db::all(self.databases()).map(|db| self.check_database(db, is_exact)).sum();
         let counted = self.used.heap;
-        assert!(heap == counted || heap < counted && !is_settled, "{heap} bytes on the heap are counted as {counted}");
+        assert!(heap == counted || heap < counted && !is_exact, "{heap} bytes on the heap are counted as {counted}");
     }
 
-    /// Returns the heap bytes of the database's entries.
-    fn check_database(&self, db: Db, is_settled: bool) -> usize {
+    /// Checks a database, and returns the heap bytes of its entries.
+    fn check_database(&self, db: Db, is_exact: bool) -> usize {
         let (database, memory) = (&self.databases[db.index()], self.arena.memory());
         let (mut keys, mut volatile, mut heap, mut next) = (0, 0, 0, 0);
         while let Some(slot) = database.next_slot(next) {
@@ -74,11 +75,11 @@ impl Store {
             next = slot + 1;
         }
         assert_eq!(keys, database.len(), "the keys of {db:?} are miscounted");
-        assert!(!is_settled || volatile == database.volatile.len(), "the expiry index lists deleted keys");
+        assert!(!is_exact || volatile == database.volatile.len(), "the expiry index lists deleted keys");
         heap
     }
 
-    /// Returns the entry's heap bytes.
+    /// Checks an entry, and returns its heap bytes.
     fn check_entry(&self, db: Db, slot: usize, handle: Handle) -> usize {
         let (database, memory) = (&self.databases[db.index()], self.arena.memory());
         let (header, key) = (self.header(handle), self.key_of(handle));

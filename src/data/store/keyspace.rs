@@ -17,7 +17,8 @@ impl Store {
         self.databases.len()
     }
 
-    /// Returns the number of visible keys in a database, including expired ones.
+    /// Returns the number of keys in a database. Includes expired keys that are not deleted yet, and excludes keys that are
+    /// hidden during an atomic slot import.
     pub fn len(&self, db: Db) -> usize {
         self.databases[db.index()].len() - self.hidden_len(db)
     }
@@ -44,7 +45,7 @@ impl Store {
         self.databases[db.index()].slot_len(slot.index())
     }
 
-    /// Estimates the memory of these slots from a sample. It errs on the low side.
+    /// Estimates the bytes that the keys in `slots` use, from a sample. The estimate tends to be low.
     pub fn estimate_bytes(&self, slots: &SlotSet) -> usize {
         const SAMPLES: usize = 4096;
         let (per_slot, mut keys, mut sizes) = (SAMPLES.div_ceil(slots.iter().count().max(1)), 0, Vec::new());
@@ -105,14 +106,14 @@ impl Store {
     /// Flushes one database, or all, in O(1). [`reclaim`](Store::reclaim) frees the memory once no snapshot needs it.
     pub fn flush(&mut self, db: Option<Db>) {
         match db {
-            Some(db) if self.has_snapshot() || self.has_keys_beside(db) => self.flush_one(db),
+            Some(db) if self.has_snapshot() || self.has_keys_outside(db) => self.flush_one(db),
             None if self.has_snapshot() => Db::all(self.databases.len()).for_each(|db| self.flush_one(db)),
             _ => self.flush_all(),
         }
         self.after_flush(db.map_or(Flush::All, Flush::Database));
     }
 
-    fn has_keys_beside(&self, db: Db) -> bool {
+    fn has_keys_outside(&self, db: Db) -> bool {
         self.databases.iter().enumerate().any(|(other, it)| other != db.index() && it.len() > 0)
     }
 
@@ -153,8 +154,8 @@ impl Store {
         self.after_flush(Flush::Slot(slot));
     }
 
-    /// Replaces this store's data with that of `new`, and aborts any snapshot. Watched keys count as modified, and blocked
-    /// commands keep waiting. Returns the emptied old store, so that the caller can unmap it on a thread that may block.
+    /// Replaces this store's data with the data in `new`, and aborts any snapshot. Watched keys are treated as modified, and
+    /// blocked commands keep waiting. Returns the emptied old store, so that the caller can unmap it on a thread that may block.
     pub fn replace(&mut self, new: Box<Store>) -> Box<Store> {
         let mut old = new;
         std::mem::swap(self, &mut old);

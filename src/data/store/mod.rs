@@ -1,8 +1,8 @@
 //! The stores of the data cores: keys, values, expiry times and access clocks.
 //!
-//! A [`Store`] holds one data core's keys in all logical databases. Only that core's thread accesses it, except while another
-//! core holds its shard lock, which moves the whole store there. This module performs no I/O and reads no clock: callers pass the
-//! time as `now`, in Unix milliseconds.
+//! A [`Store`] holds one data core's keys in all logical databases. One thread at a time accesses it: when another core locks the
+//! shard, the whole store moves to that core. This module performs no I/O and reads no clock: callers pass the time as `now`, in
+//! Unix milliseconds.
 //!
 //! ```text
 //! Store ── Database ── a SlotTable per slot ── lines of handles ─┐
@@ -12,8 +12,8 @@
 //! ```
 //!
 //! Suggested reading order: `arena` (memory), `entry` (byte layout), `table` (hash index), `split_table`, `database`, `lookup`,
-//! `write`. Invariants: every entry is in exactly one table; an entry with a TTL records its position in its database's
-//! `volatile` index; an object belongs to one entry. Data that is slow to free goes to the lazy free list, which
+//! `write`. Invariants: every entry is in exactly one table; an entry with a TTL records its position in its database's expiry
+//! index (`volatile`); an object belongs to one entry. Data that is slow to free goes to the lazy free list, which
 //! [`Store::reclaim`] drains in small steps.
 //!
 //! Every change passes through `seam`, which reports it to WATCH, tracking, blocked commands, the snapshot and the expiry indexes
@@ -85,8 +85,8 @@ use entry::Header;
 use eviction::Pool;
 use seam::Observers;
 
-/// A reference to an entry. Valid until the entry is deleted or moved, which any write to it can do. Debug builds panic on a
-/// later use.
+/// A reference to an entry. It is valid until the entry is deleted or moved, and any write to the entry can move it. Debug builds
+/// panic if a stale handle is used.
 #[derive(Clone, Copy, Debug)]
 pub struct Handle(u32, Epoch);
 
@@ -103,11 +103,11 @@ impl Eq for Handle {}
 /// How a write affects its key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
-    /// Leaves it as it is.
+    /// Keeps the current expiry time, if any.
     Keep,
-    /// Removes it.
+    /// Removes the expiry time.
     Clear,
-    /// Sets it to this Unix time in milliseconds.
+    /// Sets the expiry time to this Unix time in milliseconds.
     At(u64),
 }
 
@@ -133,7 +133,7 @@ impl Default for StoreOptions {
 pub struct StoreStats {
     /// Lookups that found a key.
     pub hits: u64,
-    /// Lookups that did not.
+    /// Lookups that found no key.
     pub misses: u64,
     /// Keys deleted because they expired.
     pub expired: u64,
@@ -160,7 +160,7 @@ pub struct DefragStats {
     pub total_ms: u64,
     /// Duration of the running cycle.
     pub current_ms: u64,
-    /// CPU percentage of the running cycle.
+    /// The percentage of CPU time that the running cycle may use.
     pub effort: u64,
 }
 
@@ -180,7 +180,7 @@ impl DefragStats {
 /// An expiry or eviction that has yet to be replicated and published as a keyspace notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removed {
-    /// The database it was in.
+    /// The key's database.
     pub db: Db,
     /// The key.
     pub key: Box<[u8]>,
@@ -188,7 +188,7 @@ pub struct Removed {
     pub evicted: bool,
     /// The hash fields that expired. Empty if the key itself expired or was evicted.
     pub fields: Vec<Box<[u8]>>,
-    /// Whether those were the hash's last fields, so that the key was deleted too.
+    /// Whether the expiry of `fields` left the hash empty, so that the key was deleted too.
     pub emptied: bool,
 }
 
@@ -205,11 +205,12 @@ pub struct Store {
     lazy_free: LazyFree,
     removed: Vec<Removed>,
     pool: Pool,
-    /// The database active expiry looks at next.
+    /// The next database that active expiry checks.
     expire_next: Db,
     /// Cumulative statistics.
     pub stats: StoreStats,
-    /// How access clocks are interpreted. As in Redis, a change does not convert the clocks of existing keys.
+    /// How the keys' access clocks are interpreted (LRU, LFU or LRM). As in Redis, changing this does not convert the clocks of
+    /// existing keys.
     pub clock: AccessClock,
     /// Behavior set by the node or by DEBUG.
     pub policy: StorePolicy,
@@ -222,7 +223,7 @@ pub struct Store {
 struct Used {
     /// Heap memory of objects and long keys.
     heap: usize,
-    /// The databases' indexes that grow with the number of keys.
+    /// Memory of the databases' expiry indexes.
     bookkeeping: usize,
 }
 
@@ -231,13 +232,13 @@ struct Used {
 pub struct StorePolicy {
     /// Expired keys are treated as absent but not deleted. Set on replicas and while clients are paused.
     pub keep_expired: bool,
-    /// Expired keys count as live. Set while a command of a CLIENT IMPORT-SOURCE connection runs.
+    /// Expired keys are treated as live. Set while a command of a CLIENT IMPORT-SOURCE connection runs.
     pub ignore_expiry: bool,
-    /// No key is evicted, whatever `maxmemory-policy` says.
+    /// No key is evicted, regardless of `maxmemory-policy`.
     pub forbid_eviction: bool,
     /// Whether to record expired and evicted keys for [`take_removed`](Store::take_removed).
     pub record_removed: bool,
-    /// The shortest element of a list that gets a node of its own. DEBUG QUICKLIST-PACKED-THRESHOLD changes it.
+    /// A list element of at least this many bytes is stored in its own list node. Set by DEBUG QUICKLIST-PACKED-THRESHOLD.
     pub large_element: usize,
     /// RESTORE skips checksum validation. Set by DEBUG SET-SKIP-CHECKSUM-VALIDATION, for tests of corrupt payloads.
     pub trusts_checksums: bool,
@@ -309,7 +310,8 @@ impl Store {
         self.header(handle).kind()
     }
 
-    /// Returns a histogram of a database's table lines by entry count, followed by the number of keys with a TTL.
+    /// Returns a database's hash table statistics. Element `n` is the number of buckets that hold `n` entries. One extra element
+    /// at the end is the number of keys with a TTL.
     pub fn table_lines(&self, db: Db) -> Vec<u64> {
         let database = &self.databases[db.index()];
         let mut counts = database.line_counts(self.arena.memory()).to_vec();
@@ -331,7 +333,7 @@ impl Store {
         self.contents().value(handle.0)
     }
 
-    /// Returns where an entry's value is, if that is outside of its cell.
+    /// Returns the location of an entry's value in the object table, or `None` if the value is stored inline.
     fn outside(&self, handle: Handle) -> Option<At> {
         self.assert_live(handle);
         self.contents().outside(handle.0)
@@ -393,8 +395,8 @@ impl Store {
             + self.observers.bytes()
     }
 
-    /// Returns whether only a reserve remains of the address space for keys and short values (32 GiB, or what the OS granted).
-    /// Exhausting it aborts the process, so ordinary writes are rejected from this point.
+    /// Returns whether the arena's address space (32 GiB, or as much as the OS granted) is used up except for a reserve. Ordinary
+    /// writes are then rejected, because exhausting the arena aborts the process.
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
         self.arena.is_nearly_full()

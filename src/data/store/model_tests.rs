@@ -188,7 +188,7 @@ impl Model {
         }
         assert_eq!(count, self.0.len());
         for ((db, key), (value, deadline)) in &self.0 {
-            let handle = store.find(*db, &hasher.key(key), now).expect("the key is there");
+            let handle = store.find(*db, &hasher.key(key), now).expect("the key exists");
             assert_eq!((store.key_of(handle), store.string(handle)), (&key[..], Some(&value[..])));
             assert_eq!(store.deadline(handle), *deadline);
         }
@@ -315,7 +315,7 @@ fn deleting_expired_key_keeps_watch_version() {
 }
 
 #[test]
-fn a_large_value_is_adopted_and_counted() {
+fn large_value_is_stored_without_copy_and_accounted() {
     let (mut store, hasher) = store(1);
     let (key, value) = (hasher.key(b"k"), vec![1; 5 << 20]);
     let (before, place) = (store.used_bytes(), value.as_ptr());
@@ -324,7 +324,7 @@ fn a_large_value_is_adopted_and_counted() {
     assert!(store.memory_usage(handle) > 5 << 20);
     assert!(store.used_bytes() > before + (5 << 20));
     assert!(store.remove(Db(0), &key, 1) && store.used_bytes() < before + (1 << 20));
-    assert!(store.reclaim(1), "its memory goes back in pieces");
+    assert!(store.reclaim(1), "the value is freed incrementally");
 }
 
 #[test]

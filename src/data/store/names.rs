@@ -1,4 +1,4 @@
-//! A set of key names that is ordered by time, and can also be scanned.
+//! A set of key names, ordered by the time of each key's next expiry check. The set can also be scanned incrementally.
 
 use crate::base::heap::rounded;
 use crate::data::key::KeyHasher;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
 
-/// Bytes of an entry of the queue, without its name.
+/// The bytes that one entry of `Names::queue` uses, excluding the name itself.
 const QUEUE_ENTRY: usize = 48;
 
 /// Key names, each with the time of its next check.
@@ -18,7 +18,7 @@ pub struct Names {
     names: Dict<Moment>,
     queue: BTreeSet<(u64, Box<[u8]>)>,
     queue_bytes: usize,
-    /// The position of the *sweep*: a repeating scan of all names, which lets the caller find those of deleted keys.
+    /// The position of the *sweep*: a repeating scan of all names, which lets the caller find names whose keys no longer exist.
     cursor: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The interface of state that is derived from a store's keys, such as watched keys or a snapshot.
+//! The observer interface. An observer keeps state that depends on a store's keys, such as WATCH versions or a snapshot.
 
 use super::change::{Extent, Flush, Location, Outcome, Removal};
 use super::contents::Contents;
@@ -7,11 +7,11 @@ use crate::base::ids::Db;
 use crate::data::key::Key;
 use crate::slot::Slot;
 
-/// The changes to single entries that an observer needs. It may receive more, and it always receives changes to whole slots and
-/// databases. Each level includes the previous one.
+/// Selects which changes to individual entries must be reported to an observer. Each level includes the previous one. An observer
+/// may receive more than it asks for, and it always receives changes to whole slots and databases.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Interest {
-    /// Changes that affect the time at which a part of a value expires.
+    /// Changes that affect the expiry time of a part of a value, such as a hash field.
     #[default]
     ExpiringParts,
     /// The creation, replacement and removal of keys.
@@ -40,13 +40,13 @@ pub trait Observer {
         Interest::default()
     }
 
-    /// Called while an existing entry still has its old state.
+    /// Called before a write to an existing entry, while the entry still has its old state.
     fn before_write(&mut self, _target: &Target<'_>, _extent: Extent<'_>) {}
 
-    /// Called once the entry has its new state.
+    /// Called after a write, once the entry has its new state.
     fn after_write(&mut self, _target: &Target<'_>, _outcome: Outcome) {}
 
-    /// Called while the entry still exists.
+    /// Called before an entry is removed, while it can still be read.
     fn before_removal(&mut self, _target: &Target<'_>, _reason: Removal) {}
 
     /// Called when a write or defragmentation has moved an entry to another cell.
@@ -61,7 +61,8 @@ pub trait Observer {
     /// Called after SWAPDB.
     fn after_swap(&mut self, _contents: Contents<'_>, _a: Db, _b: Db, _now: u64) {}
 
-    /// Called after a loaded store has replaced the flushed data. `loaded` is the observer that saw the loading.
+    /// Called after the store's data has been flushed and replaced with newly loaded data. `loaded` is the corresponding observer
+    /// of the store into which the data was loaded.
     fn after_load(&mut self, _loaded: &mut Self) {}
 
     /// Called after `slot` has moved to another store. `contents` are that store's entries, and `to` is its observer.

@@ -1,7 +1,7 @@
 //! An index for active expiry. It lists the keys of one type whose values have expiring parts, such as hash fields with a TTL.
 //!
-//! Each such key is scheduled no later than its first part expires. Flushing a slot leaves its keys in the index until a sweep
-//! finds them.
+//! Each listed key has a check scheduled for no later than the earliest expiry time of its parts. The keys of a flushed slot stay
+//! in the index until `sweep` finds them.
 
 use super::change::{Extent, Flush, Outcome, Removal};
 use super::contents::Contents;
@@ -13,10 +13,10 @@ use crate::data::types::value::Kind;
 use crate::slot::Slot;
 use std::collections::BTreeMap;
 
-/// Names that are freed per step.
-const FREED: usize = 256;
+/// The approximate number of key names that one call to `free_some` frees.
+const FREED_PER_STEP: usize = 256;
 
-/// The time of each key's next check.
+/// The keys of type `kind` that have expiring parts, each with the time of its next expiry check.
 pub struct PartExpiry {
     kind: Kind,
     hasher: KeyHasher,
@@ -61,7 +61,7 @@ impl PartExpiry {
         self.databases.get_mut(&db).map(Names::sweep).unwrap_or_default()
     }
 
-    /// Sets the time of a key's next check, or removes the key.
+    /// Sets the time of a key's next check, or removes the key from the index if `time` is `None`.
     pub fn schedule(&mut self, db: Db, key: &[u8], time: Option<u64>) {
         if time.is_none() && !self.databases.contains_key(&db) {
             return;
@@ -78,7 +78,7 @@ impl PartExpiry {
 
     /// Frees part of the discarded indexes. Returns false if there was nothing to free.
     pub fn free_some(&mut self) -> bool {
-        self.discarded.pop_if(|names| !names.release(FREED)).is_some() || !self.discarded.is_empty()
+        self.discarded.pop_if(|names| !names.release(FREED_PER_STEP)).is_some() || !self.discarded.is_empty()
     }
 
     /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on

@@ -1,15 +1,15 @@
 //! SCAN: iteration that tolerates changes between calls.
 //!
 //! ```text
-//! cursor  bits 0..14: slot; 14..24: generation of a table; 24..37: line and place in it; 37..53: its first share
+//! cursor  bits 0..14: slot; 14..24: table generation; 24..37: position in the table; 37..53: the table's first share
 //! ```
 //!
 //! Cursors stay below 2^53, because some clients store them as floats. Entries do not move within a table generation; if the
-//! generation has changed, the scan restarts that table. A very large slot has several tables, each covering a hash range that
-//! begins at its *first share*. A share is the 16 bits of a hash that select the table
-//! ([`split_table`](crate::data::store::split_table)). If a different table now covers the cursor's share, the scan restarts that
-//! table; all lower ranges have been visited. This gives Redis's guarantee: every key that exists throughout the iteration is
-//! returned at least once.
+//! generation has changed, the scan restarts that table. A very large slot has several tables
+//! ([`split_table`](crate::data::store::split_table)). Sixteen bits of a key's hash, its *share*, select the table, and each
+//! table covers a range of shares. If a split or merge has replaced the cursor's table, the scan restarts at the table that
+//! covers the cursor's share, because all lower shares have been visited. This gives Redis's guarantee: every key that exists
+//! throughout the iteration is returned at least once.
 
 use super::lookup::key_at;
 use super::table::{PLACES, TAGGED};
@@ -48,13 +48,13 @@ pub struct Stretch {
 }
 
 impl Store {
-    /// Visits the live keys in a range and adds expired ones to `dead`. Returns the next cursor, or 0 at the end of the range.
+    /// Visits the live keys in a range and adds expired ones to `expired`. Returns the next cursor, or 0 at the end of the range.
     pub fn scan(
         &self,
         db: Db,
         Stretch { cursor, end, count }: Stretch,
         now: u64,
-        dead: &mut Vec<Handle>,
+        expired: &mut Vec<Handle>,
         mut visit: impl FnMut(&[u8], Handle),
     ) -> u64 {
         let (database, memory) = (&self.databases[db.index()], self.arena.memory());
@@ -73,7 +73,8 @@ impl Store {
                 for line in start.line..table.lines() {
                     for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= start.place) {
                         let here = Position { line, place, ..start };
-                        // Hash collisions can make a table too large for a cursor. Its remainder is then visited in one call.
+                        // Hash collisions can make a table so large that its positions do not fit in a cursor. The rest of the
+                        // table is then visited in this call.
                         if seen >= count.max(1) && here.in_table() <= POSITION_MASK {
                             return here.cursor();
                         }
@@ -81,7 +82,7 @@ impl Store {
                         if self.is_live(handle, now) {
                             visit(key_at(memory, &self.long_keys, handle), self.handle(handle));
                         } else {
-                            dead.push(self.handle(handle));
+                            expired.push(self.handle(handle));
                         }
                     }
                     start.place = 0;
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_is_a_harmless_cursor() {
+    fn arbitrary_cursor_is_accepted() {
         let (mut store, hasher) = store(1);
         store.set_string(Db(0), &hasher.key(b"k"), b"", Deadline::Clear, 1);
         for cursor in [1, u64::MAX, 1 << 53, (1 << 53) - 1, u64::MAX << 14 | hasher.key(b"k").slot.index() as u64] {

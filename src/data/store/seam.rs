@@ -37,7 +37,7 @@ pub struct Observers {
     pub shadow: super::seam_tests::Shadow,
 }
 
-/// Evaluates `$call` for each observer. Given two sets of observers, it pairs each with its counterpart.
+/// Evaluates `$call` for each observer. Given two `Observers`, it binds the corresponding observer from each.
 macro_rules! notify {
     ($($observers:expr),+ => |$($it:ident),+| $call:expr) => {{
         { $(let $it = &mut $observers.watches;)+ $call; }
@@ -114,7 +114,7 @@ impl Store {
             || self.contents().outside(cell).is_some_and(|at| self.objects.value(at).next_expiry().is_some())
     }
 
-    /// Returns whether edits in place have to be reported.
+    /// Returns whether in-place edits have to be reported.
     #[inline(always)]
     pub(super) fn observes_edits(&self) -> bool {
         self.observers.interest == Interest::Writes
@@ -128,7 +128,8 @@ impl Store {
         }
     }
 
-    /// Ends an edit. `reschedules` is whether it has changed the time at which a part of the value expires.
+    /// Reports a completed edit. `reschedules` must be true if the edit changed when the value's next part (such as a hash field)
+    /// expires.
     #[inline(always)]
     pub(super) fn after_edit(&mut self, db: Db, key: &Key<'_>, cell: u32, is_changed: bool, reschedules: bool) {
         if self.observes_edits() || reschedules {

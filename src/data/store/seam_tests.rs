@@ -37,7 +37,7 @@ impl Shadow {
         store.observers.refresh();
     }
 
-    /// Compares the copy, if it is enabled, with a scan.
+    /// Asserts that the shadow copy, if enabled, equals a full scan of `store`.
     pub fn check(store: &Store) {
         let Shadow { is_enabled: true, entries, is_writing } = &store.observers.shadow else { return };
         let mut scanned = BTreeMap::new();
@@ -47,7 +47,7 @@ impl Shadow {
         assert!(!is_writing && *entries == scanned, "a change bypassed the seam");
     }
 
-    /// Removes an entry, which must still be as it was last reported.
+    /// Removes an entry from the copy, and asserts that the entry has not changed since its last notification.
     fn take(&mut self, target: &Target<'_>) {
         let known = self.entries.remove(&(target.at.db, target.key().bytes.to_vec()));
         assert!(
@@ -105,7 +105,7 @@ impl Observer for Shadow {
     }
 }
 
-/// The number of operations that `apply` knows.
+/// The number of operation codes that `apply` accepts.
 const OPERATIONS: u8 = 30;
 
 fn new_store(is_shadowed: bool) -> Store {

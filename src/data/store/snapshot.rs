@@ -1,7 +1,7 @@
 //! A point-in-time snapshot of a store, serialized in steps while the store keeps changing. There is no fork and no pause.
 //!
-//! A walk visits the slots of each database in order. The store announces every change first (`changes`). For a key that the walk
-//! has not passed, the snapshot then keeps:
+//! A scan (the *walk*) visits the slots of each database in order and *captures* each key: it queues the key for output. The
+//! store notifies the snapshot before it changes a key (`changes`). If the walk has not reached that key, the snapshot keeps:
 //!
 //! | change | what is kept |
 //! |---|---|
@@ -10,12 +10,13 @@
 //! | A part of a long string | The overwritten blocks |
 //! | Any other change to a small value | Its serialized record (`queue`) |
 //! | Any other change to a large value | A [frozen](crate::data::rdb::frozen) copy, which shares the unchanged pieces |
-//! | A flush of its database or slot | The old tables (`kept`). The snapshot is lost if that memory is needed for new data. |
+//! | A flush of its database or slot | The old tables (`kept`). The snapshot is aborted if new data needs that memory. |
 //!
-//! Invariant: each key that existed at the start is written once, as it was then, and no other key is.
+//! Invariant: the output contains exactly the keys that existed at the start, once each and in their state at that time.
 //!
-//! A step may exceed its budget by one element (about 1 ms for a few megabytes). Freezing a stream copies its groups' pending
-//! entries (1 ms for 50,000). The first change to a frozen piece copies it (0.2 ms).
+//! Latency: a step may exceed its budget by one collection element (about 1 ms for a few megabytes). Freezing a stream copies the
+//! pending entries of its consumer groups (1 ms for 50,000). The first write to each shared piece of a frozen value copies that
+//! piece (0.2 ms).
 
 mod changes;
 mod kept;
@@ -32,15 +33,15 @@ use crate::data::rdb::write::Style;
 use crate::data::store::values::lazy_free::FlushedTables;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use kept::Emptied;
+use kept::Flushes;
 use notes::Notes;
 use queue::Queue;
 use std::sync::Arc;
 
-/// The cost, in bytes of a step's budget, of skipping a slot or visiting a key.
-const VISIT: usize = 64;
-/// The minimum budget of a step. It is enough to skip a whole table line of already captured keys, so that every step advances.
-const LEAST: usize = 2 * PLACES * VISIT;
+/// The bytes charged to a step's budget for skipping a slot or visiting a key.
+const VISIT_COST: usize = 64;
+/// The minimum budget of a step. It is enough to skip a whole bucket of already captured keys, so that every step advances.
+const MIN_STEP_BUDGET: usize = 2 * PLACES * VISIT_COST;
 
 /// A snapshot in progress.
 pub struct Snapshot {
@@ -51,7 +52,8 @@ pub struct Snapshot {
     /// The store's size at the start.
     initial_bytes: usize,
     queue: Queue,
-    /// The walk's position: database, slot, table within the slot (the start of its hash range, see `split_table`), and line.
+    /// The walk's position is `db`, `slot`, `share` and `line`. `share` identifies a table within the slot by the start of its
+    /// hash range (see `split_table`), and `line` is a bucket of that table.
     db: Db,
     slot: usize,
     share: u16,
@@ -61,9 +63,10 @@ pub struct Snapshot {
     notes: Notes,
     /// The entries of the current slot that this step has captured.
     visited: Vec<u32>,
-    /// The databases and slots flushed since the start. The snapshot identifies databases by their original numbers.
-    emptied: Emptied,
-    /// Flushed tables that this step has finished writing, to be freed after it.
+    /// The databases and slots flushed since the start. Also tracks SWAPDB, because the snapshot identifies each database by the
+    /// number that it had at the start.
+    flushes: Flushes,
+    /// Flushed tables that the current step has finished writing. They move to the lazy free list when the step ends.
     released: Vec<FlushedTables>,
     /// The slots to include, or `None` for all.
     only: Option<Arc<SlotSet>>,
@@ -92,7 +95,7 @@ impl From<Progress> for Step {
 /// The status of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// There is more to come.
+    /// More steps are needed.
     More,
     /// Everything was written.
     Complete,
@@ -118,7 +121,7 @@ impl Store {
             generation: 0,
             notes: Notes::default(),
             visited: Vec::new(),
-            emptied: Emptied::new(self.databases.len()),
+            flushes: Flushes::new(self.databases.len()),
             released: Vec::new(),
             only: None,
             is_patching: false,
@@ -138,19 +141,19 @@ impl Store {
         self.observers.snapshot.iter_mut().for_each(|snapshot| snapshot.queue.use_commands());
     }
 
-    /// Estimates the memory that only the snapshot needs.
+    /// Estimates the additional memory that the snapshot uses, in bytes.
     pub fn snapshot_bytes(&self) -> usize {
         self.observers
             .snapshot
             .as_ref()
-            .map_or(0, |it| it.queue.bytes() + it.notes.former_bytes() + it.notes.bitmap_bytes())
+            .map_or(0, |it| it.queue.bytes() + it.notes.original_bytes() + it.notes.bitmap_bytes())
     }
 
     /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of consecutive records begins by
     /// selecting its database.
     pub fn snapshot_step(&mut self, budget: usize, out: &mut Vec<u8>) -> Step {
         let Some(mut snapshot) = self.observers.snapshot.take() else { return Progress::Lost.into() };
-        let step = snapshot.step(self, budget.max(LEAST), out);
+        let step = snapshot.step(self, budget.max(MIN_STEP_BUDGET), out);
         snapshot.released.drain(..).for_each(|flushed| self.lazy_free.free_entries_later(flushed));
         if step.progress == Progress::More {
             self.observers.snapshot = Some(snapshot);
@@ -163,7 +166,7 @@ impl Store {
     pub fn snapshot_end(&mut self) {
         if let Some(snapshot) = self.observers.snapshot.take() {
             self.lazy_free.free_frozen_later(snapshot.queue.into_frozen());
-            snapshot.emptied.kept.into_iter().for_each(|kept| self.lazy_free.free_entries_later(kept.release()));
+            snapshot.flushes.kept.into_iter().for_each(|kept| self.lazy_free.free_entries_later(kept.release()));
         }
         self.observers.refresh();
     }
@@ -177,7 +180,7 @@ impl Store {
 
     /// Aborts the snapshot if it retains flushed data. Returns whether it did.
     pub fn snapshot_give_way(&mut self) -> bool {
-        let keeps = self.observers.snapshot.as_ref().is_some_and(|snapshot| !snapshot.emptied.kept.is_empty());
+        let keeps = self.observers.snapshot.as_ref().is_some_and(|snapshot| !snapshot.flushes.kept.is_empty());
         if keeps {
             self.snapshot_end();
         }
@@ -194,7 +197,7 @@ impl Store {
     pub fn snapshot_waiting(&self) -> usize {
         let Some(snapshot) = &self.observers.snapshot else { return 0 };
         let freed = snapshot.initial_bytes.saturating_sub(self.used_bytes());
-        (snapshot.queue.charged_bytes() + snapshot.notes.former_bytes()).saturating_sub(freed)
+        (snapshot.queue.charged_bytes() + snapshot.notes.original_bytes()).saturating_sub(freed)
     }
 
     /// Returns the bytes of old data that the snapshot may retain before writers have to wait.
@@ -204,15 +207,17 @@ impl Store {
 }
 
 impl Snapshot {
-    /// Continues for about `budget` bytes. Preserved values come first, because they take memory.
+    /// Does about `budget` bytes of work. Preserved values are written first, to free their memory.
     fn step(&mut self, store: &mut Store, budget: usize, out: &mut Vec<u8>) -> Step {
         let (mut spent, mut complete) = (0, false);
         while spent < budget && !complete {
             match self.queue.deliver_records(out) {
                 0 if self.queue.has_large() => {
-                    // End the step even if this completes the value: a record boundary lets another core's output follow.
+                    // End the step even if the value is completed with budget to spare. The output then ends at a record
+                    // boundary, where another core's output can follow.
                     let mut finished = self.queue.deliver_large(out, budget - spent);
-                    // Drop the reference to a string that the store still uses right away, or its next edit would copy it.
+                    // If the store still shares the finished string, drop this reference immediately instead of lazily. Otherwise
+                    // the next edit would have to copy the string.
                     store.lazy_free.free_frozen_later(finished.take_if(|value| value.release(1)));
                     break;
                 }
@@ -223,56 +228,56 @@ impl Snapshot {
                 size => spent += size,
             }
         }
-        debug_assert!(!complete || self.queue.charged_bytes() + self.notes.former_bytes() == 0, "a key was left out");
+        debug_assert!(!complete || self.queue.charged_bytes() + self.notes.original_bytes() == 0, "a key was left out");
         let progress = if complete { Progress::Complete } else { Progress::More };
         Step { progress, keys: self.queue.take_key_count(), is_open: self.queue.is_in_record() }
     }
 
-    /// Returns whether the snapshot needs none of the slot's current keys.
+    /// Returns whether the slot's current keys can be ignored: the walk has passed the slot, or the slot was flushed or excluded.
     fn is_passed(&self, db: Db, slot: usize) -> bool {
-        (db, slot) < (self.db, self.slot) || self.emptied.is_younger(db, slot) || self.leaves_out(slot)
+        (db, slot) < (self.db, self.slot) || self.flushes.was_flushed(db, slot) || self.excludes(slot)
     }
 
     /// Returns whether the slot is excluded from the snapshot.
-    fn leaves_out(&self, slot: usize) -> bool {
+    fn excludes(&self, slot: usize) -> bool {
         let has = |slots: &Arc<SlotSet>| Slot::new(slot as u16).is_some_and(|slot| slots.has(slot));
         self.only.as_ref().is_some_and(|slots| !has(slots))
     }
 
     /// Retains the tables of the flushed database `db`, or returns them if the snapshot does not need them.
-    fn emptied_database(&mut self, db: Db, flushed: FlushedTables) -> Option<FlushedTables> {
-        let db = self.emptied.original(db);
-        if db < self.db || self.emptied.is_younger_database(db) {
+    fn retain_database(&mut self, db: Db, flushed: FlushedTables) -> Option<FlushedTables> {
+        let db = self.flushes.original(db);
+        if db < self.db || self.flushes.was_database_flushed(db) {
             return Some(flushed);
         }
         let first = if db == self.db { self.slot } else { 0 };
-        self.emptied.keep_database(db, first, flushed);
+        self.flushes.keep_database(db, first, flushed);
         None
     }
 
-    /// Like `emptied_database`, for the tables of one slot.
-    fn emptied_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) -> Option<FlushedTables> {
-        let db = self.emptied.original(db);
+    /// Like `retain_database`, for the tables of one slot.
+    fn retain_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) -> Option<FlushedTables> {
+        let db = self.flushes.original(db);
 
         if self.is_passed(db, slot) {
             return Some(flushed);
         }
-        self.emptied.keep_slot(db, slot, flushed);
+        self.flushes.keep_slot(db, slot, flushed);
         None
     }
 
     /// Writes the retained tables until the budget is spent or a large value is queued. Returns true when all are written.
     fn write_kept(&mut self, store: &Store, spent: &mut usize, budget: usize) -> bool {
-        while let Some(mut kept) = self.emptied.kept.pop() {
+        while let Some(mut kept) = self.flushes.kept.pop() {
             loop {
                 if *spent >= budget || self.queue.has_large() {
-                    self.emptied.kept.push(kept);
+                    self.flushes.kept.push(kept);
                     return false;
                 }
                 let Some(handle) = kept.next(store.arena.memory()) else { break };
-                *spent += VISIT;
+                *spent += VISIT_COST;
                 let slot = Slot::of_key(store.key_of(store.handle(handle))).index();
-                if kept.wants(slot) && !self.leaves_out(slot) && !self.notes.is_done(handle) {
+                if kept.wants(slot) && !self.excludes(slot) && !self.notes.is_done(handle) {
                     *spent += self.capture(store.contents(), kept.db, handle);
                 }
             }
@@ -290,33 +295,33 @@ impl Snapshot {
             if self.queue.has_large() {
                 return false;
             }
-            if self.emptied.is_younger_database(self.db) {
-                self.go_to((self.db.next(), 0));
+            if self.flushes.was_database_flushed(self.db) {
+                self.advance_to((self.db.next(), 0));
                 continue;
             }
-            let next = store.databases[self.emptied.current(self.db).index()].next_slot(self.slot);
+            let next = store.databases[self.flushes.current(self.db).index()].next_slot(self.slot);
             if next != Some(self.slot) {
-                self.go_to(next.map_or((self.db.next(), 0), |slot| (self.db, slot)));
-                *spent += VISIT;
+                self.advance_to(next.map_or((self.db.next(), 0), |slot| (self.db, slot)));
+                *spent += VISIT_COST;
                 continue;
             }
-            let is_left_out = self.emptied.is_younger(self.db, self.slot) || self.leaves_out(self.slot);
-            if !is_left_out && !self.walk_slot(store, spent, budget) {
+            let is_skipped = self.flushes.was_flushed(self.db, self.slot) || self.excludes(self.slot);
+            if !is_skipped && !self.walk_slot(store, spent, budget) {
                 return false;
             }
-            self.go_to((self.db, self.slot + 1));
+            self.advance_to((self.db, self.slot + 1));
         }
         !self.queue.has_large()
     }
 
     /// Advances the walk to the start of a slot.
-    fn go_to(&mut self, (db, slot): (Db, usize)) {
+    fn advance_to(&mut self, (db, slot): (Db, usize)) {
         (self.db, self.slot, self.share, self.line) = (db, slot, 0, 0);
     }
 
     /// Writes the current slot's keys until the budget is spent or a large value is queued. Returns true when the slot is done.
     fn walk_slot(&mut self, store: &Store, spent: &mut usize, budget: usize) -> bool {
-        let database = &store.databases[self.emptied.current(self.db).index()];
+        let database = &store.databases[self.flushes.current(self.db).index()];
         self.visited.clear();
         for (share, table) in database.slot_tables(self.slot, self.share) {
             if (share, table.generation()) != (self.share, self.generation) {
@@ -332,7 +337,7 @@ impl Snapshot {
                         self.visited.iter().for_each(|cell| self.notes.set_done(*cell, true));
                         return false;
                     }
-                    *spent += VISIT;
+                    *spent += VISIT_COST;
                     if !self.notes.is_done(handle) {
                         *spent += self.capture(store.contents(), self.db, handle);
                         self.visited.push(handle);
@@ -343,9 +348,9 @@ impl Snapshot {
         true
     }
 
-    /// Adds an entry to the output. Returns the work, in bytes.
+    /// Queues an entry for output. Returns the bytes to charge to the step's budget.
     fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32) -> usize {
-        self.queue.capture(contents, db, cell, self.notes.take_former(cell))
+        self.queue.capture(contents, db, cell, self.notes.take_original(cell))
     }
 }
 

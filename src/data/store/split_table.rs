@@ -5,20 +5,21 @@
 //! parts, each a SlotTable            |    0    |   1    |   2    |          3            |
 //! ```
 //!
-//! A full part is split at the midpoint of its share range, and two halves that have become small are merged. A part therefore
-//! always covers an aligned range of 2^n shares, and its entries stay within that range. SCAN cursors and snapshots rely on this.
-//! A part has a later generation than any earlier part with the same start.
+//! Bits 32..48 of a key's hash are its *share*, and each part covers a range of shares. A full part is split at the midpoint of
+//! its range, and two halves that have become small are merged. A part therefore always covers an aligned range of 2^n shares,
+//! and its entries stay within that range. SCAN cursors and snapshots rely on this. A new part has a higher generation than any
+//! previous part that started at the same share.
 //!
-//! Parts have different capacities, so that they do not all split at once: a growing slot splits one about every [`FULL`]
-//! inserts. Owned by the data core.
+//! Parts have different capacities, so that they do not all split at once: a growing slot has about one split per [`FULL`]
+//! inserts. Only the core that holds the store accesses the parts.
 
 use crate::data::store::cells::arena::Arena;
 use crate::data::store::table::{FULL, Place, SlotTable};
 
 /// Two sibling parts are merged when they have fewer entries than this in total. No part splits at such a small size.
-const FEW: usize = FULL / 4;
+const MERGE_THRESHOLD: usize = FULL / 4;
 
-/// One more than the last share.
+/// The number of distinct shares.
 const SHARES: u32 = 1 << 16;
 
 /// Returns the hash bits that select a part. They are independent of the tag and the home line.
@@ -79,8 +80,8 @@ impl Parts {
     /// Inserts an entry, which must not be present.
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
         let part = self.index(share(hash));
-        if self.tables[part].len() >= most(self.starts[part]) {
-            self.divide(part, arena, &rehash);
+        if self.tables[part].len() >= part_capacity(self.starts[part]) {
+            self.split(part, arena, &rehash);
         }
         let part = self.index(share(hash));
         self.tables[part].insert(arena, hash, handle, rehash);
@@ -90,17 +91,17 @@ impl Parts {
     pub fn remove(&mut self, arena: &mut Arena, hash: u64, place: Place, rehash: impl Fn(&[u8], u32) -> u64) {
         let part = self.index(share(hash));
         self.tables[part].remove(arena, hash, place, &rehash);
-        if let Some(first) = self.other_half(part).map(|other| part.min(other))
-            && self.tables[first].len() + self.tables[first + 1].len() < FEW
+        if let Some(first) = self.sibling(part).map(|other| part.min(other))
+            && self.tables[first].len() + self.tables[first + 1].len() < MERGE_THRESHOLD
         {
-            self.join(first, arena, rehash);
+            self.merge(first, arena, rehash);
         }
     }
 
     /// Returns a single table with all `len` entries, if the slot no longer needs to be split.
     pub fn whole(&self, len: usize) -> Option<SlotTable> {
         match self.tables.as_slice() {
-            [table] => (len < FEW).then_some(*table),
+            [table] => (len < MERGE_THRESHOLD).then_some(*table),
             _ if len == 0 => Some(self.successor()),
             _ => None,
         }
@@ -110,13 +111,13 @@ impl Parts {
         self.starts.partition_point(|&start| start <= share) - 1
     }
 
-    /// Returns how many shares a part has.
+    /// Returns the number of shares that a part covers.
     fn width(&self, part: usize) -> u32 {
         self.starts.get(part + 1).map_or(SHARES, |&start| u32::from(start)) - u32::from(self.starts[part])
     }
 
     /// Returns a part's sibling, unless the sibling has been split further.
-    fn other_half(&self, part: usize) -> Option<usize> {
+    fn sibling(&self, part: usize) -> Option<usize> {
         let width = self.width(part);
         let is_second = u32::from(self.starts[part]) & width != 0;
         let other = if is_second { part - 1 } else { part + 1 };
@@ -124,7 +125,7 @@ impl Parts {
     }
 
     #[cold]
-    fn divide(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
+    fn split(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
         let width = self.width(part);
         if width == 1 {
             // All entries have the same share, so the part grows instead.
@@ -145,8 +146,8 @@ impl Parts {
 
     /// Merges a part with the next one.
     #[cold]
-    fn join(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
-        let mut entries = Vec::with_capacity(FEW);
+    fn merge(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
+        let mut entries = Vec::with_capacity(MERGE_THRESHOLD);
         self.starts.remove(part + 1);
         let mut second = self.tables.remove(part + 1);
         self.tables[part].drain(arena, &rehash, &mut entries);
@@ -157,7 +158,7 @@ impl Parts {
 }
 
 /// Returns the capacity of the part that begins at `start`. Capacities are spread evenly between `FULL / 2` and `FULL`.
-fn most(start: u16) -> usize {
+fn part_capacity(start: u16) -> usize {
     FULL - ((FULL / 2 * start.reverse_bits() as usize) >> 16)
 }
 
@@ -247,7 +248,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 64 }, ..Default::default() })]
         #[test]
-        fn a_divided_slot_behaves_as_a_set(
+        fn split_slot_behaves_as_a_set(
             steps in prop::collection::vec((any::<bool>(), 1..3000_u32, 0..600_u32), 1..20),
             alike in alike(),
         ) {
@@ -264,13 +265,13 @@ mod tests {
     }
 
     #[test]
-    fn parts_stay_small_and_are_not_divided_all_at_once() {
+    fn parts_stay_small_and_splits_are_staggered() {
         let mut checked = Checked::new(Alike::Not);
         let (mut before, mut last, mut runs) = (1, 0, 0);
         for handle in 1..if cfg!(miri) { 500 } else { 64 * FULL as u32 } {
             checked.set(handle, true);
             let parts = checked.parts().len();
-            assert!(parts <= before + 1, "one insert divides one part");
+            assert!(parts <= before + 1, "one insert splits one part");
             if parts > before {
                 // Count splits in close succession.
                 runs = if handle - last < 5 { runs + 1 } else { 0 };

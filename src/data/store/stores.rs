@@ -6,12 +6,12 @@ use crate::data::key::Key;
 use crate::slot::Slot;
 use crate::slot::owner::OwnerMap;
 
-/// The stores that a core holds. Locking a shard moves its store here, so that a multi-shard command runs on one core.
+/// The stores that a core holds. Locking a shard moves its store into this set, so that a multi-shard command runs on one core.
 pub struct Stores {
     home: CoreId,
     owners: OwnerMap,
-    /// Indexed by the owning core.
-    here: Vec<Option<Box<Store>>>,
+    /// The stores, indexed by the owning core. `None` for a store that this core does not hold.
+    held: Vec<Option<Box<Store>>>,
     /// The number of stores held that belong to other cores.
     locked: usize,
     /// Whether this core's own store is in a [`Withdrawn`].
@@ -31,11 +31,11 @@ impl Withdrawn {
 }
 
 impl Stores {
-    /// Creates the set for core `home` out of `cores`, holding only its own store.
+    /// Creates the set for core `home`, holding only that core's own store. `cores` is the number of data cores.
     pub fn new(home: CoreId, owners: OwnerMap, cores: usize, store: Store) -> Stores {
-        let mut here: Vec<_> = (0..cores).map(|_| None).collect();
-        here[home.index()] = Some(Box::new(store));
-        Stores { home, owners, here, locked: 0, is_home_withdrawn: false }
+        let mut held: Vec<_> = (0..cores).map(|_| None).collect();
+        held[home.index()] = Some(Box::new(store));
+        Stores { home, owners, held, locked: 0, is_home_withdrawn: false }
     }
 
     /// Creates the set for a single-core process.
@@ -55,29 +55,29 @@ impl Stores {
 
     /// Replaces the slot ownership map, which may add cores.
     pub fn set_owners(&mut self, owners: OwnerMap) {
-        self.here.resize_with(owners.cores().count(), || None);
+        self.held.resize_with(owners.cores().count(), || None);
         self.owners = owners;
     }
 
     /// The store that holds `slot`.
     ///
     /// # Panics
-    /// If this core does not hold it: the command was misrouted, or another core has locked the shard.
+    /// If this core does not hold the store: the command was misrouted, or another core has locked the shard.
     #[inline(always)]
     pub fn of(&mut self, slot: Slot) -> &mut Store {
         let core = if self.locked == 0 { self.home } else { self.owners.of(slot) };
-        self.at(core).expect(ELSEWHERE)
+        self.at(core).expect(MUST_BE_HELD)
     }
 
     /// Like `of`, but returns a shared reference.
     pub fn see(&self, slot: Slot) -> &Store {
         let core = if self.locked == 0 { self.home } else { self.owners.of(slot) };
-        self.here[core.index()].as_deref().expect(ELSEWHERE)
+        self.held[core.index()].as_deref().expect(MUST_BE_HELD)
     }
 
-    /// Returns whether the store that owns `slot` is here.
+    /// Returns whether this core holds the store for `slot`.
     pub fn holds(&self, slot: Slot) -> bool {
-        self.here[self.owners.of(slot).index()].is_some()
+        self.held[self.owners.of(slot).index()].is_some()
     }
 
     /// Prefetches the entries of `keys`, whose stores this core must hold.
@@ -88,53 +88,55 @@ impl Stores {
         self.prefetch_present(db, keys.iter().copied());
     }
 
-    /// Prefetches the entries of those keys whose stores are here.
+    /// Prefetches the entries of `keys`, skipping any key whose store this core does not hold.
     pub(crate) fn prefetch_present<'k>(&self, db: Db, keys: impl Iterator<Item = Key<'k>>) {
         Store::prefetch_across(
             db,
-            keys.filter_map(|key| Some((self.here[self.owners.of(key.slot).index()].as_deref()?, key))),
+            keys.filter_map(|key| Some((self.held[self.owners.of(key.slot).index()].as_deref()?, key))),
         );
     }
 
     /// The store of this core; panics like [`of`](Stores::of).
     #[inline(always)]
     pub fn home(&self) -> &Store {
-        self.here[self.home.index()].as_deref().expect(ELSEWHERE)
+        self.held[self.home.index()].as_deref().expect(MUST_BE_HELD)
     }
 
     /// Like `home`, but returns a mutable reference.
     #[inline(always)]
     pub fn home_mut(&mut self) -> &mut Store {
-        self.at(self.home).expect(ELSEWHERE)
+        self.at(self.home).expect(MUST_BE_HELD)
     }
 
-    /// The store of a core, if it is here.
+    /// Returns the store owned by `core`, if this core holds it.
     #[inline(always)]
     pub fn at(&mut self, core: CoreId) -> Option<&mut Store> {
-        self.here[core.index()].as_deref_mut()
+        self.held[core.index()].as_deref_mut()
     }
 
-    /// All stores that are here, in the order of their cores.
+    /// Iterates over the held stores, in order of their owners' core IDs.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (CoreId, &mut Store)> {
-        let stores = self.here.iter_mut().enumerate();
+        let stores = self.held.iter_mut().enumerate();
         stores.filter_map(|(core, store)| Some((CoreId(core as u8), store.as_deref_mut()?)))
     }
 
-    /// Removes a store, to grant a lock on this core's shard or to release another shard. Returns `None` if it is not held.
+    /// Removes the store owned by `core`, to grant a lock on this core's shard or to unlock another core's shard. Returns `None`
+    /// if the store is not held.
     pub fn take(&mut self, core: CoreId) -> Option<Box<Store>> {
-        let store = self.here[core.index()].take()?;
+        let store = self.held[core.index()].take()?;
         self.locked -= usize::from(core != self.home);
         Some(store)
     }
 
-    /// Adds a store: this core's own after an unlock, or that of a newly locked shard.
+    /// Adds the store owned by `core`. Called when this core's own store returns after an unlock, or when another core grants a
+    /// shard lock.
     pub fn put(&mut self, core: CoreId, store: Box<Store>) {
-        let before = self.here[core.index()].replace(store);
+        let before = self.held[core.index()].replace(store);
         debug_assert!(before.is_none(), "each core has one store");
         self.locked += usize::from(core != self.home);
     }
 
-    /// Moves the stores of `cores` that are here into `withdrawn`.
+    /// Moves the stores owned by `cores` into `withdrawn`, skipping any that this core does not hold.
     pub fn withdraw(&mut self, cores: impl IntoIterator<Item = CoreId>, withdrawn: &mut Withdrawn) {
         for core in cores {
             let Some(store) = self.take(core) else { continue };
@@ -159,7 +161,7 @@ impl Stores {
         self.is_home_withdrawn
     }
 
-    /// Returns whether stores of other cores are here.
+    /// Returns whether this core holds any other core's store.
     #[inline(always)]
     pub fn has_lent(&self) -> bool {
         self.locked > 0
@@ -169,29 +171,29 @@ impl Stores {
     #[inline(always)]
     pub fn has_news(&self) -> bool {
         if self.locked == 0 {
-            return self.here[self.home.index()].as_ref().is_some_and(|store| store.has_news());
+            return self.held[self.home.index()].as_ref().is_some_and(|store| store.has_news());
         }
-        self.here.iter().flatten().any(|store| store.has_news())
+        self.held.iter().flatten().any(|store| store.has_news())
     }
 
     /// Returns whether any held store retains expired keys.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.here.iter().flatten().any(|store| store.policy.keep_expired)
+        self.held.iter().flatten().any(|store| store.policy.keep_expired)
     }
 
     /// Returns whether any held store has pending tracking invalidations.
     pub fn has_changes(&self) -> bool {
-        self.here.iter().flatten().any(|store| store.has_changes())
+        self.held.iter().flatten().any(|store| store.has_changes())
     }
 
     /// Returns the keys that expired or were evicted since the last call.
     pub fn take_removed(&mut self) -> Vec<Removed> {
-        self.here.iter_mut().flatten().flat_map(|store| store.take_removed()).collect()
+        self.held.iter_mut().flatten().flat_map(|store| store.take_removed()).collect()
     }
 }
 
-const ELSEWHERE: &str = "the store of the slot's core is here";
+const MUST_BE_HELD: &str = "this core holds the requested store";
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! The hash table of one slot: handles of entries, found by hash with one cache miss.
+//! The hash table of one slot. It maps a key's hash to the handle of its entry, usually with one cache miss.
 //!
 //! ```text
 //! line (64 bytes, one cache line)
@@ -7,14 +7,16 @@
 //!   24..64  ten handles
 //! ```
 //!
-//! A table is an array of lines in the [arena](crate::data::store::cells::arena). An entry's hash selects its *home* line. If
-//! that is full, the entry goes into the next line with room, and increments the overflow count of each line that it skips. A
-//! lookup stops at a line whose count is zero. In tables of up to [`TAGGED`] lines, the tag determines the home line, so growing
-//! reads no entries. Tables grow by an eighth, because density matters and copying a few lines is cheap. Larger tables are split
+//! A table is an array of buckets, called *lines*, in the [arena](crate::data::store::cells::arena). An entry's hash selects its
+//! *home* line. If that line is full, the entry goes into the next line with room, and increments the overflow count of each line
+//! that it skips. A lookup stops at a line whose count is zero. In tables of up to [`TAGGED`] lines, the tag determines the home
+//! line, so a resize does not have to read and rehash the keys. Tables grow by only an eighth, because that saves memory and
+//! copying a few lines is cheap. A table that outgrows `TAGGED` lines is split
 //! ([`split_table`](crate::data::store::split_table)), unless hash collisions prevent it.
 //!
 //! Entries keep their positions until a resize rebuilds the table and changes its generation. SCAN cursors rely on this. An
-//! insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Owned by the data core.
+//! insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Only the core that holds
+//! the store accesses its tables.
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
@@ -22,32 +24,32 @@ use wide::{CmpEq, i16x16};
 
 /// Approximate table overhead per entry, in bytes.
 pub const BYTES_AN_ENTRY: usize = 8;
-/// Entries in a line.
+/// The maximum number of entries in a line.
 pub const PLACES: usize = 10;
 
 const LINE: usize = 64;
 type Line = [u8; LINE];
 const HANDLES: usize = 24;
 const META: usize = 20;
-const TAKEN: u32 = (1 << PLACES) - 1;
-const PAST_SHIFT: u32 = 16;
+const OCCUPANCY_MASK: u32 = (1 << PLACES) - 1;
+const OVERFLOW_SHIFT: u32 = 16;
 /// The value at which an overflow count saturates.
-const MANY: u32 = 255;
+const MAX_OVERFLOW: u32 = 255;
 
-/// Lines per run, and the largest table in which the tag alone selects the home line. This leaves 8 tag bits to distinguish
-/// entries.
+/// The number of lines in an arena run. In tables of up to this many lines, the tag alone selects the home line. That uses at
+/// most 8 of the tag's 16 bits, so the other 8 still distinguish the entries of a line.
 pub const TAGGED: usize = RUN / LINE;
 
-/// The capacity of a table of `TAGGED` lines, beyond which it is [split](crate::data::store::split_table). Lower in tests, so
-/// that small models split too.
+/// The number of entries at which a table is [split](crate::data::store::split_table): the capacity of `TAGGED` lines. It is
+/// lower in tests, so that small data sets cause splits too.
 pub const FULL: usize = if cfg!(test) { 200 } else { capacity(TAGGED) };
 
-/// The minimum lines of a table that is moved out of a sparse run. Tables outgrow their cells at different times, and a few
-/// stragglers would otherwise pin all the runs.
-const COMPACTED: usize = 4;
+/// An insertion moves a table out of a sparse run only if the table has at least this many lines. Tables outgrow their cells at
+/// different times, so without these moves a few remaining tables would keep mostly empty runs allocated.
+const MIN_COMPACTED_LINES: usize = 4;
 
 /// The prefetch distance, in lines, when entries are read for rehashing.
-const AHEAD: usize = 3;
+const PREFETCH_DISTANCE: usize = 3;
 
 const _: () = assert!(META + 4 == HANDLES && HANDLES + 4 * PLACES == LINE && 2 * PLACES <= META);
 const _: () = assert!(LINE.is_multiple_of(GRANULE));
@@ -62,7 +64,7 @@ pub struct SlotTable {
     generation: u32,
 }
 
-/// Where a table keeps a handle. Valid until the table changes.
+/// The position of a handle in a table. Valid until the table changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The line's index, counted from the start of the arena rather than of the table.
@@ -87,7 +89,7 @@ impl Probe<'_> {
 }
 
 impl SlotTable {
-    /// Returns how many entries it has.
+    /// Returns the number of entries.
     #[inline(always)]
     pub fn len(&self) -> usize {
         self.len as usize
@@ -103,9 +105,9 @@ impl SlotTable {
         self.generation
     }
 
-    /// Finds the entry with `hash` that satisfies `is`.
+    /// Finds the entry with `hash` that satisfies `is_match`.
     #[inline(always)]
-    pub fn find(&self, memory: &[u8], hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<(Place, u32)> {
+    pub fn find(&self, memory: &[u8], hash: u64, mut is_match: impl FnMut(u32) -> bool) -> Option<(Place, u32)> {
         let lines = self.all(memory);
         let mut line = home(hash, lines.len());
         for _ in 0..lines.len() {
@@ -115,12 +117,12 @@ impl SlotTable {
             while candidates != 0 {
                 let index = candidates.trailing_zeros();
                 let handle = handle_at(content, index);
-                if is(handle) {
+                if is_match(handle) {
                     return Some((Place { line: self.first() as u32 + line as u32, index }, handle));
                 }
                 candidates &= candidates - 1;
             }
-            if meta >> PAST_SHIFT == 0 {
+            if meta >> OVERFLOW_SHIFT == 0 {
                 break;
             }
             line = next(line, lines.len());
@@ -140,7 +142,7 @@ impl SlotTable {
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
         if self.len() >= capacity(self.lines()) {
             self.rebuild(arena, self.lines() + (self.lines() / 8).max(1), rehash);
-        } else if (COMPACTED..TAGGED).contains(&self.lines()) {
+        } else if (MIN_COMPACTED_LINES..TAGGED).contains(&self.lines()) {
             self.at = arena.compact(self.at);
         }
         put(self.all_mut(arena.memory_mut()), hash, handle);
@@ -156,8 +158,8 @@ impl SlotTable {
         let mut line = home(hash, lines.len());
         while line != target {
             let meta = meta(&lines[line]);
-            if meta >> PAST_SHIFT != MANY {
-                set_meta(&mut lines[line], meta - (1 << PAST_SHIFT));
+            if meta >> OVERFLOW_SHIFT != MAX_OVERFLOW {
+                set_meta(&mut lines[line], meta - (1 << OVERFLOW_SHIFT));
             }
             line = next(line, lines.len());
         }
@@ -188,7 +190,7 @@ impl SlotTable {
         release(from, old.at, old.lines());
     }
 
-    /// Relocates the lines if they are in `cell`, and returns whether they were. Entries keep their order.
+    /// If the table is stored in `cell`, moves it to another cell and returns true. Entries keep their order.
     pub fn relocate_from(&mut self, arena: &mut Arena, cell: u32) -> bool {
         let is_there = self.lines > 0 && self.at == cell;
         if is_there {
@@ -199,7 +201,8 @@ impl SlotTable {
 
     /// Reads `cell` as the lines of a table and returns the first handle, which is arbitrary if the cell holds no table.
     pub fn first_handle(memory: &[u8], cell: u32) -> Option<u32> {
-        let line = memory[offset(cell)..].as_chunks().0.iter().take(TAGGED).find(|line| meta(line) & TAKEN != 0)?;
+        let line =
+            memory[offset(cell)..].as_chunks().0.iter().take(TAGGED).find(|line| meta(line) & OCCUPANCY_MASK != 0)?;
         Some(handle_at(line, meta(line).trailing_zeros()))
     }
 
@@ -217,12 +220,12 @@ impl SlotTable {
         release(arena, lines.at, lines.lines());
     }
 
-    /// Takes all entries out, each with its hash, and adds them to `out`.
+    /// Removes all entries, and appends them to `out` as (hash, handle) pairs.
     pub fn drain(&mut self, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64, out: &mut Vec<(u64, u32)>) {
         let memory = arena.memory();
-        (0..AHEAD).for_each(|line| self.prefetch_entries(memory, line));
+        (0..PREFETCH_DISTANCE).for_each(|line| self.prefetch_entries(memory, line));
         for line in 0..self.lines() {
-            self.prefetch_entries(memory, line + AHEAD);
+            self.prefetch_entries(memory, line + PREFETCH_DISTANCE);
             out.extend(self.in_line(memory, line).map(|(_, handle)| (rehash(memory, handle), handle)));
         }
         self.clear(arena);
@@ -250,7 +253,7 @@ impl SlotTable {
         (self.lines == 0 && self.len > 0).then_some(self.at)
     }
 
-    /// Raises the generation to at least that of `other`.
+    /// Raises this table's generation to `other`'s generation, if that is higher.
     pub fn follow(&mut self, other: &SlotTable) {
         self.generation = self.generation.max(other.generation);
     }
@@ -261,14 +264,14 @@ impl SlotTable {
         std::mem::replace(self, empty)
     }
 
-    /// The entries in line `line`, each with its index there.
+    /// Iterates over the entries of a line, as (index within the line, handle) pairs.
     pub fn in_line<'m>(&self, memory: &'m [u8], line: usize) -> impl Iterator<Item = (usize, u32)> + use<'m> {
         let line = &self.all(memory)[line];
-        let mut taken = meta(line) & TAKEN;
+        let mut occupied = meta(line) & OCCUPANCY_MASK;
         std::iter::from_fn(move || {
-            (taken != 0).then(|| {
-                let index = taken.trailing_zeros();
-                taken &= taken - 1;
+            (occupied != 0).then(|| {
+                let index = occupied.trailing_zeros();
+                occupied &= occupied - 1;
                 (index as usize, handle_at(line, index))
             })
         })
@@ -305,12 +308,12 @@ impl SlotTable {
             // Copy the line instead of borrowing it, because writing the new lines borrows the same arena mutably.
             let line = old.all(arena.memory())[number];
             if lines > TAGGED {
-                old.prefetch_entries(arena.memory(), number + AHEAD);
+                old.prefetch_entries(arena.memory(), number + PREFETCH_DISTANCE);
             }
-            let mut taken = meta(&line) & TAKEN;
-            while taken != 0 {
-                let index = taken.trailing_zeros();
-                taken &= taken - 1;
+            let mut occupied = meta(&line) & OCCUPANCY_MASK;
+            while occupied != 0 {
+                let index = occupied.trailing_zeros();
+                occupied &= occupied - 1;
                 let handle = handle_at(&line, index);
                 let hash = match lines {
                     ..=TAGGED => u64::from(tag_at(&line, index)) << 48,
@@ -353,7 +356,7 @@ fn release(arena: &mut Arena, at: u32, lines: usize) {
     }
 }
 
-/// Adds an entry to lines that have room.
+/// Inserts an entry into `lines`, which must have a vacant position.
 fn put(lines: &mut [Line], hash: u64, handle: u32) {
     let mut number = home(hash, lines.len());
     loop {
@@ -367,8 +370,8 @@ fn put(lines: &mut [Line], hash: u64, handle: u32) {
             line[HANDLES + 4 * index as usize..][..4].copy_from_slice(&handle.to_le_bytes());
             return;
         }
-        if meta >> PAST_SHIFT != MANY {
-            set_meta(line, meta + (1 << PAST_SHIFT));
+        if meta >> OVERFLOW_SHIFT != MAX_OVERFLOW {
+            set_meta(line, meta + (1 << OVERFLOW_SHIFT));
         }
         number = next(number, count);
     }
@@ -426,7 +429,7 @@ fn u32_at(line: &Line, at: usize) -> u32 {
 #[inline(always)]
 fn matching(line: &Line, tag: u16) -> u32 {
     let tags = i16x16::new(std::array::from_fn(|index| tag_at(line, index as u32) as i16));
-    tags.cmp_eq(i16x16::splat(tag as i16)).move_mask() as u32 & TAKEN
+    tags.cmp_eq(i16x16::splat(tag as i16)).move_mask() as u32 & OCCUPANCY_MASK
 }
 
 #[cfg(test)]
@@ -435,29 +438,29 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::HashSet;
 
-    /// A hash of a made-up handle; `same` makes many of them collide.
-    fn hash(handle: u32, same: bool) -> u64 {
+    /// Returns the hash of a synthetic handle. If `collide` is set, many handles get the same hash.
+    fn hash(handle: u32, collide: bool) -> u64 {
         let hash = u64::from(handle).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        if same { hash & 0x0003_0000_0000_0007 } else { hash }
+        if collide { hash & 0x0003_0000_0000_0007 } else { hash }
     }
 
-    fn find(table: &SlotTable, arena: &Arena, handle: u32, same: bool) -> Option<(Place, u32)> {
-        table.find(arena.memory(), hash(handle, same), |candidate| candidate == handle)
+    fn find(table: &SlotTable, arena: &Arena, handle: u32, collide: bool) -> Option<(Place, u32)> {
+        table.find(arena.memory(), hash(handle, collide), |candidate| candidate == handle)
     }
 
     /// Checks `steps` against a set. The synthetic handles must be small, so that prefetching them stays within the arena.
-    fn check(steps: &[(bool, u32)], same: bool) {
+    fn check(steps: &[(bool, u32)], collide: bool) {
         let (mut arena, mut table, mut model) = (Arena::new(), SlotTable::default(), HashSet::new());
         for &(add, handle) in steps {
-            let found = find(&table, &arena, handle, same);
+            let found = find(&table, &arena, handle, collide);
             assert_eq!(found.is_some(), model.contains(&handle));
             match found {
                 None if add => {
-                    table.insert(&mut arena, hash(handle, same), handle, |_, handle| hash(handle, same));
+                    table.insert(&mut arena, hash(handle, collide), handle, |_, handle| hash(handle, collide));
                     model.insert(handle);
                 }
                 Some((place, _)) if !add => {
-                    table.remove(&mut arena, hash(handle, same), place, |_, handle| hash(handle, same));
+                    table.remove(&mut arena, hash(handle, collide), place, |_, handle| hash(handle, collide));
                     model.remove(&handle);
                 }
                 _ => {}
@@ -466,14 +469,14 @@ mod tests {
         }
         assert_eq!(table.iter(arena.memory()).collect::<HashSet<_>>(), model);
         for handle in model {
-            let (place, _) = find(&table, &arena, handle, same).unwrap();
-            table.remove(&mut arena, hash(handle, same), place, |_, handle| hash(handle, same));
+            let (place, _) = find(&table, &arena, handle, collide).unwrap();
+            table.remove(&mut arena, hash(handle, collide), place, |_, handle| hash(handle, collide));
         }
         assert_eq!((arena.live(), table.lines()), (0, 0));
     }
 
     #[test]
-    fn a_large_table_grows_and_shrinks_without_losing_anything() {
+    fn large_table_keeps_entries_across_resizes() {
         let count = if cfg!(miri) { 100 } else { 20_000 };
         let steps: Vec<_> = (1..count).map(|handle| (true, handle)).collect();
         check(&steps, false);
@@ -489,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_that_grow_side_by_side_leave_few_holes() {
+    fn interleaved_growth_causes_little_fragmentation() {
         let (mut arena, mut tables) = (Arena::new(), vec![SlotTable::default(); if cfg!(miri) { 2 } else { 4000 }]);
         let mut random = crate::base::random::Random::new(1);
         for handle in 1..=tables.len() as u32 * 122 {
@@ -507,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_handle_is_found_in_place_of_the_old() {
+    fn find_returns_replacement_handle() {
         let (mut arena, mut table) = (Arena::new(), SlotTable::default());
         table.insert(&mut arena, 5, 7, |_, _| unreachable!());
         let (place, _) = table.find(arena.memory(), 5, |_| true).unwrap();
@@ -518,8 +521,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 2 } else { 128 }, ..Default::default() })]
         #[test]
-        fn behaves_as_a_set(steps in prop::collection::vec((any::<bool>(), 1..200_u32), 1..600), same: bool) {
-            check(&steps, same);
+        fn behaves_as_a_set(steps in prop::collection::vec((any::<bool>(), 1..200_u32), 1..600), collide: bool) {
+            check(&steps, collide);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::base::prefetch::prefetch;
 use crate::slot::Slot;
 
 /// The prefetch distance, in entries.
-const AHEAD: usize = 8;
+const PREFETCH_DISTANCE: usize = 8;
 
 impl Store {
     /// Returns whether slots can move into or out of this store now.
@@ -37,10 +37,10 @@ impl Store {
                 entries.extend(table.places(to.arena.memory()));
             }
             for (index, (place, handle)) in entries.iter().enumerate() {
-                if let Some((_, later)) = entries.get(index + AHEAD) {
+                if let Some((_, later)) = entries.get(index + PREFETCH_DISTANCE) {
                     prefetch(&self.arena.memory()[offset(*later)]);
                 }
-                let moved = self.give_entry(db, *handle, to);
+                let moved = self.move_entry(db, *handle, to);
                 SlotTable::replace(to.arena.memory_mut(), *place, moved);
             }
         }
@@ -48,7 +48,7 @@ impl Store {
     }
 
     /// Moves an entry; returns its handle in the other store.
-    fn give_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
+    fn move_entry(&mut self, db: Db, handle: u32, to: &mut Store) -> u32 {
         let header = self.header(self.handle(handle));
         let moved = to.arena.allocate(header.class());
         let cell = &mut to.arena.memory_mut()[offset(moved)..][..header.size()];

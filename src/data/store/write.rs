@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A value detached from its key, with its metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DetachedValue {
-    content: TakenContent,
+    content: DetachedContent,
     flags: u64,
     clock: u32,
     /// The expiry time, in Unix milliseconds.
@@ -22,7 +22,7 @@ pub struct DetachedValue {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum TakenContent {
+enum DetachedContent {
     Bytes(Box<[u8]>),
     Object(Object),
 }
@@ -34,8 +34,8 @@ pub(super) enum Content<'v> {
     Object(Object),
 }
 
-/// Returns whether a value of this length is stored inline. Space for a TTL is always counted, so that setting one never forces
-/// the value out of the cell.
+/// Returns whether a string of `value` bytes can be stored inline with `key`. The check always includes space for an expiry time,
+/// so that setting a TTL never forces the value out of the cell.
 pub(super) fn fits(key: &[u8], value: usize) -> bool {
     let key = if key.len() > LONGEST_KEY { NUMBER } else { key.len() };
     HEADER + VOLATILE_PART + key + value <= arena::LARGEST_ENTRY
@@ -103,7 +103,7 @@ impl Store {
     /// Deletes `key` and returns whether it existed. A large value is freed by [`reclaim`](Store::reclaim).
     pub fn remove(&mut self, db: Db, key: &Key<'_>, now: u64) -> bool {
         let was_live = self.locate_live(db, key, now).is_some();
-        // Also delete a retained expired key: on a replica, the deletion comes from the primary.
+        // Also delete an expired key that `keep_expired` has retained. This is how the primary's DEL removes it on a replica.
         if let Some((place, handle)) = self.locate(db, key) {
             let reason = if was_live { Removal::Deleted } else { Removal::DeletedAfterExpiry };
             self.delete(Location::new(db, key, handle), place, reason);
@@ -115,50 +115,50 @@ impl Store {
     pub fn take(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<DetachedValue> {
         let (place, handle) = self.locate_live(db, key, now)?;
         self.unlink(Location::new(db, key, handle), place, Removal::Deleted);
-        let taken = match self.take_object(handle) {
-            Some(object) => self.taken(self.handle(handle), TakenContent::Object(object)),
+        let detached = match self.take_object(handle) {
+            Some(object) => self.detached(self.handle(handle), DetachedContent::Object(object)),
             None => self.copy_of(self.handle(handle)),
         };
         self.free_cell(Some(db), handle);
-        Some(taken)
+        Some(detached)
     }
 
     /// Returns a copy of an entry's value with its expiry time and access clock.
     pub fn copy_of(&self, handle: Handle) -> DetachedValue {
         let (memory, header) = (self.arena.memory(), self.header(handle));
         let content = match self.outside(handle) {
-            Some(at) => TakenContent::Object(self.objects.copy(at)),
-            None => TakenContent::Bytes(entry::value_part(memory, handle.0, header).into()),
+            Some(at) => DetachedContent::Object(self.objects.copy(at)),
+            None => DetachedContent::Bytes(entry::value_part(memory, handle.0, header).into()),
         };
-        self.taken(handle, content)
+        self.detached(handle, content)
     }
 
-    fn taken(&self, handle: Handle, content: TakenContent) -> DetachedValue {
+    fn detached(&self, handle: Handle, content: DetachedContent) -> DetachedValue {
         let header = self.header(handle);
         let flags = if header.has(RAW) { RAW } else { 0 };
         DetachedValue { content, flags, clock: header.clock(), deadline: self.deadline(handle) }
     }
 
     /// Sets `key` to a detached value, replacing any existing value.
-    pub fn put(&mut self, db: Db, key: &Key<'_>, taken: DetachedValue, now: u64) -> Handle {
+    pub fn put(&mut self, db: Db, key: &Key<'_>, detached: DetachedValue, now: u64) -> Handle {
         let found = self.locate(db, key);
-        let deadline = taken.deadline.map_or(Deadline::Clear, Deadline::At);
+        let deadline = detached.deadline.map_or(Deadline::Clear, Deadline::At);
         let short;
-        let content = match taken.content {
-            TakenContent::Bytes(bytes) if fits(key.bytes, bytes.len()) => {
+        let content = match detached.content {
+            DetachedContent::Bytes(bytes) if fits(key.bytes, bytes.len()) => {
                 short = bytes;
                 Content::Bytes(&short)
             }
             // The new key's length may change whether the value fits inline.
-            TakenContent::Bytes(bytes) => Content::Object(Object::string(bytes.into_vec())),
-            TakenContent::Object(Object::String(bytes)) if fits(key.bytes, bytes.len()) => {
+            DetachedContent::Bytes(bytes) => Content::Object(Object::string(bytes.into_vec())),
+            DetachedContent::Object(Object::String(bytes)) if fits(key.bytes, bytes.len()) => {
                 short = Arc::unwrap_or_clone(bytes).into_boxed_slice();
                 Content::Bytes(&short)
             }
-            TakenContent::Object(object) => Content::Object(object),
+            DetachedContent::Object(object) => Content::Object(object),
         };
-        let handle = self.store(db, key, found, content, taken.flags, deadline, now);
-        self.header(handle).with_clock(taken.clock).write(self.arena.memory_mut(), handle.0);
+        let handle = self.store(db, key, found, content, detached.flags, deadline, now);
+        self.header(handle).with_clock(detached.clock).write(self.arena.memory_mut(), handle.0);
         handle
     }
 
@@ -203,7 +203,8 @@ impl Store {
         match (deadline, old.has(VOLATILE)) {
             (Deadline::Keep | Deadline::Clear, false) => {}
             (Deadline::Keep, true) if !self.is_past(handle, now) => {}
-            // The expiry time can only be extended in place. An earlier time needs an update of the expiry index.
+            // The expiry time can be changed in place only if it does not decrease. An earlier time requires an update of the
+            // expiry index.
             (Deadline::At(at), true) if (now..=at).contains(&entry::deadline(self.arena.memory(), handle)) => {
                 entry::set_deadline(self.arena.memory_mut(), handle, at);
             }
@@ -229,8 +230,9 @@ impl Store {
     ) -> Handle {
         let found = match found {
             Some((_, handle)) if !self.is_live(handle, now) => {
-                // The new value must not build on an expired one. An expired key that `keep_expired` has retained still exists on
-                // replicas, so record its expiry for them. This happens when a command is in flight as a pause begins.
+                // Expire the old entry first, so that the new value does not inherit from it. If `keep_expired` prevents the
+                // deletion, record the expiry anyway, so that replicas delete their copy before they apply this write. This
+                // happens when a command is in flight as a client pause begins.
                 self.locate_live(db, key, now);
                 self.locate(db, key).inspect(|(_, cell)| self.record(db, *cell, false)).map(|found| (found, true))
             }
@@ -279,7 +281,8 @@ impl Store {
         self.handle(handle)
     }
 
-    /// Makes `object` the value of an entry that has room for its index.
+    /// Inserts `object` into the object table, and writes its index as the value of the entry in `cell`. The entry must have room
+    /// for the index.
     #[inline(always)]
     pub(super) fn attach_object(&mut self, cell: u32, header: Header, object: Object) {
         self.used.heap += object.heap_bytes();
@@ -362,17 +365,18 @@ impl Store {
         });
     }
 
-    /// Frees an entry that is no longer in a table. `listed` is the database whose expiry index lists it, if it has a TTL.
-    pub(super) fn discard(&mut self, listed: Option<Db>, handle: u32) {
+    /// Frees an entry that is no longer in a table. If the entry has a TTL, it is also removed from the expiry index of database
+    /// `indexed_in`, if given.
+    pub(super) fn discard(&mut self, indexed_in: Option<Db>, handle: u32) {
         self.discard_object(handle);
-        self.free_cell(listed, handle);
+        self.free_cell(indexed_in, handle);
     }
 
-    /// Like `discard`, for an entry whose object has been taken.
+    /// Like `discard`, for an entry whose object has already been removed with `take_object`.
     #[inline(always)]
-    fn free_cell(&mut self, listed: Option<Db>, handle: u32) {
+    fn free_cell(&mut self, indexed_in: Option<Db>, handle: u32) {
         let header = Header::read(self.arena.memory(), handle);
-        if let Some(db) = listed
+        if let Some(db) = indexed_in
             && header.has(VOLATILE)
         {
             self.remove_volatile(db, handle);

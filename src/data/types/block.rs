@@ -1,5 +1,5 @@
-//! The backing buffer of listpacks and intsets. It stores only a pointer and a capacity, because their headers already record the
-//! used length. A `Vec` would duplicate that length for each of millions of small collections.
+//! The backing buffer of listpacks and intsets. It stores only a pointer and a capacity, because both formats already record the
+//! used length in their header. A `Vec` would duplicate that length for each of millions of small collections.
 
 use crate::base::heap::{Defrag, Relocator, rounded};
 use std::ops::{Deref, DerefMut};

@@ -16,13 +16,13 @@ const SMALL_ENTRY: usize = 128;
 impl Snapshot {
     /// Returns whether an entry has yet to be captured.
     fn needs(&self, at: Location) -> bool {
-        !self.is_passed(self.emptied.original(at.db), at.slot.index()) && !self.notes.is_done(at.cell)
+        !self.is_passed(self.flushes.original(at.db), at.slot.index()) && !self.notes.is_done(at.cell)
     }
 
     fn preserve(&mut self, &Target { contents, at }: &Target<'_>, extent: Extent<'_>) {
         if self.needs(at) {
             RarePath::SnapshotPreservedValue.reached();
-            self.capture(contents, self.emptied.original(at.db), at.cell);
+            self.capture(contents, self.flushes.original(at.db), at.cell);
             self.notes.set_done(at.cell, true);
         }
         self.queue.record_change(at.cell, extent);
@@ -78,15 +78,15 @@ impl Observer for Option<Box<Snapshot>> {
     fn retain_flushed(&mut self, db: Db, slot: Option<Slot>, tables: &mut Option<FlushedTables>) {
         let Some(snapshot) = self else { return };
         *tables = tables.take().and_then(|tables| match slot {
-            Some(slot) => snapshot.emptied_slot(db, slot.index(), tables),
+            Some(slot) => snapshot.retain_slot(db, slot.index(), tables),
             None => {
-                snapshot.emptied.unlist(db);
-                snapshot.emptied_database(db, tables)
+                snapshot.flushes.unlist(db);
+                snapshot.retain_database(db, tables)
             }
         });
     }
 
     fn after_swap(&mut self, _: Contents<'_>, a: Db, b: Db, _: u64) {
-        self.iter_mut().for_each(|snapshot| snapshot.emptied.swap(a, b));
+        self.iter_mut().for_each(|snapshot| snapshot.flushes.swap(a, b));
     }
 }

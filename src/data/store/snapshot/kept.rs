@@ -6,7 +6,7 @@ use crate::data::store::values::lazy_free::FlushedTables;
 use std::collections::BTreeSet;
 
 /// The databases and slots flushed since the snapshot began, and their retained tables.
-pub struct Emptied {
+pub struct Flushes {
     /// Maps each database's current number to its original number at the start of the snapshot. `current` is the inverse.
     original: Vec<Db>,
     current: Vec<Db>,
@@ -22,19 +22,20 @@ pub struct Kept {
     flushed: FlushedTables,
     /// The database's original number.
     pub db: Db,
-    /// The first slot that was unwritten at the flush. `younger` lists slots to skip, because they hold only newer keys.
+    /// The first slot that the snapshot had not finished writing at the time of the flush.
     first: usize,
-    younger: BTreeSet<usize>,
-    /// The write position: table, line and entry within the line.
+    /// Slots to skip. They had already been flushed once since the snapshot began, so their keys are newer than the snapshot.
+    skipped_slots: BTreeSet<usize>,
+    /// The position of the next entry to write: its table, its line (bucket) and its index among the line's entries.
     table: usize,
     line: usize,
     place: usize,
 }
 
-impl Emptied {
+impl Flushes {
     /// Creates the initial state for a store with `databases` databases.
-    pub fn new(databases: usize) -> Emptied {
-        Emptied {
+    pub fn new(databases: usize) -> Flushes {
+        Flushes {
             original: Db::all(databases).collect(),
             current: Db::all(databases).collect(),
             databases: BTreeSet::new(),
@@ -53,13 +54,14 @@ impl Emptied {
         self.current[original.index()]
     }
 
-    /// Returns whether all keys in a slot are newer than the snapshot. `db` is an original number.
-    pub fn is_younger(&self, db: Db, slot: usize) -> bool {
+    /// Returns whether a slot was flushed, so that all its keys are newer than the snapshot. `db` is the database's original
+    /// number.
+    pub fn was_flushed(&self, db: Db, slot: usize) -> bool {
         self.databases.contains(&db) || self.slots.contains(&(db, slot))
     }
 
-    /// Returns whether all keys in a database are newer than the snapshot.
-    pub fn is_younger_database(&self, db: Db) -> bool {
+    /// Returns whether a database was flushed, so that all its keys are newer than the snapshot.
+    pub fn was_database_flushed(&self, db: Db) -> bool {
         self.databases.contains(&db)
     }
 
@@ -78,15 +80,15 @@ impl Emptied {
 
     /// Retains the tables of the database with the original number `db`. Slots before `first` are already written.
     pub fn keep_database(&mut self, db: Db, first: usize, flushed: FlushedTables) {
-        let younger = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
+        let skipped_slots = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
         self.databases.insert(db);
-        self.kept.push(Kept { flushed, db, first, younger, table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { flushed, db, first, skipped_slots, table: 0, line: 0, place: 0 });
     }
 
-    /// Keeps the tables of a slot.
+    /// Retains the tables of a flushed slot. `db` is the database's original number.
     pub fn keep_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) {
         self.slots.insert((db, slot));
-        self.kept.push(Kept { flushed, db, first: slot, younger: BTreeSet::new(), table: 0, line: 0, place: 0 });
+        self.kept.push(Kept { flushed, db, first: slot, skipped_slots: BTreeSet::new(), table: 0, line: 0, place: 0 });
     }
 }
 
@@ -109,7 +111,7 @@ impl Kept {
 
     /// Returns whether the entries of a slot are to be written.
     pub fn wants(&self, slot: usize) -> bool {
-        slot >= self.first && !self.younger.contains(&slot)
+        slot >= self.first && !self.skipped_slots.contains(&slot)
     }
 
     /// Returns the retained tables for freeing.

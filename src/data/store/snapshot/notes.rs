@@ -1,21 +1,21 @@
-//! A snapshot's state for the entries that its walk has not passed yet, indexed by cell.
+//! Per-entry snapshot state, indexed by cell. It matters only for entries in slots that the snapshot has not finished scanning.
 
 use crate::data::rdb::undo::Undo;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Words in a page of the bitmap, which covers 256 KiB of the arena.
-const WORDS: usize = 512;
+/// The number of 64-bit words in a page of the `done` bitmap. One page covers 256 KiB of the arena.
+const WORDS_PER_PAGE: usize = 512;
 
 /// The original state of an entry whose only changes have been to its TTL or to ranges of its string.
-pub struct Former {
+pub struct Original {
     pub expiry: Option<u64>,
     pub undo: Option<Box<Undo>>,
 }
 
-impl Former {
+impl Original {
     fn bytes(&self) -> usize {
-        2 * size_of::<(u32, Former)>() + self.undo.as_ref().map_or(0, |undo| size_of::<Undo>() + undo.heap_bytes())
+        2 * size_of::<(u32, Original)>() + self.undo.as_ref().map_or(0, |undo| size_of::<Undo>() + undo.heap_bytes())
     }
 }
 
@@ -23,15 +23,15 @@ impl Former {
 pub struct Notes {
     /// A bitmap of the entries to skip: those already captured or newer than the snapshot. Its size is at most 1/64 of the
     /// arena's.
-    done: Vec<Option<Box<[u64; WORDS]>>>,
+    done: Vec<Option<Box<[u64; WORDS_PER_PAGE]>>>,
     pages: usize,
-    former: BTreeMap<u32, Former>,
-    former_bytes: usize,
+    original: BTreeMap<u32, Original>,
+    original_bytes: usize,
 }
 
 /// Returns the page, word and mask of a cell's bit.
 fn bit(cell: u32) -> (usize, usize, u64) {
-    (cell as usize / 64 / WORDS, cell as usize / 64 % WORDS, 1 << (cell % 64))
+    (cell as usize / 64 / WORDS_PER_PAGE, cell as usize / 64 % WORDS_PER_PAGE, 1 << (cell % 64))
 }
 
 impl Notes {
@@ -47,14 +47,14 @@ impl Notes {
         let (page, word, mask) = bit(cell);
         self.done.resize(self.done.len().max(page + 1), None);
         self.pages += usize::from(self.done[page].is_none());
-        self.done[page].get_or_insert_with(|| Box::new([0; WORDS]))[word] ^= mask;
+        self.done[page].get_or_insert_with(|| Box::new([0; WORDS_PER_PAGE]))[word] ^= mask;
     }
 
     /// Updates the state of an entry that has moved to another cell.
     pub fn relocate(&mut self, from: u32, to: u32) {
         self.set_done(to, self.is_done(from));
-        if let Some(former) = self.former.remove(&from) {
-            self.former.insert(to, former);
+        if let Some(original) = self.original.remove(&from) {
+            self.original.insert(to, original);
         }
     }
 
@@ -65,28 +65,28 @@ impl Notes {
 
     /// Saves `ranges` of an entry's string. Returns false if the value should be serialized instead.
     pub fn save_ranges(&mut self, cell: u32, expiry: Option<u64>, string: &[u8], ranges: &[Range<usize>]) -> bool {
-        self.update(cell, expiry, |former| {
-            former.undo.get_or_insert_with(|| Undo::new(string).into()).save(string, ranges)
+        self.update(cell, expiry, |original| {
+            original.undo.get_or_insert_with(|| Undo::new(string).into()).save(string, ranges)
         })
     }
 
-    fn update<T>(&mut self, cell: u32, expiry: Option<u64>, change: impl FnOnce(&mut Former) -> T) -> T {
-        let mut former = self.take_former(cell).unwrap_or(Former { expiry, undo: None });
-        let result = change(&mut former);
-        self.former_bytes += former.bytes();
-        self.former.insert(cell, former);
+    fn update<T>(&mut self, cell: u32, expiry: Option<u64>, change: impl FnOnce(&mut Original) -> T) -> T {
+        let mut original = self.take_original(cell).unwrap_or(Original { expiry, undo: None });
+        let result = change(&mut original);
+        self.original_bytes += original.bytes();
+        self.original.insert(cell, original);
         result
     }
 
-    pub fn take_former(&mut self, cell: u32) -> Option<Former> {
-        self.former.remove(&cell).inspect(|former| self.former_bytes -= former.bytes())
+    pub fn take_original(&mut self, cell: u32) -> Option<Original> {
+        self.original.remove(&cell).inspect(|original| self.original_bytes -= original.bytes())
     }
 
-    pub fn former_bytes(&self) -> usize {
-        self.former_bytes
+    pub fn original_bytes(&self) -> usize {
+        self.original_bytes
     }
 
     pub fn bitmap_bytes(&self) -> usize {
-        self.pages * size_of::<[u64; WORDS]>() + size_of_val(&self.done[..])
+        self.pages * size_of::<[u64; WORDS_PER_PAGE]>() + size_of_val(&self.done[..])
     }
 }

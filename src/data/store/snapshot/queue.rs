@@ -1,6 +1,6 @@
-//! The keys that a snapshot has captured and not delivered yet, and the memory that they take.
+//! Queues the keys that a snapshot has captured but not yet output, and accounts for their memory.
 
-use super::notes::Former;
+use super::notes::Original;
 use crate::base::ids::Db;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::data::rdb::commands;
@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Approximate bytes of a frozen collection that one change copies.
-const COPIED_PIECE: usize = 16 * 1024;
+/// The approximate number of bytes that copy-on-write duplicates for one change to a frozen collection.
+const COPIED_PER_CHANGE: usize = 16 * 1024;
 
 /// A value that is serialized in several steps.
 struct Large {
@@ -29,7 +29,7 @@ struct Large {
 }
 
 enum Frame {
-    /// The start of the RDB record, until it is written.
+    /// The bytes of the RDB record that precede the value. Empty once they have been written.
     Record(Vec<u8>),
     /// The database, key and expiry time, when the output is commands. Commands for other keys may come between this value's
     /// steps, so each step selects the database again.
@@ -50,7 +50,7 @@ pub struct Queue {
     open: Vec<u8>,
     selected: Option<Db>,
     large: VecDeque<Large>,
-    /// The sequence numbers of the `large` values, by cell. `first` is the number of the front one.
+    /// Maps the cell of each value in `large` to its sequence number. `first` is the sequence number of `large[0]`.
     numbers: BTreeMap<u32, usize>,
     first: usize,
     /// The total unshared bytes of the `large` values. `charged` is the total with each value capped at `max_charge`.
@@ -95,8 +95,9 @@ impl Queue {
     }
 
     /// Serializes or freezes an entry in the state that it had when the snapshot began. Returns the work done, in bytes.
-    pub fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32, former: Option<Former>) -> usize {
-        let Former { expiry, undo } = former.unwrap_or_else(|| Former { expiry: contents.expiry(cell), undo: None });
+    pub fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32, original: Option<Original>) -> usize {
+        let Original { expiry, undo } =
+            original.unwrap_or_else(|| Original { expiry: contents.expiry(cell), undo: None });
         let (idle, frequency) = contents.usage(cell, self.now);
         let mut restored = Vec::new();
         let mut record =
@@ -154,7 +155,8 @@ impl Queue {
         (out.len() - before).max(write::work_of_value(record.value, self.style.compressed))
     }
 
-    /// Accounts for a change of an entry that has been captured.
+    /// Accounts for a change to a captured entry: seals the `open` buffer if it is full and, if the entry is a queued large
+    /// value, updates the estimate of its unshared bytes.
     pub(super) fn record_change(&mut self, cell: u32, extent: Extent<'_>) {
         if self.open.len() >= Threshold::SnapshotPart.get() {
             self.sealed_bytes += self.open.len();
@@ -167,8 +169,8 @@ impl Queue {
         let unshared = match large.kind.copy_on_write() {
             _ if extent == Extent::Whole => large.size,
             CopyOnWrite::Whole => large.size,
-            CopyOnWrite::Ends => large.unshared.max(COPIED_PIECE),
-            CopyOnWrite::Piece => large.unshared + COPIED_PIECE,
+            CopyOnWrite::Ends => large.unshared.max(COPIED_PER_CHANGE),
+            CopyOnWrite::Piece => large.unshared + COPIED_PER_CHANGE,
         };
         self.set_unshared(index, unshared.min(large.size));
     }
@@ -179,8 +181,8 @@ impl Queue {
         self.charged = self.charged - before.min(self.max_charge) + bytes.min(self.max_charge);
     }
 
-    /// If `string` is being serialized, tries to save its `ranges` and drop the queue's reference, so that the caller can edit it
-    /// in place. Returns whether it did, in which case `end_edit` must follow.
+    /// If `string` is being serialized, tries to save its `ranges` and drop the queue's reference, so that the caller can edit
+    /// the string in place. Returns true on success, in which case `end_edit` must follow.
     pub fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> bool {
         let cost = self.large.front_mut().and_then(|large| large.value.begin_edit(string, ranges));
         cost.inspect(|bytes| self.set_unshared(0, *bytes)).is_some()
@@ -190,7 +192,8 @@ impl Queue {
         self.large[0].value.end_edit(string);
     }
 
-    /// Delivers the next run of whole records, unless a large one is unfinished. Returns its size.
+    /// Appends the next buffer of complete records to `out`, and returns the number of bytes appended. Appends nothing while the
+    /// record of a large value is partly written.
     pub fn deliver_records(&mut self, out: &mut Vec<u8>) -> usize {
         let before = out.len();
         if self.is_in_record() {
@@ -206,7 +209,8 @@ impl Queue {
         out.len() - before
     }
 
-    /// Delivers about `budget` bytes of the first large value. Returns it once it is complete, to be freed.
+    /// Appends about `budget` bytes of the first large value to `out`. Once the value is fully written, returns it for the caller
+    /// to free.
     pub fn deliver_large(&mut self, out: &mut Vec<u8>, budget: usize) -> Option<Frozen> {
         let Large { frame, value, .. } = self.large.front_mut()?;
         let is_complete = match frame {

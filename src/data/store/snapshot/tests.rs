@@ -33,7 +33,7 @@ fn content(store: &Store) -> Content {
                 Value::Set(set) => Object::Set(set.clone()),
                 Value::Hash(hash) => Object::Hash(hash.clone()),
                 // Normalize by dump and restore: a stream's memory usage and a sorted set's encoding depend on their history.
-                Value::Stream(_) | Value::Zset(_) | Value::Json(_) | Value::Bloom(_) => read_again(store.value(handle)),
+                Value::Stream(_) | Value::Zset(_) | Value::Json(_) | Value::Bloom(_) => round_trip(store.value(handle)),
             };
             content.insert((db, key.to_vec()), (value, store.deadline(handle)));
         });
@@ -41,16 +41,16 @@ fn content(store: &Store) -> Content {
     content
 }
 
-fn read_again(value: Value<'_>) -> Object {
+fn round_trip(value: Value<'_>) -> Object {
     let encoding = EncodingConfig { limits: &LIMITS, hasher: KeyHasher::new(7) };
     dump::restore(&dump::dump(value, Style::default()), encoding).unwrap()
 }
 
 /// Parses a snapshot's output, and asserts that no key occurs twice.
-fn told(pieces: &[u8]) -> Content {
+fn parse_snapshot(output: &[u8]) -> Content {
     let mut reader = Reader::new(LIMITS, KeyHasher::new(7), true);
     reader.push(b"REDIS0010");
-    reader.push(pieces);
+    reader.push(output);
     let mut content = Content::new();
     while let Some(item) = reader.item().unwrap() {
         let Item::Record(record) = item else { panic!("{item:?}") };
@@ -76,7 +76,7 @@ enum Change {
     Append(u16),
     /// Overwrites a range of one of a few keys.
     Patch(u16, usize, usize),
-    /// Puts an element into a collection of one of the types, or takes one out.
+    /// Adds an element to a collection (`true`) or removes one (`false`). The first field selects the collection and its type.
     Element(usize, u16, bool),
     Deadline(u16, Option<u64>),
     Remove(u16),
@@ -136,7 +136,7 @@ fn put<C: Collection>(store: &mut Store, key: &Key<'_>, mut fresh: C, mut change
 }
 
 /// Adds `member` to collection `number`, or removes it.
-fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u16, is_in: bool) {
+fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u16, is_insert: bool) {
     let name = format!("{{tag}}many:{number}").into_bytes();
     let (key, encoding, text) =
         (hasher.key(&name), EncodingConfig { limits: &LIMITS, hasher }, format!("member {member}"));
@@ -144,7 +144,7 @@ fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u
     match number % 5 {
         0 => put(store, &key, Set::new(), |set| {
             set.insert(b"stays", encoding);
-            if is_in {
+            if is_insert {
                 set.insert(text, encoding)
             } else {
                 set.remove(text)
@@ -153,7 +153,7 @@ fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u
         1 => put(store, &key, Hash::new(), |hash| {
             hash.set(b"stays", b"", encoding);
             let value = vec![b'v'; member as usize];
-            if is_in {
+            if is_insert {
                 hash.set(text, &value, encoding)
             } else {
                 hash.remove(text)
@@ -161,25 +161,25 @@ fn change_element(store: &mut Store, hasher: KeyHasher, number: usize, member: u
         }),
         2 => put(store, &key, Zset::default(), |zset| {
             zset.set(b"stays", 1.0, &LIMITS);
-            if is_in {
+            if is_insert {
                 zset.set(text, member.into(), &LIMITS)
             } else {
                 zset.remove(text)
             };
         }),
-        3 => put(store, &key, List::default(), |list| match is_in {
+        3 => put(store, &key, List::default(), |list| match is_insert {
             true => list.push(end, text, &ListLimits { fill: 3, large: 12, depth: 0 }),
             false if list.len() < 2 => list.push(end, text, &ListLimits { fill: 3, large: 12, depth: 0 }),
             false if member.is_multiple_of(2) => _ = list.pop(end, |_| ()),
             false => _ = list.set(member.into(), b"set", &ListLimits { fill: 3, large: 12, depth: 0 }),
         }),
-        _ => put(store, &key, Stream::default(), |stream| change_stream(stream, text, member, is_in)),
+        _ => put(store, &key, Stream::default(), |stream| change_stream(stream, text, member, is_insert)),
     }
 }
 
-fn change_stream(stream: &mut Stream, text: &[u8], member: u16, is_in: bool) {
+fn change_stream(stream: &mut Stream, text: &[u8], member: u16, is_insert: bool) {
     let id = Id { ms: 1, seq: stream.last_id.seq + 1 };
-    if is_in {
+    if is_insert {
         stream.push(id, &[b"f", text], NodeLimits { bytes: 100, entries: 3 });
         let name = vec![member as u8 % 3];
         let mut group = stream.groups.remove(&name).unwrap_or_else(|| Group::new(Id::ZERO, None));
@@ -201,7 +201,7 @@ fn apply(store: &mut Store, hasher: KeyHasher, db: Db, change: Change, out: &mut
         Change::Patch(key, at, length) => {
             _ = store.set_range(db, &hasher.key(&name(key)), at, &vec![at as u8; length], 50)
         }
-        Change::Element(number, member, is_in) => change_element(store, hasher, number, member, is_in),
+        Change::Element(number, member, is_insert) => change_element(store, hasher, number, member, is_insert),
         Change::Deadline(key, at) => _ = store.set_deadline(db, &hasher.key(&name(key)), at, 50),
         Change::Remove(key) => _ = store.remove(db, &hasher.key(&name(key)), 50),
         Change::Rename(from, to) => {
@@ -230,10 +230,10 @@ proptest! {
             apply(&mut store, hasher, Db(number as u32 % 2), change, &mut Vec::new());
         }
         for key in deadlines {
-            // Already expired when the changes run, so lazy or active expiry may delete it.
+            // This key has already expired when the changes run, so lazy or active expiry may delete it.
             store.set_string(Db(0), &hasher.key(&name(key)), b"dies", Deadline::At(20), 1);
         }
-        let beginning = content(&store);
+        let initial = content(&store);
         store.snapshot_begin(1, Style { compressed: true, ..Style::default() }, 1);
         let mut out = Vec::new();
         let mut complete = false;
@@ -247,7 +247,7 @@ proptest! {
             prop_assert_ne!(progress, Progress::Lost);
             complete = progress == Progress::Complete;
         }
-        prop_assert_eq!(told(&out), beginning);
+        prop_assert_eq!(parse_snapshot(&out), initial);
         prop_assert_eq!(store.snapshot_step(500, &mut out).progress, Progress::Lost);
         // Free every entry individually, including those that the snapshot retained.
         store.snapshot_begin(1, Style::default(), 1);
@@ -264,20 +264,20 @@ fn step_respects_budget_in_large_slot() {
     for number in 0..3000 {
         store.set_string(Db(0), &hasher.key(format!("{{tag}}{number}").as_bytes()), &[7; 30], Deadline::Clear, 1);
     }
-    let beginning = content(&store);
+    let initial = content(&store);
     store.snapshot_begin(1, Style::default(), 1);
     let (mut all, mut steps) = (Vec::new(), 0);
     loop {
-        let mut piece = Vec::new();
-        let Step { progress, .. } = store.snapshot_step(10_000, &mut piece);
-        assert!(piece.len() <= 10_000, "{}", piece.len());
-        all.append(&mut piece);
+        let mut chunk = Vec::new();
+        let Step { progress, .. } = store.snapshot_step(10_000, &mut chunk);
+        assert!(chunk.len() <= 10_000, "{}", chunk.len());
+        all.append(&mut chunk);
         if progress == Progress::Complete {
             break;
         }
         steps += 1;
     }
-    assert!(steps > 20 && told(&all) == beginning);
+    assert!(steps > 20 && parse_snapshot(&all) == initial);
 }
 
 #[test]
@@ -288,19 +288,19 @@ fn large_value_progresses_despite_backlog() {
     for number in 0..500 {
         store.set_string(Db(0), &hasher.key(&name(number)), &[7; 100], Deadline::Clear, 1);
     }
-    let beginning = content(&store);
+    let initial = content(&store);
     store.snapshot_begin(1, Style::default(), 1);
     let mut out = Vec::new();
     while !store.snapshot_step(1000, &mut out).is_open {}
     (0..500).for_each(|number| _ = store.remove(Db(0), &hasher.key(&name(number)), 1));
     let complete = (0..1000).any(|_| store.snapshot_step(1000, &mut out).progress == Progress::Complete);
-    assert!(complete && told(&out) == beginning);
+    assert!(complete && parse_snapshot(&out) == initial);
 }
 
 #[test]
 fn flushed_data_is_freed_on_completion_or_abort() {
     let (mut store, hasher) = store(2);
-    for gives_way in [false, true] {
+    for aborts in [false, true] {
         for number in 0..1000 {
             store.set_string(
                 Db(number % 2),
@@ -310,19 +310,19 @@ fn flushed_data_is_freed_on_completion_or_abort() {
                 1,
             );
         }
-        let beginning = content(&store);
+        let initial = content(&store);
         store.snapshot_begin(1, Style::default(), 1);
         store.flush(Some(Db(1)));
         store.flush(None);
         while store.reclaim(1) {}
         assert!(store.arena.live() > 1000 * 100);
         let mut out = Vec::new();
-        if gives_way {
+        if aborts {
             assert!(store.snapshot_give_way() && !store.snapshot_give_way());
             assert_eq!(store.snapshot_step(1000, &mut out).progress, Progress::Lost);
         } else {
             while store.snapshot_step(1000, &mut out).progress == Progress::More {}
-            assert!(told(&out) == beginning);
+            assert!(parse_snapshot(&out) == initial);
         }
         while store.reclaim(1) {}
         assert_eq!(store.arena.live(), 0);
@@ -360,7 +360,7 @@ fn small_changes_copy_no_large_value() {
     let keys = || names.iter().map(|name| hasher.key(name));
     keys().for_each(|key| _ = store.set_string(Db(0), &key, &[b'o'; 500_000], Deadline::Clear, 1));
     let address = |store: &mut Store, key| store.peek(Db(0), &key, 1).map(|it| store.string(it).unwrap().as_ptr());
-    let (beginning, mut out, mut round) = (content(&store), Vec::new(), 0);
+    let (initial, mut out, mut round) = (content(&store), Vec::new(), 0);
     store.snapshot_begin(1, Style::default(), 1);
     while store.snapshot_step(100_000, &mut out).progress == Progress::More {
         round += 1;
@@ -372,5 +372,5 @@ fn small_changes_copy_no_large_value() {
         }
         assert!(store.snapshot_bytes() < 50_000, "{}", store.snapshot_bytes());
     }
-    assert!(round >= 32 && told(&out) == beginning);
+    assert!(round >= 32 && parse_snapshot(&out) == initial);
 }

@@ -12,13 +12,13 @@ use crate::data::store::{Slab, Store};
 use crate::data::types::value::Object;
 
 /// Bytes of a large vector that are released in one step.
-const PIECE: usize = limits::FREED_AT_ONCE;
+const BYTES_PER_STEP: usize = limits::FREED_AT_ONCE;
 /// How many entries or objects are freed in one step.
-const ENTRIES: usize = 256;
+const ENTRIES_PER_STEP: usize = 256;
 /// How many chunks of an expiry index's handle list are freed in one step.
-const CHUNKS: usize = 64;
+const CHUNKS_PER_STEP: usize = 64;
 /// How many empty tables are skipped in one step.
-const TABLES: usize = 4096;
+const TABLES_PER_STEP: usize = 4096;
 
 /// The data that is waiting to be freed.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub struct LazyFree {
     objects: Vec<Object>,
     /// Frozen values released by snapshots.
     frozen: Vec<Frozen>,
-    /// How many of the large objects were freed so far.
+    /// The number of large objects freed since the statistics were last reset.
     freed: u64,
     /// Tables whose entries are still in the arena.
     flushed: Vec<FlushedTables>,
@@ -36,7 +36,7 @@ pub struct LazyFree {
     long_keys: Vec<Slab<Box<[u8]>>>,
     /// The expiry indexes of flushed databases.
     lists: Vec<Chunks<u32>>,
-    /// Tables that have nothing in the arena any more.
+    /// Tables that no longer own arena memory. Only the vectors remain to be freed.
     tables: Vec<Vec<SlotTable>>,
 }
 
@@ -47,13 +47,13 @@ pub struct FlushedTables {
     table: usize,
     line: usize,
     /// The database whose expiry index still lists these entries.
-    listed: Option<Db>,
+    indexed_in: Option<Db>,
 }
 
 impl FlushedTables {
-    /// Wraps `tables` for freeing. `listed` is the database whose expiry index still lists their entries.
-    pub fn new(tables: Vec<SlotTable>, listed: Option<Db>) -> FlushedTables {
-        FlushedTables { tables, table: 0, line: 0, listed }
+    /// Wraps `tables` for freeing. `indexed_in` is the database whose expiry index still lists their entries.
+    pub fn new(tables: Vec<SlotTable>, indexed_in: Option<Db>) -> FlushedTables {
+        FlushedTables { tables, table: 0, line: 0, indexed_in }
     }
 
     /// Returns the tables. Valid only before freeing starts.
@@ -63,24 +63,25 @@ impl FlushedTables {
 
     /// Records that the expiry index of `db` was dropped.
     pub fn unlist(&mut self, db: Db) {
-        self.listed.take_if(|listed| *listed == db);
+        self.indexed_in.take_if(|indexed_in| *indexed_in == db);
     }
 
     /// Records that two databases were swapped.
     pub fn swap(&mut self, a: Db, b: Db) {
-        self.listed = self.listed.map(|listed| match listed {
-            listed if listed == a => b,
-            listed if listed == b => a,
-            listed => listed,
+        self.indexed_in = self.indexed_in.map(|db| match db {
+            db if db == a => b,
+            db if db == b => a,
+            db => db,
         });
     }
 }
 
 impl LazyFree {
-    /// Frees an object, later if it is large.
+    /// Frees an object immediately, or queues it if it is slow to free.
     pub fn free_later(&mut self, object: Object) {
-        // A string that would take one step is freed now, so that the next value reuses its memory instead of new pages.
-        let is_one_step = matches!(object, Object::String(_)) && object.heap_bytes() <= 2 * PIECE;
+        // A string that can be freed in one step is freed immediately, so that the next value reuses its memory instead of
+        // needing new pages.
+        let is_one_step = matches!(object, Object::String(_)) && object.heap_bytes() <= 2 * BYTES_PER_STEP;
         if object.is_slow_to_free() && !is_one_step {
             self.objects.push(object);
         }
@@ -108,7 +109,7 @@ impl LazyFree {
     /// Takes over the pending work of `other`.
     pub fn inherit(&mut self, other: &mut LazyFree) {
         let LazyFree { objects, frozen, freed, flushed, slabs, long_keys, lists, tables } = other;
-        debug_assert!(flushed.is_empty(), "entries stay with their arena");
+        debug_assert!(flushed.is_empty(), "flushed entries cannot move to another arena");
         self.objects.append(objects);
         self.frozen.append(frozen);
         self.freed += std::mem::take(freed);
@@ -155,26 +156,26 @@ impl LazyFree {
     /// Frees some memory outside the arena. Returns false if there was nothing to free.
     fn step(&mut self) -> bool {
         if let Some(object) = self.objects.last_mut() {
-            if !object.free_some(ENTRIES) {
+            if !object.free_some(ENTRIES_PER_STEP) {
                 self.objects.pop();
                 self.freed += 1;
             }
             return true;
         }
         if let Some(frozen) = self.frozen.last_mut() {
-            if !frozen.release(ENTRIES) {
+            if !frozen.release(ENTRIES_PER_STEP) {
                 self.frozen.pop();
             }
             return true;
         }
         if let Some(list) = self.lists.last_mut() {
-            if (0..CHUNKS).any(|_| !list.pop_chunk()) {
+            if (0..CHUNKS_PER_STEP).any(|_| !list.pop_chunk()) {
                 self.lists.pop();
             }
             return true;
         }
         if let Some(slab) = self.slabs.last_mut() {
-            for _ in 0..ENTRIES {
+            for _ in 0..ENTRIES_PER_STEP {
                 match slab.pop() {
                     Some(Some(object)) if object.is_slow_to_free() => {
                         self.objects.push(object);
@@ -190,7 +191,7 @@ impl LazyFree {
             return true;
         }
         if let Some(slab) = self.long_keys.last_mut() {
-            (0..ENTRIES).for_each(|_| drop(slab.pop()));
+            (0..ENTRIES_PER_STEP).for_each(|_| drop(slab.pop()));
             if slab.is_empty() {
                 self.long_keys.pop();
             }
@@ -217,7 +218,8 @@ impl Store {
         has_more
     }
 
-    /// Returns the number of pending items (large values and flushed data), and of large values freed since the last reset.
+    /// Returns two counts: the items waiting to be freed (large values and flushed data), and the large values freed since the
+    /// last reset.
     pub fn freed_later(&self) -> (usize, u64) {
         let LazyFree { objects, slabs, flushed, freed, .. } = &self.lazy_free;
         (objects.len() + flushed.len() + slabs.iter().map(ObjectTable::places).sum::<usize>(), *freed)
@@ -232,9 +234,9 @@ impl Store {
     fn free_flushed_entries(&mut self) -> bool {
         let Some(mut flushed) = self.lazy_free.flushed.pop() else { return false };
         let mut entries = 0;
-        for _ in 0..TABLES {
+        for _ in 0..TABLES_PER_STEP {
             let Some(table) = flushed.tables.get(flushed.table).copied() else { break };
-            while flushed.line < table.lines() && entries < ENTRIES {
+            while flushed.line < table.lines() && entries < ENTRIES_PER_STEP {
                 let mut line = [0; crate::data::store::table::PLACES];
                 let mut count = 0;
                 for (_, handle) in table.in_line(self.arena.memory(), flushed.line) {
@@ -242,7 +244,7 @@ impl Store {
                     line[count] = handle;
                     count += 1;
                 }
-                line[..count].iter().for_each(|&handle| self.discard(flushed.listed, handle));
+                line[..count].iter().for_each(|&handle| self.discard(flushed.indexed_in, handle));
                 entries += count;
                 flushed.line += 1;
             }
@@ -298,13 +300,13 @@ mod tests {
             let live = store.arena.live();
             let more = store.reclaim(1);
             // Each freed entry releases at most 2048 bytes, plus at most one table line of 64 bytes.
-            assert!(live - store.arena.live() <= (ENTRIES + 10) * (2048 + 64));
+            assert!(live - store.arena.live() <= (ENTRIES_PER_STEP + 10) * (2048 + 64));
             steps += 1;
             if !more {
                 break;
             }
         }
-        assert!(steps > count / ENTRIES && store.arena.live() < before * 6 / 10);
+        assert!(steps > count / ENTRIES_PER_STEP && store.arena.live() < before * 6 / 10);
         for number in 0..count {
             assert!(store.peek(Db(1), &hasher.key(format!("{number}").as_bytes()), 1).is_some());
         }
@@ -327,22 +329,25 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_shrinks_by_pieces() {
+    fn large_string_is_freed_incrementally() {
         let mut lazy_free = LazyFree::default();
-        lazy_free.free_later(Object::string(vec![1; 5 * PIECE]));
+        lazy_free.free_later(Object::string(vec![1; 5 * BYTES_PER_STEP]));
         for left in (1..5).rev() {
             assert!(lazy_free.step());
-            assert_eq!(lazy_free.objects.first().map(|object| object.heap_bytes() / PIECE), (left > 1).then_some(left));
+            assert_eq!(
+                lazy_free.objects.first().map(|object| object.heap_bytes() / BYTES_PER_STEP),
+                (left > 1).then_some(left)
+            );
         }
         assert!(!lazy_free.step());
-        lazy_free.free_later(Object::string(vec![1; PIECE]));
-        assert!(!lazy_free.step(), "this one is freed at once");
+        lazy_free.free_later(Object::string(vec![1; BYTES_PER_STEP]));
+        assert!(!lazy_free.step(), "a one-step string is freed immediately");
     }
 
     #[test]
     fn collections_are_freed_in_bounded_steps() {
         /// An upper bound of the bytes per element, including overhead.
-        const EACH: usize = 256;
+        const MAX_ELEMENT_BYTES: usize = 256;
         let limits = EncodingLimits::default();
         let encoding = EncodingConfig { limits: &limits, hasher: KeyHasher::new(1) };
         let (mut list, mut zset) = (List::default(), Zset::default());
@@ -369,7 +374,7 @@ mod tests {
             while let Some(before) = lazy_free.objects.first().map(Object::heap_bytes) {
                 assert!(lazy_free.step());
                 let after = lazy_free.objects.first().map_or(0, Object::heap_bytes);
-                assert!(before - after <= ENTRIES * EACH + PIECE, "{before} {after}");
+                assert!(before - after <= ENTRIES_PER_STEP * MAX_ELEMENT_BYTES + BYTES_PER_STEP, "{before} {after}");
             }
         }
     }

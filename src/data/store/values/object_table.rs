@@ -1,5 +1,6 @@
-//! Storage for collections and for strings that are too large for a cell. An entry records its value's type, so each type has its
-//! own slab with elements of exactly its size. This minimizes the overhead of millions of small collections.
+//! Storage for collections and for strings that are too large for a cell. Each value type has its own slab, whose elements are
+//! exactly the size of that type. The elements need no type tag, because the key's entry records the type. This minimizes the
+//! overhead of millions of small collections.
 
 use crate::base::heap::{Defrag, Relocator};
 use crate::data::store::cells::slab::Slab;
@@ -10,12 +11,13 @@ use std::sync::Arc;
 
 const OCCUPIED: &str = "an entry refers to an occupied slab index";
 
-/// The location of the value of an entry with [`OUTSIDE`](crate::data::store::entry::OUTSIDE).
+/// The location of a value in the object table. Only entries with the [`OUTSIDE`](crate::data::store::entry::OUTSIDE) flag store
+/// their value there.
 #[derive(Clone, Copy)]
 pub struct At {
-    /// Its kind.
+    /// The value's type.
     pub kind: Kind,
-    /// Its index in the slab for that kind.
+    /// The value's index in the slab for that type.
     pub number: u32,
 }
 
@@ -30,7 +32,7 @@ macro_rules! define_table {
         #[derive(Default)]
         pub struct ObjectTable {
             $(pub(super) $slab: Slab<<$type as ValueType>::Stored>,)*
-            /// The field names that its hashes share.
+            /// The field names that are shared between this table's hashes.
             pub(crate) schemas: Schemas,
         }
 
@@ -68,7 +70,7 @@ macro_rules! define_table {
                 )*}
             }
 
-            /// Relocates a part of a value, and returns whether there is a next one.
+            /// Defragments part number `part` of a value. Returns whether more parts follow.
             pub fn defrag(&mut self, at: At, part: usize, relocator: &mut Relocator) -> bool {
                 match at.kind { $(Kind::$kind => self.$slab.get_mut(at.number).defrag(part, relocator),)* }
             }
@@ -98,7 +100,8 @@ macro_rules! define_table {
                 self.schemas.heap_bytes() $(+ self.$slab.overhead())*
             }
 
-            /// Removes the last entry of any non-empty slab; the inner `None` is a vacant one. Only for tearing down the table.
+            /// Removes the last entry of a non-empty slab. Returns `Some(None)` if that entry was vacant, and `None` if all slabs
+            /// are empty. Use it only to tear down the table.
             pub fn pop(&mut self) -> Option<Option<Object>> {
                 None$(.or_else(|| self.$slab.pop().map(|entry| entry.into_owned().map(Object::$kind))))*
             }

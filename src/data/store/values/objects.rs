@@ -8,9 +8,9 @@ use crate::data::store::{Handle, Store};
 use crate::data::types::value::definition::{Owned, SlabEntry, ValueType};
 use crate::data::types::value::{Kind, Object, Value, with_value_types};
 
-/// A value type that is edited in place: any but strings.
+/// A value type that can be edited in place with `Store::edit`. Every type except strings implements it.
 pub trait Collection: ValueType + Sized {
-    /// Its type.
+    /// The kind that identifies this type.
     const KIND: Kind;
     /// Returns `value` if it is of this type.
     fn of(value: Value<'_>) -> Option<&Self>;
@@ -18,7 +18,7 @@ pub trait Collection: ValueType + Sized {
     fn of_mut(outside: &mut ObjectTable, at: At) -> Option<&mut Self>;
     /// Converts the collection into a storable object.
     fn into_object(self) -> Object;
-    /// Returns the bytes that it has on the heap.
+    /// Returns the heap usage in bytes.
     fn heap_bytes(&self) -> usize;
 }
 
@@ -49,7 +49,7 @@ macro_rules! define_collections {
 }
 with_value_types!(define_collections);
 
-/// The key holds another type.
+/// The error for a key that holds a different type than the one requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherType;
 
@@ -74,7 +74,7 @@ impl Store {
         Ok(Some(result))
     }
 
-    /// Edits a collection without counting that as an access.
+    /// Edits a collection without updating its access clock.
     #[inline(always)]
     pub(in crate::data::store) fn edit_entry<C: Collection, R>(
         &mut self,

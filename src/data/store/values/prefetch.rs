@@ -12,16 +12,16 @@ use crate::data::types::{dict, zset};
 use arrayvec::ArrayVec;
 
 /// The maximum number of values per batch.
-const MOST: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// Cache lines prefetched per listpack.
-const LINES: usize = 4;
+const LISTPACK_LINES: usize = 4;
 
 impl Store {
-    /// Prefetches the hashes, sets and sorted sets at these keys, and the given members. The keys' entries should already be in
-    /// the CPU cache.
+    /// For each (key, member) pair in `wanted`, prefetches the key's hash, set or sorted set, and the member if one is given. The
+    /// keys' entries should already be in the CPU cache.
     pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
-        let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); MOST], 0);
-        for (key, member) in wanted.take(MOST) {
+        let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); BATCH_SIZE], 0);
+        for (key, member) in wanted.take(BATCH_SIZE) {
             let Some(at) = self.locate(db, key).and_then(|(_, handle)| self.outside(self.handle(handle))) else {
                 continue;
             };
@@ -34,7 +34,7 @@ impl Store {
             (found[count], count) = ((at, member), count + 1);
         }
         let probes = found[..count].iter().filter_map(|(at, member)| Probe::begin(self.objects.value(*at), *member));
-        let probes: ArrayVec<Probe<'_>, MOST> = probes.collect();
+        let probes: ArrayVec<Probe<'_>, BATCH_SIZE> = probes.collect();
         probes.iter().for_each(|probe| probe.step(false));
         probes.iter().for_each(|probe| probe.step(true));
     }
@@ -48,7 +48,7 @@ enum Probe<'v> {
 }
 
 impl<'v> Probe<'v> {
-    /// Runs the first stage, which is the only one for a listpack.
+    /// Runs the first stage. Returns `None` if no further stage is needed, as for a listpack.
     #[inline(always)]
     fn begin(value: Value<'v>, member: Option<&[u8]>) -> Option<Probe<'v>> {
         let listpack = match value {
@@ -65,7 +65,7 @@ impl<'v> Probe<'v> {
             },
             _ => return None,
         };
-        prefetch_lines(listpack.room(), LINES);
+        prefetch_lines(listpack.room(), LISTPACK_LINES);
         None
     }
 

@@ -1,4 +1,4 @@
-//! Partial updates of strings, and the encoding that is reported for them.
+//! Partial updates of strings, and the encoding that OBJECT ENCODING reports for strings.
 
 use crate::base::heap::touched;
 use crate::base::ids::Db;
@@ -14,9 +14,10 @@ use std::slice;
 use std::sync::Arc;
 
 /// The longest string Redis embeds in its object. Source: `OBJ_ENCODING_EMBSTR_SIZE_LIMIT`.
-const EMBEDDED: usize = 44;
-/// Strings grow by doubling up to this, then by this much. Source: `SDS_MAX_PREALLOC`.
-const LARGEST_RESERVE: usize = 1 << 20;
+const MAX_EMBSTR_LEN: usize = 44;
+/// The maximum spare capacity of a growing string, in bytes. A shorter string reserves twice its length. Source:
+/// `SDS_MAX_PREALLOC`.
+const MAX_PREALLOC: usize = 1 << 20;
 
 impl Store {
     /// Appends `tail` to the string at `key`, creating it if needed. Returns the new length. The caller must check the type and
@@ -45,17 +46,17 @@ impl Store {
         })
     }
 
-    /// Runs `edit` on the string at `key`, after creating it or padding it with zeros to at least `least` bytes. Keeps the TTL
+    /// Runs `edit` on the string at `key`, after creating it or padding it with zeros to at least `min_len` bytes. Keeps the TTL
     /// and sets the encoding to "raw". The caller must check the type.
     pub fn edit_string<R>(
         &mut self,
         db: Db,
         key: &Key<'_>,
-        least: usize,
+        min_len: usize,
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> R,
     ) -> R {
-        self.edit_string_if(db, key, least, now, |bytes| (edit(bytes), true))
+        self.edit_string_if(db, key, min_len, now, |bytes| (edit(bytes), true))
     }
 
     /// Like `edit_string`, but `edit` also returns whether it changed anything. It must return true if the string grew.
@@ -63,14 +64,15 @@ impl Store {
         &mut self,
         db: Db,
         key: &Key<'_>,
-        least: usize,
+        min_len: usize,
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
-        self.change_string(db, key, least, Extent::Part, now, edit)
+        self.change_string(db, key, min_len, Extent::Part, now, edit)
     }
 
-    /// Like [`edit_string_if`](Self::edit_string_if), for an edit that stays within `ranges`. A snapshot then copies only those.
+    /// Like [`edit_string_if`](Self::edit_string_if), for an edit that stays within `ranges`. A running snapshot can then
+    /// preserve just those ranges instead of the whole string.
     pub fn edit_ranges<R>(
         &mut self,
         db: Db,
@@ -88,41 +90,43 @@ impl Store {
         &mut self,
         db: Db,
         key: &Key<'_>,
-        least: usize,
+        min_len: usize,
         extent: Extent<'_>,
         now: u64,
         edit: impl FnOnce(&mut [u8]) -> (R, bool),
     ) -> R {
         let Some((place, cell)) = self.locate_string(db, key, now) else {
-            let mut bytes = vec![0; least];
+            let mut bytes = vec![0; min_len];
             let (result, _) = edit(&mut bytes);
             let content =
-                if fits(key.bytes, least) { Content::Bytes(&bytes) } else { Content::Object(Object::string(bytes)) };
+                if fits(key.bytes, min_len) { Content::Bytes(&bytes) } else { Content::Object(Object::string(bytes)) };
             self.store(db, key, self.locate(db, key), content, RAW, Deadline::Keep, now);
             return result;
         };
         self.before_edit(db, key, cell, extent);
-        let cell = self.make_editable(db, key, (place, cell), least, now);
-        let (result, is_changed) = self.edit_stored(self.handle(cell), least, edit);
+        let cell = self.make_editable(db, key, (place, cell), min_len, now);
+        let (result, is_changed) = self.edit_stored(self.handle(cell), min_len, edit);
         self.after_edit(db, key, cell, is_changed, false);
         result
     }
 
-    /// Marks a string as raw and used. An inline one grows to `least` bytes, or moves to the heap. Returns the entry's new cell.
+    /// Prepares a string for an edit: sets its encoding to "raw" and updates its access clock. An inline string is padded to
+    /// `min_len` bytes, or moved to the heap if that length does not fit in a cell. Returns the entry's cell, which may have
+    /// changed.
     #[inline]
-    fn make_editable(&mut self, db: Db, key: &Key<'_>, (place, cell): (Place, u32), least: usize, now: u64) -> u32 {
+    fn make_editable(&mut self, db: Db, key: &Key<'_>, (place, cell): (Place, u32), min_len: usize, now: u64) -> u32 {
         let old = Header::read(self.arena.memory(), cell);
         let new = old.with(RAW, true).with_clock(self.clock.used(old.clock(), now, &mut self.random));
         if old.has(OUTSIDE) {
             new.write(self.arena.memory_mut(), cell);
             cell
-        } else if fits(key.bytes, least) {
-            let new = new.with_value_len(least.max(old.value_len()));
+        } else if fits(key.bytes, min_len) {
+            let new = new.with_value_len(min_len.max(old.value_len()));
             let cell = self.reshape(db, place, cell, old, new);
             entry::value_part_mut(self.arena.memory_mut(), cell, new)[old.value_len()..].fill(0);
             cell
         } else {
-            let mut bytes = Vec::with_capacity(least);
+            let mut bytes = Vec::with_capacity(min_len);
             bytes.extend_from_slice(entry::value_part(self.arena.memory(), cell, old));
             let new = new.with(OUTSIDE, true).with_value_len(entry::NUMBER);
             let cell = self.reshape(db, place, cell, old, new);
@@ -131,7 +135,7 @@ impl Store {
         }
     }
 
-    fn edit_stored<R>(&mut self, handle: Handle, least: usize, edit: impl FnOnce(&mut [u8]) -> R) -> R {
+    fn edit_stored<R>(&mut self, handle: Handle, min_len: usize, edit: impl FnOnce(&mut [u8]) -> R) -> R {
         let header = self.header(handle);
         if !header.has(OUTSIDE) {
             return edit(entry::value_part_mut(self.arena.memory_mut(), handle.0, header));
@@ -140,11 +144,11 @@ impl Store {
         // Measure the capacity first: if a snapshot shares the string, `make_mut` replaces it with a copy without spare capacity.
         let before = touched(self.objects.string(number).capacity());
         let bytes = Arc::make_mut(self.objects.string_mut(number));
-        if bytes.len() < least {
-            if least > bytes.capacity() {
-                bytes.reserve_exact(least - bytes.len() + least.min(LARGEST_RESERVE));
+        if bytes.len() < min_len {
+            if min_len > bytes.capacity() {
+                bytes.reserve_exact(min_len - bytes.len() + min_len.min(MAX_PREALLOC));
             }
-            bytes.resize(least, 0);
+            bytes.resize(min_len, 0);
         }
         self.used.heap = self.used.heap - before + touched(bytes.capacity());
         edit(bytes)
@@ -167,7 +171,7 @@ impl Store {
             Value::Bytes(bytes) => bytes,
             collection => return collection.encoding(),
         };
-        if self.header(handle).has(RAW) || value.len() > EMBEDDED {
+        if self.header(handle).has(RAW) || value.len() > MAX_EMBSTR_LEN {
             "raw"
         } else if is_integer(value) {
             "int"
@@ -194,7 +198,7 @@ mod tests {
     use crate::data::store::model_tests::store;
 
     #[test]
-    fn encodings_are_those_redis_would_choose() {
+    fn encodings_match_redis() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
         for (value, encoding) in [

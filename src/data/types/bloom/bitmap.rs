@@ -1,4 +1,5 @@
-//! A bitmap of fixed length. A large one is a two-level tree of copy-on-write pieces, each allocated by its first write.
+//! A bitmap of fixed length. A large bitmap is divided into *pieces* of about 8 KiB, which are the leaves of a two-level tree.
+//! Pieces are copy-on-write, and each is allocated when it is first written.
 
 use crate::base::heap::{Defrag, Relocator, rounded, rounded_arc};
 use crate::base::prefetch::prefetch;
@@ -7,18 +8,18 @@ use std::sync::Arc;
 
 /// Bytes per piece. With its reference counts, a piece fills a size class of the allocator.
 pub const PIECE: usize = 8192 - 16;
-/// Pieces per branch, which also fills a size class.
+/// Pieces per branch of the tree, chosen so that a branch fills a size class of the allocator.
 const BRANCH: usize = 255;
 
 static ZEROS: [u8; PIECE] = [0; PIECE];
 
-/// In both, `None` stands for zeros.
+/// A `Piece` or `Branch` that is `None` is not allocated yet, and reads as zeros.
 type Piece = Option<Arc<[u8]>>;
 type Branch = Option<Arc<[Piece]>>;
 
 #[derive(Clone, Debug)]
 pub enum Bitmap {
-    /// At most one piece.
+    /// A bitmap of at most `PIECE` bytes.
     Small(Box<[u8]>),
     Large(Box<Tree>),
 }
@@ -66,7 +67,8 @@ impl Bitmap {
         }
     }
 
-    /// Returns the heap usage once every piece is allocated, so that `maxmemory` covers a filter from its creation.
+    /// Returns the heap usage that the bitmap will have once every piece is allocated. A filter's full size thus counts toward
+    /// `maxmemory` as soon as it is created.
     pub fn heap_bytes(&self) -> usize {
         let Bitmap::Large(tree) = self else { return rounded(self.bytes()) };
         let split =
@@ -75,7 +77,7 @@ impl Bitmap {
         root + split(self.pieces() * size_of::<Piece>(), BRANCH * size_of::<Piece>()) + split(tree.bytes, PIECE)
     }
 
-    /// Returns whether all bits are set. A probe is the offset of a byte and the mask of a bit.
+    /// Returns whether all the bits in `probes` are set. Each probe is a byte offset and a one-bit mask.
     #[inline]
     pub fn has_all(&self, mut probes: impl Iterator<Item = (usize, u8)>) -> bool {
         match self {
@@ -84,7 +86,7 @@ impl Bitmap {
         }
     }
 
-    /// Sets all bits, and returns whether any was clear.
+    /// Sets all the bits in `probes`, and returns whether any of them was clear.
     #[inline]
     pub fn set_all(&mut self, probes: impl Iterator<Item = (usize, u8)> + Clone) -> bool {
         let mut is_changed = false;
@@ -96,7 +98,7 @@ impl Bitmap {
                 }
             }
             Bitmap::Large(tree) => {
-                // The atomic operations of copy-on-write would otherwise serialize the cache misses.
+                // Prefetch first, because the atomic operations in `Arc::make_mut` would keep the cache misses from overlapping.
                 probes.clone().for_each(|(at, _)| prefetch(tree.byte(at)));
                 for (at, mask) in probes {
                     if *tree.byte(at) & mask == 0 {
@@ -176,7 +178,7 @@ impl PartialEq for Bitmap {
 }
 
 impl Defrag for Bitmap {
-    /// A part is one piece.
+    /// Defragments piece number `part`. Returns whether more pieces follow.
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
         match self {
             Bitmap::Small(bytes) => relocator.slice(bytes),

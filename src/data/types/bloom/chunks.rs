@@ -1,6 +1,6 @@
 //! The format of BF.SCANDUMP and BF.LOADCHUNK: a little-endian header, then chunks of the concatenated bitmaps.
 //!
-//! The cursor of the header is 1. That of a chunk is 1 plus the offset of its end.
+//! The header's cursor is 1. A chunk's cursor is 1 plus the offset at which the chunk ends.
 
 use super::bitmap::{Bitmap, PIECE};
 use super::layer::Shape;
@@ -10,7 +10,7 @@ use super::{Bloom, Refusal};
 const MAX_CHUNK: usize = 16 << 20;
 
 impl Bloom {
-    /// Returns everything but the bitmaps.
+    /// Returns the BF.SCANDUMP header, which encodes everything except the bitmaps.
     pub fn header(&self) -> Vec<u8> {
         let Shape { options, expansion, .. } = self.layers[0].shape;
         let mut out = self.items().to_le_bytes().to_vec();
@@ -26,7 +26,7 @@ impl Bloom {
         out
     }
 
-    /// Creates a filter with zeroed bitmaps of at most `limit` bytes.
+    /// Creates a filter with zeroed bitmaps from a BF.SCANDUMP header. The bitmaps may total at most `limit` bytes.
     pub fn from_header(mut header: &[u8], limit: u64) -> Result<Bloom, Refusal> {
         let input = &mut header;
         let (total, count): (u64, u32) = (field(input, 8)?, field(input, 4)?);
@@ -51,14 +51,14 @@ impl Bloom {
         if count > 0 && input.is_empty() && bloom.items() == total { Ok(bloom) } else { Err(Refusal::Invalid) }
     }
 
-    /// Returns the parts of the chunk that follows `cursor`. There are none after the last chunk.
+    /// Returns the chunk that follows `cursor`, as slices to be concatenated. The result is empty after the last chunk.
     pub fn chunk_after(&self, cursor: usize) -> Vec<&[u8]> {
         let Some((index, at)) = self.locate_cursor(cursor) else { return Vec::new() };
         let bitmap = &self.layers[index].bitmap;
         bitmap.read(at..bitmap.bytes().min(at + MAX_CHUNK)).collect()
     }
 
-    /// Overwrites the bytes that end at `cursor`.
+    /// Writes the chunk `data` into the bitmaps. `cursor` is the chunk's cursor, which marks its end.
     pub fn load_chunk(&mut self, cursor: usize, data: &[u8]) -> Result<(), Refusal> {
         if cursor < data.len().max(1) {
             return Err(Refusal::Invalid);
@@ -76,7 +76,8 @@ impl Bloom {
         self.locate(cursor.checked_sub(1)?, Bitmap::bytes)
     }
 
-    /// Visits the cursor and data of a piece, unless it is all zeros. The header precedes piece 0. Returns false past the end.
+    /// Calls `visit` with the cursor and data of bitmap piece `number`, unless the piece is all zeros. For piece 0, it first
+    /// visits the header. Returns false if `number` is past the last piece.
     pub(crate) fn visit_piece(&self, number: usize, mut visit: impl FnMut(usize, &[u8])) -> bool {
         if number == 0 {
             visit(1, &self.header());

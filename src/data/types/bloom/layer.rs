@@ -4,17 +4,17 @@ use super::bitmap::Bitmap;
 use crate::data::types::hyperloglog::murmur64a;
 use std::f64::consts::LN_2;
 
-/// ln(2)² to 15 digits. The exact value gives other dumps than Redis's.
+/// ln(2)² to 15 digits. With the exact value, dumps would differ from Redis's.
 const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
-/// The smallest positive error rate needs 1,075 hashes.
+/// The maximum number of hash functions in a valid layer. Even the smallest positive error rate needs only 1,075.
 const MAX_HASHES: u16 = 2048;
 
-/// The option bits of the serialized forms. Without `UNROUNDED`, sizes are powers of two.
+/// The option bits in RDB and BF.SCANDUMP data. Without `UNROUNDED`, bitmap sizes are rounded up to powers of two.
 const UNROUNDED: u8 = 1;
 const HASH_64: u8 = 4;
 const NON_SCALING: u8 = 8;
 
-/// The two hashes from which all probes of an item derive.
+/// The two hashes from which all of an item's bit positions (*probes*) are computed.
 #[derive(Clone, Copy)]
 pub struct Hashes(u64, u64);
 
@@ -26,7 +26,8 @@ impl Hashes {
     }
 }
 
-/// The parameters of a layer. The last two are those of the whole filter, and fit into what would be padding.
+/// The parameters of a layer. `options` and `expansion` apply to the whole filter, but are stored here because they fit into
+/// space that would otherwise be padding.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Shape {
     pub(super) capacity: u64,
@@ -40,18 +41,19 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Returns the shape of a first layer, and its bits.
+    /// Returns the shape of a filter's first layer, and the layer's size in bits.
     pub fn first(capacity: u64, error: f64, expansion: u32, scales: bool) -> (Shape, u64) {
         let (error, option) = if scales { (error / 2.0, 0) } else { (error, NON_SCALING) };
         Shape { options: UNROUNDED | HASH_64 | option, expansion, ..Shape::default() }.sized(capacity, error)
     }
 
-    /// Returns the shape of the following layer, and its bits.
+    /// Returns the shape of the next layer, and that layer's size in bits.
     pub fn grown(self) -> (Shape, u64) {
         self.sized(self.capacity.saturating_mul(self.expansion.into()), self.error / 2.0)
     }
 
-    /// Extreme arguments saturate, and the result is then invalid or too large.
+    /// Returns the shape and the size in bits of a layer with this capacity and error rate. The arithmetic saturates on extreme
+    /// arguments, and `Bloom::push` then rejects the layer as invalid or too large.
     fn sized(self, mut capacity: u64, error: f64) -> (Shape, u64) {
         let bits_per_item = -error.ln() / LN_2_SQUARED;
         let needed = capacity as f64 * bits_per_item;
@@ -90,7 +92,7 @@ pub struct Layer {
     pub(super) shape: Shape,
     pub(super) bitmap: Bitmap,
     pub(super) items: u64,
-    /// The heap usage of this bitmap and all earlier ones.
+    /// The total heap usage of the bitmaps of this layer and all earlier layers.
     pub(super) heap_total: usize,
 }
 
@@ -107,7 +109,7 @@ impl Layer {
         self.bitmap.has_all(self.probes(hashes))
     }
 
-    /// Returns whether the item is new. The layer must not be full.
+    /// Adds an item, and returns whether it is new. The layer must not be full.
     #[inline]
     pub fn insert(&mut self, hashes: Hashes) -> bool {
         let probes = self.probes(hashes);
@@ -119,7 +121,8 @@ impl Layer {
     #[inline]
     fn probes(&self, Hashes(first, step): Hashes) -> impl Iterator<Item = (usize, u8)> + Clone + use<> {
         let bits: u64 = if self.shape.log_bits == 0 { self.bits() } else { 1 << self.shape.log_bits };
-        // Barrett reduction needs one division for all probes. Its quotient is too small by at most 1.
+        // Compute `hash % bits` by Barrett reduction, so that all probes share one division. The estimated quotient may be too
+        // small by 1, which the `min` below corrects.
         let reciprocal = u128::from(u64::MAX / bits);
         (0..u64::from(self.shape.hashes)).map(move |index| {
             let hash = first.wrapping_add(index.wrapping_mul(step));

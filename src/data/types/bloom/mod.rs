@@ -1,7 +1,7 @@
-//! Scalable Bloom filters that are bit-compatible with those of Redis 8.
+//! Scalable Bloom filters, bit-compatible with Redis 8.
 //!
-//! A filter is a list of layers, which Redis calls sub-filters. Items go into the last one. When that is full, a layer with half
-//! the error rate is appended. Source: Almeida et al., "Scalable Bloom Filters", 2007.
+//! A filter is a list of layers, which Redis calls sub-filters. Items are added to the last layer. When it is full, a layer with
+//! half the error rate is appended. Source: Almeida et al., "Scalable Bloom Filters", 2007.
 
 mod bitmap;
 mod chunks;
@@ -14,9 +14,10 @@ use crate::base::heap::{Defrag, Relocator, rounded};
 use bitmap::Bitmap;
 use layer::{Hashes, Layer, Shape};
 
-/// The most bitmap bytes of a filter, whatever the node's memory.
+/// The maximum total size of a filter's bitmaps in bytes, regardless of the node's memory.
 const MAX_BYTES: u64 = 1 << 40;
-/// Growth cannot reach this, because the error rate underflows after 1,074 halvings.
+/// The maximum number of layers. Normal growth cannot reach it, because each layer halves the error rate, which underflows after
+/// 1,074 halvings.
 const MAX_LAYERS: usize = 2048;
 
 /// The reason that a filter is not created or changed.
@@ -125,18 +126,19 @@ impl Bloom {
         self.layers.iter().map(Layer::describe).collect()
     }
 
-    /// Returns the heap usage in bytes, including pieces that are not allocated yet. O(1).
+    /// Returns the heap usage in bytes, including the parts of the bitmaps that are not allocated yet. O(1).
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         rounded(size_of_val::<[Layer]>(&self.layers)) + self.layers.last().map_or(0, |last| last.heap_total)
     }
 
-    /// Frees about `budget` pieces of a discarded filter. Returns false once the rest is cheap to drop.
+    /// Frees about `budget` bitmap pieces (8 KiB each) of a discarded filter. Returns false once the rest is cheap to drop.
     pub(crate) fn release(&mut self, budget: usize) -> bool {
         self.layers.iter_mut().any(|layer| layer.bitmap.release(budget))
     }
 
-    /// Converts a position in the whole filter to the index of a layer and a position in it. `length` determines the unit.
+    /// Converts a position in the concatenated bitmaps to a layer index and a position within that layer. `length` returns the
+    /// size of a bitmap in the same unit as `position`: bytes or pieces.
     fn locate(&self, mut position: usize, length: impl Fn(&Bitmap) -> usize) -> Option<(usize, usize)> {
         for (index, layer) in self.layers.iter().enumerate() {
             match position.checked_sub(length(&layer.bitmap)) {

@@ -1,4 +1,4 @@
-//! The RDB format of Bloom filters. It is written and read in pieces.
+//! The RDB format of Bloom filters. A filter is written and read incrementally, one bitmap piece (about 8 KiB) at a time.
 
 use super::bitmap::{Bitmap, PIECE};
 use super::layer::Shape;
@@ -15,7 +15,7 @@ pub const ID: ModuleId = ModuleId::new(NAME, 4);
 
 const INVALID: Error = Error::Corrupt("a Bloom filter has invalid or unsupported parameters");
 
-/// Writes what precedes the pieces.
+/// Writes the module ID and the filter-wide fields, which precede the layers.
 pub fn put_head(out: &mut Vec<u8>, bloom: &Bloom) {
     let Shape { options, expansion, .. } = bloom.layers[0].shape;
     ID.put(out);
@@ -24,8 +24,9 @@ pub fn put_head(out: &mut Vec<u8>, bloom: &Bloom) {
     }
 }
 
-/// Writes a piece with the fields around it. Past the last one, ends the value and returns false. Only a bitmap of one piece
-/// is compressed, because compression is not incremental.
+/// Writes bitmap piece `number`. A layer's parameters are written before its first piece, and its item count after its last. If
+/// `number` is past the filter's last piece, writes the end marker and returns false. Only single-piece bitmaps are compressed,
+/// because compression is not incremental.
 pub fn put_piece(out: &mut Vec<u8>, bloom: &Bloom, number: usize, compressed: bool) -> bool {
     let Some((index, piece)) = bloom.locate(number, Bitmap::pieces) else {
         put_end(out);
@@ -62,12 +63,12 @@ pub struct Builder {
     layers: u64,
     options: u8,
     expansion: u32,
-    /// The bytes that were read of the last bitmap. `None` between layers.
+    /// The number of bytes of the current layer's bitmap that have been read. `None` between layers.
     filled: Option<usize>,
 }
 
 impl Builder {
-    /// Reads the fields that follow the ID.
+    /// Reads the filter-wide fields that follow the module ID.
     pub fn new(input: &mut Input<'_>) -> Result<Builder, Fault> {
         Ok(Builder {
             bloom: Bloom::default(),
@@ -79,7 +80,8 @@ impl Builder {
         })
     }
 
-    /// Reads the next part, and returns the filter after the last one. Incomplete input leaves the builder unchanged.
+    /// Reads the next group of fields or the next bitmap piece. Returns the filter once it is complete. If `input` is too short,
+    /// the builder is left unchanged.
     pub fn part(&mut self, input: &mut Input<'_>) -> Result<Option<Bloom>, Fault> {
         if let Some(filled) = self.filled {
             let layer = self.bloom.newest();
@@ -104,7 +106,8 @@ impl Builder {
         Ok(None)
     }
 
-    /// Reads a layer's parameters, and its bitmap if that is compressed. Returns the number of bitmap bytes that it has filled.
+    /// Reads a layer's parameters. If the bitmap is compressed, also reads the whole bitmap. Returns the number of bitmap bytes
+    /// filled.
     fn begin_layer(&mut self, input: &mut Input<'_>) -> Result<usize, Fault> {
         let (capacity, error) = (read_unsigned(input)?, read_double(input)?);
         let (hashes, bits_per_item) = (read_narrow::<u16>(input)?, read_double(input)?);

@@ -26,7 +26,7 @@ fn encode(bloom: &Bloom, compressed: bool) -> Vec<u8> {
     out
 }
 
-/// Supplies only the input that the builder asks for, so that every part is interrupted at every field.
+/// Decodes a filter, supplying only as many bytes as the builder requests. This exercises incomplete input at every field.
 fn decode(bytes: &[u8]) -> Result<Bloom, Fault> {
     let mut head = Input::new(bytes);
     head.length()?;

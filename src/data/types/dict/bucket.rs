@@ -19,7 +19,7 @@ use wide::u8x16;
 pub const LONGEST: usize = 250;
 const LARGE: u8 = 0x80;
 /// A bucket of up to this many cache lines is prefetched whole.
-const FEW_LINES: usize = 3;
+const PREFETCH_LINES: usize = 3;
 
 /// The items of one hash bucket, packed into a single allocation.
 pub struct Bucket<V>(Box<[u8]>, PhantomData<V>);
@@ -121,7 +121,7 @@ impl<V: Value> Bucket<V> {
                 |bytes| (u8x16::new(bytes) & u8x16::splat(!LARGE)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
             (mask(*low) | mask(*high) << 16) & Self::MARKS
         };
-        // No head has the mark 0, so a match after the first zero mark lies beyond the heads and does not count.
+        // No head has the mark 0, so a match after the first zero mark lies beyond the heads and is ignored.
         marks_equal_to(tag.0).trailing_zeros() <= marks_equal_to(0).trailing_zeros()
     }
 
@@ -171,22 +171,22 @@ impl<V: Value> Bucket<V> {
     /// Prefetches the headers, or the whole bucket if it is small.
     #[inline]
     pub fn prefetch_heads(&self) {
-        prefetch_lines(&self.0, if self.0.len() <= FEW_LINES * 64 { FEW_LINES } else { 1 });
+        prefetch_lines(&self.0, if self.0.len() <= PREFETCH_LINES * 64 { PREFETCH_LINES } else { 1 });
     }
 
     /// Prefetches the body of the first item with this tag. The headers should already be cached.
     #[inline]
     pub fn prefetch_body(&self, tag: Tag) {
-        if self.0.len() > FEW_LINES * 64
+        if self.0.len() > PREFETCH_LINES * 64
             && let Some(place) = self.candidates(tag).next()
         {
             let body = &self.0[place.body];
-            prefetch_lines(body, FEW_LINES);
+            prefetch_lines(body, PREFETCH_LINES);
             body.last().into_iter().for_each(prefetch);
         }
     }
 
-    /// Returns the allocated size, excluding the bucket's directory entry.
+    /// Returns the size of the bucket's allocation, excluding the `Bucket` value itself.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }

@@ -39,7 +39,7 @@ impl Deref for Large {
 }
 
 impl Large {
-    /// Returns the bytes that it takes on the heap.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match self {
             Large::Whole(bytes) => rounded_arc(bytes.len()),
@@ -47,7 +47,7 @@ impl Large {
         }
     }
 
-    /// Frees one piece and returns the remainder. Returns `None` once the item has been dropped.
+    /// Frees a bounded number of the item's bytes, and returns the shortened item. Returns `None` once the item has been dropped.
     pub fn shrunk(self) -> Option<Large> {
         let Large::Huge(mut bytes) = self else { return None };
         let left = Arc::get_mut(&mut bytes)?;

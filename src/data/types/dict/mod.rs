@@ -5,7 +5,7 @@
 //! lines.
 //!
 //! ```text
-//! n buckets: item of hash h is in bucket h mod 2^(L+1) if there is one, else in h mod 2^L        2^L <= n < 2^(L+1)
+//! n buckets, 2^L <= n < 2^(L+1): hash h maps to bucket h mod 2^(L+1) if that bucket exists, else to h mod 2^L
 //! bucket  see `bucket`
 //! large   hash: u64 | key length: u32 | key | value       allocated separately if the key or value is long
 //! ```
@@ -29,16 +29,16 @@ use large::Large;
 use smallvec::SmallVec;
 
 /// Average items per bucket above which a bucket is split.
-const LOAD: usize = 8;
+const MAX_LOAD: usize = 8;
 /// Buckets per segment. Copying a segment of 100-byte items takes 0.2 ms.
 const SEGMENT: usize = 32;
 /// Average items per bucket below which two buckets are merged.
-const LEAST_LOAD: usize = 3;
+const MIN_LOAD: usize = 3;
 /// Hash bits in a cursor. Cursors stay below 2^53, because some clients store them as doubles.
 const CURSOR_BITS: u32 = 48;
 /// Random sampling picks one of this many positions in a bucket, and retries if it is vacant. An item beyond these positions is
 /// never picked, but buckets that large are very rare.
-const CHOICES: usize = 4 * LOAD;
+const SAMPLE_POSITIONS: usize = 4 * MAX_LOAD;
 /// Size of a large item's header in bytes.
 const LARGE_HEAD: usize = 12;
 
@@ -137,12 +137,12 @@ impl<V: Value> Dict<V> {
         Dict { hasher, buckets: Segments::default(), large: None, len: 0, bytes: 0 }
     }
 
-    /// Returns how many items it has.
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the dict is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -189,10 +189,10 @@ impl<V: Value> Dict<V> {
                 self.buckets[found.bucket].value_mut(&found.place).copy_from_slice(raw.as_ref());
                 return false;
             }
-            self.take_out(&found);
+            self.remove_item(&found);
         }
-        self.put_in(key, hash, raw.as_ref());
-        if self.len > self.buckets.len() * LOAD {
+        self.add_item(key, hash, raw.as_ref());
+        if self.len > self.buckets.len() * MAX_LOAD {
             self.split();
         }
         is_new
@@ -201,9 +201,9 @@ impl<V: Value> Dict<V> {
     /// Removes `key`. Returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some((found, _)) = self.find(key, self.hasher.hash(key)) else { return false };
-        self.take_out(&found);
-        if self.buckets.len() > 1 && self.len < self.buckets.len() * LEAST_LOAD {
-            self.join();
+        self.remove_item(&found);
+        if self.buckets.len() > 1 && self.len < self.buckets.len() * MIN_LOAD {
+            self.merge();
         }
         true
     }
@@ -217,7 +217,7 @@ impl<V: Value> Dict<V> {
             return self.items(&self.buckets[0]).nth(random.index(self.len));
         }
         loop {
-            let (bucket, place) = (random.index(self.buckets.len()), random.index(CHOICES));
+            let (bucket, place) = (random.index(self.buckets.len()), random.index(SAMPLE_POSITIONS));
             let bucket = &self.buckets[bucket];
             if let Some(place) = bucket.places().nth(place) {
                 let (key, value) = self.pair(bucket.item(&place));
@@ -234,13 +234,13 @@ impl<V: Value> Dict<V> {
             return 0;
         }
         let cursor = cursor & ((1 << CURSOR_BITS) - 1);
-        let bucket = self.bucket_of(place_in_order(cursor));
+        let bucket = self.bucket_of(scan_position(cursor));
         let level = 1 << count.ilog2();
         let bits = count.ilog2() + u32::from(bucket >= level || bucket + level < count);
-        let start = place_in_order(bucket as u64);
+        let start = scan_position(bucket as u64);
         for (key, value) in self.items(&self.buckets[bucket]) {
             // If buckets were merged since the previous call, the cursor may point inside this one. Skip the items before it.
-            if cursor == start || place_in_order(self.hasher.hash(key)) >= cursor {
+            if cursor == start || scan_position(self.hasher.hash(key)) >= cursor {
                 visit(key, value);
             }
         }
@@ -268,9 +268,9 @@ impl<V: Value> Dict<V> {
         while freed < budget {
             let large = self.large.get_or_insert_default();
             if large.pop_shared() || self.buckets.pop_shared() {
-                // The snapshot that shares this segment will free it, so stop accounting for item bytes.
+                // A snapshot shares this segment and will free it. Its item sizes are not summed here, so reset the byte count.
                 self.bytes = 0;
-                freed += LOAD;
+                freed += MAX_LOAD;
             } else if let Some(item) = large.pop() {
                 freed += 1;
                 self.bytes = self.bytes.saturating_sub(item.heap_bytes());
@@ -281,12 +281,12 @@ impl<V: Value> Dict<V> {
                 }
             } else if let Some(bucket) = self.buckets.pop() {
                 self.bytes = self.bytes.saturating_sub(bucket.bytes());
-                freed += LOAD;
+                freed += MAX_LOAD;
             } else {
                 break;
             }
         }
-        self.len = self.buckets.len() * LOAD;
+        self.len = self.buckets.len() * MAX_LOAD;
         self.len > 0
     }
 
@@ -308,7 +308,7 @@ impl<V: Value> Dict<V> {
     }
 
     fn large_item(&self, number: u32) -> &Large {
-        &self.large.as_ref().expect("a bucket names it")[number as usize]
+        &self.large.as_ref().expect("a bucket refers to this large item")[number as usize]
     }
 
     #[inline]
@@ -342,7 +342,7 @@ impl<V: Value> Dict<V> {
     }
 
     /// Adds an item. The key must not exist.
-    fn put_in(&mut self, key: &[u8], hash: u64, value: &[u8]) {
+    fn add_item(&mut self, key: &[u8], hash: u64, value: &[u8]) {
         if self.buckets.len() == 0 {
             self.buckets.push(Bucket::default());
         }
@@ -361,18 +361,18 @@ impl<V: Value> Dict<V> {
         self.len += 1;
     }
 
-    fn take_out(&mut self, found: &Found) {
+    fn remove_item(&mut self, found: &Found) {
         let large = match self.buckets[found.bucket].item(&found.place) {
             Item::Small(..) => None,
             Item::Large(number) => Some(number),
         };
         self.change(found.bucket, |bucket| bucket.remove(&found.place));
         self.len -= 1;
-        large.into_iter().for_each(|number| self.take_out_large(number));
+        large.into_iter().for_each(|number| self.remove_large(number));
     }
 
-    /// Frees a large item that is no longer referenced. The last large item moves to its index.
-    fn take_out_large(&mut self, number: u32) {
+    /// Frees a large item that no bucket references any more. The last large item moves to the vacated index.
+    fn remove_large(&mut self, number: u32) {
         let Some(large) = &mut self.large else { return };
         self.bytes -= large.swap_remove(number as usize).map_or(0, |item| item.heap_bytes());
         let old = large.len() as u32;
@@ -395,7 +395,7 @@ impl<V: Value> Dict<V> {
             Item::Small(key, _) => self.bucket_of(self.hasher.hash(key)),
             Item::Large(number) => self.bucket_of(large_hash(self.large_item(number))),
         };
-        let homes: SmallVec<[usize; CHOICES]> = both.places().map(|place| home(&place)).collect();
+        let homes: SmallVec<[usize; SAMPLE_POSITIONS]> = both.places().map(|place| home(&place)).collect();
         for half in [old, new] {
             let places = both.places().zip(&homes).filter(|(_, home)| **home == half);
             self.change(half, |bucket| *bucket = Bucket::of(places.map(|(place, _)| (&both, place))));
@@ -403,12 +403,12 @@ impl<V: Value> Dict<V> {
     }
 
     /// Merges the last bucket into the one it was split from.
-    fn join(&mut self) {
+    fn merge(&mut self) {
         let last = self.buckets.len() - 1;
-        let Some(gone) = self.buckets.pop() else { return };
-        self.bytes -= gone.bytes();
+        let Some(removed) = self.buckets.pop() else { return };
+        self.bytes -= removed.bytes();
         self.change(last - (1 << last.ilog2()), |into| {
-            let both = [&*into, &gone].into_iter();
+            let both = [&*into, &removed].into_iter();
             *into = Bucket::of(both.flat_map(|bucket| bucket.places().map(move |place| (bucket, place))));
         });
     }
@@ -433,7 +433,7 @@ where
 }
 
 /// Maps a hash to its position in scan order. The function is its own inverse on the low `CURSOR_BITS` bits.
-fn place_in_order(hash: u64) -> u64 {
+fn scan_position(hash: u64) -> u64 {
     hash.reverse_bits() >> (u64::BITS - CURSOR_BITS)
 }
 
@@ -443,7 +443,7 @@ fn is_small(key: &[u8], value: &[u8]) -> bool {
 }
 
 fn large_hash(item: &[u8]) -> u64 {
-    u64::from_le_bytes(item[..8].try_into().expect("large items have a head"))
+    u64::from_le_bytes(item[..8].try_into().expect("large items have a header"))
 }
 
 /// Key and value of a large item.
