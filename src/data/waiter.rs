@@ -16,7 +16,8 @@ pub struct WaiterId {
     pub number: u32,
 }
 
-/// The permission check that a blocked command has passed. It is repeated if users change before the command runs again.
+/// A record of the ACL check that a blocked command has passed. If the user table has changed by the time the command is retried,
+/// the check is repeated.
 #[derive(Clone, Copy)]
 pub struct Grant {
     /// The user's unique number (`User::born`).
@@ -30,11 +31,11 @@ pub struct Grant {
 /// A blocked command.
 #[derive(Clone)]
 pub struct Waiter {
-    /// Its ID.
+    /// The ID of this blocked command.
     pub id: WaiterId,
     /// The command's position in the wait queues of its keys. Later commands have higher values, node-wide.
     pub place: u64,
-    /// Dense id of the command.
+    /// The command's numeric ID in the command table.
     pub command: u16,
     /// The client's database.
     pub db: Db,
@@ -42,31 +43,32 @@ pub struct Waiter {
     pub proto: Proto,
     /// The arguments for a retry.
     pub args: Vec<Box<[u8]>>,
-    /// The keys it waits for.
+    /// The keys that the command waits for.
     pub keys: Vec<Box<[u8]>>,
-    /// The slots of all its keys.
+    /// The slots of all key arguments, including keys that the command does not wait for.
     pub slots: Vec<Slot>,
-    /// The cores whose stores it needs, ascending.
+    /// The cores whose stores the command needs, in ascending order.
     pub cores: Vec<CoreId>,
     /// Whether deleting a key also triggers a retry.
     pub on_deletion: bool,
-    /// Whether the passing of time can unblock it: see [`Block::retry_at`](crate::data::exec::Block::retry_at).
+    /// Whether the command can be retried at a set time, without any key changing. See
+    /// [`Block::retry_at`](crate::data::exec::Block::retry_at).
     pub is_timed: bool,
-    /// See [`Block::cohort`](crate::data::exec::Block::cohort).
+    /// Identifies commands that wait for the same condition. See [`Block::cohort`](crate::data::exec::Block::cohort).
     pub cohort: Option<Box<[u8]>>,
-    /// The ACL check that it passed.
+    /// The ACL check that the command passed.
     pub grant: Grant,
 }
 
 impl Waiter {
-    /// Returns the approximate bytes of a command that waits for `keys`.
+    /// Returns the approximate memory usage in bytes of a blocked command, including the wait queues of `keys`.
     pub(crate) fn bytes(args: &[&[u8]], keys: &[Box<[u8]>]) -> usize {
         const QUEUE: usize = 320;
         let queues: usize = keys.iter().map(|key| QUEUE + 2 * key.len()).sum();
         size_of::<Waiter>() + size_of_val(args) + args.iter().map(|arg| arg.len()).sum::<usize>() + queues
     }
 
-    /// Returns whether it needs the stores of several cores.
+    /// Returns whether the command needs the stores of several cores.
     pub fn is_multi_core(&self) -> bool {
         self.cores.len() > 1
     }

@@ -1,8 +1,8 @@
 //! A data core's write log: the changes made by its commands, for replicas and the AOF.
 //!
-//! While disabled, it costs one check of [`Log::is_on`]. As in Redis, a transaction or a command with several effects is one
-//! unit, wrapped in MULTI and EXEC. A batch's number is known before it is sent, so a core that locks this shard can order its
-//! own writes after that batch ([`Log::reached`]).
+//! A disabled log costs one check of [`Log::is_on`]. As in Redis, a transaction or a command with several effects is logged as
+//! one atomic *unit*, wrapped in MULTI and EXEC. The commands of one turn form a batch. A batch's number is known before the
+//! batch is sent, so a core that locks this shard can order its own writes after that batch ([`Log::reached`]).
 
 use crate::base::ids::{CoreId, Db};
 use crate::contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, Share, extend_parts};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// The maximum bytes preallocated for a new batch's commands, and likewise for its parts.
 const RESERVED_BYTES: usize = 256 * 1024;
 
-/// A message published by a transaction or script. It is held until that unit has been logged.
+/// A pub/sub message from a transaction or script. Delivery waits until the transaction or script has been logged.
 pub struct Publication {
     /// The channel.
     pub channel: Arc<[u8]>,
@@ -30,7 +30,7 @@ pub struct Unit {
     pub(crate) messages: Vec<Publication>,
 }
 
-/// Commands with their databases.
+/// Commands encoded in RESP. `parts` records their databases and destinations, and the markers between them.
 #[derive(Default)]
 pub(crate) struct Text {
     pub(crate) bytes: Vec<u8>,
@@ -66,24 +66,25 @@ pub struct Log {
     /// The destinations of the commands being logged.
     pub(crate) audience: Audience,
     pub(crate) text: Text,
+    /// The batches of other cores that must precede the pending batch.
     pub(crate) after: Vec<LogMark>,
-    /// Batches sent so far.
+    /// The number of batches sent so far.
     pub(crate) sent: u64,
     /// The unit that is being written.
     pub(crate) unit: Option<Unit>,
-    /// Messages of complete units.
+    /// The pub/sub messages of completed units, which are ready for delivery.
     pub(crate) messages: Vec<Publication>,
     /// For each core, the last batch whose changes may be visible in this core's replies.
     seen: Vec<u64>,
-    /// The latest mesh stamp that this core has reached.
+    /// The latest mesh stamp (sequence number) that this core has reached.
     now: u64,
     /// The current command's position in the node-wide order, if it was assigned one.
-    given: Option<Place>,
+    assigned: Option<Place>,
     /// The lower bound on the positions of later commands.
     last: Place,
     /// The last position recorded in `text`.
-    named: Option<Place>,
-    /// The capacity with which `text` started.
+    recorded: Option<Place>,
+    /// The number of bytes that were preallocated for `text`.
     reserved: usize,
 }
 
@@ -102,19 +103,19 @@ impl Log {
             messages: Vec::new(),
             seen: vec![0; cores],
             now: 0,
-            given: None,
+            assigned: None,
             last: Place::default(),
-            named: None,
+            recorded: None,
             reserved: 0,
         }
     }
 
-    /// Sets how many cores there are.
+    /// Sets the number of data cores.
     pub fn set_cores(&mut self, cores: usize) {
         self.seen.resize(cores, 0);
     }
 
-    /// Keeps a message until the unit that is being written is complete.
+    /// Queues a pub/sub message for delivery. If a unit is open, the message is held until the unit is complete.
     pub fn publish(&mut self, publication: Publication) {
         let messages = self.unit.as_mut().map_or(&mut self.messages, |unit| &mut unit.messages);
         messages.push(publication);
@@ -150,7 +151,7 @@ impl Log {
                 unit.commands += 1;
             }
             None => {
-                self.name_place();
+                self.record_place();
                 self.text.push(db, self.audience, args);
             }
         }
@@ -164,41 +165,42 @@ impl Log {
     /// Sets the node-wide position of subsequent commands. `None` orders them after every stamp that the core has reached.
     #[inline]
     pub fn set_place(&mut self, place: Option<Place>) {
-        self.given = place;
+        self.assigned = place;
     }
 
     /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the log is already past the
     /// assigned position, the command is placed after the latest round instead.
     #[inline]
-    fn name_place(&mut self) {
+    fn record_place(&mut self) {
         if self.seen.len() == 1 {
             return;
         }
-        let wanted = self.given.unwrap_or(Place::behind(self.now));
+        let wanted = self.assigned.unwrap_or(Place::behind(self.now));
         let is_late = wanted < self.last && wanted != Place::behind(wanted.stamp);
         self.last = if is_late { Place::behind(self.last.stamp) } else { wanted.max(self.last) };
-        if self.named.replace(self.last) != Some(self.last) {
+        if self.recorded.replace(self.last) != Some(self.last) {
             self.text.parts.push(LogPart::At(self.last));
         }
     }
 
-    /// Logs that this core starts executing `share`, its batch of the cross-core round that has this stamp.
+    /// Logs that this core starts executing `share`, its part of a cross-core round. `stamp` is the round's mesh stamp.
     pub fn begin_share(&mut self, share: Share, stamp: u64) {
         self.text.parts.push(LogPart::Begin(share, stamp));
     }
 
-    /// Logs the end of a share, even if logging has since been disabled, because the sequencer waits for it.
+    /// Logs the end of a share, even if logging has since been disabled, because the sequencer waits for this marker.
     pub fn end_share(&mut self, share: Share) {
         self.text.parts.push(LogPart::End(share));
     }
 
-    /// Logs the point in time of snapshot `number`.
+    /// Logs the cut (the point in time) of snapshot `number`.
     pub fn cut(&mut self, number: u64) {
-        self.name_place();
+        self.record_place();
         self.text.parts.push(LogPart::Cut(number));
     }
 
-    /// Adds what is logged from now on to `unit`, until [`suspend`](Log::suspend) or [`end`](Log::end).
+    /// Makes `unit` the open unit, which collects all logged commands until [`suspend`](Log::suspend) or
+    /// [`end_unit`](Log::end_unit).
     pub fn resume(&mut self, unit: Unit) {
         debug_assert!(self.unit.is_none(), "units do not nest");
         self.unit = Some(unit);
@@ -233,7 +235,7 @@ impl Log {
         };
         let parts = &unit.text.parts;
         let (first, last) = (db(parts.first()), db(parts.last()));
-        self.name_place();
+        self.record_place();
         if unit.commands > 1 {
             self.text.push(first, Audience::All, &[b"MULTI"]);
         }
@@ -249,7 +251,8 @@ impl Log {
         LogMark { core: self.core, number }
     }
 
-    /// Returns the current end of the log, which accompanies a store that is handed to another core.
+    /// Returns the current end of the log. It is sent along with a store that moves to another core, so that the receiving core
+    /// can order its writes after this point.
     pub fn reached(&self) -> LogEnd {
         LogEnd { mark: self.mark(), stamp: self.last.stamp }
     }
@@ -267,8 +270,8 @@ impl Log {
         &self.seen
     }
 
-    /// Merges the batches that another core has [`seen`](Log::seen). The next batch depends on the new ones, so replies that wait
-    /// for it also wait for them.
+    /// Merges another core's [`seen`](Log::seen) list into this core's. Each newly seen batch becomes a dependency of this core's
+    /// next batch, so replies that wait for the next batch also wait for those dependencies.
     pub fn learn(&mut self, seen: &[u64]) {
         for (core, (known, number)) in self.seen.iter_mut().zip(seen).enumerate() {
             if self.on && *number > *known {
@@ -290,7 +293,7 @@ impl Log {
             return None;
         }
         self.sent += 1;
-        self.named = None;
+        self.recorded = None;
         if !self.text.parts.is_empty() {
             self.seen[self.core.index()] = self.sent;
         }
@@ -358,7 +361,7 @@ mod tests {
         assert_eq!(log.take(0).unwrap().number, 1);
         assert_eq!(log.mark().number, 1);
         log.follow(LogEnd { mark: LogMark { core: CoreId(1), number: 5 }, stamp: 0 });
-        assert_eq!(log.mark().number, 2, "who follows this core follows the other one too");
+        assert_eq!(log.mark().number, 2, "the mark covers the dependency on the other core");
         assert_eq!(log.take(0).unwrap().after, [LogMark { core: CoreId(1), number: 5 }]);
     }
 }

@@ -1,8 +1,9 @@
 //! Message queues between the cores of the process.
 //!
-//! The mesh has one bounded single-producer single-consumer [`queue`] for each ordered pair of nodes (data cores and the bus
-//! core), and one [`parker`] per node, which shows whether that node is asleep. [`Mesh`] creates them and gives each node its
-//! [`Endpoint`], which belongs to one thread.
+//! In this module, a *node* is a data core or the bus core, not a cluster node. The mesh has one bounded single-producer
+//! single-consumer [`queue`] for each ordered pair of nodes, and one [`parker`] per node, which shows whether that node is
+//! asleep. [`Mesh`] creates them and gives each node its [`Endpoint`], which belongs to one thread. A sender first *stages*
+//! messages, then publishes them together in a *flush*. Each flush has a sequence number, its *stamp*.
 //!
 //! ```text
 //!   node i                                       node j
@@ -20,36 +21,38 @@
 //! send *b* to j, then j takes *a* before *b*. Causality includes paths through sockets, as when a client reads a reply and then
 //! sends a request to another core. Three rules ensure this:
 //!
-//! 1. A flush becomes visible to all nodes through one atomic store of its stamp in `published`. Replies are sent later.
-//! 2. A message carries its flush's stamp, which exceeds those of all messages that the sender has taken, and is at least the
+//! 1. A flush becomes visible to all nodes through one atomic store of its stamp in `published`. Replies to clients are sent
+//!    only after that store.
+//! 2. A message carries its flush's stamp, which exceeds the stamp of every message the sender has taken, and is at least the
 //!    time on the shared clock. An effect therefore has a higher stamp than its cause, by any path.
-//! 3. [`Endpoint::look`] reads each node's published stamp, then rereads those that are behind the newest message found, until
-//!    none changes. The result is causally closed: a cause is published before its effect, so one of the later reads has seen it.
+//! 3. [`Endpoint::look`] reads each node's published stamp, then rereads the stamps older than the newest message found, until
+//!    none changes. A cause is published before its effect, so these rereads find every cause of every message found.
 //!    [`Endpoint::take`] returns the messages in stamp order.
 //!
-//! A full queue does not weaken this: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
+//! A full queue does not break causal order: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
 //! replies until they are published.
 //!
 //! # Total order
 //!
 //! Different nodes may take two concurrent flushes in different orders. Where that matters, the flushes are *ordered*
 //! ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, then assigns and publishes the stamp under a
-//! mutex. The first thus causally precedes the second, and every node takes them in the same order.
+//! mutex. The flush that locks the mutex first thus causally precedes the other, and every node takes them in the same order.
 //!
 //! # Cuts
 //!
-//! Reading the stamps of all nodes in this way, including those that sent nothing to the reader, yields a [`Cut`]: a consistent
-//! point in time across the process. Each core can determine whether it has processed all its messages up to that point.
+//! A [`Cut`] is a consistent point in time across the process. A node obtains one by reading the stamps as in rule 3, but for all
+//! published messages, including messages to other nodes. Each core can then determine whether it has processed all its messages
+//! up to that point.
 //!
 //! Invariants:
-//! - This is the only module with atomics and shared memory. Data is moved between threads, never shared, except for the counters
+//! - This is the only module with atomics. Messages are moved between threads, never shared. The mesh shares only the counters
 //!   in [`shared_stats`], on which no thread waits, and a [`watermark`].
 //! - Nothing here blocks: a full queue returns the message, and an empty one returns `None`. The caller makes the system calls to
 //!   sleep and wake; the mesh only reports when they are needed. The exception is an ordered flush, which holds its mutex for a
 //!   few stores. If the holder is descheduled there, other ordered flushes block.
 //! - No wake-up is lost: see [`parker`].
 //!
-//! The orderings are checked by loom: `scripts/test loom`.
+//! The memory orderings are checked by loom: `scripts/test loom`.
 
 pub mod parker;
 pub mod queue;
@@ -71,12 +74,12 @@ const NO_STAMP: u64 = u64::MAX;
 #[derive(Clone, Debug)]
 pub struct Cut(Box<[Progress<u64>]>);
 
-/// How far a node has published.
+/// The stamps of a node's latest flushes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress<S> {
     /// The stamp of its last flush.
     any: S,
-    /// At least the stamp of its last flush that was not [passive](Endpoint::set_passive).
+    /// An upper bound on the stamp of its last flush that was not [passive](Endpoint::set_passive).
     active: S,
 }
 
@@ -104,7 +107,7 @@ pub struct Mesh {
 /// The stamp of a queued message.
 enum Stamp {
     Known(u64),
-    /// Shared by the messages of an ordered flush, and [`NO_STAMP`] until that is published.
+    /// The stamp shared by the messages of an ordered flush. It is [`NO_STAMP`] until the flush is published.
     Ordered(Arc<AtomicU64>),
 }
 
@@ -113,7 +116,8 @@ impl Stamp {
     fn get(&self) -> u64 {
         match self {
             Stamp::Known(stamp) => *stamp,
-            // Relaxed: the value is used only once the sender's published stamp, which is stored later, has reached it.
+            // Relaxed: the sender stores this value before it publishes the flush, and the receiver takes the message only after
+            // it has seen that the flush is published.
             Stamp::Ordered(stamp) => stamp.load(Ordering::Relaxed),
         }
     }
@@ -122,7 +126,7 @@ impl Stamp {
 /// The content of one queue slot.
 enum Entry<T> {
     One(T),
-    /// The messages of one flush that outnumber the slots of the queue. Never empty.
+    /// Messages that share one slot because their number exceeds the queue's capacity. Never empty.
     Many(VecDeque<T>),
 }
 
@@ -142,20 +146,20 @@ impl Mesh {
 
     /// Creates the endpoints of the initial nodes.
     pub fn begin<T: Send>(&mut self, nodes: usize) -> Vec<Endpoint<T>> {
-        let mut ports: Vec<Endpoint<T>> = Vec::new();
+        let mut endpoints: Vec<Endpoint<T>> = Vec::new();
         for _ in 0..nodes {
-            let (port, links) = self.add_node();
-            ports.iter_mut().zip(links).for_each(|(port, link)| port.attach(link));
-            ports.push(port);
+            let (endpoint, links) = self.add_node();
+            endpoints.iter_mut().zip(links).for_each(|(endpoint, link)| endpoint.attach(link));
+            endpoints.push(endpoint);
         }
-        ports
+        endpoints
     }
 
     /// Adds a node. Returns its endpoint, and the link that each existing node must [`attach`](Endpoint::attach).
     pub fn add_node<T: Send>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
         let (parker, unparker) = parker::pair();
         let new = (Arc::new(Padded(Progress::default())), unparker);
-        let mut port = Endpoint {
+        let mut endpoint = Endpoint {
             me: self.nodes.len(),
             senders: Vec::new(),
             receivers: Vec::new(),
@@ -179,13 +183,13 @@ impl Mesh {
         for earlier in &self.nodes {
             let ((to_earlier, from_new), (to_new, from_earlier)) =
                 (queue::queue(self.capacity), queue::queue(self.capacity));
-            port.attach(Link { sender: to_earlier, receiver: from_earlier, peer: earlier.clone() });
+            endpoint.attach(Link { sender: to_earlier, receiver: from_earlier, peer: earlier.clone() });
             links.push(Link { sender: to_new, receiver: from_new, peer: new.clone() });
         }
         let (sender, receiver) = queue::queue(self.capacity);
-        port.attach(Link { sender, receiver, peer: new.clone() });
+        endpoint.attach(Link { sender, receiver, peer: new.clone() });
         self.nodes.push(new);
-        (port, links)
+        (endpoint, links)
     }
 }
 
@@ -209,9 +213,9 @@ pub struct Endpoint<T> {
     latest: u64,
     /// The values last read from `published`.
     seen: Vec<u64>,
-    /// The stamps of the oldest messages of each peer that may be taken, as `stamp << 64 | peer`.
+    /// A min-heap of each peer's oldest message within `horizon`, encoded as `stamp << 64 | peer`.
     heads: BinaryHeap<Reverse<u128>>,
-    /// The highest stamp that may be taken.
+    /// `take` returns only messages with a stamp up to this value. Set by `look` and `cut`.
     horizon: u64,
     /// The stamp of the message that was taken last.
     taken: u64,
@@ -219,7 +223,7 @@ pub struct Endpoint<T> {
     parker: Parker,
     /// The peers with staged messages.
     staged: Vec<usize>,
-    /// Messages per peer in [`Endpoint::push_all`]: all zero between calls.
+    /// Scratch space in which [`Endpoint::push_all`] counts the messages for each peer. All zero between calls.
     counts: Vec<usize>,
 }
 
@@ -234,7 +238,7 @@ impl<T: Send> Endpoint<T> {
         self.counts.push(0);
     }
 
-    /// Returns how many nodes there are, this one included.
+    /// Returns the number of nodes, including this one.
     pub fn nodes(&self) -> usize {
         self.senders.len()
     }
@@ -295,25 +299,25 @@ impl<T: Send> Endpoint<T> {
         assert!(pushed.is_ok(), "the caller checked for room");
     }
 
-    /// Makes the next flush an ordered one. Nothing may be staged yet.
+    /// Makes the next flush an ordered one. Must be called before any message is staged.
     pub fn order_next_flush(&mut self) {
         debug_assert!(self.stamp.is_none() && self.ordered_stamp.is_none());
         self.ordered_stamp = Some(Arc::new(AtomicU64::new(NO_STAMP)));
     }
 
-    /// Sets whether the next flushes are *passive*, which [`Cut::is_ahead_of`] ignores.
+    /// Sets whether the next flushes are *passive*. [`Cut::is_ahead_of`] ignores passive flushes.
     pub fn set_passive(&mut self, is_passive: bool) {
         self.is_passive = is_passive;
     }
 
-    /// Returns a stamp for a local event after clock time `time`. It exceeds the stamps of all taken messages, and is at most
-    /// that of the next flush.
+    /// Returns a stamp for a local event, such as client input, that is handled after clock time `time`. The result is higher
+    /// than the stamp of every message taken so far, and no higher than the stamp of the next flush.
     pub fn stamp_at(&mut self, time: u64) -> u64 {
         self.latest = self.latest.max(time);
         self.latest + 1
     }
 
-    /// The stamp of the next flush.
+    /// Returns the stamp of the next flush.
     #[inline]
     fn next_stamp(&mut self) -> u64 {
         let (clock, latest) = (self.clock, self.latest);
@@ -333,8 +337,8 @@ impl<T: Send> Endpoint<T> {
         !unparker.is_polling(&published) && unparker.wake_needed(&published)
     }
 
-    /// Like [`flush`](Endpoint::flush), but the caller decides when to wake the peer `silent`.
-    pub fn flush_except(&mut self, silent: Option<usize>, mut wake: impl FnMut(usize)) {
+    /// Like [`flush`](Endpoint::flush), but does not wake `deferred_peer`. The caller decides when to wake that peer.
+    pub fn flush_except(&mut self, deferred_peer: Option<usize>, mut wake: impl FnMut(usize)) {
         let ordered_stamp = self.ordered_stamp.take();
         let Some(earliest) = self.stamp.take() else { return };
         self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
@@ -349,7 +353,7 @@ impl<T: Send> Endpoint<T> {
         };
         let published = Published::now();
         for peer in self.staged.drain(..) {
-            if silent != Some(peer) && self.unparkers[peer].wake_needed(&published) {
+            if deferred_peer != Some(peer) && self.unparkers[peer].wake_needed(&published) {
                 wake(peer);
             }
         }
@@ -365,15 +369,15 @@ impl<T: Send> Endpoint<T> {
         stamp
     }
 
-    /// Returns whether [`look`](Endpoint::look) will find a message. A flush in progress does not count: its sender may be
-    /// descheduled, and will wake this node.
+    /// Returns whether [`look`](Endpoint::look) will find a message. An unfinished flush is ignored, because its sender may be
+    /// descheduled. The sender wakes this node when it finishes the flush.
     pub fn has_messages(&mut self) -> bool {
         self.receivers.iter_mut().zip(&self.published).any(|(receiver, published)| {
             receiver.peek().is_some_and(|(stamp, _)| published.0.any.load(Ordering::Acquire) >= stamp.get())
         })
     }
 
-    /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only these.
+    /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only the messages found by this call.
     pub fn look(&mut self) {
         self.horizon = 0;
         if !self.has_messages() {
@@ -400,8 +404,8 @@ impl<T: Send> Endpoint<T> {
         Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
-    /// Rereads the stamps of peers that are behind the horizon until none changes. They may since have published a cause of a
-    /// message that was found after their stamp was read.
+    /// Rereads every published stamp that is below `horizon`, until none changes. This is needed because a peer may publish a
+    /// cause just after its stamp is read, and the effect may then be found in another peer's queue.
     fn refresh_dependencies(&mut self) {
         while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.refresh(*peer)).count() > 0 {}
         self.heads.clear();

@@ -4,7 +4,7 @@
 //!   sleeper (Parker)                       producer (Unparker)
 //!   S1  asleep = true                      P1  tail = ..   (Sender::flush)
 //!   S2  fence SeqCst                       P2  fence SeqCst
-//!   S3  look at all queues again           P3  if asleep: asleep = false, wake the sleeper
+//!   S3  recheck all queues                 P3  if asleep: asleep = false, wake the sleeper
 //!   S4  sleep in the kernel
 //! ```
 //!
@@ -21,7 +21,7 @@
 //! arrives between S3 and S4, as it does for both an io_uring completion and an eventfd.
 //!
 //! A sleeper with a short timer can announce that it is *polling*. Producers then skip P3 for messages that are not urgent.
-//! Clearing that flag is followed by a fence and a look at the queues, so the same argument applies.
+//! When the sleeper stops polling, it issues a fence and rechecks its queues, as in S2 and S3, so it misses no message.
 
 use crate::mesh::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
@@ -32,7 +32,7 @@ pub fn pair() -> (Parker, Unparker) {
     (Parker { asleep: asleep.clone(), polling: polling.clone() }, Unparker { asleep, polling })
 }
 
-/// The sleeper's end. Belongs to one thread.
+/// The handle with which a node announces that it sleeps. Belongs to one thread.
 pub struct Parker {
     asleep: Arc<Padded<AtomicBool>>,
     polling: Arc<AtomicBool>,
@@ -61,7 +61,7 @@ impl Parker {
     }
 }
 
-/// The producers' end.
+/// The handle with which producers check whether a node must be woken.
 #[derive(Clone)]
 pub struct Unparker {
     asleep: Arc<Padded<AtomicBool>>,
@@ -76,7 +76,7 @@ impl Unparker {
 
     /// Returns whether the caller must wake the node (P3). Only one of several competing producers gets true.
     pub fn wake_needed(&self, _published: &Published) -> bool {
-        // Relaxed: `Published` has fenced. Load first, so that an awake node's cache line stays shared.
+        // Relaxed: `Published` proves that fence P2 was issued. Load first, so that an awake node's cache line stays shared.
         self.asleep.0.load(Ordering::Relaxed) && self.asleep.0.swap(false, Ordering::Relaxed)
     }
 }

@@ -30,9 +30,9 @@ pub fn queue<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 
 /// The state shared by both ends.
 struct Ring<T> {
-    /// Messages taken. Written by the receiver.
+    /// The number of messages consumed. Written by the receiver.
     head: Padded<AtomicUsize>,
-    /// Messages published. Written by the sender.
+    /// The number of messages published. Written by the sender.
     tail: Padded<AtomicUsize>,
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
 }
@@ -40,11 +40,11 @@ struct Ring<T> {
 // SAFETY:
 // - There is one `Sender` and one `Receiver` (neither is Clone) and their methods that access slots
 //   take `&mut self`, so at most two threads access a ring at a time, one from each end.
-// - The counters keep them to different slots (the module's invariants), and hand slots over with
+// - The counters restrict the two threads to different slots (the module's invariants), and hand slots over with
 //   release and acquire.
 // - Messages move between threads, hence `T: Send`. Only the receiver can borrow one, so `T: Sync` is not needed.
 unsafe impl<T: Send> Sync for Ring<T> {}
-// SAFETY: as above; the last end to be dropped drops messages that the other end's thread made.
+// SAFETY: as above. Whichever thread drops the ring also drops the remaining messages, which `T: Send` allows.
 unsafe impl<T: Send> Send for Ring<T> {}
 
 impl<T> Ring<T> {
@@ -97,8 +97,8 @@ impl<T> Sender<T> {
         Ok(())
     }
 
-    /// Makes all pushed messages visible to the receiver. Returns whether there were any new ones:
-    /// then the receiver may have to be woken.
+    /// Makes all staged messages visible to the receiver. Returns true if there were any, in which case the caller may have to
+    /// wake the receiver.
     #[inline]
     pub fn flush(&mut self) -> bool {
         if !self.has_staged() {
@@ -280,12 +280,12 @@ mod tests {
         });
     }
 
-    /// Pushes 0, 1, .. `count`, publishing after each `batch`.
+    /// Pushes the numbers `0..count`, and flushes after every `batch` messages.
     fn produce(mut sender: Sender<Box<usize>>, count: usize, batch: usize) {
         for number in 0..count {
             let mut message = Box::new(number);
-            while let Err(back) = sender.push(message) {
-                message = back;
+            while let Err(rejected) = sender.push(message) {
+                message = rejected;
                 sender.flush();
                 thread::yield_now();
             }
@@ -295,7 +295,7 @@ mod tests {
         }
     }
 
-    /// Pops until `count` messages have come and asserts their order.
+    /// Pops `count` messages, and asserts that they arrive in order.
     fn consume(mut receiver: Receiver<Box<usize>>, count: usize) {
         for number in 0..count {
             let message = loop {

@@ -22,7 +22,7 @@ impl Sequence {
     }
 }
 
-/// A permit that at most one node holds. It guards no memory.
+/// A permit that at most one node can hold at a time. It guards no memory.
 #[derive(Clone)]
 pub struct Permit(Arc<Padded<AtomicU64>>);
 
@@ -59,7 +59,7 @@ impl Counts {
         Counts(Arc::new((0..count).map(|_| AtomicU64::new(0)).collect()))
     }
 
-    /// Adds to a counter. The change is visible to anything caused by this node's later actions.
+    /// Adds to a counter. Any read that causally follows this call, for example by way of a mesh message, sees the change.
     pub fn add(&self, index: usize, change: i64) {
         self.0[index].fetch_add(change as u64, Ordering::Relaxed);
     }
@@ -95,7 +95,7 @@ impl<const N: usize> SharedStats<N> {
     }
 }
 
-/// A count that threads raise only up to a limit.
+/// A shared counter that enforces a limit across threads.
 #[derive(Clone, Default)]
 pub struct Quota(Arc<AtomicU64>);
 

@@ -14,13 +14,13 @@ pub use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence},
 };
 
-/// `std`'s cell behind loom's interface: access is a closure over a raw pointer.
+/// A wrapper that gives `std`'s `UnsafeCell` loom's interface, in which each access passes a raw pointer to a closure.
 #[cfg(not(loom))]
 pub struct UnsafeCell<T>(std::cell::UnsafeCell<T>);
 
 #[cfg(not(loom))]
 impl<T> UnsafeCell<T> {
-    /// A cell that holds `value`.
+    /// Creates a cell that holds `value`.
     pub fn new(value: T) -> Self {
         UnsafeCell(std::cell::UnsafeCell::new(value))
     }

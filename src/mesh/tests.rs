@@ -27,17 +27,17 @@ impl Kernel {
 }
 
 /// Takes `count` messages from any peer, sleeping whenever there is none. A lost wake-up is a deadlock.
-fn take(port: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize> {
+fn take(endpoint: &mut Endpoint<usize>, kernel: &Kernel, count: usize) -> Vec<usize> {
     let mut taken = Vec::new();
     loop {
-        port.look();
-        taken.extend(std::iter::from_fn(|| port.take()).map(|(_, message)| message));
+        endpoint.look();
+        taken.extend(std::iter::from_fn(|| endpoint.take()).map(|(_, message)| message));
         if taken.len() == count {
             return taken;
         }
-        if port.prepare_park() {
+        if endpoint.prepare_park() {
             kernel.sleep();
-            port.end_park();
+            endpoint.end_park();
         }
     }
 }
@@ -48,26 +48,26 @@ fn mesh(nodes: usize, capacity: usize) -> Vec<Endpoint<usize>> {
 }
 
 fn pair() -> (Endpoint<usize>, Endpoint<usize>) {
-    let mut ports = mesh(2, 2).into_iter();
-    (ports.next().unwrap(), ports.next().unwrap())
+    let mut endpoints = mesh(2, 2).into_iter();
+    (endpoints.next().unwrap(), endpoints.next().unwrap())
 }
 
 #[test]
 fn every_node_reaches_every_node() {
     model(|| {
-        let mut ports = mesh(3, 1);
-        for (from, port) in ports.iter_mut().enumerate() {
+        let mut endpoints = mesh(3, 1);
+        for (from, endpoint) in endpoints.iter_mut().enumerate() {
             for to in 0..3 {
-                assert_eq!(port.push(to, 10 * from + to), Ok(()));
+                assert_eq!(endpoint.push(to, 10 * from + to), Ok(()));
             }
-            port.flush(|_| panic!("woke a peer that is not parked"));
+            endpoint.flush(|_| panic!("woke a peer that is not parked"));
         }
-        for (to, port) in ports.iter_mut().enumerate() {
-            port.look();
+        for (to, endpoint) in endpoints.iter_mut().enumerate() {
+            endpoint.look();
             for from in 0..3 {
-                assert_eq!(port.take(), Some((from, 10 * from + to)));
+                assert_eq!(endpoint.take(), Some((from, 10 * from + to)));
             }
-            assert_eq!(port.take(), None);
+            assert_eq!(endpoint.take(), None);
         }
     });
 }
@@ -75,13 +75,13 @@ fn every_node_reaches_every_node() {
 #[test]
 fn flush_wakes_only_sleeping_recipients() {
     model(|| {
-        let mut ports = mesh(3, 4);
-        assert!(ports[1].prepare_park() && ports[2].prepare_park());
+        let mut endpoints = mesh(3, 4);
+        assert!(endpoints[1].prepare_park() && endpoints[2].prepare_park());
         let mut woken = Vec::new();
-        ports[0].flush(|peer| woken.push(peer));
+        endpoints[0].flush(|peer| woken.push(peer));
         for message in 0..2 {
-            ports[0].push(1, message).unwrap();
-            ports[0].flush(|peer| woken.push(peer));
+            endpoints[0].push(1, message).unwrap();
+            endpoints[0].flush(|peer| woken.push(peer));
         }
         assert_eq!(woken, [1]);
     });
@@ -120,17 +120,17 @@ fn no_wake_up_is_lost() {
 #[test]
 fn no_wake_up_of_two_producers_is_lost() {
     model(|| {
-        let mut ports = mesh(3, 1);
-        let mut sleeper = ports.pop().unwrap();
+        let mut endpoints = mesh(3, 1);
+        let mut sleeper = endpoints.pop().unwrap();
         let kernel = Kernel::new();
-        let producers: Vec<_> = ports
+        let producers: Vec<_> = endpoints
             .into_iter()
             .enumerate()
-            .map(|(message, mut port)| {
+            .map(|(message, mut endpoint)| {
                 let kernel = kernel.clone();
                 thread::spawn(move || {
-                    port.push(2, message).unwrap();
-                    port.flush(|_| kernel.wake());
+                    endpoint.push(2, message).unwrap();
+                    endpoint.flush(|_| kernel.wake());
                 })
             })
             .collect();
@@ -149,23 +149,24 @@ fn request_and_reply_wake_both_nodes() {
         let (mut one, mut two) = pair();
         let (kernel_one, kernel_two) = (Kernel::new(), Kernel::new());
         let (wake_one, sleep_two) = (kernel_one.clone(), kernel_two.clone());
-        let answering = thread::spawn(move || {
-            let question = take(&mut two, &sleep_two, 1)[0];
-            two.push(0, question + 1).unwrap();
+        let responder = thread::spawn(move || {
+            let request = take(&mut two, &sleep_two, 1)[0];
+            two.push(0, request + 1).unwrap();
             two.flush(|_| wake_one.wake());
         });
         one.push(1, 41).unwrap();
         one.flush(|_| kernel_two.wake());
         assert_eq!(take(&mut one, &kernel_one, 1), [42]);
-        answering.join().unwrap();
+        responder.join().unwrap();
     });
 }
 
 #[test]
 fn a_cause_is_taken_before_its_effect() {
     model(|| {
-        let mut ports = mesh(3, 2).into_iter();
-        let (mut first, mut second, mut third) = (ports.next().unwrap(), ports.next().unwrap(), ports.next().unwrap());
+        let mut endpoints = mesh(3, 2).into_iter();
+        let (mut first, mut second, mut third) =
+            (endpoints.next().unwrap(), endpoints.next().unwrap(), endpoints.next().unwrap());
         // The second node reacts to the first node's message, unaware of the one sent to the third.
         let acting = thread::spawn(move || {
             first.push(1, 1).unwrap();
@@ -197,17 +198,17 @@ fn a_cause_is_taken_before_its_effect() {
 #[test]
 fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
     model(|| {
-        let send_and_take = |mut port: Endpoint<usize>| {
-            port.order_next_flush();
-            (0..2).for_each(|peer| port.push(peer, port.me).unwrap());
-            port.flush(|_| {});
-            port.look();
-            (port.take().map(|(from, _)| from), port)
+        let send_and_take = |mut endpoint: Endpoint<usize>| {
+            endpoint.order_next_flush();
+            (0..2).for_each(|peer| endpoint.push(peer, endpoint.me).unwrap());
+            endpoint.flush(|_| {});
+            endpoint.look();
+            (endpoint.take().map(|(from, _)| from), endpoint)
         };
-        let mut ports = Mesh::new(2, || 0).begin(2).into_iter();
-        let (one, other) = (ports.next().unwrap(), ports.next().unwrap());
+        let mut endpoints = Mesh::new(2, || 0).begin(2).into_iter();
+        let (one, other) = (endpoints.next().unwrap(), endpoints.next().unwrap());
         let other = thread::spawn(move || send_and_take(other));
-        let (first, _port) = send_and_take(one);
+        let (first, _endpoint) = send_and_take(one);
         assert!(first.is_some());
         assert_eq!(first, other.join().unwrap().0);
     });
@@ -216,35 +217,35 @@ fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
 #[test]
 fn flush_is_atomic_on_overflow() {
     model(|| {
-        let mut ports = Mesh::new(2, || 0).begin::<usize>(3);
+        let mut endpoints = Mesh::new(2, || 0).begin::<usize>(3);
         let kernel = Kernel::new();
-        ports[0].push(2, 0).unwrap();
+        endpoints[0].push(2, 0).unwrap();
         let mut messages = VecDeque::from([(1_usize, 9), (2, 1), (2, 2), (2, 3)]);
-        assert!(!ports[0].push_all(&mut messages));
-        ports[0].flush(|_| {});
-        assert!(!ports[1].has_messages());
-        assert_eq!(take(&mut ports[2], &kernel, 1), [0]);
-        ports[0].push_all(&mut messages);
+        assert!(!endpoints[0].push_all(&mut messages));
+        endpoints[0].flush(|_| {});
+        assert!(!endpoints[1].has_messages());
+        assert_eq!(take(&mut endpoints[2], &kernel, 1), [0]);
+        endpoints[0].push_all(&mut messages);
         assert!(messages.is_empty());
-        ports[0].flush(|_| {});
-        assert_eq!(take(&mut ports[1], &kernel, 1), [9]);
-        assert_eq!(take(&mut ports[2], &kernel, 3), [1, 2, 3]);
+        endpoints[0].flush(|_| {});
+        assert_eq!(take(&mut endpoints[1], &kernel, 1), [9]);
+        assert_eq!(take(&mut endpoints[2], &kernel, 3), [1, 2, 3]);
     });
 }
 
 #[test]
 fn stalled_ordered_sender_blocks_no_other_node() {
     model(|| {
-        let mut ports = mesh(3, 2);
-        ports[0].order_next_flush();
-        ports[0].push(2, 10).unwrap();
-        ports[0].senders[2].flush();
-        assert!(ports[2].prepare_park());
-        ports[1].order_next_flush();
-        ports[1].push(2, 11).unwrap();
-        ports[1].flush(|_| {});
-        ports[0].flush(|_| {});
-        assert_eq!(take(&mut ports[2], &Kernel::new(), 2), [11, 10]);
+        let mut endpoints = mesh(3, 2);
+        endpoints[0].order_next_flush();
+        endpoints[0].push(2, 10).unwrap();
+        endpoints[0].senders[2].flush();
+        assert!(endpoints[2].prepare_park());
+        endpoints[1].order_next_flush();
+        endpoints[1].push(2, 11).unwrap();
+        endpoints[1].flush(|_| {});
+        endpoints[0].flush(|_| {});
+        assert_eq!(take(&mut endpoints[2], &Kernel::new(), 2), [11, 10]);
     });
 }
 

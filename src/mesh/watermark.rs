@@ -1,8 +1,8 @@
-//! A number that only rises, which any thread may raise or read without a lock.
+//! A monotonic counter that any thread may raise or read without a lock.
 
 use super::sync::{AtomicU64, Ordering, Padded};
 
-/// A monotonic counter. What a thread did before raising it is visible to those that read the new value.
+/// A monotonic counter. A thread's writes before it raises the counter are visible to any thread that reads the new value.
 pub struct Watermark(Padded<AtomicU64>);
 
 impl Default for Watermark {
@@ -12,7 +12,7 @@ impl Default for Watermark {
 }
 
 impl Watermark {
-    /// Raises it to at least `value`.
+    /// Raises the counter to at least `value`.
     pub fn raise(&self, value: u64) {
         self.0.0.fetch_max(value, Ordering::Release);
     }

@@ -4,7 +4,7 @@
 //! reader thread: frames -> queue on the bus core -> any data core: route -> queue: windows in order -> the owners: apply
 //! ```
 //!
-//! The reader routes small frames itself. The bus core only keeps the order, and never looks at a command.
+//! The reader routes small frames itself. The bus core only keeps the frames in order, and never parses a command.
 
 use super::framer::Frame;
 use super::router::{Cursor, Router, Window};
@@ -19,7 +19,7 @@ const LOOKAHEAD: usize = 16;
 
 type Windows = VecDeque<Window>;
 
-/// How a reader thread prepares frames.
+/// The settings that a reader thread uses to read and route frames.
 #[derive(Clone, Debug)]
 pub struct Framing {
     /// The router for small frames.
@@ -53,20 +53,21 @@ enum Routing {
 /// A frame waiting to be dispatched to the data cores.
 pub struct QueuedFrame {
     frame: Arc<Frame>,
-    /// The end of the last dispatched window.
+    /// The position in the frame at which the next window starts. Everything before it has been dispatched.
     start: Cursor,
     routing: Option<(Arc<Router>, Routing)>,
 }
 
 impl QueuedFrame {
-    /// Wraps a frame, and routes it on this thread unless the data cores can do that faster.
+    /// Wraps a frame. If the frame is small or there is only one data core, routes it on this thread, which is then faster than
+    /// sending it to a data core.
     pub fn new(frame: Frame, router: &Arc<Router>) -> QueuedFrame {
         let (start, is_small) = (Cursor::start(&frame), frame.size.1 < Threshold::RoutedByCores.get());
         let routing = (is_small || router.cores() == 1).then(|| Routing::Done(router.route(&frame, start)));
         QueuedFrame { frame: Arc::new(frame), start, routing: routing.map(|routing| (router.clone(), routing)) }
     }
 
-    /// Returns its size in bytes.
+    /// Returns the frame's size in bytes.
     pub fn size(&self) -> usize {
         self.frame.bytes.len()
     }
@@ -104,7 +105,8 @@ impl ApplyQueue {
         self.frames.is_empty()
     }
 
-    /// Returns the tasks for the next frames that `router` has not routed. Results of an earlier router are discarded.
+    /// Returns a routing task for each of the first `LOOKAHEAD` frames, unless `router` is routing or has routed that frame.
+    /// Results from an earlier router are discarded.
     pub fn take_tasks(&mut self, router: &Arc<Router>) -> impl Iterator<Item = RouteTask> {
         self.frames.iter_mut().take(LOOKAHEAD).filter(|queued| !queued.is_routed_by(router)).map(|queued| {
             RarePath::FrameRoutedByCore.reached();
@@ -117,7 +119,7 @@ impl ApplyQueue {
     /// Removes and returns the next window, if `router` has routed it and `may_run` accepts it.
     ///
     /// # Errors
-    /// The next bytes of the stream are not a valid command.
+    /// Fails if the next bytes of the stream are not a valid command.
     pub fn pop_if(
         &mut self,
         router: &Arc<Router>,
@@ -131,7 +133,7 @@ impl ApplyQueue {
         }
         let Routing::Done(windows) = routing else { return Ok(None) };
         if windows.is_empty() {
-            return Err(first.frame.error.clone().expect("only a malformed frame outlasts its windows"));
+            return Err(first.frame.error.clone().expect("only a malformed frame stays queued after its last window"));
         }
         let Some(window) = windows.pop_front_if(|window| may_run(window)) else { return Ok(None) };
         (first.start, self.bytes) = (window.end, self.bytes - window.stream.len());

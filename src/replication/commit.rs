@@ -5,11 +5,12 @@
 //!                                                 -> the AOF's writer                 ->
 //! ```
 //!
-//! All threads share it under one mutex, so its methods do no I/O and share payloads instead of copying them. They leave the rest as
-//! [`Work`], which [`cores::commit`](crate::cores::commit) does after unlocking.
+//! All threads share the log under one mutex, so its methods do no I/O, and share payloads instead of copying them. Expensive
+//! operations are returned as [`Work`], which [`cores::commit`](crate::cores::commit) performs after unlocking.
 //!
-//! A *position* counts batches in submission order. A position is *sequenced* once its commands have offsets, and *committed*
-//! once they are written to the AOF and to the sockets of all non-lagging replicas.
+//! A *position* is a batch's number in submission order. A position is *sequenced* once its commands have offsets, and
+//! *committed* once they are written to the AOF and to the sockets of all non-lagging replicas. A replica whose socket is full is
+//! *lagging* until it catches up.
 //!
 //! Invariants:
 //! - A batch is submitted after those it depends on, because a core submits before it publishes messages or replies.
@@ -60,7 +61,7 @@ pub trait Sink: Send + Sync {
     fn drive(&self, effort: Effort);
 }
 
-/// Sequenced commands that have to be interleaved.
+/// A task that interleaves the commands released by the sequencer into log order. It does not need the log's lock.
 pub struct Job {
     assembly: Assembly,
     filter: Option<ExportFilter>,
@@ -90,7 +91,7 @@ pub struct Progress {
     pub wakes_bus: bool,
 }
 
-/// A position, and the stream offset and AOF append that commit it.
+/// The commit condition of `position`: the stream is sent up to `offset`, and the AOF is written up to append number `append`.
 struct Mark {
     position: u64,
     offset: u64,
@@ -103,17 +104,17 @@ pub struct CommitLog {
     /// The number of each core's last batch.
     received: Vec<u64>,
     sequencer: Sequencer,
-    /// The jobs in log order, each with the part of its result that has no offsets yet.
+    /// The jobs in log order. A finished job is paired with the part of its output that has not been assigned offsets yet.
     jobs: VecDeque<(Arc<Job>, Option<VecDeque<Piece>>)>,
     unclaimed: SmallVec<[Arc<Job>; 1]>,
     sequenced: u64,
-    /// The snapshot at whose cut the log has stopped, and whether that was reported to the bus core.
+    /// Set while the log is stopped at a cut: the snapshot's number, and whether the cut was reported to the bus core.
     cut: Option<(u64, bool)>,
     stream: Stream,
     /// The database that is selected at the end of the stream.
     selected: Option<Db>,
     timeline: OffsetTimeline,
-    /// Whether the stream is a copy of a primary's.
+    /// Whether the stream is copied from this node's primary instead of being produced locally.
     is_copy: bool,
     backlog_size: u64,
     /// The offset from which the stream is kept for replicas that may reconnect.
@@ -124,7 +125,7 @@ pub struct CommitLog {
     acks: AckRequests,
     disk: DiskFeed,
     filter: Option<ExportFilter>,
-    /// The filter's output, and its size.
+    /// The commands that `filter` has selected for a slot migration, and their total size in bytes.
     exported: Vec<(Db, Option<Vec<u8>>)>,
     exported_bytes: usize,
     uncommitted: VecDeque<Mark>,
@@ -174,8 +175,8 @@ impl CommitLog {
         self.queue_job();
     }
 
-    /// Sequences every batch up to the next cut, even if rounds are incomplete. Reruns jobs that other cores have claimed instead
-    /// of waiting for them.
+    /// Sequences every batch up to the next cut, even if rounds are incomplete. If another core has claimed a job but not
+    /// finished it, runs the job again on this thread instead of waiting.
     pub fn drain(&mut self) {
         self.sequencer.give_up();
         self.queue_job();
@@ -193,13 +194,13 @@ impl CommitLog {
         }
     }
 
-    /// Returns the number of the snapshot at whose cut the log has stopped. Each cut is returned only once.
+    /// If the log is stopped at a snapshot's cut, returns the snapshot's number. Each cut is returned only once.
     pub fn take_cut(&mut self) -> Option<u64> {
-        let (number, is_known) = self.cut.as_mut()?;
-        (!std::mem::replace(is_known, true)).then_some(*number)
+        let (number, is_reported) = self.cut.as_mut()?;
+        (!std::mem::replace(is_reported, true)).then_some(*number)
     }
 
-    /// Continues after a cut.
+    /// Resumes assigning offsets after a cut.
     pub fn resume(&mut self) {
         self.cut = None;
         self.advance();
@@ -265,7 +266,7 @@ impl CommitLog {
     }
 }
 
-/// Work for after unlocking.
+/// Work that is deferred until the log is unlocked.
 impl CommitLog {
     /// Returns the jobs and the sinks that no other thread has claimed.
     pub fn take_work(&mut self) -> Work {
@@ -304,7 +305,7 @@ impl CommitLog {
         self.selected
     }
 
-    /// Makes the next command in the stream select its database.
+    /// Forces a SELECT before the next command in the stream.
     pub fn forget_db(&mut self) {
         self.selected = None;
     }
@@ -330,7 +331,7 @@ impl CommitLog {
         self.announced = offset;
     }
 
-    /// Sets whether the stream is a copy of a primary's, to which this node adds nothing of its own.
+    /// Sets whether the stream is copied from this node's primary. If so, this node adds no commands of its own to the stream.
     pub fn set_copy(&mut self, is_copy: bool) {
         self.acks.reset();
         if std::mem::replace(&mut self.is_copy, is_copy) && !is_copy {
@@ -338,7 +339,7 @@ impl CommitLog {
         }
     }
 
-    /// Appends commands on a database to a primary's stream.
+    /// Appends commands to a primary's stream, preceded by a SELECT if `db` is not the selected database.
     pub fn append_on(&mut self, db: Db, commands: &Bytes) {
         if self.stream.is_active() {
             if self.selected.replace(db) != Some(db) {
@@ -370,8 +371,8 @@ impl CommitLog {
         self.timeline.offset_at(time_ns)
     }
 
-    /// Returns a monotonic offset to announce to other nodes. Unless `is_exact` is set, it covers only data written to the
-    /// sockets of all non-lagging replicas, so they reach it even if this process crashes now.
+    /// Returns a monotonic replication offset to announce to other nodes. Unless `is_exact` is set, it covers only data
+    /// written to the sockets of all non-lagging replicas, so those replicas will reach the offset even if this process crashes.
     pub fn announced_offset(&mut self, is_exact: bool) -> u64 {
         let limit = if is_exact || self.is_copy { u64::MAX } else { self.followers.sent() };
         self.announced = self.announced.max(self.stream.end().min(limit));
@@ -419,13 +420,14 @@ impl CommitLog {
         self.followers.get(link).map(|follower| follower.taken)
     }
 
-    /// Appends up to `most` pending bytes for a replica to `out`. If there are none, its sink idles until new data arrives.
-    pub fn pull(&mut self, link: LinkId, most: usize, out: &mut VecDeque<Bytes>) {
+    /// Appends up to `max_bytes` of a replica's pending data to `out`. If nothing is pending, the replica's sink idles until new
+    /// data arrives.
+    pub fn pull(&mut self, link: LinkId, max_bytes: usize, out: &mut VecDeque<Bytes>) {
         let Some(follower) = self.followers.get_mut(link).filter(|follower| follower.has_sink()) else { return };
         if self.acks.is_due() && self.cut.is_none() {
-            self.acks.ask(&mut self.stream);
+            self.acks.append_getack(&mut self.stream);
         }
-        let count = self.stream.read(follower.taken, most, out);
+        let count = self.stream.read(follower.taken, max_bytes, out);
         follower.taken += count as u64;
         follower.is_idle = count == 0;
     }
@@ -453,13 +455,13 @@ impl CommitLog {
         self.followers.interrupted_at(self.stream.end(), is_online)
     }
 
-    /// Returns whether a disconnected replica has missed writes that the bus core has not reported yet. The replies to those
-    /// writes wait for the report.
+    /// Returns whether a disconnected replica has missed writes, and the bus core has not yet reported the higher offset to the
+    /// cluster. The replies to those writes wait for that report.
     pub fn has_unreported_miss(&self) -> bool {
         self.followers.has_unreported_miss(self.stream.end())
     }
 
-    /// Records that the missed writes were reported, which releases the waiting replies.
+    /// Records that the bus core has reported the writes that a disconnected replica missed. This releases their replies.
     pub fn mark_reported(&mut self) {
         self.followers.mark_reported();
     }
@@ -467,18 +469,18 @@ impl CommitLog {
     /// Asks the replicas for acknowledgements now.
     pub fn ask_for_acks(&mut self) {
         debug_assert!(!self.is_copy);
-        self.acks.ask(&mut self.stream);
+        self.acks.append_getack(&mut self.stream);
     }
 
-    /// Queues a confirmation request for all batches so far. Schedules a GETACK if its policy needs replicas.
+    /// Queues a confirmation request for all batches so far. Schedules a GETACK if the request's policy needs replicas.
     pub fn confirm(&mut self, request: ConfirmRequest) {
         self.acks.push(self.position(), request);
         self.sequence_requests();
     }
 
     fn sequence_requests(&mut self) {
-        let is_asked = !self.is_copy && !self.followers.is_empty();
-        self.wakes_bus |= self.acks.advance(self.sequenced, self.stream.end(), is_asked);
+        let can_request_acks = !self.is_copy && !self.followers.is_empty();
+        self.wakes_bus |= self.acks.advance(self.sequenced, self.stream.end(), can_request_acks);
     }
 
     /// Takes the requests whose batches are sequenced, each with the offset that a replica must acknowledge.
@@ -489,18 +491,19 @@ impl CommitLog {
 
 /// The spools of replicas in a full sync.
 impl CommitLog {
-    /// If more than `memory` bytes are buffered in memory for a replica, appends up to `most` of them to `out`. Returns the range
-    /// of unsent offsets before them, or `None` if the replica has caught up or disconnected.
+    /// Reads the data to spool for a replica: if more than `memory` bytes are buffered for it, appends up to `max_bytes` of them
+    /// to `out`. Returns the range of unsent offsets that are already spooled or read by the writer; the appended data starts
+    /// where that range ends. Returns `None` if the replica has caught up or disconnected.
     pub fn read_for_spool(
         &self,
         link: LinkId,
         memory: u64,
-        most: usize,
+        max_bytes: usize,
         out: &mut VecDeque<Bytes>,
     ) -> Option<Range<u64>> {
         let unsent = self.followers.get(link)?.spool_range()?;
         if self.stream.end() - unsent.end > memory {
-            self.stream.read(unsent.end, most, out);
+            self.stream.read(unsent.end, max_bytes, out);
         }
         Some(unsent)
     }
@@ -521,10 +524,11 @@ impl CommitLog {
         self.followers.get(link).map_or(0, |follower| follower.spooled.saturating_sub(follower.taken))
     }
 
-    /// Claims a range of up to `most` bytes for the writer to read from the spool. On `None`, it must [`pull`](Self::pull).
-    pub fn pull_spooled(&mut self, link: LinkId, most: usize) -> Option<Range<u64>> {
+    /// Claims up to `max_bytes` of a replica's spool, and returns the offsets that its writer must read from there. On `None`,
+    /// the writer must call [`pull`](Self::pull) instead.
+    pub fn pull_spooled(&mut self, link: LinkId, max_bytes: usize) -> Option<Range<u64>> {
         let follower = self.followers.get_mut(link).filter(|it| it.has_sink() && it.taken < it.spooled)?;
-        let end = follower.spooled.min(follower.taken + most as u64);
+        let end = follower.spooled.min(follower.taken + max_bytes as u64);
         Some(std::mem::replace(&mut follower.taken, end)..end)
     }
 }
@@ -536,7 +540,7 @@ impl CommitLog {
         &mut self.disk
     }
 
-    /// Sets whether the AOF records a primary's offset after each append. If so, records the current one.
+    /// Sets whether the AOF records a primary's offset after each append. If so, records the current offset immediately.
     pub fn record_offsets(&mut self, is_wanted: bool) {
         self.disk.set_offsets(is_wanted);
         self.disk.flush((!self.is_copy).then_some(self.stream.end()));
@@ -548,7 +552,8 @@ impl CommitLog {
         self.take_exported();
     }
 
-    /// Returns the output of the export's filter since the last call.
+    /// Returns the commands collected for the slot export since the last call, with their databases. `None` marks a command that
+    /// makes the migration impossible.
     pub fn take_exported(&mut self) -> Vec<(Db, Option<Vec<u8>>)> {
         self.exported_bytes = 0;
         std::mem::take(&mut self.exported)

@@ -80,7 +80,7 @@ macro_rules! define_kind {
             None$(.or_else(|| <$type>::decoder(rdb_type)))*
         }
 
-        /// Returns a decoder from the type that reads module values with this ID.
+        /// Returns the decoder for a module type ID, or `None` if no value type supports that ID.
         pub(crate) fn module_decoder(id: ModuleId) -> Option<Decoder> {
             None$(.or_else(|| <$type>::module_decoder(id)))*
         }
@@ -152,7 +152,7 @@ macro_rules! define_object {
         }
 
         impl Object {
-            /// Returns its type.
+            /// Returns the value's type.
             pub fn kind(&self) -> Kind {
                 match self { $(Object::$kind(_) => Kind::$kind,)* }
             }

@@ -6,7 +6,7 @@
 //!
 //! 00llllll           string up to 63 bytes        11000000 i16    11010000 i32    11100000 i64
 //! 01llllll x         up to 16383, big-endian      11110000 i24    11111110 i8
-//! 10...... u32       any, big-endian              1111vvvv        0..=12, plus one
+//! 10...... u32       any length, big-endian       1111vvvv        the integer vvvv - 1 (0..=12)
 //! ```
 
 use crate::data::types::listpack::Entry;
@@ -18,10 +18,10 @@ const COUNT_UNKNOWN: usize = 65_535;
 /// Fully validates a ziplist, and returns its entries.
 pub fn entries(bytes: &[u8]) -> Option<Vec<Entry<'_>>> {
     let word = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
-    let (told_bytes, told_last) = (word(0)?, word(4)?);
-    let told_count = usize::from(u16::from_le_bytes(*bytes.get(8..)?.first_chunk()?));
+    let (declared_bytes, declared_last) = (word(0)?, word(4)?);
+    let declared_count = usize::from(u16::from_le_bytes(*bytes.get(8..)?.first_chunk()?));
     let (&end, _) = bytes.split_last()?;
-    if told_bytes != bytes.len() || bytes.len() <= HEADER || end != END {
+    if declared_bytes != bytes.len() || bytes.len() <= HEADER || end != END {
         return None;
     }
     let body = &bytes[..bytes.len() - 1];
@@ -32,18 +32,19 @@ pub fn entries(bytes: &[u8]) -> Option<Vec<Entry<'_>>> {
         (last, length) = (at, size);
         at += size;
     }
-    let is_whole = told_last == last && (told_count == COUNT_UNKNOWN || told_count == entries.len());
-    is_whole.then_some(entries)
+    let matches_header = declared_last == last && (declared_count == COUNT_UNKNOWN || declared_count == entries.len());
+    matches_header.then_some(entries)
 }
 
-/// Returns the entry at the start of `bytes` and its size. Its previous-entry length must equal `before`.
-fn entry(bytes: &[u8], before: usize) -> Option<(Entry<'_>, usize)> {
-    let (told, head) = match *bytes.first()? {
+/// Returns the entry at the start of `bytes`, and its size. Returns `None` if the entry is invalid, or if its previous-entry
+/// length field differs from `previous_size`.
+fn entry(bytes: &[u8], previous_size: usize) -> Option<(Entry<'_>, usize)> {
+    let (declared_size, head) = match *bytes.first()? {
         0xfe => (u32::from_le_bytes(*bytes.get(1..)?.first_chunk()?) as usize, 5),
         END => return None,
         length => (usize::from(length), 1),
     };
-    if told != before {
+    if declared_size != previous_size {
         return None;
     }
     let (&encoding, rest) = bytes.get(head..)?.split_first()?;
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The entries as text.
+    /// Returns the entries as text.
     fn texts(bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
         Some(entries(bytes)?.into_iter().map(Entry::to_vec).collect())
     }
@@ -105,13 +106,13 @@ mod tests {
             b"\xfd",
         ];
         for value in values {
-            let before = if last == 0 { 0 } else { bytes.len() - last };
+            let previous_size = if last == 0 { 0 } else { bytes.len() - last };
             last = bytes.len();
-            if before < 254 {
-                bytes.push(before as u8);
+            if previous_size < 254 {
+                bytes.push(previous_size as u8);
             } else {
                 bytes.push(0xfe);
-                bytes.extend((before as u32).to_le_bytes());
+                bytes.extend((previous_size as u32).to_le_bytes());
             }
             bytes.extend(value);
         }

@@ -1,8 +1,9 @@
 //! Reads zipmaps, the encoding of small hashes before Redis 2.6. They are never written.
 //!
 //! ```text
-//! pairs: u8, 254 = not known | pair ... | 0xFF
-//! pair: length, field, length, unused bytes: u8, value, unused      length: 1 byte, or 0xFE and 4
+//! pair count: u8, 254 = unknown | pair ... | 0xFF
+//! pair: length | field | length | padding size: u8 | value | padding
+//! length: 1 byte, or 0xFE and 4 bytes
 //! ```
 
 const END: u8 = 0xFF;

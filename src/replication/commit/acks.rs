@@ -1,8 +1,8 @@
 //! Holds confirmation requests (`ack-policy`, `read-policy`) until their writes have offsets.
 //!
-//! A `REPLCONF GETACK` is appended only when a writer is about to send. It therefore shares a send with the writes
-//! that it covers, and one GETACK serves all requests since the last send. The replica's ACK wakes the bus core,
-//! which then collects the requests.
+//! A `REPLCONF GETACK` is appended only when a replica's writer is about to send. The GETACK is therefore sent together with the
+//! writes that it covers, and serves all requests since the last send. The replica's ACK wakes the bus core, which then collects
+//! the requests.
 
 use crate::base::ids::CoreId;
 use crate::contract::ack_policy::AckPolicy;
@@ -12,14 +12,14 @@ use std::ops::Range;
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
-/// A data core's request to confirm replies.
+/// A data core's request to be notified once `policy` is satisfied, so that it can release the waiting replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConfirmRequest {
     /// The requesting core.
     pub core: CoreId,
     /// The request's ID on that core.
     pub ticket: u64,
-    /// What the replies wait for.
+    /// The fsyncs and replica acknowledgements that the replies wait for.
     pub policy: AckPolicy,
     /// The creation time, in monotonic milliseconds.
     pub made_ms: u64,
@@ -27,12 +27,14 @@ pub struct ConfirmRequest {
 
 #[derive(Default)]
 pub(super) struct AckRequests {
-    /// Requests with the log positions that they cover. Each waiting client has at most one per turn.
+    /// Requests whose writes have no offsets yet, each with the log position that it waits for. A waiting client adds at most one
+    /// request per turn.
     unsequenced: VecDeque<(u64, ConfirmRequest)>,
-    /// Requests for the bus core, with the offsets that cover them.
+    /// Requests for the bus core to collect, each with the offset that replicas must acknowledge.
     sequenced: Vec<(ConfirmRequest, u64)>,
+    /// Whether a GETACK must be appended before the next send.
     is_due: bool,
-    /// The offsets of the last GETACK in the stream.
+    /// The byte range of the last GETACK in the stream.
     last_getack: Range<u64>,
 }
 
@@ -41,14 +43,15 @@ impl AckRequests {
         self.unsequenced.push_back((position, request));
     }
 
-    /// Records that the batches up to `position` are in the stream, which ends at `end`. `is_asked` is whether there are replicas
-    /// to ask. Returns whether to wake the bus core now, because a request needs an fsync or will trigger no new ACK.
-    pub fn advance(&mut self, position: u64, end: u64, is_asked: bool) -> bool {
+    /// Records that the batches up to `position` are in the stream, which ends at offset `end`. Returns whether the bus core must
+    /// be woken immediately, either because a request needs an fsync, or because a request triggers no new ACK that would wake
+    /// it.
+    pub fn advance(&mut self, position: u64, end: u64, can_request_acks: bool) -> bool {
         let mut is_urgent = false;
         while let Some((_, request)) = self.unsequenced.pop_front_if(|(covered, _)| *covered <= position) {
             let (policy, ends_with_getack) =
                 (request.policy, !self.last_getack.is_empty() && self.last_getack.end == end);
-            let sends_getack = is_asked && policy.needs_replicas() && !ends_with_getack;
+            let sends_getack = can_request_acks && policy.needs_replicas() && !ends_with_getack;
             self.is_due |= sends_getack;
             is_urgent |= !sends_getack || policy.disk || policy.replica_disks > 0;
             // Redis acknowledges the offset at which a GETACK starts, so do not wait for the bytes of a trailing GETACK.
@@ -66,7 +69,7 @@ impl AckRequests {
     }
 
     /// Appends a GETACK.
-    pub fn ask(&mut self, stream: &mut Stream) {
+    pub fn append_getack(&mut self, stream: &mut Stream) {
         let start = stream.end();
         stream.append(GETACK);
         (self.last_getack, self.is_due) = (start..stream.end(), false);

@@ -8,36 +8,39 @@ use std::sync::Arc;
 
 /// The writer of the AOF.
 pub trait DiskSink: Sink {
-    /// Queues `chunks` as the append with this `number`, followed by an fsync if `syncs`. The log is locked, so this does no I/O.
+    /// Queues `chunks` as append number `number`, followed by an fsync if `syncs` is set. This is called with the log locked, so
+    /// it must not do I/O.
     fn push(&self, chunks: &mut Vec<Bytes>, number: u64, syncs: bool);
 }
 
 /// The state for appending to the current AOF file.
 #[derive(Default)]
 pub struct DiskFeed {
-    /// The writer, while it accepts commands.
+    /// The AOF writer, or `None` if commands are being dropped.
     sink: Option<Arc<dyn DiskSink>>,
     /// The database that is selected at the end of the file.
     selected: Option<Db>,
-    /// The clock in Unix seconds, if AOF timestamps are enabled, and the last timestamp written.
+    /// The source of the Unix time in seconds, or `None` if AOF timestamps are disabled.
     clock: Option<fn() -> u64>,
+    /// The last timestamp written to the current file.
     timestamp: u64,
-    /// Whether the AOF records replication offsets, and the last one in the current file.
+    /// Whether the AOF records replication offsets.
     has_offsets: bool,
+    /// The last replication offset recorded in the current file.
     offset: Option<u64>,
-    /// The next append.
+    /// The data buffered for the next append.
     chunks: Vec<Bytes>,
     /// The numbers of the last queued append and the last written append.
     appended: u64,
     written: u64,
-    /// The bytes appended since the writer was last driven.
+    /// The number of bytes queued since `take_due` was last called.
     undriven: usize,
     /// Whether the AOF is closed for shutdown.
     is_closed: bool,
 }
 
 impl DiskFeed {
-    /// Starts a file. Without a `sink`, commands are dropped.
+    /// Starts appending to a new file. Without a `sink`, commands are dropped.
     pub fn begin_file(&mut self, sink: Option<Arc<dyn DiskSink>>) {
         (self.sink, self.selected, self.offset) = (sink.filter(|_| !self.is_closed), None, None);
         self.timestamp = 0;
@@ -54,7 +57,7 @@ impl DiskFeed {
         (self.sink, self.is_closed) = (None, true);
     }
 
-    /// Makes the next command select its database.
+    /// Forces a SELECT before the next command.
     pub fn forget_db(&mut self) {
         self.selected = None;
     }
@@ -92,14 +95,15 @@ impl DiskFeed {
         self.chunks.push(commands);
     }
 
-    /// Queues the buffered commands, which end at `offset` on a primary. Returns the append number that replies must wait for.
+    /// Queues the buffered commands as one append. `offset` is the replication offset after them, or `None` on a replica. Returns
+    /// the append number that replies must wait for.
     pub(super) fn flush(&mut self, offset: Option<u64>) -> u64 {
         let Some(sink) = &self.sink else { return if self.is_closed { u64::MAX } else { self.appended } };
         let mut syncs = false;
         if let Some(offset) = offset.filter(|offset| self.has_offsets && self.offset != Some(*offset)) {
             self.chunks.push(format!("{OFFSET_ANNOTATION}{offset}\r\n").into());
-            // Fsync the file's first offset. A node that restarts from an AOF without an offset would rank
-            // below even a replica that is far behind.
+            // Fsync the file's first offset annotation. If a crash lost it, the node would restart without an offset, and even a
+            // replica that is far behind would appear more up to date.
             syncs = self.offset.replace(offset).is_none();
         }
         if !self.chunks.is_empty() {
@@ -114,7 +118,7 @@ impl DiskFeed {
         self.written
     }
 
-    /// Returns the writer and the size of the new appends, if there are any. The caller must drive it.
+    /// Returns the writer and the bytes queued since the last call, if any. The caller must then call `Sink::drive`.
     pub(super) fn take_due(&mut self) -> Option<(Arc<dyn Sink>, usize)> {
         let size = Some(std::mem::take(&mut self.undriven)).filter(|size| *size > 0)?;
         Some((self.sink.clone()?, size))

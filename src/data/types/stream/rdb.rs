@@ -16,9 +16,10 @@ use std::ops::Bound;
 const UNKNOWN: u64 = u64::MAX;
 
 /// The number of pending entries written per step.
-const PIECE: usize = 256;
+const PENDING_PER_STEP: usize = 256;
 
-/// Returns whether a stream is written in Redis 8.6's format, with its producers, instead of Redis 7.0's.
+/// Returns whether the stream's idempotent producers are written as part of its value. If so, the value needs Redis 8.6's format
+/// instead of Redis 7.0's.
 pub fn has_producers(stream: &Stream, for_valkey: bool) -> bool {
     !for_valkey && stream.idempotency.as_ref().is_some_and(|state| state.producer_count() > 0)
 }
@@ -34,17 +35,20 @@ pub fn put_stream(out: &mut Vec<u8>, stream: &Stream, compressed: bool, for_valk
 #[derive(Default)]
 pub struct StreamWriter(Stage);
 
-/// The last item written. The first name in a variant is the group's.
+/// The section that is being written. Each `Option` identifies the last item written in that section, or is `None` at its start.
 #[derive(Default)]
 enum Stage {
     #[default]
-    Nothing,
+    Start,
     Node(Option<Id>),
     Group(Option<Vec<u8>>),
+    /// The pending entries of the named group.
     Pending(Vec<u8>, Option<Id>),
+    /// The consumers of the named group.
     Consumer(Vec<u8>, Option<Vec<u8>>),
+    /// The pending IDs of one consumer. The first two fields are the group name and the consumer name.
     Claim(Vec<u8>, Vec<u8>, Option<Id>),
-    /// The last producer written. Unlike in the other variants, the name is not a group's.
+    /// The producers in the duplicate detection state.
     Producer(Option<Vec<u8>>),
 }
 
@@ -58,7 +62,7 @@ impl StreamWriter {
         put: &mut impl FnMut(&mut Vec<u8>, &[u8]),
     ) -> bool {
         self.0 = match std::mem::take(&mut self.0) {
-            Stage::Nothing => {
+            Stage::Start => {
                 put_length(out, stream.node_count() as u64);
                 Stage::Node(None)
             }
@@ -69,7 +73,7 @@ impl StreamWriter {
                     Stage::Node(Some(key))
                 }
                 None => {
-                    put_facts(out, stream);
+                    put_metadata(out, stream);
                     Stage::Group(None)
                 }
             },
@@ -132,7 +136,7 @@ impl StreamWriter {
 }
 
 /// Writes the stream's metadata.
-fn put_facts(out: &mut Vec<u8>, stream: &Stream) {
+fn put_metadata(out: &mut Vec<u8>, stream: &Stream) {
     put_length(out, stream.len());
     for id in [stream.last_id, stream.first_id(), stream.max_deleted_id] {
         put_id(out, id);
@@ -143,27 +147,27 @@ fn put_facts(out: &mut Vec<u8>, stream: &Stream) {
 
 /// Writes a batch of the group's pending entries after `last`. Returns the last ID written.
 fn put_pending(out: &mut Vec<u8>, group: &Group, last: Option<Id>) -> Option<Id> {
-    let mut reached = None;
-    for (id, pending) in group.pending().range(behind(last)).take(PIECE) {
+    let mut last_written = None;
+    for (id, pending) in group.pending().range(range_after(last)).take(PENDING_PER_STEP) {
         out.extend(id.to_bytes());
         out.extend(pending.delivered.to_le_bytes());
         put_length(out, pending.count);
-        reached = Some(*id);
+        last_written = Some(*id);
     }
-    reached
+    last_written
 }
 
 /// Writes a batch of a consumer's pending IDs after `last`. Returns the last ID written.
 fn put_claims(out: &mut Vec<u8>, claims: &BTreeSet<Id>, last: Option<Id>) -> Option<Id> {
-    let mut reached = None;
-    for id in claims.range(behind(last)).take(PIECE) {
+    let mut last_written = None;
+    for id in claims.range(range_after(last)).take(PENDING_PER_STEP) {
         out.extend(id.to_bytes());
-        reached = Some(*id);
+        last_written = Some(*id);
     }
-    reached
+    last_written
 }
 
-fn behind(last: Option<Id>) -> (Bound<Id>, Bound<Id>) {
+fn range_after(last: Option<Id>) -> (Bound<Id>, Bound<Id>) {
     (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
 }
 
@@ -189,11 +193,11 @@ pub struct Builder {
     stream: Stream,
     /// The group that is being read.
     group: Option<(Vec<u8>, Group)>,
-    /// The group's pending entries that have not been assigned to a consumer yet.
+    /// The delivery time and delivery count of each pending entry of `group` that has not been assigned to a consumer yet.
     unclaimed: BTreeMap<Id, (u64, u64)>,
 }
 
-/// The next section to read, with the remaining counts.
+/// The next section to read. The counts are the numbers of items that remain to be read.
 enum State {
     Start,
     Nodes(u64),
@@ -233,11 +237,11 @@ impl Builder {
         }
     }
 
-    /// Reads the next part. Returns the stream after the last one.
+    /// Reads the next part. Returns the stream once it is complete.
     pub fn part(&mut self, input: &mut Input<'_>) -> Result<Option<Stream>, Fault> {
         self.state = match self.state {
             State::Start => State::Nodes(input.length()?),
-            State::Nodes(0) => self.facts(input)?,
+            State::Nodes(0) => self.read_metadata(input)?,
             State::Nodes(left) => {
                 let key = input.string()?;
                 let key = <[u8; 16]>::try_from(&*key);
@@ -271,7 +275,7 @@ impl Builder {
                 State::Released { groups, left: if self.kind == kind::STREAM_5 { input.length()? } else { 0 } }
             }
             State::Released { groups, left: left @ 1.. } => {
-                self.give(Id::from_bytes(input.array()?), None)?;
+                self.assign_pending(Id::from_bytes(input.array()?), None)?;
                 State::Released { groups, left: left - 1 }
             }
             State::Released { groups, left: 0 } => {
@@ -286,7 +290,7 @@ impl Builder {
             State::Consumers { groups, left } => self.consumer(input, groups, left - 1)?,
             State::Claims { groups, consumers, left: 0, .. } => State::Consumers { groups, left: consumers },
             State::Claims { groups, consumers, consumer, left } => {
-                self.give(Id::from_bytes(input.array()?), Some(consumer))?;
+                self.assign_pending(Id::from_bytes(input.array()?), Some(consumer))?;
                 State::Claims { groups, consumers, consumer, left: left - 1 }
             }
         };
@@ -294,7 +298,7 @@ impl Builder {
     }
 
     /// Assigns a pending entry to `consumer` or, for `None`, to the group's placeholder consumer for released entries.
-    fn give(&mut self, id: Id, consumer: Option<ConsumerNumber>) -> Result<(), Fault> {
+    fn assign_pending(&mut self, id: Id, consumer: Option<ConsumerNumber>) -> Result<(), Fault> {
         let Some((delivered, count)) = self.unclaimed.remove(&id) else {
             let taken = self.group.as_ref().is_some_and(|(_, group)| group.pending().contains_key(&id));
             return Err(Error::Corrupt(if taken {
@@ -312,7 +316,7 @@ impl Builder {
     }
 
     /// Reads the stream's metadata, and returns the next state.
-    fn facts(&mut self, input: &mut Input<'_>) -> Result<State, Fault> {
+    fn read_metadata(&mut self, input: &mut Input<'_>) -> Result<State, Fault> {
         let (length, last_id) = (input.length()?, id(input)?);
         let (mut max_deleted_id, mut entries_added) = (Id::ZERO, length);
         if self.kind != kind::STREAM {

@@ -112,9 +112,9 @@ proptest! {
                     found.map(|at| model.remove(at));
                 }
                 _ => {
-                    let gone = model.len().saturating_sub(number as usize);
-                    prop_assert_eq!(stream.trim(Keep::Length(number), false, 0), gone as u64);
-                    model.drain(..gone);
+                    let trimmed = model.len().saturating_sub(number as usize);
+                    prop_assert_eq!(stream.trim(Keep::Length(number), false, 0), trimmed as u64);
+                    model.drain(..trimmed);
                 }
             }
             prop_assert_eq!(stream.len(), model.len() as u64);
@@ -131,8 +131,8 @@ proptest! {
         let nodes: Option<Vec<(Id, Node)>> = std::iter::successors(stream.node_after(None), |(key, _)| stream.node_after(Some(*key)))
             .map(|(key, node)| Some((key, Node::from_listpack(node.listpack().clone(), key)?)))
             .collect();
-        let again = Stream::from_nodes(nodes.expect("well-formed"), stream.len()).expect("it adds up");
+        let rebuilt = Stream::from_nodes(nodes.expect("well-formed"), stream.len()).expect("the length matches the nodes");
         model.reverse();
-        prop_assert_eq!(ids(&again, true), model);
+        prop_assert_eq!(ids(&rebuilt, true), model);
     }
 }

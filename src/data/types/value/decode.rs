@@ -16,12 +16,12 @@ use crate::data::types::{EncodingConfig, ziplist};
 pub enum Built {
     /// A value.
     Value(Object),
-    /// A collection without elements, which no key can hold: old versions of Redis wrote some by mistake.
+    /// An empty collection. No key can hold one, but old versions of Redis wrote them by mistake.
     Empty,
 }
 
-/// Reads the smallest possible next part of a value, and returns the value after the last one. If the input ends inside a part,
-/// the next call gets that part again from its start.
+/// An incremental decoder. Each call reads one part of a value, such as a count or an element, and the last call returns the
+/// value. If the input ends inside a part, the next call must supply that part again from its start.
 pub type Decoder =
     Box<dyn FnMut(&mut Input<'_>, &Templates, EncodingConfig<'_>) -> Result<Option<Built>, Fault> + Send>;
 
@@ -30,7 +30,7 @@ pub fn packed(build: impl Fn(Vec<u8>, EncodingConfig<'_>) -> Result<Built, Error
     Box::new(move |input, _, encoding| Ok(Some(build(input.string()?.into_owned(), encoding)?)))
 }
 
-/// Returns a decoder for a count that is followed by as many elements.
+/// Returns a decoder for an element count followed by the elements.
 pub fn counted<T: Default + Send + 'static>(
     finish: fn(T) -> Built,
     add: impl Fn(&mut T, &mut Input<'_>, EncodingConfig<'_>) -> Result<(), Fault> + Send + 'static,
@@ -46,7 +46,7 @@ pub fn counted<T: Default + Send + 'static>(
     })
 }
 
-/// Returns a decoder for a header, which `read_header` turns into the decoder of the rest.
+/// Returns a decoder for a value with a header. `read_header` reads the header, and returns the decoder for the rest.
 pub fn with_header(read_header: impl Fn(&mut Input<'_>) -> Result<Decoder, Fault> + Send + 'static) -> Decoder {
     let mut body: Option<Decoder> = None;
     Box::new(move |input, templates, encoding| match &mut body {
@@ -58,7 +58,7 @@ pub fn with_header(read_header: impl Fn(&mut Input<'_>) -> Result<Decoder, Fault
     })
 }
 
-/// Returns the entries of a ziplist. `problem` is the error message if it is corrupt.
-pub fn ziplist_entries<'z>(bytes: &'z [u8], problem: &'static str) -> Result<Vec<Entry<'z>>, Error> {
-    ziplist::entries(bytes).ok_or(Error::Corrupt(problem))
+/// Returns the entries of a ziplist, or an error with `message` if the ziplist is corrupt.
+pub fn ziplist_entries<'z>(bytes: &'z [u8], message: &'static str) -> Result<Vec<Entry<'z>>, Error> {
+    ziplist::entries(bytes).ok_or(Error::Corrupt(message))
 }

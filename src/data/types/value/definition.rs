@@ -13,9 +13,9 @@ pub const SLOW_TO_FREE: usize = 64 * 1024;
 
 /// Everything that the store, snapshots and files need from a value type.
 pub trait ValueType {
-    /// The owned form: the type itself, or a pointer to it if it exceeds two words. COPY clones it.
+    /// The owned form: the type itself, or a pointer if the type is larger than two machine words. COPY clones this form.
     type Owned: Clone + Send;
-    /// The element of the store's slab: the owned form if its default allocates nothing, or else an `Option` of it.
+    /// The element type of the store's slab: `Owned` if its default value allocates nothing, otherwise `Option<Owned>`.
     type Stored: SlabEntry<Self::Owned> + Defrag;
 
     /// The reply of TYPE.
@@ -31,7 +31,7 @@ pub trait ValueType {
     /// Returns the heap usage in bytes, in O(1).
     fn size(&self) -> usize;
 
-    /// Returns the heap usage, for a type that can only compute it from its owned form.
+    /// Returns the heap usage of the owned form in bytes. A type overrides this if `size` cannot compute the usage from `&self`.
     fn owned_size(&self, _owned: &Self::Owned) -> usize {
         self.size()
     }
@@ -62,13 +62,14 @@ pub trait ValueType {
     /// Writes commands that recreate the value.
     fn put_commands(&self, batch: &mut Batch<'_>);
 
-    /// Returns a copy-on-write copy of a large value, for a snapshot. `None` makes the snapshot write the value in one step.
+    /// Returns a copy-on-write clone of a large value, for a snapshot. `None` makes the snapshot write the value in one step.
     fn freeze(&self) -> Option<Box<dyn Pieces>>;
 
     /// Returns a decoder if `rdb_type` is an encoding of this type.
     fn decoder(rdb_type: u8) -> Option<Decoder>;
 
-    /// Returns a decoder for the fields after `id`, if Redis implements this type as a module and that is one of its IDs.
+    /// Returns a decoder for the data after a module type ID, if the ID belongs to this type. Only types that Redis implements as
+    /// modules have such IDs.
     fn module_decoder(_id: ModuleId) -> Option<Decoder> {
         None
     }
@@ -117,9 +118,9 @@ pub type Owned<T> = <T as ValueType>::Owned;
 pub enum CopyOnWrite {
     /// The first write copies everything.
     Whole,
-    /// Each write copies one piece.
+    /// Each write copies only the part of the value that it modifies.
     Piece,
-    /// Writes usually touch the same pieces, at the ends.
+    /// Like `Piece`, but writes usually modify the head or the tail, so few parts are copied.
     Ends,
 }
 

@@ -157,7 +157,7 @@ fn push_field(batch: &mut Batch<'_>, hash: &Hash, field: &[u8], value: &[u8]) {
     batch.push(b"HMSET", &[field, value]);
 }
 
-/// Writes one field in RDB format, with its expiry time if the hash has `ttls`.
+/// Writes one field in RDB format, with its expiry time if `ttls` is `Some`.
 fn put_field(
     out: &mut Vec<u8>,
     ttls: Option<&Expiring>,
@@ -190,12 +190,12 @@ fn read_field(
             let (field, value) = (input.string()?, input.string()?);
             // The expiry time -1 means that the field has no TTL.
             let expiry = u64::try_from(i64::from_le_bytes(input.array()?)).ok();
-            set_until(hash, &field, &value, expiry, encoding)
+            set_with_expiry(hash, &field, &value, expiry, encoding)
         }
         _ => {
             let expiry = Some(input.length()?).filter(|expiry| *expiry > 0);
             let expiry = expiry.map(|expiry| expiry.saturating_add(base));
-            set_until(hash, &input.string()?, &input.string()?, expiry, encoding)
+            set_with_expiry(hash, &input.string()?, &input.string()?, expiry, encoding)
         }
     };
 
@@ -227,7 +227,13 @@ fn hash_of_ziplist(bytes: &[u8], encoding: EncodingConfig<'_>) -> Result<Built, 
 }
 
 /// Sets a field with an optional expiry time. Returns whether the field is new.
-fn set_until(hash: &mut Hash, field: &[u8], value: &[u8], expiry: Option<u64>, encoding: EncodingConfig<'_>) -> bool {
+fn set_with_expiry(
+    hash: &mut Hash,
+    field: &[u8],
+    value: &[u8],
+    expiry: Option<u64>,
+    encoding: EncodingConfig<'_>,
+) -> bool {
     let is_new = hash.set(field, value, encoding);
     if let Some(expiry) = expiry {
         // Expiry times are limited to 63 bits everywhere.
@@ -244,7 +250,7 @@ fn hash_of_triples(listpack: &Listpack, encoding: EncodingConfig<'_>) -> Result<
         let (value, expiry) = (entries.next().ok_or(CORRUPT)?, entries.next().ok_or(CORRUPT)?);
         let expiry = expiry.as_int().and_then(|expiry| u64::try_from(expiry).ok()).ok_or(CORRUPT)?;
         let expiry = Some(expiry).filter(|expiry| *expiry > 0);
-        if !set_until(&mut hash, &field.to_vec(), &value.to_vec(), expiry, encoding) {
+        if !set_with_expiry(&mut hash, &field.to_vec(), &value.to_vec(), expiry, encoding) {
             return Err(CORRUPT);
         }
     }

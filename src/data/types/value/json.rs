@@ -14,9 +14,9 @@ use crate::data::types::json::{Cursor, Json, Node, cbor};
 use crate::resp::{Proto, Reply};
 use std::borrow::Cow;
 
-/// One string of JSON text, which Redis and Valkey both read.
+/// The module type ID of a document stored as JSON text. Redis and Valkey both read this encoding.
 const TEXT: ModuleId = ModuleId::new(Json::NAME, 3);
-/// One string of CBOR, which Redis 8.8 writes.
+/// The module type ID of a document stored as CBOR. Redis 8.8 writes this encoding.
 const CBOR: ModuleId = ModuleId::new(Json::NAME, 4);
 
 impl ValueType for Json {
@@ -83,7 +83,7 @@ impl ValueType for Json {
             let text = if id == CBOR { cbor::to_text(&bytes).map(Cow::Owned) } else { Some(bytes) };
             let parsed =
                 parse(&text.ok_or(Error::Corrupt("a JSON document has invalid CBOR"))?, None).map_err(|error| {
-                    // Valkey accepts invalid UTF-8, and numbers beyond the range of a float.
+                    // The file is not necessarily corrupt: Valkey accepts invalid UTF-8, and numbers beyond the range of a float.
                     Error::Unsupported { db: Db(0), key: Vec::new(), what: format!("nonstandard JSON ({error})") }
                 })?;
             Ok(Some(Built::Value(Object::Json(Json::new(parsed.node())))))
@@ -109,7 +109,7 @@ impl Pieces for Frozen {
         has_more
     }
 
-    /// Writes one command, because Redis's paths cannot address every member name.
+    /// Writes the whole document as one command. It cannot be split, because Redis's JSON paths cannot address every member name.
     fn put_piece_commands(&mut self, _: usize, batch: &mut Batch<'_>) -> bool {
         self.0.put_commands(batch);
         false

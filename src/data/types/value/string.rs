@@ -34,7 +34,7 @@ impl ValueType for [u8] {
     }
 
     fn free_some(string: &mut Arc<Vec<u8>>, _: usize) -> bool {
-        // If the string is shared, as with a snapshot, its last owner frees it.
+        // If the string is shared, for example with a snapshot, its last owner frees it.
         let Some(bytes) = Arc::get_mut(string) else { return false };
         // Shrinking a vector this large releases pages in place, without a copy.
         let kept = bytes.capacity().saturating_sub(FREED_AT_ONCE);

@@ -98,7 +98,7 @@ impl Compact {
         self.0.delete_range(2 * ranks.start as i64, 2 * ranks.len());
     }
 
-    /// A member's rank.
+    /// Returns the zero-based rank of `member`, if it exists.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         self.0.iter().step_by(2).position(|entry| entry.is(member))
     }
@@ -131,14 +131,14 @@ impl Compact {
         std::iter::from_fn(move || Some((entries.next()?, entries.next()?)))
     }
 
-    /// Returns where a member is, and its score.
+    /// Returns a member's position in the listpack, and its score.
     fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
         let place = self.0.find(self.0.first()?, member, 1)?;
         let score = self.0.next(place)?;
         Some((place, known_score(self.0.get(score))))
     }
 
-    /// Returns where the member of this rank is.
+    /// Returns the listpack position of the member at `rank`.
     fn place_at(&self, rank: usize) -> Option<Place> {
         self.0.seek(2 * rank as i64)
     }
@@ -157,7 +157,7 @@ fn known_score(entry: Entry<'_>) -> f64 {
     score_of(entry).unwrap_or_default()
 }
 
-/// See [`Compact::walk`].
+/// The iterator that [`Compact::walk`] returns.
 pub struct CompactWalk<'z> {
     entries: Iter<'z>,
     reverse: bool,

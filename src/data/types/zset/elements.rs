@@ -15,7 +15,7 @@ const SHORT: usize = 22;
 /// A member and its score.
 #[derive(Clone, Debug)]
 pub struct Element {
-    /// Its score.
+    /// The member's score.
     pub score: f64,
     member: Member,
 }
@@ -47,7 +47,7 @@ impl Element {
         Element { score, member }
     }
 
-    /// Its member.
+    /// Returns the member's bytes.
     pub fn member(&self) -> &[u8] {
         match &self.member {
             Member::Short { length, bytes } => &bytes[..usize::from(*length)],
@@ -56,7 +56,7 @@ impl Element {
     }
 
     /// Returns the heap usage in bytes.
-    fn outside(&self) -> usize {
+    fn heap_bytes(&self) -> usize {
         match &self.member {
             Member::Short { .. } => 0,
             Member::Long(bytes) => touched(bytes.len()),
@@ -68,8 +68,8 @@ impl Element {
 #[derive(Clone, Debug, Default)]
 pub struct Elements {
     elements: Segments<Element>,
-    /// Bytes of long members.
-    outside: usize,
+    /// The heap bytes of the members that are too long to be stored inline.
+    long_member_bytes: usize,
 }
 
 impl Elements {
@@ -78,7 +78,7 @@ impl Elements {
         self.elements.len()
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether there are no elements.
     pub fn is_empty(&self) -> bool {
         self.elements.len() == 0
     }
@@ -99,16 +99,16 @@ impl Elements {
     /// # Panics
     /// Panics if there are already 2^32 elements. Callers enforce `limits::MAX_ZSET_MEMBERS`.
     pub fn push(&mut self, element: Element) -> Id {
-        let id = Id::try_from(self.len()).expect("one sorted set has less than 2^32 members");
-        self.outside += element.outside();
+        let id = Id::try_from(self.len()).expect("a sorted set has fewer than 2^32 members");
+        self.long_member_bytes += element.heap_bytes();
         self.elements.push(element);
         id
     }
 
     /// Removes an element. The last element takes over its ID.
     pub fn remove(&mut self, id: Id) -> Element {
-        let removed = self.elements.swap_remove(id as usize).expect("there is the element to be removed");
-        self.outside -= removed.outside();
+        let removed = self.elements.swap_remove(id as usize).expect("the ID is in bounds");
+        self.long_member_bytes -= removed.heap_bytes();
         removed
     }
 
@@ -116,18 +116,18 @@ impl Elements {
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             if self.elements.pop_shared() {
-                self.outside = 0;
+                self.long_member_bytes = 0;
                 break;
             }
             let Some(element) = self.elements.pop() else { break };
-            self.outside = self.outside.saturating_sub(element.outside());
+            self.long_member_bytes = self.long_member_bytes.saturating_sub(element.heap_bytes());
         }
         !self.is_empty()
     }
 
     /// Returns the heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
-        self.elements.heap_bytes() + self.outside
+        self.elements.heap_bytes() + self.long_member_bytes
     }
 }
 

@@ -12,7 +12,8 @@ use crate::base::prefetch::prefetch;
 use hashbrown::HashTable;
 use std::hash::{BuildHasher, Hasher};
 
-/// Average members per table at which a table is split. Tables are merged below a quarter of this.
+/// A table is split when the average number of members per table reaches this value. Tables are merged when the average falls
+/// below a quarter of it.
 const TARGET: usize = 128;
 
 /// Maps members to element IDs.
@@ -20,12 +21,13 @@ const TARGET: usize = 128;
 pub struct Index {
     shards: Chunks<HashTable<Id>>,
     length: usize,
-    /// Bytes of the tables.
+    /// The total heap bytes of the tables in `shards`.
     bytes: usize,
     state: RandomState,
 }
 
-/// A staged prefetch of a member: its table and its hash.
+/// A two-stage prefetch for a member lookup. Creating the probe prefetches the member's table, and `prefetch_element` then
+/// prefetches its element.
 pub struct Probe<'z> {
     shard: &'z HashTable<Id>,
     hash: u64,
@@ -108,7 +110,7 @@ impl Index {
         }
     }
 
-    /// Adds a table, which takes about half of another's members.
+    /// Adds a table, and moves about half of the members of an existing table into it.
     fn split(&mut self, elements: &Elements) {
         let new = self.shards.len();
         self.shards.push(HashTable::new());
@@ -155,7 +157,7 @@ impl Index {
     }
 }
 
-/// Maps a hash to one of `count` tables. Avoids the low bits and the top seven, which the table uses internally.
+/// Maps a hash to one of `count` tables. Ignores the hash's low bits and top seven bits, which `HashTable` uses internally.
 fn shard_of(hash: u64, count: usize) -> usize {
     let bits = (hash >> 24) as usize & ((1 << 32) - 1);
     let mask = count.next_power_of_two() - 1;
@@ -165,7 +167,7 @@ fn shard_of(hash: u64, count: usize) -> usize {
     }
 }
 
-/// Returns which table a table was split from.
+/// Returns the index of the table that `shard` was split from.
 fn parent_of(shard: usize) -> usize {
     shard - (shard + 1).next_power_of_two() / 2
 }

@@ -46,8 +46,8 @@ impl<'t> Walk<'t> {
         };
     }
 
-    /// Goes to the next leaf, if there is one.
-    fn turn(&mut self) {
+    /// Advances to the next leaf in the direction of iteration, if there is one.
+    fn next_leaf(&mut self) {
         let reverse = self.reverse;
         while let Some((inner, child)) = self.path.pop() {
             let next = if reverse { child.checked_sub(1) } else { Some(child + 1) };
@@ -74,7 +74,7 @@ impl<'t> Iterator for Walk<'t> {
         match self.reverse {
             false if self.at + 1 < leaf.ids.len() => self.at += 1,
             true if self.at > 0 => self.at -= 1,
-            _ => self.turn(),
+            _ => self.next_leaf(),
         }
         Some(element)
     }

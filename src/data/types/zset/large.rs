@@ -72,7 +72,7 @@ impl Large {
         let score = self.elements.get(id).score;
         self.tree.remove(id, None, &self.elements);
         self.index.remove(hash, id, &self.elements);
-        self.forget(id);
+        self.free_element(id);
         Some(score)
     }
 
@@ -106,7 +106,7 @@ impl Large {
     }
 
     /// Frees an element that was already removed from the index and the tree. The last element takes over its ID.
-    fn forget(&mut self, id: Id) {
+    fn free_element(&mut self, id: Id) {
         let last = (self.elements.len() - 1) as Id;
         if last != id {
             let moved = self.elements.get(last);
@@ -116,7 +116,7 @@ impl Large {
         self.elements.remove(id);
     }
 
-    /// A member's rank.
+    /// Returns the zero-based rank of `member`, if it exists.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         let score = self.score(member)?;
         Some(self.tree.rank(Cut::BeforeKey(score, member), &self.elements))
@@ -230,8 +230,8 @@ mod tests {
                        Step::RemoveRanks(start, count) => {
                            let end = (start + count).min(large.len());
                            large.remove_ranks(start.min(end)..end);
-                           let gone: Vec<_> = model.order.keys().take(end).skip(start).cloned().collect();
-                           for (_, member) in &gone {
+                           let removed: Vec<_> = model.order.keys().take(end).skip(start).cloned().collect();
+                           for (_, member) in &removed {
     model.remove(member);
     }
                        }
@@ -313,16 +313,16 @@ mod tests {
         for number in 0..3000u32 {
             large.set(&number.to_le_bytes(), f64::from(number % 10));
         }
-        let (mut cursor, mut met) = (large.len(), std::collections::HashSet::new());
+        let (mut cursor, mut visited) = (large.len(), std::collections::HashSet::new());
         let mut next = 0;
         while cursor > 0 {
             cursor = cursor.min(large.len()) - 1;
-            met.insert(large.nth_stored(cursor).member().to_vec());
+            visited.insert(large.nth_stored(cursor).member().to_vec());
             // Remove odd members and add new ones during the scan.
             large.remove(&(next * 2 + 1u32).to_le_bytes());
             large.set(&(10_000 + next).to_le_bytes(), 5.0);
             next += 1;
         }
-        assert!((0..1500u32).all(|number| met.contains((number * 2).to_le_bytes().as_slice())));
+        assert!((0..1500u32).all(|number| visited.contains((number * 2).to_le_bytes().as_slice())));
     }
 }

@@ -1,8 +1,8 @@
 //! The sorted set type: members ordered by score, then lexicographically.
 //!
-//! A set within `zset-max-listpack-entries` and `zset-max-listpack-value` is a listpack (`compact`). Beyond them it is
-//! permanently converted to the `large` encoding: an element array (`elements`), a member index (`index`) and a counted B+ tree
-//! (`tree`, with `search` and `iter`).
+//! A set within `zset-max-listpack-entries` and `zset-max-listpack-value` is a listpack (`compact`). A set that exceeds either
+//! limit is permanently converted to the `large` encoding: an element array (`elements`), a member index (`index`) and a counted
+//! B+ tree (`tree`, with `search` and `iter`).
 //!
 //! All ranges are rank ranges. A score or member bound is a [`Cut`], which [`count_before`](Zset::count_before) converts to a
 //! rank. Scores are never NaN.
@@ -86,7 +86,7 @@ impl Zset {
         }
     }
 
-    /// Returns how many members it has. O(1).
+    /// Returns the number of members. O(1).
     pub fn len(&self) -> usize {
         match &self.0 {
             Form::Compact(compact) => compact.len(),
@@ -94,12 +94,12 @@ impl Zset {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// A member's score.
+    /// Returns the score of `member`, if it exists.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.0 {
             Form::Compact(compact) => compact.score(member),
@@ -164,12 +164,12 @@ impl Zset {
         }
     }
 
-    /// All elements, in ascending order.
+    /// Iterates over all elements in ascending order.
     pub fn iter(&self) -> Elements<'_> {
         self.range(0..self.len(), false)
     }
 
-    /// The elements at these ranks, the lowest first, or the highest if `reverse`.
+    /// Iterates over the elements at `ranks` in ascending order, or in descending order if `reverse` is set.
     pub fn range(&self, ranks: Range<usize>, reverse: bool) -> Elements<'_> {
         let ranks = ranks.start..ranks.end.min(self.len());
         let from = if reverse { ranks.end.saturating_sub(1) } else { ranks.start };

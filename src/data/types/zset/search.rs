@@ -5,29 +5,30 @@ use crate::base::prefetch::prefetch;
 use std::hint::select_unpredictable;
 use std::ops::Range;
 
-/// A boundary between two keys. [`Cut::follows`] tests whether a key precedes it.
+/// A boundary in the order of a sorted set's keys, where a key is a score and a member. [`Cut::follows`] tests whether the
+/// boundary comes after a given key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Cut<'c> {
     /// Before the first key.
     Start,
     /// After the last key.
     End,
-    /// Before all keys of this score.
+    /// Before all keys with this score.
     BeforeScore(f64),
-    /// After all keys of this score.
+    /// After all keys with this score.
     AfterScore(f64),
-    /// Before this member, among members of one score.
+    /// Before this member, assuming that all members have the same score.
     BeforeMember(&'c [u8]),
-    /// After this member, among members of one score.
+    /// After this member, assuming that all members have the same score.
     AfterMember(&'c [u8]),
-    /// Before the key of this score and member.
+    /// Before the key with this score and member.
     BeforeKey(f64, &'c [u8]),
-    /// After the key of this score and member.
+    /// After the key with this score and member.
     AfterKey(f64, &'c [u8]),
 }
 
 impl<'c> Cut<'c> {
-    /// Returns whether the key of `score` and `member` precedes this boundary.
+    /// Returns whether this boundary comes after the key with `score` and `member`.
     #[inline]
     pub fn follows<'m>(self, score: f64, member: impl FnOnce() -> &'m [u8]) -> bool {
         match self {
@@ -42,8 +43,8 @@ impl<'c> Cut<'c> {
         }
     }
 
-    /// Returns how many of `length` sorted keys precede this boundary. `key` returns a key's score and ID, and `prefix` returns
-    /// its member's prefix if the node stores prefixes.
+    /// Returns how many of a node's `length` sorted keys precede this boundary. `key` returns the score and ID at an index.
+    /// `prefix` returns the member prefix at an index, and is `None` if the node stores no prefixes.
     #[inline(always)]
     pub(super) fn count_before(
         self,

@@ -76,7 +76,7 @@ fn loaded_listpack_is_validated() {
 
 #[test]
 fn small_sets_use_no_more_memory_than_redis() {
-    // The limits are MEMORY USAGE on redis-server 7.0.15, minus 56 bytes for the key. Long members have 70 bytes.
+    // The asserted bounds are what MEMORY USAGE reports for the same sets on redis-server 7.0.15, minus 56 bytes for the key.
     let mut ten = Zset::default();
     for number in 0..10 {
         ten.set(format!("m{number}").as_bytes(), f64::from(number), &LIMITS);
@@ -127,14 +127,14 @@ proptest! {
         zset.remove_ranks(from..to);
         expected.drain(from..to);
         prop_assert_eq!(&texts(&zset), &expected);
-        let mut met = Vec::new();
+        let mut visited = Vec::new();
         let mut cursor = 0;
         loop {
-            cursor = zset.scan(cursor, 7, |(member, _)| met.push(member.to_vec()));
+            cursor = zset.scan(cursor, 7, |(member, _)| visited.push(member.to_vec()));
             if cursor == 0 {
                 break;
             }
         }
-        prop_assert_eq!(met.len(), expected.len());
+        prop_assert_eq!(visited.len(), expected.len());
     }
 }

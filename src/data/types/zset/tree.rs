@@ -17,9 +17,9 @@ use crate::base::heap::{Defrag, Relocator, rounded};
 use crate::base::prefetch::prefetch;
 use arrayvec::ArrayVec;
 
-/// Keys per leaf, chosen so that a leaf takes 768 bytes.
+/// The maximum number of keys per leaf, chosen so that a leaf takes 768 bytes.
 const LEAF: usize = 63;
-/// Children of an inner node.
+/// The maximum number of children of an inner node.
 const INNER: usize = 32;
 
 /// A B+ tree that supports lookup by key and by rank.
@@ -81,38 +81,39 @@ impl Tree {
             Node::Leaf(Box::default())
         });
         let root = self.root.insert(root);
-        let mut grown = Grown::default();
-        if let Some(right) = root.insert((id, elements.get(id)), elements, true, &mut grown) {
+        let mut allocated = NodeCounts::default();
+        if let Some(right) = root.insert((id, elements.get(id)), elements, true, &mut allocated) {
             let left = std::mem::replace(root, Node::Inner(Box::default()));
-            let Node::Inner(inner) = root else { unreachable!("it was just made") };
+            let Node::Inner(inner) = root else { unreachable!("the new root is an inner node") };
             inner.children.push(Child::of(left, elements));
             inner.children.push(Child::of(right, elements));
-            grown.inners += 1;
+            allocated.inners += 1;
         }
-        self.leaves += grown.leaves;
-        self.inners += grown.inners;
+        self.leaves += allocated.leaves;
+        self.inners += allocated.inners;
     }
 
-    /// Removes an element's key, which must exist. If the `new` score can be set in place, does that instead and returns false.
+    /// Removes an element's key, which must exist, and returns true. For a score update, pass the new score as `new`: if the key
+    /// can keep its position, it is updated in place instead, and the result is false.
     pub fn remove(&mut self, id: Id, new: Option<f64>, elements: &Elements) -> bool {
         let Some(root) = &mut self.root else { return true };
-        let mut shrunk = Grown::default();
-        if !root.remove((id, elements.get(id)), new, elements, &mut shrunk) {
+        let mut freed = NodeCounts::default();
+        if !root.remove((id, elements.get(id)), new, elements, &mut freed) {
             return false;
         }
         match root {
             Node::Leaf(leaf) if leaf.ids.is_empty() => {
                 self.root = None;
-                shrunk.leaves += 1;
+                freed.leaves += 1;
             }
             Node::Inner(inner) if inner.children.len() == 1 => {
                 self.root = inner.children.pop().map(|child| child.node);
-                shrunk.inners += 1;
+                freed.inners += 1;
             }
             _ => {}
         }
-        self.leaves -= shrunk.leaves;
-        self.inners -= shrunk.inners;
+        self.leaves -= freed.leaves;
+        self.inners -= freed.inners;
         true
     }
 
@@ -123,7 +124,7 @@ impl Tree {
         }
     }
 
-    /// Frees about `budget` keys. Returns whether any remain. The counts are invalid afterwards.
+    /// Frees about `budget` keys. Returns whether any remain. The key counts and node counts are invalid afterwards.
     pub fn release(&mut self, budget: usize) -> bool {
         for _ in 0..=budget / LEAF {
             let left = match &mut self.root {
@@ -145,7 +146,7 @@ impl Tree {
 
 /// Counts of allocated or freed nodes.
 #[derive(Default)]
-struct Grown {
+struct NodeCounts {
     leaves: usize,
     inners: usize,
 }
@@ -157,26 +158,26 @@ impl Node {
         (id, element): (Id, &Element),
         elements: &Elements,
         is_last: bool,
-        grown: &mut Grown,
+        allocated: &mut NodeCounts,
     ) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
                 let at = leaf.rank(Cut::BeforeKey(element.score, element.member()), elements);
                 let right = leaf.insert(at, element.score, id, is_last)?;
-                grown.leaves += 1;
+                allocated.leaves += 1;
                 Some(Node::Leaf(right))
             }
             Node::Inner(inner) => {
                 let at = inner.child_at(Cut::BeforeKey(element.score, element.member()), elements);
                 let is_last = is_last && at + 1 == inner.children.len();
                 let child = &mut inner.children[at];
-                let split = child.node.insert((id, element), elements, is_last, grown);
+                let split = child.node.insert((id, element), elements, is_last, allocated);
                 child.count += 1;
                 child.refresh_key(elements);
                 let right = Child::of(split?, elements);
                 inner.children[at].count -= right.count;
                 let right = inner.insert(at + 1, right, is_last)?;
-                grown.inners += 1;
+                allocated.inners += 1;
                 Some(Node::Inner(right))
             }
         }
@@ -195,11 +196,11 @@ impl Node {
         (id, element): (Id, &Element),
         new: Option<f64>,
         elements: &Elements,
-        freed: &mut Grown,
+        freed: &mut NodeCounts,
     ) -> bool {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.place_of(id);
+                let at = leaf.index_of(id);
                 if let Some(new) = new.filter(|new| leaf.keeps_order(at, *new, elements)) {
                     leaf.scores[at] = new;
                     return false;
@@ -217,7 +218,7 @@ impl Node {
                 if child.count > 0 {
                     child.refresh_key(elements);
                 }
-                inner.tidy(at, freed);
+                inner.rebalance(at, freed);
             }
         }
         true
@@ -227,7 +228,7 @@ impl Node {
     fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.place_of(from);
+                let at = leaf.index_of(from);
                 leaf.ids[at] = to;
             }
             Node::Inner(inner) => {
@@ -265,8 +266,9 @@ impl Leaf {
         cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), None::<fn(usize) -> Prefix>, elements)
     }
 
-    /// Returns the index of `id`, which must be present. Scans the IDs because, unlike the members, they are contiguous.
-    fn place_of(&self, id: Id) -> usize {
+    /// Returns the index of `id`, which must be present. Scans the contiguous IDs, because a search by key may have to read
+    /// members that are scattered in memory.
+    fn index_of(&self, id: Id) -> usize {
         self.prefetch();
         self.ids.iter().position(|own| *own == id).expect("the tree leads to the leaf of each element")
     }
@@ -312,7 +314,7 @@ impl Inner {
         cut.count_before(self.children.len(), key, Some(prefix), elements).saturating_sub(1)
     }
 
-    /// Returns which child has the key of an element.
+    /// Returns the index of the child whose subtree contains `element`.
     fn child_with(&self, element: &Element, elements: &Elements) -> usize {
         self.child_at(Cut::AfterKey(element.score, element.member()), elements)
     }
@@ -334,12 +336,12 @@ impl Inner {
     }
 
     /// Rebalances child `at` after a removal: drops it if empty, and tries to merge it with a sibling if nearly empty.
-    fn tidy(&mut self, at: usize, freed: &mut Grown) {
+    fn rebalance(&mut self, at: usize, freed: &mut NodeCounts) {
         let (length, nearly_empty) = match &self.children[at].node {
             Node::Leaf(leaf) => (leaf.ids.len(), LEAF / 4),
             Node::Inner(inner) => (inner.children.len(), INNER / 4),
         };
-        let gone = if length == 0 {
+        let removed = if length == 0 {
             self.children.remove(at)
         } else if length <= nearly_empty {
             let left = if at > 0 && self.merge(at - 1) {
@@ -353,7 +355,7 @@ impl Inner {
         } else {
             return;
         };
-        match gone.node {
+        match removed.node {
             Node::Leaf(_) => freed.leaves += 1,
             Node::Inner(_) => freed.inners += 1,
         }
@@ -361,7 +363,7 @@ impl Inner {
 
     /// Merges child `at + 1` into child `at` if it fits. On success, the caller must remove the emptied child.
     fn merge(&mut self, at: usize) -> bool {
-        let [left, right] = &mut self.children[at..at + 2] else { unreachable!("both are there") };
+        let [left, right] = &mut self.children[at..at + 2] else { unreachable!("the slice has two children") };
         let merged = left.node.merge(&mut right.node);
         if merged {
             left.count += right.count;

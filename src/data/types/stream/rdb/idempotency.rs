@@ -1,4 +1,4 @@
-//! A stream's duplicate detection state, in the layout of Redis 8.6.
+//! A stream's duplicate detection state, in the layout of Redis 8.6. An IID is the idempotent ID of a producer's message.
 //!
 //! ```text
 //! duration, max size, producer count, (producer, IID count, (IID, entry ID)...)..., IIDs added, duplicates
@@ -52,7 +52,7 @@ impl Builder {
         Ok(Builder { state, producers_left: input.length()?, producer: Vec::new(), iids_left: 0 })
     }
 
-    /// Reads the next part. Returns the state after the last one.
+    /// Reads the next part. Returns the state once it is complete.
     pub fn part(&mut self, input: &mut Input<'_>) -> Result<Option<Box<Idempotency>>, Fault> {
         if self.iids_left > 0 {
             let (iid, id) = (input.string()?, id(input)?);

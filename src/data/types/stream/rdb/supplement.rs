@@ -1,4 +1,5 @@
-//! Stream state that Redis 7.0's format cannot hold, as an auxiliary field that other servers ignore.
+//! An auxiliary RDB field for the stream state that Redis 7.0's format cannot hold: the consumers' active times and the duplicate
+//! detection state. Other servers ignore the field.
 //!
 //! In a file the field precedes its key; in a DUMP payload it follows the value. `docs/formats.md` has the layout.
 
@@ -8,10 +9,10 @@ use crate::data::codec::input::{Fault, Input};
 use crate::data::codec::{Error, opcode};
 use crate::data::types::stream::Stream;
 
-/// The name of the field.
+/// The name of the auxiliary field.
 pub const NAME: &[u8] = b"stream-state";
 
-/// Writes the field if the stream needs one.
+/// Writes the auxiliary field if the stream needs one.
 pub fn put(out: &mut Vec<u8>, stream: &Stream, for_valkey: bool) {
     let consumers = || stream.groups.values().flat_map(|group| group.consumers());
     let is_implied =
@@ -32,7 +33,7 @@ pub fn put(out: &mut Vec<u8>, stream: &Stream, for_valkey: bool) {
     put_string(out, &value, false);
 }
 
-/// Applies the field if it comes next in a DUMP payload.
+/// Applies the auxiliary field if it comes next in a DUMP payload.
 pub fn read_trailer(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fault> {
     if input.byte().is_ok_and(|byte| byte == opcode::AUX) && input.string().is_ok_and(|name| *name == *NAME) {
         apply(stream, &input.string()?)?;
@@ -40,7 +41,7 @@ pub fn read_trailer(stream: &mut Stream, input: &mut Input<'_>) -> Result<(), Fa
     Ok(())
 }
 
-/// Applies the field's value to its stream.
+/// Restores the state in `value`, the content of the auxiliary field, to `stream`.
 pub fn apply(stream: &mut Stream, value: &[u8]) -> Result<(), Error> {
     read(stream, &mut Input::new(value)).map_err(|_| Error::Corrupt("Invalid stream-state field"))
 }
