@@ -56,14 +56,14 @@ impl<'r> Parser<'r> {
             b'+' => push_field(stack, "ok", text),
             b'-' => push_field(stack, "err", text),
             b'*' | b'>' => {
-                stack.need(4);
+                stack.reserve(4);
                 stack.push_table(number().max(0) as usize, 0);
                 for index in 1..=number().max(0) as usize {
                     self.value();
                     stack.set_element(index);
                 }
             }
-            b'%' => self.named("map", |parser| {
+            b'%' => self.push_wrapped("map", |parser| {
                 stack.push_table(0, number().max(0) as usize);
                 for _ in 0..number() {
                     parser.value();
@@ -71,7 +71,7 @@ impl<'r> Parser<'r> {
                     stack.set(-3);
                 }
             }),
-            b'~' => self.named("set", |parser| {
+            b'~' => self.push_wrapped("set", |parser| {
                 stack.push_table(0, number().max(0) as usize);
                 for _ in 0..number() {
                     parser.value();
@@ -80,12 +80,12 @@ impl<'r> Parser<'r> {
                 }
             }),
             b'#' => stack.push_boolean(text == b"t"),
-            b',' => self.named("double", |_| {
+            b',' => self.push_wrapped("double", |_| {
                 let double = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
                 stack.push_number(double.unwrap_or(f64::NAN));
             }),
-            b'(' => self.named("big_number", |_| stack.push(text)),
-            b'=' => self.named("verbatim_string", |parser| {
+            b'(' => self.push_wrapped("big_number", |_| stack.push(text)),
+            b'=' => self.push_wrapped("verbatim_string", |parser| {
                 let bytes = parser.bytes(number().max(0) as usize);
                 let (format, text) = bytes.split_at(bytes.len().min(3));
                 push_field(stack, "string", text.get(1..).unwrap_or_default());
@@ -97,7 +97,7 @@ impl<'r> Parser<'r> {
             b'|' => {
                 for _ in 0..2 * number().max(0) {
                     self.value();
-                    stack.keep(stack.top() - 1);
+                    stack.truncate(stack.top() - 1);
                 }
                 self.value();
             }
@@ -105,10 +105,10 @@ impl<'r> Parser<'r> {
         }
     }
 
-    /// Pushes a table whose field has the value that `push` leaves.
-    fn named(&mut self, field: &str, push: impl FnOnce(&mut Parser<'r>)) {
+    /// Pushes the table `{field = value}`. The closure `push` must push the value.
+    fn push_wrapped(&mut self, field: &str, push: impl FnOnce(&mut Parser<'r>)) {
         let stack = self.stack;
-        stack.need(6);
+        stack.reserve(6);
         stack.push_table(0, 1);
         stack.push(field.as_bytes());
         push(self);
@@ -136,21 +136,21 @@ fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) 
         Kind::Boolean(value) => reply.bool(value),
         Kind::Number(number) => reply.int(number as i64),
         Kind::Table => {
-            stack.need(6);
+            stack.reserve(6);
             let table = stack.top();
             write_table(stack, table, resp3, reply, depth);
-            stack.keep(table);
+            stack.truncate(table);
         }
         Kind::Nil | Kind::Other => reply.null(),
     }
 }
 
-/// Writes the table at `place`; may leave values above it.
-fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
+/// Writes the table at `table_index` as a reply. The caller must pop any temporary values that remain above the table.
+fn write_table(stack: &Stack, table_index: c_int, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
     // Try each field that marks a special reply type.
     let field = |name: &str| {
-        stack.keep(place);
-        stack.field(place, name)
+        stack.truncate(table_index);
+        stack.field(table_index, name)
     };
     if field("err") == Kind::Text {
         return reply.error(&Error::Bytes(one_line(stack.bytes(-1))));
@@ -177,49 +177,49 @@ fn write_table(stack: &Stack, place: c_int, resp3: bool, reply: &mut Reply<'_>, 
     if field("map") == Kind::Table {
         let map = stack.top();
         reply.map(count(stack, map));
-        return each(stack, map, |stack| {
+        return for_each_entry(stack, map, |stack| {
             // Write a copy of the key, because the iteration needs the original.
             stack.copy(-2);
             write_value(stack, resp3, reply, depth + 1);
-            stack.keep(map + 2);
+            stack.truncate(map + 2);
             write_value(stack, resp3, reply, depth + 1);
         });
     }
     if field("set") == Kind::Table {
         let set = stack.top();
         reply.set(count(stack, set));
-        return each(stack, set, |stack| {
+        return for_each_entry(stack, set, |stack| {
             stack.copy(-2);
             write_value(stack, resp3, reply, depth + 1);
         });
     }
-    stack.keep(place);
+    stack.truncate(table_index);
     let mut length = 0;
-    while stack.element(place, length + 1) != Kind::Nil {
-        stack.keep(place);
+    while stack.element(table_index, length + 1) != Kind::Nil {
+        stack.truncate(table_index);
         length += 1;
     }
-    stack.keep(place);
+    stack.truncate(table_index);
     reply.array(length);
     for index in 1..=length {
-        stack.element(place, index);
+        stack.element(table_index, index);
         write_value(stack, resp3, reply, depth + 1);
-        stack.keep(place);
+        stack.truncate(table_index);
     }
 }
 
-/// Calls `visit` for each entry of the table at `place`, with the key and value on top of the stack.
-fn each(stack: &Stack, place: c_int, mut visit: impl FnMut(&Stack)) {
+/// Calls `visit` for each entry of the table at `table_index`, with the key and value on top of the stack.
+fn for_each_entry(stack: &Stack, table_index: c_int, mut visit: impl FnMut(&Stack)) {
     stack.push_nil();
-    while stack.next(place) {
+    while stack.next(table_index) {
         visit(stack);
-        stack.keep(place + 1);
+        stack.truncate(table_index + 1);
     }
 }
 
-fn count(stack: &Stack, place: c_int) -> usize {
+fn count(stack: &Stack, table_index: c_int) -> usize {
     let mut count = 0;
-    each(stack, place, |_| count += 1);
+    for_each_entry(stack, table_index, |_| count += 1);
     count
 }
 
@@ -247,12 +247,12 @@ mod tests {
 
     fn round_trip(reply: &[u8], resp3: bool, proto: Proto) -> Vec<u8> {
         let mut out = Vec::new();
-        let ended = Stack::protected::<()>(&Lua::new(), (), |stack| {
+        let result = Stack::protected::<()>(&Lua::new(), (), |stack| {
             push(stack, reply);
             write(stack, resp3, &mut Reply::new(&mut out, proto));
-            stack.keep(0);
+            stack.truncate(0);
         });
-        ended.unwrap();
+        result.unwrap();
         out
     }
 
@@ -289,7 +289,7 @@ mod tests {
             let mut out = Vec::new();
             let write_result = |stack: &Stack| {
                 write(stack, false, &mut Reply::new(&mut out, Proto::Resp2));
-                stack.keep(0);
+                stack.truncate(0);
             };
             Stack::protected::<()>(&lua, value, write_result).unwrap();
             out

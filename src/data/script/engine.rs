@@ -1,7 +1,7 @@
 //! The interpreter of one core, and the one script that it may be running.
 
 use super::bridge::{Arguments, Bridge, Resume, Suspend};
-use super::stack::{Entrance, Kind, Stack};
+use super::stack::{EntryPoint, Kind, Stack};
 use super::{api, convert};
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -19,13 +19,13 @@ use std::cell::Ref;
 use std::ffi::c_int;
 use std::rc::Rc;
 
-/// Garbage collection steps per call. Each processes a few kilobytes.
+/// The maximum number of Lua GC steps in one call of `Engine::collect_some`. Each step processes a few kilobytes.
 const GC_STEPS: usize = 8;
 
 /// The growth of the Lua heap, in bytes, that starts a background collection.
 const IDLE_GC_BYTES: usize = 1 << 20;
 
-/// Calls of [`Engine::collect_some`] per background collection step.
+/// The maximum number of calls to [`Engine::collect_some`] in one step of a background collection.
 const IDLE_GC_CALLS: usize = 64;
 
 /// The coroutine of a running script.
@@ -40,9 +40,9 @@ pub enum Outcome {
     Error {
         /// The message, including its error code.
         text: Vec<u8>,
-        /// Source and line.
+        /// The source name and line number at which the error was raised, if known.
         position: Option<(String, i64)>,
-        /// Whether the error statistics already count it as a failed command.
+        /// Whether the error came from a command that the script called, and so is already recorded in the error statistics.
         counted: bool,
     },
 }
@@ -51,11 +51,13 @@ pub enum Outcome {
 pub enum Step {
     /// Execute the command in [`Engine::arguments`], and pass its reply to [`Engine::reply`].
     Call,
-    /// Check that command's ACL permissions, and pass 1, 0 or an error to [`Engine::reply`].
+    /// Check the ACL permissions for the command in `Engine::arguments`, and pass 1 (allowed), 0 (denied) or an error to
+    /// [`Engine::reply`].
     Check,
     /// The time slice has expired. Resume later with [`Engine::go_on`].
     Slice,
-    /// Send [`Engine::lines`] to the debugging client, then call [`Engine::obey`], or [`Engine::go_on`] if it has disconnected.
+    /// The debugger has stopped the script. Send [`Engine::lines`] to the client, and pass its next command to [`Engine::obey`].
+    /// If the client has disconnected, call [`Engine::go_on`] instead.
     Stop,
     /// The script has finished.
     Done(Outcome),
@@ -67,9 +69,9 @@ pub struct Invocation<'a> {
     pub function: Kept,
     /// Whether it is a function of a library, which gets keys and arguments as parameters.
     pub is_function: bool,
-    /// KEYS.
+    /// The declared keys (`KEYS`).
     pub keys: &'a [&'a [u8]],
-    /// ARGV.
+    /// The remaining arguments (`ARGV`).
     pub args: &'a [&'a [u8]],
     /// The protocol version of its reply.
     pub proto: Proto,
@@ -79,11 +81,11 @@ pub struct Invocation<'a> {
 
 /// The state needed to run a script. The field order matters: the bridge must be dropped after the interpreter.
 struct Runner {
-    entrance: Entrance,
+    entry_point: EntryPoint,
     /// The real table of globals, which scripts see only through a proxy table.
     globals: RegistryKey,
     /// The error handler that adds the script's source and line.
-    located: RegistryKey,
+    error_handler: RegistryKey,
     bridge: Rc<Bridge>,
 }
 
@@ -100,13 +102,13 @@ pub struct Engine {
     /// The functions of the library that is being loaded.
     registering: Registering,
     running: Option<Running>,
-    /// A stack for the next script.
+    /// The coroutine stack of the previous script, which the next script reuses.
     stack: Option<DefaultStack>,
     /// A reusable buffer for the next script's reply.
     spare: Vec<u8>,
     runs: u32,
     /// The lowest heap size since the last background collection.
-    settled_bytes: usize,
+    baseline_bytes: usize,
     /// The number of GC cycles that the current background collection still needs.
     idle_cycles: u8,
     /// The heap size after the last GC cycle of a background collection.
@@ -136,9 +138,10 @@ impl Engine {
         // too slow: at 110%, a short script spent 10% of its time traversing the shared globals.
         lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(150)));
         let register = |name: &str| lua.create_registry_value(sandbox.get::<Value>(name)?);
-        let (entrance, globals, located) = (Entrance::new(&lua)?, register("globals")?, register("located")?);
+        let (entry_point, globals, error_handler) =
+            (EntryPoint::new(&lua)?, register("globals")?, register("located")?);
         let engine = Engine {
-            runner: Rc::new(Runner { entrance, globals, located, bridge: bridge.clone() }),
+            runner: Rc::new(Runner { entry_point, globals, error_handler, bridge: bridge.clone() }),
             compile: sandbox.get("compile")?,
             load_library: sandbox.get("load_library")?,
             tools: sandbox.get("tools")?,
@@ -149,21 +152,22 @@ impl Engine {
             stack: None,
             spare: Vec::new(),
             runs: 0,
-            settled_bytes: 0,
+            baseline_bytes: 0,
             idle_cycles: 0,
             cycle_bytes: 0,
             deprecated,
             lua,
         };
-        engine.watch()?;
-        // Dropping the first registry value allocates and cannot report a failure, so do it now while memory is available.
+        engine.install_hook()?;
+        // mlua allocates the first time that a registry value is dropped, and cannot report a failure there. Drop one here, while
+        // memory is available.
         drop(keep(&engine.lua, &engine.compile)?);
         engine.lua.expire_registry_values();
         Ok(engine)
     }
 
     /// Installs the instruction hook that enforces time slices, the library load timeout and SCRIPT KILL.
-    pub(super) fn watch(&self) -> mlua::Result<()> {
+    pub(super) fn install_hook(&self) -> mlua::Result<()> {
         let hooked = self.bridge.clone();
         let triggers = HookTriggers::new().every_nth_instruction(Threshold::ScriptInstructions.get() as u32);
         // Only a global hook is inherited by the coroutines that a script creates.
@@ -182,7 +186,7 @@ impl Engine {
         })
     }
 
-    /// Runs Lua code that is not part of the suspended script, which may have been killed.
+    /// Runs `work` with the kill flag cleared, so that a pending kill of the suspended script does not abort unrelated Lua code.
     fn ignoring_kill<T>(&self, work: impl FnOnce() -> T) -> T {
         let killed = self.bridge.killed.replace(false);
         let result = work();
@@ -226,7 +230,7 @@ impl Engine {
     pub(super) fn run_library(&self, library: Function) -> (Result<(), Vec<u8>>, Vec<Defined>) {
         *self.registering.borrow_mut() = Some(Vec::new());
         self.bridge.load_ends.set((self.bridge.clock)() + limits::LIBRARY_LOAD_NS);
-        let ended = match self.ignoring_kill(|| self.load_library.call::<(bool, Value)>(library)) {
+        let result = match self.ignoring_kill(|| self.load_library.call::<(bool, Value)>(library)) {
             Ok((true, _)) => Ok(()),
             Ok((false, problem)) => match error_of(&problem) {
                 Outcome::Error { text, .. } => Err(text.strip_prefix(b"ERR ").unwrap_or(&text).to_vec()),
@@ -235,7 +239,7 @@ impl Engine {
             Err(error) => Err(error.to_string().into_bytes()),
         };
         self.bridge.load_ends.set(u64::MAX);
-        (ended, self.registering.borrow_mut().take().unwrap_or_default())
+        (result, self.registering.borrow_mut().take().unwrap_or_default())
     }
 
     /// Returns whether the script reads replies as RESP3.
@@ -253,7 +257,7 @@ impl Engine {
         }
     }
 
-    /// The command that the script calls.
+    /// Returns the name and arguments of the command that the script is calling.
     pub fn arguments(&self) -> Ref<'_, Arguments> {
         self.bridge.arguments.borrow()
     }
@@ -262,10 +266,10 @@ impl Engine {
     pub fn start(&mut self, invocation: Invocation<'_>) -> Step {
         debug_assert!(self.running.is_none(), "an engine runs one script at a time");
         let Invocation { function, is_function, keys, args, proto, slice_ends } = invocation;
-        for (inputs, words) in self.bridge.inputs.iter().zip([keys, args]) {
+        for (inputs, arguments) in self.bridge.inputs.iter().zip([keys, args]) {
             let mut inputs = inputs.borrow_mut();
             inputs.clear();
-            words.iter().for_each(|word| inputs.push(word));
+            arguments.iter().for_each(|argument| inputs.push(argument));
         }
         self.bridge.resp3.set(false);
         self.bridge.replicate.set(3);
@@ -334,17 +338,18 @@ impl Engine {
         }
     }
 
-    /// Runs a bounded amount of garbage collection, which is a full cycle for a small heap and keeps it near its live size.
-    /// Returns whether a cycle finished.
+    /// Runs a bounded amount of garbage collection, and returns whether a GC cycle finished. For a small heap, one call covers a
+    /// full cycle, which keeps the heap close to its live size.
     pub fn collect_some(&self) -> bool {
         self.lua.expire_registry_values();
         (0..GC_STEPS).any(|_| self.lua.gc_step().unwrap_or(true))
     }
 
-    /// Takes a step of collection if the heap has grown. Lua itself collects only while scripts allocate.
+    /// Runs one step of a background collection if the heap has grown. This is needed because Lua collects garbage on its own
+    /// only while scripts allocate.
     pub(crate) fn collect_idle(&mut self) {
-        self.settled_bytes = self.settled_bytes.min(self.memory());
-        if self.idle_cycles == 0 && self.memory() > self.settled_bytes + IDLE_GC_BYTES {
+        self.baseline_bytes = self.baseline_bytes.min(self.memory());
+        if self.idle_cycles == 0 && self.memory() > self.baseline_bytes + IDLE_GC_BYTES {
             // Run two cycles, because the one in progress does not free objects that it has already marked.
             self.idle_cycles = 2;
         }
@@ -353,7 +358,7 @@ impl Engine {
             let has_shrunk =
                 self.memory() + IDLE_GC_BYTES / 4 < std::mem::replace(&mut self.cycle_bytes, self.lua.used_memory());
             self.idle_cycles = (self.idle_cycles - 1).max(has_shrunk.into());
-            self.settled_bytes = self.memory();
+            self.baseline_bytes = self.memory();
         }
     }
 
@@ -376,9 +381,9 @@ impl Runner {
         proto: Proto,
     ) -> Outcome {
         const GLOBALS: c_int = 1;
-        const LOCATED: c_int = 2;
-        let inputs = self.bridge.inputs.each_ref().map(|words| words.borrow());
-        let [keys, args] = inputs.each_ref().map(|words| &**words);
+        const ERROR_HANDLER: c_int = 2;
+        let inputs = self.bridge.inputs.each_ref().map(|arguments| arguments.borrow());
+        let [keys, args] = inputs.each_ref().map(|arguments| &**arguments);
         let mut reply = Reply::new(&mut bytes, proto);
         // Whether the script's return value is a failed command's error.
         let mut returns_error = false;
@@ -388,29 +393,29 @@ impl Runner {
                 push_arguments(stack, args);
                 2
             } else {
-                for (name, words) in [("KEYS", keys), ("ARGV", args)] {
+                for (name, arguments) in [("KEYS", keys), ("ARGV", args)] {
                     stack.push(name.as_bytes());
-                    push_arguments(stack, words);
+                    push_arguments(stack, arguments);
                     stack.set(GLOBALS);
                 }
                 0
             };
-            if !stack.call(inputs, LOCATED) {
+            if !stack.call(inputs, ERROR_HANDLER) {
                 stack.raise();
             }
             let value = stack.top();
             returns_error = stack.kind(value) == Kind::Table && stack.field(value, COUNTED) == Kind::Boolean(true);
-            stack.keep(value);
+            stack.truncate(value);
             if returns_error {
                 stack.raise();
             }
             convert::write(stack, self.bridge.resp3.get(), &mut reply);
         };
         // `enter` must wrap the protected call, because a Lua error skips the destructors inside it.
-        let inputs = [&self.globals, &self.located, function];
-        let ended = self.bridge.enter(yielder, || self.entrance.run(inputs, &mut work));
+        let inputs = [&self.globals, &self.error_handler, function];
+        let result = self.bridge.enter(yielder, || self.entry_point.run(inputs, &mut work));
         self.bridge.finish();
-        match ended.map_err(|problem| error_of(&problem)) {
+        match result.map_err(|problem| error_of(&problem)) {
             Ok(()) => Outcome::Reply(bytes),
             Err(Outcome::Error { text, .. }) if returns_error => Outcome::Error { text, position: None, counted: true },
             Err(outcome) => outcome,
@@ -419,11 +424,11 @@ impl Runner {
 }
 
 /// Pushes the arguments as a Lua array.
-fn push_arguments(stack: &Stack, words: &Arguments) {
-    let words = words.iter();
-    stack.push_table(words.len(), 0);
-    for (index, word) in words.enumerate() {
-        stack.push(word);
+fn push_arguments(stack: &Stack, arguments: &Arguments) {
+    let arguments = arguments.iter();
+    stack.push_table(arguments.len(), 0);
+    for (index, argument) in arguments.enumerate() {
+        stack.push(argument);
         stack.set_element(index + 1);
     }
 }

@@ -27,7 +27,7 @@ pub struct Library {
 pub struct Libraries {
     /// The libraries, by name.
     pub libraries: BTreeMap<Vec<u8>, Library>,
-    /// By lowercase name, because function names are case-insensitive.
+    /// The functions of all libraries. The keys are lowercase names, because function names are case-insensitive.
     functions: HashMap<Vec<u8>, Rc<Defined>>,
     code_bytes: usize,
 }
@@ -54,7 +54,7 @@ impl Libraries {
         self.functions.len()
     }
 
-    /// Returns the approximate bytes outside the interpreter.
+    /// Returns the approximate memory that the libraries use outside the Lua heap, in bytes.
     pub fn bytes(&self) -> usize {
         const PER_FUNCTION: usize = 256;
         self.code_bytes + self.count() * PER_FUNCTION
@@ -76,11 +76,11 @@ impl Libraries {
         if defined.is_empty() {
             return Err(Error::new("ERR No functions registered"));
         }
-        let own = |function: &[u8]| {
+        let is_replaced = |function: &[u8]| {
             let old = self.libraries.get(&name);
             old.is_some_and(|old| old.functions.iter().any(|name| name.eq_ignore_ascii_case(function)))
         };
-        if let Some(known) = defined.iter().find(|one| self.function(&one.name).is_some() && !own(&one.name)) {
+        if let Some(known) = defined.iter().find(|one| self.function(&one.name).is_some() && !is_replaced(&one.name)) {
             return Err(Error::Bytes([b"ERR Function ", &*known.name, b" already exists"].concat()));
         }
         self.delete(&name);
@@ -124,17 +124,17 @@ fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), Error> {
         return Err(Error::new("ERR Missing library metadata"));
     }
     let end = memchr::memchr(b'\n', code).ok_or(Error::new("ERR Invalid library metadata"))?;
-    let words = inline::split_args(&code[..end]).filter(|words| !words.is_empty());
-    let words = words.ok_or(Error::new("ERR Invalid library metadata"))?;
-    let engine = &words[0][2..];
+    let args = inline::split_args(&code[..end]).filter(|args| !args.is_empty());
+    let args = args.ok_or(Error::new("ERR Invalid library metadata"))?;
+    let engine = &args[0][2..];
     let mut name = None;
-    for word in &words[1..] {
-        match word.get(..5).filter(|start| start.eq_ignore_ascii_case(b"name=")) {
+    for arg in &args[1..] {
+        match arg.get(..5).filter(|start| start.eq_ignore_ascii_case(b"name=")) {
             Some(_) if name.is_some() => {
                 return Err(Error::new("ERR Invalid metadata value, name argument was given multiple times"));
             }
-            Some(_) => name = Some(word[5..].to_vec()),
-            None => return Err(Error::Bytes([b"ERR Invalid metadata value given: ", &**word].concat())),
+            Some(_) => name = Some(arg[5..].to_vec()),
+            None => return Err(Error::Bytes([b"ERR Invalid metadata value given: ", &**arg].concat())),
         }
     }
     let name = name.ok_or(Error::new("ERR Library name was not given"))?;
@@ -150,8 +150,8 @@ impl Engine {
         let failed = |what: &[u8], problem: &[u8]| Error::Bytes([b"ERR ", what, b": ", problem].concat());
         let library =
             self.compile(text, LIBRARY_SOURCE).map_err(|problem| failed(b"Error compiling function", &problem))?;
-        let (ended, defined) = self.run_library(library);
-        match ended {
+        let (result, defined) = self.run_library(library);
+        match result {
             Ok(()) => Ok(defined),
             Err(problem) => Err(failed(b"Error registering functions", &problem)),
         }

@@ -1,6 +1,8 @@
-//! One core's view of the script cache: the node's shared texts, and a bounded set of compiled forms.
+//! One core's view of the script cache. The scripts' source texts are shared by all cores of the node, and each core keeps its
+//! own bounded cache of compiled scripts.
 //!
-//! Running a compiled script puts its text back if it was evicted, so that it can then be called on every core.
+//! A text can be evicted while a core still has the script compiled. Running the script on that core caches the text again, so
+//! that every core can run it.
 
 use super::engine::Engine;
 use super::native::SCRIPT_SOURCE;
@@ -20,9 +22,10 @@ const MAX_WEIGHT: usize = 2 << 20;
 struct Compiled {
     script: Script,
     function: Kept,
-    /// `Known::uses` at its last use.
-    used: u64,
-    /// The value of `Gauge::Version` when this script was last used. While it is unchanged, the script's text is still cached.
+    /// The value of `Known::uses` when this script was last used. It determines the LRU order.
+    last_used: u64,
+    /// The value of `Gauge::Version` when this script was last used. If the gauge still has this value, the script's text has not
+    /// been evicted.
     version: Option<u64>,
 }
 
@@ -69,11 +72,11 @@ pub struct Known {
     weight: usize,
     routed: RefCell<Routed>,
     uses: u64,
-    /// `compiled` is valid while [`Gauge::Flushes`] has this value.
+    /// The value of [`Gauge::Flushes`] when `compiled` was last cleared. If the gauge has changed since, `compiled` is stale.
     flushes: u64,
 }
 
-/// The SHA-1 of a script's text.
+/// Computes the SHA-1 of a script's text.
 pub fn sha_of(body: &[u8]) -> Sha {
     let mut sha = [0; 40];
     sha.copy_from_slice(sha1_smol::Sha1::from(body).digest().to_string().as_bytes());
@@ -81,7 +84,7 @@ pub fn sha_of(body: &[u8]) -> Sha {
 }
 
 impl Known {
-    /// Creates a view of a node's texts.
+    /// Creates one core's view of the script texts that all cores share.
     pub(crate) fn new(texts: Texts) -> Known {
         Known { texts, ..Known::default() }
     }
@@ -124,7 +127,7 @@ impl Known {
         }
     }
 
-    /// Returns the SHA-1 of a script's text.
+    /// Returns the SHA-1 of a script's text, without recomputing it if this core has it cached.
     pub fn name_of(&self, body: &[u8]) -> Sha {
         let mut routed = self.routed.borrow_mut();
         self.names.get(body).or_else(|| routed.names.get(body)).copied().unwrap_or_else(|| {
@@ -148,7 +151,7 @@ impl Known {
         }
     }
 
-    /// Compiles and caches a script. Also returns whether it is new.
+    /// Compiles and caches a script. Returns its SHA-1, and whether the script is new to the cache.
     ///
     /// # Errors
     /// If it does not compile.
@@ -169,7 +172,7 @@ impl Known {
         self.texts.put(*sha, &self.compiled[sha].script, true, self.flushes);
     }
 
-    /// Returns a script ready to run.
+    /// Returns the compiled function and the flags of the script with this SHA-1, compiling it if necessary.
     ///
     /// # Errors
     /// If it is not cached, or does not compile.
@@ -178,21 +181,22 @@ impl Known {
         self.loaded_function(engine, sha)
     }
 
-    /// Like `function`, but after `load` it succeeds even if another core has flushed the cache since.
+    /// Like `function`, but does not check whether the cache has been flushed. A call that directly follows `load` therefore
+    /// succeeds even if another core flushes the cache in between.
     pub(crate) fn loaded_function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
         let Some(compiled) = self.compiled.get_mut(sha) else {
             let script = self.texts.get(sha).ok_or(Error::new("NOSCRIPT No matching script. Please use EVAL."))?;
             return self.insert(engine, *sha, script);
         };
         self.uses += 1;
-        compiled.used = self.uses;
+        compiled.last_used = self.uses;
         if compiled.version != Some(self.texts.gauge(Gauge::Version)) {
             compiled.version = self.texts.put(*sha, &compiled.script, false, self.flushes);
         }
         Ok((compiled.function.clone(), compiled.script.flags))
     }
 
-    /// Drops this core's compiled forms.
+    /// Drops this core's compiled scripts. Their texts remain cached.
     pub fn forget_compiled(&mut self) {
         (self.compiled, self.names, self.weight, self.routed) = Default::default();
         self.flushes = self.texts.gauge(Gauge::Flushes);
@@ -218,7 +222,7 @@ impl Known {
         self.uses += 1;
         self.names.insert(script.body.clone(), sha);
         let version = self.texts.put(sha, &script, false, self.flushes);
-        let compiled = Compiled { script, function: function.clone(), used: self.uses, version };
+        let compiled = Compiled { script, function: function.clone(), last_used: self.uses, version };
         self.weight += compiled.weight();
         // Subtract the weight of any replaced entry, which can exist because two texts can have the same SHA-1.
         self.weight -= self.compiled.insert(sha, compiled).map_or(0, |replaced| replaced.weight());
@@ -227,8 +231,8 @@ impl Known {
 
     /// Drops the least recently used compiled scripts until an eighth of the capacity is free, which amortizes the sorting.
     fn drop_least_used(&mut self) {
-        let mut order = Vec::from_iter(self.compiled.iter().map(|(sha, compiled)| (compiled.used, *sha)));
-        order.sort_unstable_by_key(|(used, _)| *used);
+        let mut order = Vec::from_iter(self.compiled.iter().map(|(sha, compiled)| (compiled.last_used, *sha)));
+        order.sort_unstable_by_key(|(last_used, _)| *last_used);
         for (_, sha) in order {
             if self.weight <= MAX_WEIGHT / 8 * 7 {
                 break;
@@ -253,23 +257,23 @@ fn compile(engine: &Engine, text: &[u8]) -> Result<Kept, Error> {
         .map_err(|problem| Error::Bytes([b"ERR Error compiling script (new function): ", &*problem].concat()))
 }
 
-/// Parses a script's shebang line. Returns the flags and the offset of the Lua code, which includes the line's newline so that
-/// line numbers are preserved.
+/// Parses a script's shebang line. Returns the flags and the offset of the Lua code. The code starts at the newline that ends the
+/// shebang line, so that line numbers are preserved.
 pub fn shebang(body: &[u8]) -> Result<(Flags, usize), Error> {
     if !body.starts_with(b"#!") {
         return Ok((Flags::COMPATIBLE, 0));
     }
     let Some(end) = memchr::memchr(b'\n', body) else { return Err(Error::new("ERR Invalid script shebang")) };
     let line = body[..end].trim_ascii_end();
-    let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let engine = words.next().unwrap_or_default();
+    let mut tokens = line.split(|byte| *byte == b' ').filter(|token| !token.is_empty());
+    let engine = tokens.next().unwrap_or_default();
     if !engine.eq_ignore_ascii_case(b"#!lua") {
         return Err(Error::Bytes([b"ERR Unexpected engine in script shebang: ", &engine[2..]].concat()));
     }
     let mut flags = Flags::default();
-    for word in words {
-        let Some(names) = word.strip_prefix(b"flags=") else {
-            return Err(Error::Bytes([b"ERR Unknown lua shebang option: ", word].concat()));
+    for token in tokens {
+        let Some(names) = token.strip_prefix(b"flags=") else {
+            return Err(Error::Bytes([b"ERR Unknown lua shebang option: ", token].concat()));
         };
         for name in names.split(|byte| *byte == b',').filter(|name| !name.is_empty()) {
             match Flags::named(name) {

@@ -1,6 +1,7 @@
-//! Static analysis of the shards that a script can need, whichever branches it takes.
+//! Static analysis that determines which shards a script may access, whichever branches it takes.
 //!
-//! The analysis is conservative: a script that it rejects is only slower, but one that it wrongly accepts could fail after a write.
+//! The analysis is conservative. Overestimating what a script accesses only makes it slower, whereas underestimating could make
+//! it fail after it has already written.
 
 use crate::base::simulation::Threshold;
 use crate::data::command::spec::{self, Spec, acl};
@@ -33,8 +34,8 @@ pub fn keeps_to_keys(body: &[u8]) -> bool {
         ([.., before, b"unpack", b"("], _) => is_builtin(b"unpack") && !matches!(*before, b"." | b":"),
         _ => false,
     };
-    // Reject scripts that assign to `KEYS` or `_VERSION`. The latter is the only predefined global that is a valid key name, so
-    // it could be used as an undeclared key before a declared key is assigned to it.
+    // Reject scripts that assign to `KEYS` or `_VERSION`. `_VERSION` is the only predefined global whose value is a valid key
+    // name. A script could use that value as an undeclared key, and hide this by assigning a declared key to `_VERSION` later.
     is_builtin(b"KEYS")
         && is_builtin(b"_VERSION")
         && (0..tokens.len()).filter(|at| tokens[*at] == b"KEYS").all(only_reads_keys)
@@ -48,7 +49,8 @@ pub fn avoids_whole_keyspace(body: &[u8]) -> bool {
         && all_calls(&split(body), |call| command_name(call).is_some_and(is_narrow))
 }
 
-/// The factor by which [`avoids_whole_keyspace`] raises the size limit for analyzed code, because it takes only linear time.
+/// The factor by which [`avoids_whole_keyspace`] raises the size limit for analyzed code. It can afford larger inputs than
+/// `keeps_to_keys` because it runs in linear time.
 const LIBRARY_FACTOR: usize = 16;
 
 /// Returns whether a command without keys depends on all keys of the node.
@@ -60,7 +62,8 @@ pub fn concerns_all_keys(spec: &Spec) -> bool {
     }
 }
 
-/// Returns whether every use of `redis.call`, `redis.pcall` or a local alias of them is followed by tokens that `accepts`.
+/// Returns whether `accepts` returns true for every use of `redis.call`, `redis.pcall` or a local alias of them. `accepts`
+/// receives the tokens after the function name. Returns false if the script could reach these functions in another way.
 fn all_calls<'a>(tokens: &[Token<'a>], accepts: impl Fn(&[Token<'a>]) -> bool) -> bool {
     let (mut aliases, mut rest) = (HashSet::new(), tokens);
     loop {
@@ -89,7 +92,7 @@ fn literal(token: Token<'_>) -> Option<&[u8]> {
     }
 }
 
-/// Returns the first two arguments of the call that comes next, which select its command.
+/// Returns the command name and the possible subcommand name from the argument list at the start of `tokens`.
 fn command_name<'a>(tokens: &[Token<'a>]) -> Option<Vec<&'a [u8]>> {
     match tokens {
         [b"(", name, b",", second, b"," | b")", ..] => Some(vec![literal(name)?, literal(second).unwrap_or(UNKNOWN)]),
@@ -98,7 +101,7 @@ fn command_name<'a>(tokens: &[Token<'a>]) -> Option<Vec<&'a [u8]>> {
     }
 }
 
-/// Returns the arguments of the call that comes next.
+/// Parses the argument list at the start of `tokens`. Returns each argument as its literal value, `KEY` or `UNKNOWN`.
 fn arguments<'a>(tokens: &[Token<'a>], variables: &Variables<'_>) -> Option<Vec<&'a [u8]>> {
     let (inside, _) = enclosed(tokens).filter(|_| tokens[0] == b"(")?;
     let mut depth = 0;
@@ -178,8 +181,8 @@ fn targets<'a>(tokens: &[Token<'a>]) -> (Vec<Token<'a>>, bool) {
         if depth > 0 || depth == 0 && *token == b"=" {
             break;
         }
-        are_plain &= is_word(&token[0]) || *token == b",";
-        if depth == 0 && is_word(&token[0]) && !matches!(tokens[..at], [.., b"." | b":"]) {
+        are_plain &= is_name_byte(&token[0]) || *token == b",";
+        if depth == 0 && is_name_byte(&token[0]) && !matches!(tokens[..at], [.., b"." | b":"]) {
             names.push(*token);
             if !matches!(tokens[..at], [.., b","]) {
                 break;
@@ -190,7 +193,7 @@ fn targets<'a>(tokens: &[Token<'a>]) -> (Vec<Token<'a>>, bool) {
     (names, are_plain)
 }
 
-/// Returns the remaining tokens if the next expression is exactly `KEYS[..]`.
+/// If `tokens` starts with an expression that is exactly `KEYS[..]`, returns the tokens after that expression.
 fn skip_key<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
     let (_, rest) = enclosed(tokens.strip_prefix(&[&b"KEYS"[..]])?)?;
     ends_expression(rest).then_some(rest)
@@ -201,7 +204,7 @@ fn ends_expression(tokens: &[Token<'_>]) -> bool {
     match tokens {
         [] | [b"," | b";", ..] => true,
         [b"and" | b"or", ..] => false,
-        [next, ..] => is_word(&next[0]),
+        [next, ..] => is_name_byte(&next[0]),
     }
 }
 
@@ -209,7 +212,7 @@ fn is_string(token: Token<'_>) -> bool {
     matches!(token, [b'\'' | b'"', ..] | [b'[', _, ..])
 }
 
-/// Returns what is in the brackets that come next, and what follows them.
+/// Given tokens that start with an opening bracket, returns the tokens inside the brackets and the tokens after them.
 fn enclosed<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<(&'t [Token<'a>], &'t [Token<'a>])> {
     let mut depth = 0;
     let end = tokens.iter().position(|token| {
@@ -227,11 +230,11 @@ fn nesting(token: Token<'_>) -> i32 {
     }
 }
 
-fn is_word(byte: &u8) -> bool {
+fn is_name_byte(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 
-/// Splits Lua into tokens, without comments and the `#!` line.
+/// Splits Lua source code into tokens, skipping comments and the `#!` line.
 fn split(mut text: &[u8]) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     if text.starts_with(b"#!") {
@@ -242,7 +245,7 @@ fn split(mut text: &[u8]) -> Vec<Token<'_>> {
         let len = match text {
             [] => return tokens,
             [b'-', b'-', rest @ ..] => {
-                2 + long_text_len(rest).or_else(|| memchr::memchr2(b'\n', b'\r', rest)).unwrap_or(rest.len())
+                2 + long_string_len(rest).or_else(|| memchr::memchr2(b'\n', b'\r', rest)).unwrap_or(rest.len())
             }
             [quote @ (b'\'' | b'"'), ..] => {
                 let mut end = 1;
@@ -255,17 +258,18 @@ fn split(mut text: &[u8]) -> Vec<Token<'_>> {
             [b'=' | b'~' | b'<' | b'>', b'=', ..] | [b'.', b'.', ..] => 2,
             [b'0'..=b'9', ..] => {
                 let digits = text.iter().take_while(|byte| matches!(byte, b'0'..=b'9' | b'.')).count();
-                digits + text[digits..].iter().take_while(|byte| is_word(byte)).count()
+                digits + text[digits..].iter().take_while(|byte| is_name_byte(byte)).count()
             }
-            _ => long_text_len(text).unwrap_or_else(|| text.iter().take_while(|byte| is_word(byte)).count().max(1)),
+            _ => long_string_len(text)
+                .unwrap_or_else(|| text.iter().take_while(|byte| is_name_byte(byte)).count().max(1)),
         };
         tokens.extend(Some(&text[..len]).filter(|token| !token.starts_with(b"--")));
         text = &text[len..];
     }
 }
 
-/// Returns the length of the `[[..]]` or `[==[..]==]` that comes next.
-fn long_text_len(text: &[u8]) -> Option<usize> {
+/// Returns the length of the Lua long string (`[[..]]` or `[==[..]==]`) at the start of `text`, if there is one.
+fn long_string_len(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     text.get(level + 1).filter(|byte| **byte == b'[')?;
     let end = [b"]", &text[1..=level], b"]"].concat();

@@ -23,10 +23,10 @@ impl Flags {
     pub const NO_CLUSTER: Flags = Flags(8);
     /// The script may access keys in several slots.
     pub const ALLOW_CROSS_SLOT: Flags = Flags(16);
-    /// A script without a shebang line, whose commands are checked individually.
+    /// The script has no shebang line. It declares no flags, so each command is checked when the script calls it.
     pub const COMPATIBLE: Flags = Flags(32);
 
-    /// All names, in the order in which Redis shows them.
+    /// The flags that can be declared, with their names, in the order in which Redis lists them.
     pub const NAMES: [(&str, Flags); 5] = [
         ("no-writes", Flags::NO_WRITES),
         ("allow-oom", Flags::ALLOW_OOM),
@@ -35,7 +35,7 @@ impl Flags {
         ("allow-cross-slot-keys", Flags::ALLOW_CROSS_SLOT),
     ];
 
-    /// Returns whether it has any of `other`.
+    /// Returns whether any of the flags in `other` is set.
     pub fn any(self, other: Flags) -> bool {
         self.0 & other.0 != 0
     }
@@ -51,7 +51,7 @@ impl Flags {
 pub struct Defined {
     /// Its name.
     pub name: Vec<u8>,
-    /// The code.
+    /// Its compiled Lua function.
     pub function: Kept,
     /// Its declared flags.
     pub flags: Flags,
@@ -70,8 +70,8 @@ pub(crate) fn is_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
-/// Stores a function in the registry until the result is dropped. A [`Function`] is an mlua handle, and only a few thousand of
-/// those can exist at a time.
+/// Stores a function in the Lua registry until the returned key is dropped. Keeping the [`Function`] itself would not scale,
+/// because it is an mlua handle, and only a few thousand handles can exist at a time.
 pub(crate) fn keep(lua: &Lua, function: &Function) -> mlua::Result<Kept> {
     lua.create_registry_value(function).map(Rc::new)
 }

@@ -1,5 +1,5 @@
 //! Direct access to the Lua stack for the hot paths: KEYS and ARGV, command arguments, replies and the script's result. mlua
-//! registers and releases a handle for each value, and ten of those cost more than a short script.
+//! would register and release a handle for each value, and ten handles take longer than running a short script.
 //!
 //! Invariants: a [`Stack`] exists only inside a protected Lua call. An error, such as a failed allocation or an invalid argument,
 //! returns to that call by `longjmp`. The frames in between must therefore own nothing with a destructor while they use a stack.
@@ -37,7 +37,7 @@ pub enum Kind {
 pub type Native = fn(&Stack, &Bridge);
 
 impl Stack {
-    /// Runs `work` in protected mode, with `inputs` on the stack from index 1. Returns the values that it leaves there.
+    /// Runs `work` in protected mode, with `inputs` on the stack from index 1. Returns the values that remain on the stack.
     ///
     /// # Errors
     /// Any Lua error raised in `work`.
@@ -64,10 +64,10 @@ impl Stack {
         })
     }
 
-    /// Reserves `places` more stack slots.
-    pub fn need(&self, places: c_int) {
+    /// Reserves `slots` more stack slots.
+    pub fn reserve(&self, slots: c_int) {
         // SAFETY: the state is valid. Lua raises an error if the stack cannot grow.
-        unsafe { ffi::luaL_checkstack(self.0, places, c"too deep".as_ptr()) }
+        unsafe { ffi::luaL_checkstack(self.0, slots, c"too deep".as_ptr()) }
     }
 
     /// Returns the index of the top value, which is also the number of values.
@@ -77,16 +77,16 @@ impl Stack {
     }
 
     /// Truncates the stack to `count` values.
-    pub fn keep(&self, count: c_int) {
+    pub fn truncate(&self, count: c_int) {
         debug_assert!((0..=self.top()).contains(&count));
         // SAFETY: the stack has at least `count` values.
         unsafe { ffi::lua_settop(self.0, count) }
     }
 
-    /// Pushes a copy of the value at `place`.
-    pub fn copy(&self, place: c_int) {
+    /// Pushes a copy of the value at `stack_index`.
+    pub fn copy(&self, stack_index: c_int) {
         // SAFETY: the state is valid, and callers pass a valid index.
-        unsafe { ffi::lua_pushvalue(self.0, place) }
+        unsafe { ffi::lua_pushvalue(self.0, stack_index) }
     }
 
     /// Pushes a string.
@@ -129,44 +129,45 @@ impl Stack {
         unsafe { ffi::lua_rawseti(self.0, -2, index as i64) }
     }
 
-    /// Pops a value and the key below it, neither nil, and stores them in the table at `place` (its index before popping).
-    pub fn set(&self, place: c_int) {
+    /// Pops a value and the key below it, and stores the pair in a table. Neither may be nil. `stack_index` is the table's
+    /// position before they are popped.
+    pub fn set(&self, stack_index: c_int) {
         // SAFETY: callers have pushed a table, a key and a value.
-        unsafe { ffi::lua_rawset(self.0, place) }
+        unsafe { ffi::lua_rawset(self.0, stack_index) }
     }
 
-    /// Pushes the element `index` of the table at `place`.
-    pub fn element(&self, place: c_int, index: usize) -> Kind {
-        debug_assert_eq!(self.kind(place), Kind::Table);
-        // SAFETY: `place` holds a table.
-        unsafe { ffi::lua_rawgeti(self.0, place, index as i64) };
+    /// Pushes the element `index` of the table at `stack_index`, and returns the element's type.
+    pub fn element(&self, stack_index: c_int, index: usize) -> Kind {
+        debug_assert_eq!(self.kind(stack_index), Kind::Table);
+        // SAFETY: `stack_index` holds a table.
+        unsafe { ffi::lua_rawgeti(self.0, stack_index, index as i64) };
         self.kind(-1)
     }
 
-    /// Pushes a field of the table at `place`, which must be an absolute index.
-    pub fn field(&self, place: c_int, name: &str) -> Kind {
-        debug_assert_eq!(self.kind(place), Kind::Table);
+    /// Pushes a field of the table at `stack_index`, and returns the field's type. `stack_index` must be an absolute index.
+    pub fn field(&self, stack_index: c_int, name: &str) -> Kind {
+        debug_assert_eq!(self.kind(stack_index), Kind::Table);
         self.push(name.as_bytes());
-        // SAFETY: `place` holds a table, and the key to pop was just pushed.
-        unsafe { ffi::lua_rawget(self.0, place) };
+        // SAFETY: `stack_index` holds a table, and the key to pop was just pushed.
+        unsafe { ffi::lua_rawget(self.0, stack_index) };
         self.kind(-1)
     }
 
-    /// Pops a key (nil to start), and pushes the next key and value of the table at `place`. Returns false at the end.
-    pub fn next(&self, place: c_int) -> bool {
-        debug_assert_eq!(self.kind(place), Kind::Table);
-        // SAFETY: `place` holds a table, and the top value is nil or one of its keys.
-        unsafe { ffi::lua_next(self.0, place) != 0 }
+    /// Pops a key (nil to start), and pushes the next key and value of the table at `stack_index`. Returns false at the end.
+    pub fn next(&self, stack_index: c_int) -> bool {
+        debug_assert_eq!(self.kind(stack_index), Kind::Table);
+        // SAFETY: `stack_index` holds a table, and the top value is nil or one of its keys.
+        unsafe { ffi::lua_next(self.0, stack_index) != 0 }
     }
 
-    /// Returns the type of the value at `place`.
-    pub fn kind(&self, place: c_int) -> Kind {
+    /// Returns the type of the value at `stack_index`.
+    pub fn kind(&self, stack_index: c_int) -> Kind {
         // SAFETY: an unused index has the type `LUA_TNONE`, and a value is read only after its type is checked.
         unsafe {
-            match ffi::lua_type(self.0, place) {
+            match ffi::lua_type(self.0, stack_index) {
                 ffi::LUA_TNIL | ffi::LUA_TNONE => Kind::Nil,
-                ffi::LUA_TBOOLEAN => Kind::Boolean(ffi::lua_toboolean(self.0, place) != 0),
-                ffi::LUA_TNUMBER => Kind::Number(ffi::lua_tonumber(self.0, place)),
+                ffi::LUA_TBOOLEAN => Kind::Boolean(ffi::lua_toboolean(self.0, stack_index) != 0),
+                ffi::LUA_TNUMBER => Kind::Number(ffi::lua_tonumber(self.0, stack_index)),
                 ffi::LUA_TSTRING => Kind::Text,
                 ffi::LUA_TTABLE => Kind::Table,
                 _ => Kind::Other,
@@ -174,18 +175,20 @@ impl Stack {
         }
     }
 
-    /// Returns the string at `place`, or an empty slice for other types. The slice is valid while the string is on the stack.
-    pub fn bytes(&self, place: c_int) -> &[u8] {
-        if self.kind(place) != Kind::Text {
+    /// Returns the string at `stack_index`, or an empty slice for other types. The slice is valid while the string is on the
+    /// stack.
+    pub fn bytes(&self, stack_index: c_int) -> &[u8] {
+        if self.kind(stack_index) != Kind::Text {
             return &[];
         }
         let mut length = 0;
         // SAFETY: the value is a string, so Lua returns its pointer and length without allocating. Lua strings never move.
-        unsafe { slice::from_raw_parts(ffi::lua_tolstring(self.0, place, &raw mut length).cast(), length) }
+        unsafe { slice::from_raw_parts(ffi::lua_tolstring(self.0, stack_index, &raw mut length).cast(), length) }
     }
 
-    /// Calls the function below the top `inputs` arguments, and leaves one result. `handler` is the index of the error handler.
-    /// Returns false if the call failed, in which case the result is the error.
+    /// Calls the function that is below the top `inputs` values, and replaces the function and those arguments with one result.
+    /// `handler` is the stack index of the error handler. Returns false if the call failed, in which case the result is the
+    /// error.
     pub fn call(&self, inputs: c_int, handler: c_int) -> bool {
         // SAFETY: callers have pushed a function and `inputs` values, and `handler` is the index of a function.
         unsafe { ffi::lua_pcall(self.0, inputs, 1, handler) == ffi::LUA_OK }
@@ -199,25 +202,25 @@ impl Stack {
 }
 
 /// The entry point for running scripts: a protected call that avoids mlua's handles.
-pub struct Entrance {
+pub struct EntryPoint {
     /// The interpreter's main thread, which lives as long as `_lua`.
     state: *mut ffi::lua_State,
     _lua: Lua,
     /// [`do_work`], as a Lua function.
     worker: RegistryKey,
     /// A one-element table that receives the last error, and its registry key.
-    problems: (Table, RegistryKey),
+    last_error: (Table, RegistryKey),
 }
 
-/// The work that [`Entrance::run`] does in protected mode.
+/// The work that [`EntryPoint::run`] does in protected mode.
 type Work<'w> = &'w mut dyn FnMut(&Stack);
 
-impl Entrance {
+impl EntryPoint {
     /// Creates the entry point of an interpreter, which must be idle.
     ///
     /// # Errors
     /// When there is not enough memory.
-    pub fn new(lua: &Lua) -> Result<Entrance> {
+    pub fn new(lua: &Lua) -> Result<EntryPoint> {
         let mut state = std::ptr::null_mut();
         let worker: Function = Stack::protected(lua, (), |stack| {
             state = stack.0;
@@ -225,8 +228,8 @@ impl Entrance {
             unsafe { ffi::lua_pushcclosure(stack.0, do_work, 0) }
         })?;
         let table = lua.create_sequence_from([false])?;
-        let problems = (table.clone(), lua.create_registry_value(table)?);
-        Ok(Entrance { state, _lua: lua.clone(), worker: lua.create_registry_value(worker)?, problems })
+        let last_error = (table.clone(), lua.create_registry_value(table)?);
+        Ok(EntryPoint { state, _lua: lua.clone(), worker: lua.create_registry_value(worker)?, last_error })
     }
 
     /// Runs `work` in protected mode, with `inputs` on the stack from index 1. The interpreter must be idle.
@@ -239,33 +242,33 @@ impl Entrance {
         // - the state is valid, and this uses five of the 20 stack slots that Lua guarantees;
         // - only the protected call allocates, so nothing else can raise an error (the table's element already exists);
         // - the last argument of `do_work` is the address of `work`, which outlives the call.
-        let has_ended = unsafe {
+        let succeeded = unsafe {
             let fetch = |key: &RegistryKey| ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, key.id().into());
             fetch(&self.worker);
             inputs.into_iter().for_each(|input| _ = fetch(input));
             ffi::lua_pushlightuserdata(state, (&raw mut work).cast());
-            let has_ended = ffi::lua_pcall(state, inputs.len() as c_int + 1, 0, 0) == ffi::LUA_OK;
-            if !has_ended {
-                fetch(&self.problems.1);
+            let succeeded = ffi::lua_pcall(state, inputs.len() as c_int + 1, 0, 0) == ffi::LUA_OK;
+            if !succeeded {
+                fetch(&self.last_error.1);
                 ffi::lua_insert(state, -2);
                 ffi::lua_rawseti(state, -2, 1);
                 ffi::lua_pop(state, 1);
             }
-            has_ended
+            succeeded
         };
-        if has_ended {
+        if succeeded {
             return Ok(());
         }
-        let problem = self.problems.0.raw_get(1).unwrap_or_else(|error| Value::Error(error.into()));
+        let problem = self.last_error.0.raw_get(1).unwrap_or_else(|error| Value::Error(error.into()));
         // Release the error, which may be large. If this fails, the next error replaces it.
-        let _ = self.problems.0.raw_set(1, false);
+        let _ = self.last_error.0.raw_set(1, false);
         Err(problem)
     }
 }
 
-/// The C function that [`Entrance::run`] calls.
+/// The C function that [`EntryPoint::run`] calls.
 unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: only `Entrance::run` calls this function, and it passes the address of its `Work` as the last argument.
+    // SAFETY: only `EntryPoint::run` calls this function, and it passes the address of its `Work` as the last argument.
     unsafe {
         let work = &mut *ffi::lua_touserdata(state, -1).cast::<Work<'_>>();
         ffi::lua_pop(state, 1);

@@ -1,6 +1,7 @@
 //! The texts of a node's cached scripts, stored once for all cores.
 //!
-//! A core takes the lock only for a script that it has not compiled, or has not run since the set of texts last changed.
+//! A mutex protects the texts. To run a script, a core locks it only if the core has not compiled the script, or if the set of
+//! texts has changed since the core last ran the script.
 
 use super::registration::Flags;
 use crate::base::heap::rounded_arc;
@@ -11,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// A script's SHA-1, in 40 lower-case hex digits.
 pub type Sha = [u8; 40];
 
-/// Approximate bytes of a script's index entries.
+/// The approximate size of one script's entries in the maps of `Table`, in bytes.
 const INDEX_BYTES: usize = 200;
 
 /// One script.
@@ -29,16 +30,16 @@ impl Script {
     }
 }
 
-/// The values that are read without the lock.
+/// The counters that can be read without locking the table of scripts.
 #[derive(Clone, Copy)]
 pub(crate) enum Gauge {
     /// Bytes of all scripts.
     Bytes,
-    /// Bytes of those that are not pinned.
+    /// Bytes of the scripts that may be evicted because they are not pinned.
     EvictableBytes,
     /// Bytes of the function libraries, summed over the cores.
     LibraryBytes,
-    /// How often the set of scripts has changed.
+    /// A counter that is incremented whenever a script is added or evicted.
     Version,
     /// The number of times that the script cache has been flushed.
     Flushes,
@@ -51,7 +52,7 @@ struct Table {
     by_use: BTreeMap<u64, Sha>,
 }
 
-/// A handle to the texts.
+/// A shared handle to the node's script texts.
 #[derive(Clone)]
 pub(crate) struct Texts {
     table: Arc<Mutex<Table>>,
@@ -101,9 +102,11 @@ impl Texts {
         self.lock().scripts.get(sha).map(|(script, _)| script.clone())
     }
 
-    /// Adds a script, or marks it as the most recently used. Returns a value of `Gauge::Version` at which the script is cached.
+    /// Adds a script, or marks it as the most recently used. `pin` exempts it from eviction. Returns the resulting value of
+    /// `Gauge::Version`.
     ///
-    /// Does nothing if [`Gauge::Flushes`] is no longer `flushes`: the caller's command then precedes that flush.
+    /// Does nothing and returns `None` if [`Gauge::Flushes`] no longer equals `flushes`. The caller's command is then ordered
+    /// before a concurrent flush, and must not add the script back.
     pub fn put(&self, sha: Sha, script: &Script, pin: bool, flushes: u64) -> Option<u64> {
         let Table { scripts, by_use } = &mut *self.lock();
         if flushes != self.gauge(Gauge::Flushes) {
@@ -131,8 +134,8 @@ impl Texts {
         self.add(Gauge::Version, 1);
     }
 
-    /// Drops the least recently used unpinned script if the unpinned scripts exceed `allowance` bytes, unless it is the only one.
-    /// Returns whether a script was dropped.
+    /// Evicts the least recently used unpinned script if the unpinned scripts exceed `allowance` bytes. The last unpinned script
+    /// is always kept. Returns whether a script was evicted.
     pub fn evict_one(&self, allowance: u64) -> bool {
         if self.gauge(Gauge::EvictableBytes) <= allowance {
             return false;
@@ -147,7 +150,7 @@ impl Texts {
         true
     }
 
-    /// Drops all scripts, which also invalidates the compiled forms of every core.
+    /// Drops all scripts, which also invalidates the compiled scripts of every core.
     pub fn flush(&self) {
         let mut table = self.lock();
         let _freed_after_unlock = std::mem::take(&mut *table);

@@ -26,14 +26,13 @@ impl Debugger {
             "stop",
             lua.create_function(move |lua, lines: Table| {
                 *inner.lines.borrow_mut() = lines_of(&lines)?;
-                let words = inner.suspend(Suspend::Stop);
-                alive(&inner)?;
-                match words {
+                let resume = inner.suspend(Suspend::Stop);
+                check_not_killed(&inner)?;
+                match resume {
                     Some(Resume::Words(None)) => failure("protocol error"),
-                    Some(Resume::Words(Some(words))) => {
-                        let words =
-                            words.iter().map(|word| lua.create_string(word)).collect::<mlua::Result<Vec<_>>>()?;
-                        lua.create_sequence_from(words).map(Some)
+                    Some(Resume::Words(Some(args))) => {
+                        let args = args.iter().map(|arg| lua.create_string(arg)).collect::<mlua::Result<Vec<_>>>()?;
+                        lua.create_sequence_from(args).map(Some)
                     }
                     _ => Ok(None),
                 }
@@ -46,20 +45,20 @@ impl Debugger {
                 if inner.is_inside() && (inner.clock)() >= inner.slice_ends.get() {
                     inner.suspend(Suspend::Slice);
                 }
-                alive(&inner)
+                check_not_killed(&inner)
             })?,
         )?;
         let inner = bridge.clone();
         native.set("now", lua.create_function(move |_, ()| Ok((inner.clock)() / 1_000_000))?)?;
         let debug = bridge::debug_library(lua)?;
         let chunk = lua.load(include_str!("debugger.lua")).set_name("=debugger");
-        let made: Table = chunk.call((native, debug, tools))?;
-        Ok(Debugger { begin: made.get("begin")?, finish: made.get("finish")? })
+        let exports: Table = chunk.call((native, debug, tools))?;
+        Ok(Debugger { begin: exports.get("begin")?, finish: exports.get("finish")? })
     }
 }
 
 /// Returns an error if the script has been killed.
-fn alive(bridge: &Bridge) -> mlua::Result<()> {
+fn check_not_killed(bridge: &Bridge) -> mlua::Result<()> {
     if bridge.killed.get() { failure("Script killed by user with SCRIPT KILL...") } else { Ok(()) }
 }
 
@@ -68,7 +67,8 @@ fn lines_of(lines: &Table) -> mlua::Result<Lines> {
 }
 
 impl Engine {
-    /// Starts a session for the next script, whose source is `text`. The debugger interrupts it after `limit_ms` without a stop.
+    /// Starts a debugging session for the next script, whose source is `text`. If the script runs for `limit_ms` without
+    /// stopping, the debugger interrupts it.
     ///
     /// # Errors
     /// When there is not enough memory.
@@ -83,21 +83,21 @@ impl Engine {
     /// Ends the session, and returns the unsent output.
     pub fn end_debugging(&mut self) -> Lines {
         let lines = self.debugger.as_ref().and_then(|debugger| debugger.finish.call::<Table>(()).ok());
-        if let Err(error) = self.watch() {
+        if let Err(error) = self.install_hook() {
             log::error!("Cannot restore the Lua hook, so scripts cannot be interrupted: {error}");
         }
         lines.and_then(|lines| lines_of(&lines).ok()).unwrap_or_else(|| vec![b"<endsession>".to_vec()])
     }
 
-    /// Takes the output of the current stop.
+    /// Takes the output that the debugger produced when it stopped the script.
     pub fn lines(&mut self) -> Lines {
         self.bridge.lines.take()
     }
 
-    /// Resumes the script with a debugger command. `None` reports a protocol error.
-    pub fn obey(&mut self, words: Option<Lines>, slice_ends: u64) -> Step {
+    /// Resumes the script with the debugger command in `args`. `None` means that the client's input had a protocol error.
+    pub fn obey(&mut self, args: Option<Lines>, slice_ends: u64) -> Step {
         self.bridge.slice_ends.set(slice_ends);
-        self.resume(Resume::Words(words))
+        self.resume(Resume::Words(args))
     }
 }
 
@@ -122,8 +122,8 @@ mod tests {
             }
             assert!(matches!(step, Step::Stop), "before {command}");
             output.push(text(engine.lines()));
-            let words = command.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-            step = engine.obey(Some(words), u64::MAX);
+            let args = command.split(' ').map(|arg| arg.as_bytes().to_vec()).collect();
+            step = engine.obey(Some(args), u64::MAX);
         }
         output.push(text(if let Step::Stop = step { engine.lines() } else { engine.end_debugging() }));
         (output, step)

@@ -122,7 +122,7 @@ fn bit_library_matches_luabitop() {
 }
 
 #[test]
-fn keys_distinguish_arrays_from_maps() {
+fn table_keys_select_array_or_map_encoding() {
     let json = "return {cjson.encode({1, 'b', {3}}), cjson.encode({[1] = 5, a = 1.5}), #cjson.decode('[7, 8]')}";
     let replies = ["$11\r\n[1,\"b\",[3]]", "$15\r\n{\"1\":5,\"a\":1.5}", ":2"];
     assert_eq!(answer(json), format!("*3\r\n{}\r\n", replies.join("\r\n")));

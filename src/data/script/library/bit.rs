@@ -22,15 +22,15 @@ pub fn functions(lua: &Lua) -> Result<Table> {
 }
 
 /// Converts an argument as LuaBitOp does: rounded to the nearest integer, modulo 2^32.
-fn bits(lua: &Lua, args: &MultiValue, place: usize, name: &str) -> std::result::Result<u32, String> {
-    let value = args.get(place).cloned().unwrap_or(Value::Nil);
+fn bits(lua: &Lua, args: &MultiValue, index: usize, name: &str) -> std::result::Result<u32, String> {
+    let value = args.get(index).cloned().unwrap_or(Value::Nil);
     match lua.coerce_number(value) {
         Ok(Some(number)) => Ok((number.round_ties_even().rem_euclid(4294967296.0)) as u32),
-        _ => Err(format!("bad argument #{} to '{name}' (number expected)", place + 1)),
+        _ => Err(format!("bad argument #{} to '{name}' (number expected)", index + 1)),
     }
 }
 
-fn answer(result: std::result::Result<u32, String>) -> Result<Value> {
+fn to_lua_result(result: std::result::Result<u32, String>) -> Result<Value> {
     match result {
         Ok(bits) => Ok(Value::Number(f64::from(bits as i32))),
         Err(text) => native::failure(text),
@@ -41,23 +41,23 @@ fn fold(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32, u32) ->
     native::add(lua, table, name, move |lua, args: MultiValue| {
         let rest = 1..if name == "tobit" { 1 } else { args.len() };
         let result =
-            rest.fold(bits(lua, &args, 0, name), |left, place| Ok(operation(left?, bits(lua, &args, place, name)?)));
-        answer(result)
+            rest.fold(bits(lua, &args, 0, name), |left, index| Ok(operation(left?, bits(lua, &args, index, name)?)));
+        to_lua_result(result)
     })
 }
 
 fn shift(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32, u32) -> u32) -> Result<()> {
     native::add(lua, table, name, move |lua, args: MultiValue| {
         let result = bits(lua, &args, 0, name).and_then(|value| Ok(operation(value, bits(lua, &args, 1, name)? & 31)));
-        answer(result)
+        to_lua_result(result)
     })
 }
 
 fn unary(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32) -> u32) -> Result<()> {
-    native::add(lua, table, name, move |lua, args: MultiValue| answer(bits(lua, &args, 0, name).map(operation)))
+    native::add(lua, table, name, move |lua, args: MultiValue| to_lua_result(bits(lua, &args, 0, name).map(operation)))
 }
 
-/// `tohex(x [, n])`: the last n hex digits, 8 by default; in capitals if n is negative.
+/// Implements `tohex(x [, n])`, which returns the last `n` hex digits of `x` (8 by default). A negative `n` selects uppercase.
 fn tohex(lua: &Lua, args: MultiValue) -> Result<Value> {
     let value = match bits(lua, &args, 0, "tohex") {
         Ok(value) => value,

@@ -1,5 +1,6 @@
-//! `cjson`: JSON with the results and error messages of Redis's lua-cjson 2.1. A Rust JSON library would not match it: strings
-//! are bytes, a table's keys decide whether it is an array or an object, and numbers have 14 digits.
+//! `cjson`: JSON with the results and error messages of Redis's lua-cjson 2.1. A Rust JSON library would not be compatible,
+//! because lua-cjson treats strings as bytes, chooses between array and object by a table's keys, and prints numbers with 14
+//! significant digits.
 
 use crate::base::limits;
 use crate::data::script::native;
@@ -17,7 +18,9 @@ struct Options {
     encode_depth: usize,
     decode_depth: usize,
     precision: usize,
-    /// For excessively sparse arrays: whether to encode them as objects, the length-to-elements ratio, and the safe length.
+    /// The arguments of `encode_sparse_array`: `(convert, ratio, safe)`. An array is excessively sparse if its highest index
+    /// exceeds `max(safe, ratio * elements)`, unless `ratio` is 0. It is then encoded as an object if `convert` is set, and
+    /// rejected otherwise.
     sparse: (bool, f64, f64),
     invalid_numbers: bool,
     /// Whether decoded arrays get a metatable with [`ARRAY_MARK`].
@@ -41,37 +44,37 @@ impl Default for Options {
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     let options = Rc::new(Cell::new(Options::default()));
-    let own = options.clone();
+    let shared = options.clone();
     native::add(lua, &table, "encode", move |lua, args: MultiValue| {
         let Some(value) = args.front().filter(|_| args.len() == 1) else {
             return native::failure("bad argument #1 to 'encode' (expected 1 argument)");
         };
         let mut out = Vec::new();
-        Encoder { out: &mut out, options: own.get() }.value(value, 0)?;
+        Encoder { out: &mut out, options: shared.get() }.value(value, 0)?;
         lua.create_string(out).map(Value::String)
     })?;
-    let own = options.clone();
+    let shared = options.clone();
     native::add(lua, &table, "decode", move |lua, args: MultiValue| {
         let text = match args.front().filter(|_| args.len() == 1).map(|text| lua.coerce_string(text.clone())) {
             Some(Ok(Some(text))) => text,
             _ => return native::failure("bad argument #1 to 'decode' (expected 1 argument)"),
         };
         let text = text.as_bytes();
-        Decoder { lua, text: &text, at: 0, options: own.get() }.document()
+        Decoder { lua, text: &text, at: 0, options: shared.get() }.document()
     })?;
     setting(lua, &table, "encode_max_depth", &options, |options| &mut options.encode_depth, 1, i32::MAX as usize)?;
     setting(lua, &table, "decode_max_depth", &options, |options| &mut options.decode_depth, 1, i32::MAX as usize)?;
     setting(lua, &table, "encode_number_precision", &options, |options| &mut options.precision, 1, 14)?;
-    let own = options.clone();
+    let shared = options.clone();
     native::add(lua, &table, "encode_sparse_array", move |lua, args: MultiValue| {
-        let mut options = own.get();
+        let mut options = shared.get();
         if let Some(Value::Boolean(convert)) = args.front() {
             options.sparse.0 = *convert;
         }
-        let number = |place: usize| args.get(place).and_then(|value| lua.coerce_number(value.clone()).ok().flatten());
+        let number = |index: usize| args.get(index).and_then(|value| lua.coerce_number(value.clone()).ok().flatten());
         options.sparse.1 = number(1).unwrap_or(options.sparse.1).max(0.0);
         options.sparse.2 = number(2).unwrap_or(options.sparse.2).max(0.0);
-        own.set(options);
+        shared.set(options);
         Ok(Value::Boolean(options.sparse.0))
     })?;
     switch(lua, &table, "encode_invalid_numbers", &options, |options| &mut options.invalid_numbers)?;
@@ -89,13 +92,13 @@ fn switch(
     options: &Rc<Cell<Options>>,
     field: fn(&mut Options) -> &mut bool,
 ) -> Result<()> {
-    let own = options.clone();
+    let shared = options.clone();
     native::add(lua, table, name, move |_, args: MultiValue| {
-        let mut options = own.get();
+        let mut options = shared.get();
         if let Some(Value::Boolean(on)) = args.front() {
             *field(&mut options) = *on;
         }
-        own.set(options);
+        shared.set(options);
         Ok(Value::Boolean(*field(&mut options)))
     })
 }
@@ -116,21 +119,21 @@ fn setting(
     name: &'static str,
     options: &Rc<Cell<Options>>,
     field: fn(&mut Options) -> &mut usize,
-    least: usize,
-    most: usize,
+    min: usize,
+    max: usize,
 ) -> Result<()> {
-    let own = options.clone();
+    let shared = options.clone();
     native::add(lua, table, name, move |lua, args: MultiValue| {
-        let mut options = own.get();
+        let mut options = shared.get();
         if let Some(value) = args.front().filter(|value| !value.is_nil()) {
             let number = lua.coerce_number(value.clone()).ok().flatten().unwrap_or(-1.0);
-            if !(least as f64..=most as f64).contains(&number) {
+            if !(min as f64..=max as f64).contains(&number) {
                 return native::failure(format!(
-                    "bad argument #1 to '{name}' (expected integer between {least} and {most})"
+                    "bad argument #1 to '{name}' (expected integer between {min} and {max})"
                 ));
             }
             *field(&mut options) = number as usize;
-            own.set(options);
+            shared.set(options);
         }
         Ok(Value::Number(*field(&mut options) as f64))
     })
@@ -296,17 +299,17 @@ impl Decoder<'_> {
             Some(b'{') => self.object(depth + 1),
             Some(b'[') => self.array(depth + 1),
             Some(b'"') => self.string().and_then(|text| self.lua.create_string(text).map(Value::String)),
-            Some(b't') if self.word(b"true") => Ok(Value::Boolean(true)),
-            Some(b'f') if self.word(b"false") => Ok(Value::Boolean(false)),
-            Some(b'n') if self.word(b"null") => Ok(Value::NULL),
+            Some(b't') if self.consume(b"true") => Ok(Value::Boolean(true)),
+            Some(b'f') if self.consume(b"false") => Ok(Value::Boolean(false)),
+            Some(b'n') if self.consume(b"null") => Ok(Value::NULL),
             Some(_) => self.number(),
             None => self.unexpected("value"),
         }
     }
 
-    fn word(&mut self, word: &[u8]) -> bool {
-        let is_next = self.text[self.at..].starts_with(word);
-        self.at += if is_next { word.len() } else { 0 };
+    fn consume(&mut self, literal: &[u8]) -> bool {
+        let is_next = self.text[self.at..].starts_with(literal);
+        self.at += if is_next { literal.len() } else { 0 };
         is_next
     }
 

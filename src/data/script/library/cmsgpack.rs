@@ -47,8 +47,8 @@ pub fn values(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-fn number(lua: &Lua, args: &MultiValue, place: usize) -> Option<f64> {
-    args.get(place).and_then(|value| lua.coerce_number(value.clone()).ok().flatten())
+fn number(lua: &Lua, args: &MultiValue, index: usize) -> Option<f64> {
+    args.get(index).and_then(|value| lua.coerce_number(value.clone()).ok().flatten())
 }
 
 fn pack(value: &Value, out: &mut Vec<u8>, depth: usize) -> Result<()> {
@@ -229,7 +229,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
-        // Approximately Lua's own recursion limit.
+        // Limit the nesting depth to approximately Lua's own recursion limit.
         if depth > 200 {
             return native::failure("Bad data format in input.");
         }

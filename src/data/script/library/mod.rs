@@ -9,7 +9,7 @@ use crate::base::limits;
 use crate::data::script::native;
 use mlua::{Lua, Result, Table};
 
-/// Adds each library's functions to `functions` and its constants to `values`, by the library's name.
+/// Adds each library's functions to `functions` and its constants to `values`. Both tables are keyed by library name.
 pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
     functions.set("bit", bit::functions(lua)?)?;
     functions.set("cjson", cjson::functions(lua)?)?;
@@ -19,8 +19,8 @@ pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
     functions.set("struct", structs::functions(lua)?)
 }
 
-/// Limits the size of an encoder's output, which does not count towards Lua's memory limit until it is complete. Tables that
-/// reference each other repeatedly can expand exponentially.
+/// Fails if an encoder's output has grown too large. Tables that reference each other repeatedly can expand exponentially, and
+/// Lua's memory limit does not apply to the output until it is complete.
 fn check_output(out: &[u8]) -> Result<()> {
     if out.len() > limits::SCRIPT_OUTPUT { native::failure("not enough memory") } else { Ok(()) }
 }

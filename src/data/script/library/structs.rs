@@ -30,7 +30,8 @@ enum Item {
     Double,
     /// A NUL-terminated string.
     Text,
-    /// This many bytes. 0 packs the whole string, and unpacks as many bytes as the previous value specifies.
+    /// A string of this many bytes. With a size of 0, `pack` writes the whole string, and `unpack` uses the previously unpacked
+    /// value as the size.
     Bytes(usize),
 }
 
@@ -125,44 +126,44 @@ impl<'f> Format<'f> {
         Ok(None)
     }
 
-    /// Returns the padding that aligns `item` at offset `place`.
-    fn padding(&self, item: Item, place: usize) -> usize {
+    /// Returns the padding that aligns `item` at `offset`.
+    fn padding(&self, item: Item, offset: usize) -> usize {
         let align = match item {
             Item::Pad | Item::Text | Item::Bytes(_) => return 0,
             item => item.size().min(self.align),
         };
-        if align > 1 { (align - (place & (align - 1))) & (align - 1) } else { 0 }
+        if align > 1 { (align - (offset & (align - 1))) & (align - 1) } else { 0 }
     }
 }
 
-fn text_argument(lua: &Lua, args: &MultiValue, place: usize, name: &str) -> Result<Vec<u8>> {
-    match args.get(place).map(|value| lua.coerce_string(value.clone())) {
+fn text_argument(lua: &Lua, args: &MultiValue, arg_index: usize, name: &str) -> Result<Vec<u8>> {
+    match args.get(arg_index).map(|value| lua.coerce_string(value.clone())) {
         Some(Ok(Some(text))) => Ok(text.as_bytes().to_vec()),
-        _ => native::failure(format!("bad argument #{} to '{name}' (string expected)", place + 1)),
+        _ => native::failure(format!("bad argument #{} to '{name}' (string expected)", arg_index + 1)),
     }
 }
 
-fn number_argument(lua: &Lua, args: &MultiValue, place: usize, name: &str) -> Result<f64> {
-    match args.get(place).map(|value| lua.coerce_number(value.clone())) {
+fn number_argument(lua: &Lua, args: &MultiValue, arg_index: usize, name: &str) -> Result<f64> {
+    match args.get(arg_index).map(|value| lua.coerce_number(value.clone())) {
         Some(Ok(Some(number))) => Ok(number),
-        _ => native::failure(format!("bad argument #{} to '{name}' (number expected)", place + 1)),
+        _ => native::failure(format!("bad argument #{} to '{name}' (number expected)", arg_index + 1)),
     }
 }
 
 fn pack(lua: &Lua, args: MultiValue) -> Result<Value> {
     let text = text_argument(lua, &args, 0, "pack")?;
     let mut format = Format::new(&text);
-    let (mut out, mut place) = (Vec::new(), 0);
+    let (mut out, mut arg_index) = (Vec::new(), 0);
     while let Some(item) = format.next()? {
         super::check_output(&out)?;
         out.resize(out.len() + format.padding(item, out.len()), 0);
         if item != Item::Pad {
-            place += 1;
+            arg_index += 1;
         }
         match item {
             Item::Pad => out.push(0),
             Item::Integer { size, .. } => {
-                let number = number_argument(lua, &args, place, "pack")?;
+                let number = number_argument(lua, &args, arg_index, "pack")?;
                 let number = if number < 0.0 { number as i64 as u64 } else { number as u64 };
                 let byte = |index: usize| if index < 8 { (number >> (8 * index)) as u8 } else { 0 };
                 if format.little {
@@ -172,22 +173,22 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<Value> {
                 }
             }
             Item::Float => {
-                let bytes = (number_argument(lua, &args, place, "pack")? as f32).to_le_bytes();
+                let bytes = (number_argument(lua, &args, arg_index, "pack")? as f32).to_le_bytes();
                 extend(&mut out, &bytes, format.little);
             }
             Item::Double => {
-                let bytes = number_argument(lua, &args, place, "pack")?.to_le_bytes();
+                let bytes = number_argument(lua, &args, arg_index, "pack")?.to_le_bytes();
                 extend(&mut out, &bytes, format.little);
             }
             Item::Text => {
-                out.extend(text_argument(lua, &args, place, "pack")?);
+                out.extend(text_argument(lua, &args, arg_index, "pack")?);
                 out.push(0);
             }
             Item::Bytes(size) => {
-                let bytes = text_argument(lua, &args, place, "pack")?;
+                let bytes = text_argument(lua, &args, arg_index, "pack")?;
                 let size = if size == 0 { bytes.len() } else { size };
                 let Some(bytes) = bytes.get(..size) else {
-                    return native::failure(format!("bad argument #{} to 'pack' (string too short)", place + 1));
+                    return native::failure(format!("bad argument #{} to 'pack' (string too short)", arg_index + 1));
                 };
                 out.extend_from_slice(bytes);
             }
