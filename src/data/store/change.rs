@@ -43,7 +43,7 @@ pub enum Outcome {
     Replaced,
     /// The value or the expiry time has changed, and the type has not.
     Modified,
-    /// Nothing has changed that counts as a modification for WATCH.
+    /// The write changed nothing that WATCH treats as a modification.
     Unchanged,
 }
 
@@ -60,7 +60,7 @@ impl Outcome {
 pub enum Removal {
     /// A command deletes, renames or moves it.
     Deleted,
-    /// A command deletes an expired key that was retained, as on a replica.
+    /// A command deletes a key that has expired but is still stored, as happens on a replica.
     DeletedAfterExpiry,
     Expired,
     Evicted,

@@ -1,13 +1,13 @@
 //! The access clock of an entry: 24 bits that record its last access time or its access frequency.
 //!
-//! With an LFU policy the upper 16 bits are minutes and the lower 8 a logarithmic counter, as in Redis's `evict.c`;
-//! otherwise all are seconds. Both wrap around.
+//! With an LFU policy the upper 16 bits are a time in minutes and the lower 8 a logarithmic counter, as in Redis's `evict.c`;
+//! otherwise all 24 bits are a time in seconds. Both times wrap around.
 
 use crate::base::random::Random;
 
 const SECONDS_MASK: u64 = 0xff_ffff;
 const MINUTES_MASK: u64 = 0xffff;
-/// The counter of a new key, so that it isn't the next victim at once. Source: Redis's `LFU_INIT_VAL`.
+/// The initial LFU counter. It is above 0 so that a new key is not evicted immediately. Source: Redis's `LFU_INIT_VAL`.
 const NEW_COUNTER: u32 = 5;
 
 /// How an access updates a key's clock.
@@ -33,7 +33,7 @@ pub struct AccessClock {
     pub uses: Uses,
     /// Redis's `lfu-log-factor`.
     pub log_factor: u32,
-    /// Redis's `lfu-decay-time`, minutes.
+    /// Redis's `lfu-decay-time`, in minutes.
     pub decay_minutes: u32,
     /// The time to use when `now` is 0, as it is while a replica applies the replication stream.
     pub at_zero: u64,
@@ -59,12 +59,12 @@ impl AccessClock {
         let now = self.time(now);
         match self.uses {
             Uses::Last | Uses::LastWrite => seconds(now),
-            Uses::Counted => self.counted(clock, now, random),
+            Uses::Counted => self.lfu_after_access(clock, now, random),
             Uses::LastPaused | Uses::CountedPaused => clock,
         }
     }
 
-    /// Returns whether the clocks count uses.
+    /// Returns whether the clocks record access frequency (LFU).
     #[inline(always)]
     pub fn is_lfu(&self) -> bool {
         matches!(self.uses, Uses::Counted | Uses::CountedPaused)
@@ -86,11 +86,11 @@ impl AccessClock {
         if now == 0 { self.at_zero } else { now }
     }
 
-    fn counted(&self, clock: u32, now: u64, random: &mut Random) -> u32 {
+    fn lfu_after_access(&self, clock: u32, now: u64, random: &mut Random) -> u32 {
         let counter = u32::from(self.frequency(clock, now));
         let above = u64::from(counter.saturating_sub(NEW_COUNTER));
-        let lucky = random.below(above * u64::from(self.log_factor) + 1) == 0;
-        minutes(now) << 8 | (counter + u32::from(lucky)).min(255)
+        let should_increment = random.below(above * u64::from(self.log_factor) + 1) == 0;
+        minutes(now) << 8 | (counter + u32::from(should_increment)).min(255)
     }
 
     /// Returns the seconds since the last access. With LFU, the resolution is one minute.

@@ -1,4 +1,5 @@
-//! Read-only access to a store's entries. It borrows only the data, so that observers can read while they update their own state.
+//! Read-only access to a store's entries. `Contents` borrows the store's data but not its observers, so an observer can read
+//! entries while it updates its own state.
 
 use super::AccessClock;
 use super::cells::arena::{self, Arena};
@@ -47,7 +48,7 @@ impl<'s> Contents<'s> {
         }
     }
 
-    /// Returns where an entry's value is, if that is outside of its cell.
+    /// Returns the location of an entry's value in the object table, or `None` if the value is stored in the cell.
     #[inline(always)]
     pub fn outside(self, cell: u32) -> Option<At> {
         let header = self.header(cell);
@@ -91,7 +92,7 @@ impl<'s> Contents<'s> {
         bytes
     }
 
-    /// Finds a key, even if it has expired.
+    /// Returns the cell of a key, even if the key has expired.
     pub fn find(self, db: Db, hash: u64, key: &[u8]) -> Option<u32> {
         let table = self.databases[db.index()].table(Slot::of_key(key).index(), hash)?;
         table.find(self.arena.memory(), hash, |cell| self.key(cell) == key).map(|(_, cell)| cell)

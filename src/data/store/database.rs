@@ -19,7 +19,8 @@ const GROUPS: usize = SLOTS / GROUP;
 /// The slot tables and expiry index of one logical database.
 #[derive(Default)]
 pub struct Database {
-    /// One table per slot, or empty before the first write. A very large slot keeps its entries in `divided`.
+    /// One table per slot, or empty before the first write. A very large slot is split into several tables, which are stored in
+    /// `divided`.
     tables: Vec<SlotTable>,
     divided: Slab<Parts>,
     /// Keys in each group of slots.
@@ -32,7 +33,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Number of keys, expired ones included.
+    /// Returns the number of keys, including expired keys that have not been deleted yet.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -60,7 +61,7 @@ impl Database {
         table.parts().map(|number| self.divided.get(number).part(hash))
     }
 
-    /// Returns the descriptor that [`table`](Self::table) reads first, for prefetching.
+    /// Returns a slot's element of the table array, so that the caller can prefetch it before calling [`table`](Self::table).
     #[inline(always)]
     pub fn slot(&self, slot: usize) -> Option<&SlotTable> {
         self.tables.get(slot)
@@ -81,12 +82,12 @@ impl Database {
         whole.into_iter().chain(parts.into_iter().flatten())
     }
 
-    /// All entries of a slot.
+    /// Iterates over the handles of all entries in a slot.
     pub fn entries<'a>(&'a self, slot: usize, memory: &'a [u8]) -> impl Iterator<Item = u32> {
         self.slot_tables(slot, 0).flat_map(move |(_, table)| table.iter(memory))
     }
 
-    /// Returns a histogram of table lines by entry count.
+    /// Returns a histogram in which element `n` is the number of table lines (buckets) that hold `n` entries.
     pub fn line_counts(&self, memory: &[u8]) -> [u64; PLACES + 1] {
         let mut counts = [0; PLACES + 1];
         for slot in 0..self.tables.len() {
@@ -127,8 +128,8 @@ impl Database {
         }
     }
 
-    /// Moves the tables of a non-empty slot to `to`, where the slot must be empty, and returns them. Their lines are still in the
-    /// source arena.
+    /// Moves the tables of a non-empty slot to the database `to`, where the slot must be empty. Returns the moved tables. Their
+    /// lines (buckets) are still in the source arena, so the caller must move those too.
     pub fn give_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
         let table = self.tables[slot].detach();
         to.make_tables();
@@ -145,7 +146,7 @@ impl Database {
         to.divided.get_mut(number).tables_mut()
     }
 
-    /// Takes an entry out of its table.
+    /// Removes an entry from its table, without freeing the entry's cell.
     pub fn remove(
         &mut self,
         arena: &mut Arena,
@@ -215,12 +216,13 @@ impl Database {
     /// Returns a uniformly random entry.
     pub fn random(&self, memory: &[u8], random: &mut Random) -> Option<u32> {
         let mut entry = None;
-        self.random_run(memory, random, 1, |handle| entry = Some(handle));
+        self.sample_adjacent(memory, random, 1, |handle| entry = Some(handle));
         entry
     }
 
-    /// Visits `count` consecutive entries from a random one on, wrapping around. All entries are equally likely to be among them.
-    pub(super) fn random_run(&self, memory: &[u8], random: &mut Random, count: usize, mut visit: impl FnMut(u32)) {
+    /// Visits up to `count` consecutive entries, starting at a random entry and wrapping around at the end of the database. Every
+    /// entry is equally likely to be visited.
+    pub(super) fn sample_adjacent(&self, memory: &[u8], random: &mut Random, count: usize, mut visit: impl FnMut(u32)) {
         let Some((mut slot, mut share, mut line, mut skipped)) = self.random_position(memory, random) else { return };
         let mut left = count.min(self.len);
         while left > 0 {
@@ -243,8 +245,8 @@ impl Database {
         }
     }
 
-    /// Picks a random entry. Returns its slot, the first share of its table, a line of that table, and the number of entries to
-    /// skip from the start of that line.
+    /// Picks a random entry, and returns its position as `(slot, share, line, skip)`. `share` selects one of the slot's tables
+    /// (see `slot_tables`). The entry is found by skipping `skip` entries from the start of `line` in that table.
     fn random_position(&self, memory: &[u8], random: &mut Random) -> Option<(usize, u16, usize, usize)> {
         if self.len == 0 {
             return None;

@@ -1,7 +1,8 @@
 //! Defragmentation of a store, in bounded steps that are invisible to commands, SCAN cursors and snapshots.
 //!
-//! In the arena, each step empties one sparse run: a cell's key leads to the table that refers to it. Heap allocations have no
-//! such back reference, so a pass visits all keys, and asks the allocator about each part of their values.
+//! Each step of an *arena pass* empties one sparse run. The reference to a moved cell is found by looking up the cell's key. A
+//! heap allocation cannot be traced back to its key, so a *heap pass* visits all keys, and asks the allocator whether each
+//! allocation of their values is worth moving.
 
 use super::Store;
 use super::cells::arena::offset;
@@ -13,9 +14,9 @@ use crate::base::ids::Db;
 use crate::slot::Slot;
 use arrayvec::ArrayVec;
 
-/// Runs among which a step chooses the emptiest.
+/// The number of runs that one step of an arena pass examines. The step evacuates the emptiest of them.
 const WINDOW: usize = 32;
-/// Keys and allocations that a step of a heap pass visits.
+/// The total number of keys and allocations that one step of a heap pass visits.
 const STEP: u64 = 48;
 
 /// The position of a heap pass. Keys that move between steps may be missed, and are left to the next pass.
@@ -35,12 +36,13 @@ impl Store {
         self.arena.fragmented()
     }
 
-    /// Returns the bytes of values on the heap, and of the unused entries that a heap pass would release.
+    /// Returns two sizes in bytes: the values on the heap, and the vacant object table entries that a heap pass would release.
     pub fn heap_usage(&self) -> (usize, usize) {
         (self.used.heap, self.objects.vacant_bytes())
     }
 
-    /// Empties one run near `cursor`, which starts at 0. Returns whether the pass continues.
+    /// Takes one step of an arena pass: empties at most one run, and advances `cursor`, a run index that starts at 0. Returns
+    /// whether the pass continues.
     pub fn defrag_arena(&mut self, cursor: &mut usize) -> bool {
         let cells = self.arena.cells_to_evacuate(*cursor..*cursor + WINDOW);
         if !cells.is_empty() {
@@ -164,7 +166,7 @@ pub(super) mod tests {
     fn defrag_preserves_snapshot_and_expiry() {
         let snapshots = [false, true].map(|defragments| {
             let (mut store, hasher) = store(2);
-            // Entries of 64 bytes share runs with tables. One slot has a divided table, and some keys are long.
+            // Entries of 64 bytes share runs with tables. One slot has a split table, and some keys are long.
             let name = |n: u32| {
                 format!("{}{n:011}", ["{a}", "{b}", "key", "key"][n as usize % 4].repeat(if n < 200 { 800 } else { 1 }))
             };

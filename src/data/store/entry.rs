@@ -16,11 +16,11 @@ use crate::data::types::value::{KIND, Kind};
 
 /// The entry has a TTL.
 pub const VOLATILE: u64 = 1 << 4;
-/// The value is one of the store's objects.
+/// The value is stored in the object table, and the cell holds its index.
 pub const OUTSIDE: u64 = 1 << 5;
-/// The key is one of the store's long keys.
+/// The key is stored in the slab of long keys, and the cell holds its index.
 pub const LONG_KEY: u64 = 1 << 6;
-/// A string modified by APPEND or SETRANGE. Its encoding is "raw" regardless of its contents.
+/// The value is a string that APPEND or SETRANGE has modified. Its encoding is "raw" regardless of its contents.
 pub const RAW: u64 = 1 << 7;
 
 const CLOCK_SHIFT: u32 = 8;
@@ -42,7 +42,7 @@ pub const LONGEST_KEY: usize = arena::LARGEST_ENTRY - HEADER - VOLATILE_PART - N
 pub struct Header(u64);
 
 impl Header {
-    /// Creates a header. `key` and `value` are their lengths in the cell.
+    /// Creates a header. `key` and `value` are the numbers of bytes that the key and the value occupy in the cell.
     pub fn new(kind: Kind, flags: u64, clock: u32, key: usize, value: usize) -> Header {
         debug_assert!(key <= LONGEST_KEY && value <= arena::LARGEST_ENTRY);
         Header(
@@ -54,7 +54,7 @@ impl Header {
         )
     }
 
-    /// The header of the entry `handle`.
+    /// Reads the header of the entry `handle`.
     #[inline(always)]
     pub fn read(memory: &[u8], handle: u32) -> Header {
         Header(read_u64(memory, arena::offset(handle)))
@@ -78,19 +78,19 @@ impl Header {
         Header(if on { self.0 | flags } else { self.0 & !flags })
     }
 
-    /// The kind of the value.
+    /// Returns the type of the value.
     #[inline(always)]
     pub fn kind(self) -> Kind {
         Kind::from_bits(self.0)
     }
 
-    /// Returns whether it is a string whose bytes are in the cell.
+    /// Returns whether the value is a string whose bytes are in the cell.
     #[inline(always)]
     pub fn is_inline_string(self) -> bool {
         self.0 & (KIND | OUTSIDE) == Kind::String as u64
     }
 
-    /// The access clock, 24 bits.
+    /// Returns the 24-bit access clock.
     #[inline(always)]
     pub fn clock(self) -> u32 {
         (self.0 >> CLOCK_SHIFT & CLOCK) as u32
@@ -109,13 +109,13 @@ impl Header {
         Header(self.0 & !(0xffff << VALUE_SHIFT) | (length as u64) << VALUE_SHIFT)
     }
 
-    /// Bytes the key takes in the cell.
+    /// Returns the number of bytes that the key occupies in the cell.
     #[inline(always)]
     pub fn key_len(self) -> usize {
         (self.0 >> KEY_SHIFT) as usize & 0xffff
     }
 
-    /// Bytes the value takes in the cell.
+    /// Returns the number of bytes that the value occupies in the cell.
     #[inline(always)]
     pub fn value_len(self) -> usize {
         (self.0 >> VALUE_SHIFT) as usize
@@ -133,27 +133,27 @@ impl Header {
         self.key_start() + self.key_len()
     }
 
-    /// Bytes the entry needs.
+    /// Returns the size of the entry in bytes, including the header.
     #[inline(always)]
     pub fn size(self) -> usize {
         self.value_start() + self.value_len()
     }
 
-    /// The class of its cell.
+    /// Returns the size class of the entry's cell.
     #[inline(always)]
     pub fn class(self) -> Class {
         arena::class_of(self.size())
     }
 }
 
-/// Returns the cell's key field: the key itself, or its slab index with LONG_KEY.
+/// Returns the cell's key field: the key itself, or its slab index if `LONG_KEY` is set.
 #[inline(always)]
 pub fn key_part(memory: &[u8], handle: u32, header: Header) -> &[u8] {
     let start = arena::offset(handle) + header.key_start();
     &memory[start..start + header.key_len()]
 }
 
-/// Returns the cell's value field: the value itself, or its slab index with OUTSIDE.
+/// Returns the cell's value field: the value itself, or its slab index if `OUTSIDE` is set.
 #[inline(always)]
 pub fn value_part(memory: &[u8], handle: u32, header: Header) -> &[u8] {
     let start = arena::offset(handle) + header.value_start();

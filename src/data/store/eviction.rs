@@ -1,6 +1,8 @@
-//! Chooses keys to evict by sampling, as Redis does. A pool keeps the coldest keys of recent samples.
+//! Chooses keys to evict (*victims*) by sampling, as Redis does. A pool keeps the *coldest* keys of recent samples: the keys that
+//! the eviction policy would evict first.
 //!
-//! A [`Rank`] compares the victims of different stores, so that several cores evict the keys that a single store would.
+//! A [`Rank`] makes the victims of different stores comparable, so that the cores together evict roughly the same keys as a
+//! single store would.
 
 use super::Store;
 use super::cells::arena::offset;
@@ -12,14 +14,14 @@ use crate::contract::settings::EvictionPolicy;
 use crate::slot::hash_tag;
 use arrayvec::ArrayVec;
 
-/// Candidates that are kept. Source: Redis's `EVPOOL_SIZE`.
-const POOL: usize = 16;
+/// The maximum number of candidates in the pool. Source: Redis's `EVPOOL_SIZE`.
+const POOL_SIZE: usize = 16;
 
-/// The maximum number of adjacent entries in one draw.
-const RUN: usize = 5;
+/// The maximum number of entries sampled in one draw (one call of `draw_many`).
+const DRAW_SIZE: usize = 5;
 /// After a key with a hash tag is drawn, this many draws sample independent keys instead of adjacent ones. Adjacent keys that
 /// share a tag tend to be equally warm, so they make poor samples.
-const AFTER_TAG: u8 = 16;
+const INDEPENDENT_DRAWS_AFTER_TAG: u8 = 16;
 
 /// The fixed-point value of `Rank::turnover` that represents evicting 100% of a store's keys.
 const FULL_TURNOVER: u64 = 1 << 32;
@@ -27,9 +29,11 @@ const FULL_TURNOVER: u64 = 1 << 32;
 /// How cold a store's victims are. The lowest rank is evicted first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// By policy: the time of the last access, the expiry time, the LFU counter, or 0 for random eviction.
+    /// The value by which the policy orders keys: the last access time, the expiry time or the LFU counter. It is 0 for random
+    /// eviction.
     pub warmth: u64,
-    /// The fraction of its keys that the store has evicted. Among equally cold keys, all stores lose the same fraction.
+    /// The fraction of its keys that the store has evicted, in fixed point. It breaks ties, so that stores with equally cold keys
+    /// all evict the same fraction.
     pub turnover: u64,
 }
 
@@ -49,7 +53,7 @@ impl Rank {
 
 /// The key that a store would evict next. Valid until the store changes.
 pub struct Victim {
-    /// How cold it is.
+    /// The key's rank, for comparison with the victims of other stores.
     pub rank: Rank,
     db: Db,
     handle: u32,
@@ -66,7 +70,7 @@ pub struct Pool {
     independent_draws: u8,
 }
 
-/// A key that may have been deleted, moved or used since it was sampled.
+/// A sampled key in the pool. It may have been deleted, moved or accessed since it was sampled.
 #[derive(Clone, Copy, PartialEq)]
 struct Candidate {
     warmth: u64,
@@ -76,7 +80,7 @@ struct Candidate {
 }
 
 impl Store {
-    /// Deletes one key, chosen by `policy` from `samples` in each database. Returns false if none is eligible.
+    /// Samples `samples` keys in each database, and evicts one key according to `policy`. Returns false if no key is eligible.
     pub fn evict_one(&mut self, policy: EvictionPolicy, samples: usize, now: u64) -> bool {
         self.next_victim(policy, samples, now).map(|victim| self.evict(victim)).is_some()
     }
@@ -108,16 +112,17 @@ impl Store {
         debug_assert!(was_deleted);
     }
 
-    /// Returns the rank of a typical victim. A store with an empty pool ranks lowest, so that other cores ask it to evict, which
-    /// makes it take samples.
+    /// Returns the rank of the pool's median candidate, or `None` if no key can be evicted. A store with an empty pool ranks
+    /// lowest. Other cores then ask it to evict, which fills its pool.
     pub fn eviction_rank(&self, policy: EvictionPolicy) -> Option<Rank> {
         let Pool { candidates, turnover, .. } = &self.pool;
         let median = candidates.get(candidates.len() / 2).filter(|_| self.pool.policy == policy);
         self.has_victims(policy).then(|| Rank { warmth: median.map_or(0, |it| it.warmth), turnover: *turnover })
     }
 
-    /// Raises this store's turnover so that it trails that of `other` by at most an eighth. Otherwise a store that has evicted
-    /// little, for example because it was empty, would take all evictions of equally cold keys until it caught up.
+    /// Raises this store's turnover to at least `other.turnover` minus 12.5 percentage points. Without this limit, a store that
+    /// has evicted little (for example, because it was empty) would perform all evictions of equally cold keys until it caught
+    /// up.
     pub fn limit_eviction_debt(&mut self, other: Rank) {
         self.pool.turnover = self.pool.turnover.max(other.turnover.saturating_sub(FULL_TURNOVER / 8));
     }
@@ -161,10 +166,10 @@ impl Store {
         None
     }
 
-    /// Offers random keys of a database to the pool.
+    /// Samples random keys of a database, and adds them to the pool if they are cold enough.
     fn sample(&mut self, db: Db, samples: usize, now: u64) {
-        for first in (0..if self.databases[db.index()].len() == 0 { 0 } else { samples }).step_by(RUN) {
-            for handle in self.draw_many(db, RUN.min(samples - first)) {
+        for first in (0..if self.databases[db.index()].len() == 0 { 0 } else { samples }).step_by(DRAW_SIZE) {
+            for handle in self.draw_many(db, DRAW_SIZE.min(samples - first)) {
                 if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
                     let key = self.hasher.key(self.key_of(self.handle(handle)));
                     self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
@@ -175,23 +180,25 @@ impl Store {
 
     /// Returns up to `count` sampled entries, and prefetches them. Takes adjacent entries where possible, because that is much
     /// cheaper than drawing each one independently.
-    fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, RUN> {
+    fn draw_many(&mut self, db: Db, count: usize) -> ArrayVec<u32, DRAW_SIZE> {
         let (is_volatile, mut handles) = (needs_ttl(self.pool.policy), ArrayVec::new());
         if is_volatile || self.observers.hidden.is_some() || self.pool.independent_draws > 0 {
             handles.extend((0..count).map_while(|_| self.draw(db, is_volatile)));
         } else {
-            self.databases[db.index()].random_run(self.arena.memory(), &mut self.random, count, |it| handles.push(it));
+            self.databases[db.index()]
+                .sample_adjacent(self.arena.memory(), &mut self.random, count, |it| handles.push(it));
         }
         handles.iter().for_each(|handle| prefetch(&self.arena.memory()[offset(*handle)]));
         let has_tag = handles
             .first()
             .map(|first| self.key_of(self.handle(*first)))
             .is_some_and(|key| hash_tag(key).len() < key.len());
-        self.pool.independent_draws = if has_tag { AFTER_TAG } else { self.pool.independent_draws.saturating_sub(1) };
+        self.pool.independent_draws =
+            if has_tag { INDEPENDENT_DRAWS_AFTER_TAG } else { self.pool.independent_draws.saturating_sub(1) };
         handles
     }
 
-    /// Returns [`Rank::warmth`] of an entry that the pool's policy may evict.
+    /// Returns an entry's [`Rank::warmth`], or `None` if the pool's policy does not allow evicting the entry.
     fn warmth(&self, handle: u32, now: u64) -> Option<u64> {
         let handle = self.handle(handle);
         match self.pool.policy {
@@ -218,13 +225,13 @@ impl Store {
 
 impl Pool {
     fn accepts(&self, warmth: u64) -> bool {
-        self.candidates.len() < POOL || warmth < self.candidates[0].warmth
+        self.candidates.len() < POOL_SIZE || warmth < self.candidates[0].warmth
     }
 
     fn insert(&mut self, candidate: Candidate) {
         if !self.candidates.contains(&candidate) {
             self.candidates.insert(self.candidates.partition_point(|other| other.warmth > candidate.warmth), candidate);
-            self.candidates.drain(..self.candidates.len().saturating_sub(POOL));
+            self.candidates.drain(..self.candidates.len().saturating_sub(POOL_SIZE));
         }
     }
 }
@@ -250,7 +257,8 @@ mod tests {
         }
         let mut drawn = Vec::new();
         for _ in 0..60_000 {
-            store.databases[0].random_run(store.arena.memory(), &mut store.random, RUN, |handle| drawn.push(handle));
+            store.databases[0]
+                .sample_adjacent(store.arena.memory(), &mut store.random, DRAW_SIZE, |handle| drawn.push(handle));
         }
         let tagged = drawn.iter().filter(|handle| store.key_of(store.handle(**handle))[0] == b'{').count();
         assert!(tagged.abs_diff(250_000) < 3000, "{tagged}");
@@ -279,11 +287,11 @@ mod tests {
             store.set_string(Db(0), &hasher.key(format!("{number}").as_bytes()), b"", Deadline::Clear, number * 1000);
         }
         (0..500).for_each(|_| assert!(store.evict_one(EvictionPolicy::AllKeysLru, 5, 1_000_000)));
-        let mut late = 0;
+        let mut recent = 0;
         store.keys(Db(0), 0, |key, _| {
-            late += usize::from(std::str::from_utf8(key).unwrap().parse::<u64>().unwrap() >= 500)
+            recent += usize::from(std::str::from_utf8(key).unwrap().parse::<u64>().unwrap() >= 500)
         });
-        assert!(late > 400, "{late} of the 500 that stayed were used late");
+        assert!(recent > 400, "{recent} of the 500 remaining keys were recently used");
     }
 
     #[test]

@@ -56,9 +56,9 @@ impl Store {
         let index = &self.databases[db.index()].volatile;
         let handles = (0..index.len().min(SAMPLE)).filter_map(|_| index.get(self.random.index(index.len())));
         let ttls = handles.filter_map(|handle| entry::deadline(self.arena.memory(), handle).checked_sub(now));
-        let (alive, left) = ttls.fold((0, 0_u64), |(count, sum), ttl| (count + 1, sum.saturating_add(ttl)));
+        let (alive, ttl_sum) = ttls.fold((0, 0_u64), |(count, sum), ttl| (count + 1, sum.saturating_add(ttl)));
         let database = &mut self.databases[db.index()];
-        if let Some(average) = left.checked_div(alive) {
+        if let Some(average) = ttl_sum.checked_div(alive) {
             // A moving average in which this sample has a weight of 2%, as in Redis.
             let before = database.average_ttl;
             database.average_ttl = if before == 0 { average } else { before / 50 * 49 + average / 50 };
@@ -81,7 +81,7 @@ impl Store {
         self.place_of(db, handle).map(|(at, place)| self.delete(at, place, reason)).is_some()
     }
 
-    /// Returns the address and table position of the entry `handle`.
+    /// Returns the address and table position of the entry `handle`, or `None` if it has been flushed and is in no table.
     pub(super) fn place_of(&self, db: Db, handle: u32) -> Option<(Location, Place)> {
         let memory = self.arena.memory();
         let key = key_at(memory, &self.long_keys, handle);

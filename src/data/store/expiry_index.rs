@@ -1,8 +1,8 @@
 //! The keys of a database that have a TTL: an unordered list for sampling, and a tree that finds expired keys in it.
 //!
-//! Each leaf of the tree holds a lower bound of the expiry times of `FANOUT` neighbours in the list, and each other node a lower
-//! bound of its children. Extending or removing a TTL leaves the bounds too low, which costs one check when that time comes. The
-//! tree takes about one byte per key.
+//! Each leaf of the tree holds a lower bound of the expiry times of `FANOUT` adjacent keys in the list. Each inner node holds a
+//! lower bound of its children. Extending or removing a TTL does not raise the bounds, which only costs one unnecessary check at
+//! the old expiry time. The tree takes about one byte per key.
 
 use crate::base::chunks::Chunks;
 use std::ops::Range;
@@ -52,7 +52,8 @@ impl ExpiryIndex {
         }
     }
 
-    /// Removes an entry. Returns the one that takes its position, which has to be scheduled again.
+    /// Removes the entry at `position` by moving the last entry there. Returns the handle of the moved entry, if any. The caller
+    /// must then call `schedule` for it.
     pub fn swap_remove(&mut self, position: usize) -> Option<u32> {
         self.handles.swap_remove(position);
         if self.len().is_multiple_of(FANOUT) {
@@ -82,7 +83,8 @@ impl ExpiryIndex {
         })
     }
 
-    /// Returns positions that may have expired. The entries that remain there have to be scheduled again.
+    /// Returns the positions of one leaf whose keys may have expired, and clears the leaf's bound. The caller must call
+    /// `schedule` again for each of these entries that it does not remove.
     pub fn take_due(&mut self, now: u64) -> Option<Range<usize>> {
         self.levels.last().filter(|root| root[0] < now)?;
         let children = |parent: usize, len: usize| parent * FANOUT..len.min((parent + 1) * FANOUT);

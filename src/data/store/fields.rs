@@ -1,7 +1,7 @@
 //! Active expiry of hash fields.
 //!
-//! The index in `part_expiry` records when each hash is due. A sweep removes flushed keys from that index, and continues as long
-//! as more than a tenth of the keys that it checks are stale.
+//! The index in `part_expiry` records when each hash must next be checked for expired fields. Flushing a slot leaves stale keys
+//! in that index. A sweep removes them, and continues as long as more than a tenth of the keys that it checks are stale.
 
 use super::{Handle, Removed, Store};
 use crate::base::ids::Db;
@@ -10,19 +10,20 @@ use crate::data::types::hash::{Hash, expiring::Expiring};
 use crate::data::types::value::Value;
 
 /// The approximate number of fields that lazy expiry checks for a command that names no fields.
-const STRETCH: usize = 64;
-/// The sweep stops when at most one in this many names is stale.
-const ACCEPTED: usize = 10;
+const LAZY_EXPIRY_BATCH: usize = 64;
+/// The sweep stops when at most one in this many checked keys is stale.
+const SWEEP_STOP_RATIO: usize = 10;
 
 impl Store {
-    /// Returns the number of hashes with field TTLs. Those in a flushed slot count until the sweep reaches them.
+    /// Returns the number of hashes with field TTLs. Hashes of a flushed slot are included until the sweep removes them from the
+    /// index.
     pub fn expiring_len(&self, db: Db) -> usize {
         self.observers.fields.count(db)
     }
 
     /// Deletes expired fields, checking about `budget` fields and keys. Returns whether there is more work.
     pub fn expire_fields(&mut self, now: u64, mut budget: usize) -> bool {
-        let mut has_stale_names = false;
+        let mut has_stale_keys = false;
         for db in self.observers.fields.databases() {
             while !self.policy.keep_expired
                 && let Some(name) = self.observers.fields.due(db, now)
@@ -42,22 +43,22 @@ impl Store {
                 let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
                 self.observers.fields.schedule(db, &name, next_check);
             }
-            has_stale_names |= self.sweep_names(db);
+            has_stale_keys |= self.sweep_stale_hashes(db);
         }
-        has_stale_names
+        has_stale_keys
     }
 
     /// Checks a batch of keys in the index of field TTLs, and removes the stale ones. Returns whether enough were stale to
     /// continue the sweep.
-    fn sweep_names(&mut self, db: Db) -> bool {
+    fn sweep_stale_hashes(&mut self, db: Db) -> bool {
         let mut names = self.observers.fields.sweep(db);
         let seen = names.len();
         names.retain(|name| self.earliest_field(db, &self.hasher.key(name)).is_none());
         names.iter().for_each(|name| self.observers.fields.schedule(db, name, None));
-        names.len() * ACCEPTED > seen
+        names.len() * SWEEP_STOP_RATIO > seen
     }
 
-    /// Returns a hash with field TTLs, and a lower bound of their expiry times.
+    /// If `key` is a hash with field TTLs, returns its handle and a lower bound of the fields' expiry times.
     fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<(Handle, u64)> {
         let handle = self.handle(self.locate(db, key)?.1);
         let Value::Hash(hash) = self.value(handle) else { return None };
@@ -69,7 +70,7 @@ impl Store {
     pub fn expire_lazily(&mut self, db: Db, key: &Key<'_>, fields: &[&[u8]], now: u64) {
         let Some(handle) = self.peek(db, key, now).filter(|_| !self.policy.keep_expired) else { return };
         self.delete_fields(db, key, handle, |hash| match fields {
-            [] => hash.expire_some(now, STRETCH),
+            [] => hash.expire_some(now, LAZY_EXPIRY_BATCH),
             _ => (
                 fields.iter().filter(|field| hash.drop_dead(field, now)).map(|field| Box::from(*field)).collect(),
                 fields.len(),
@@ -135,9 +136,9 @@ mod tests {
         store.expire_fields(50, 1000);
         let mut removed = store.take_removed();
         removed.sort_by(|one, other| one.key.cmp(&other.key));
-        let told: Vec<_> =
+        let reported: Vec<_> =
             removed.iter().map(|removed| (&*removed.key, removed.fields.len(), removed.emptied)).collect();
-        assert_eq!(told, [(&b"all"[..], 1, true), (b"some", 1, false)]);
+        assert_eq!(reported, [(&b"all"[..], 1, true), (b"some", 1, false)]);
         let handle = store.peek(Db(0), &hasher.key(b"some"), 50).unwrap();
         assert_eq!(store.collection::<Hash>(handle).unwrap().expiring().map(|_| ()), None);
         store.expire_fields(50, 1000);

@@ -46,7 +46,7 @@ impl Store {
         has_lost_keys
     }
 
-    /// Runs `read` with `slots`, if any, as the hidden slots.
+    /// Runs `read` with the set of hidden slots temporarily replaced by `slots`. If `slots` is `None`, the current set applies.
     pub fn while_hiding<T>(&mut self, slots: Option<Arc<SlotSet>>, read: impl FnOnce(&mut Store) -> T) -> T {
         let Some(slots) = slots else { return read(self) };
         let previous = self.observers.hidden.replace(Box::new(Hidden { slots, has_lost_keys: false }));
@@ -127,6 +127,6 @@ mod tests {
         assert_eq!(store.len(Db(0)), 100);
         store.hide(Some(Arc::new(slots)));
         store.flush(None);
-        assert!(store.hide(None), "they are lost");
+        assert!(store.hide(None), "the flush is reported as a loss of hidden keys");
     }
 }

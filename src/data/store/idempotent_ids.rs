@@ -6,13 +6,13 @@ use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::data::types::stream::Stream;
 
-/// IIDs that are freed per visit of a stream.
+/// The maximum number of IIDs that one call of `free_iids` frees.
 const BATCH: usize = 8;
 
 impl Store {
     /// Frees about `budget` expired IIDs. Returns whether there is more work.
     pub fn expire_iids(&mut self, now: u64, mut budget: usize) -> bool {
-        let mut has_stale_names = false;
+        let mut has_stale_keys = false;
         for db in self.observers.iids.databases() {
             while let Some(name) = self.observers.iids.due(db, now) {
                 if budget == 0 {
@@ -25,11 +25,11 @@ impl Store {
             for name in self.observers.iids.sweep(db) {
                 if self.find_stream(db, &name).is_none() {
                     self.observers.iids.schedule(db, &name, None);
-                    has_stale_names = true;
+                    has_stale_keys = true;
                 }
             }
         }
-        has_stale_names
+        has_stale_keys
     }
 
     fn find_stream(&self, db: Db, name: &[u8]) -> Option<Handle> {

@@ -4,15 +4,15 @@
 //! mapping  | run 0 | run 1 | run 2 | ...                          | never used
 //!            16 KiB each, all cells of a run have the same size    ^ frontier (runs.len())
 //! run      | cell | cell | free ----> free | cell | never used ...
-//!            a free cell holds the number of the next free one
+//!            a free cell holds the offset of the next free one
 //! ```
 //!
 //! A [`Handle`](crate::data::store::Handle) is a cell's offset in units of 8 bytes, so 32 bits address 32 GiB. Cells hold both
-//! entries and table lines, so entries can reuse the memory that tables outgrow, and clearing the store is O(1). The arena is
-//! owned by the data core, and is all safe code over one byte slice.
+//! entries and hash table buckets (*lines*), so entries can reuse the memory that tables outgrow, and clearing the store is O(1).
+//! The arena is owned by the data core, and is implemented in safe code over one byte slice.
 //!
-//! Invariants: a run in a class's list has at least one free cell; an empty run is only in `warm` (its pages may be resident) or
-//! `cold` (they are not); handle 0 is never allocated.
+//! Invariants: each size class has a list of runs, and every run in that list has at least one free cell. An empty run is listed
+//! only in `warm` (its pages may be resident) or in `cold` (its pages can be released to the OS). Handle 0 is never allocated.
 
 mod evacuation;
 
@@ -27,29 +27,30 @@ pub const RUN: usize = 16 * 1024;
 pub const LARGEST_ENTRY: usize = 2048;
 
 const RUN_GRANULES: u32 = (RUN / GRANULE) as u32;
-/// Sizes up to this have a class every 8 bytes.
+/// Up to this cell size, there is a size class for every multiple of 8 bytes.
 const FINE: usize = 1024;
 const FINE_CLASSES: usize = FINE / GRANULE;
-/// Larger sizes have one class for each even division of a run, from 15 cells down to 1.
+/// The number of size classes above `FINE`. They divide a run into 15 equal cells, 14 equal cells, and so on down to 1.
 const COARSE_CLASSES: usize = 15;
 const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
-/// Empty runs kept resident for reuse: this many, or 1/128 of those in use if that is more.
+/// The number of empty runs that stay resident for reuse. A large arena keeps more: one for every 128 runs in use.
 const KEEP_WARM: usize = 8;
-/// How far above the frontier pages may stay resident.
+/// The number of bytes beyond the frontier (the end of the last run) that may stay resident.
 const KEEP_ABOVE: usize = 256 << 10;
-/// Bytes prefaulted at a time at the frontier.
+/// The number of bytes that are prefaulted at a time as the frontier advances.
 const POPULATED_AHEAD: usize = 4 * RUN;
 /// The maximum bytes that one step of [`Arena::trim`] releases.
 const TRIM_STEP: usize = 256 << 10;
 const NONE: u32 = u32::MAX;
 const NO_CELL: u16 = u16::MAX;
-/// The class of a run in `cold`.
+/// The value of `Run::class` that marks a run as being in `Arena::cold`.
 const COLD: u16 = u16::MAX;
 
 /// The preferred and the minimum size of the address space.
-const MOST: usize = GRANULE << 32;
-const LEAST: usize = 16 << 20;
-/// Address space withheld from ordinary writes: more than one command can fill. Capped at a quarter of the capacity.
+const MAX_ADDRESS_SPACE: usize = GRANULE << 32;
+const MIN_ADDRESS_SPACE: usize = 16 << 20;
+/// The remaining address space, in bytes, below which the arena is nearly full. It is more than a single command can allocate. In
+/// a small arena, the reserve is capped at a quarter of the capacity.
 const RESERVE: usize = 2 << 30;
 
 const _: () = assert!(LARGEST_ENTRY <= RUN / 8 && RUN_GRANULES < NO_CELL as u32);
@@ -57,7 +58,7 @@ const _: () = assert!(LARGEST_ENTRY <= RUN / 8 && RUN_GRANULES < NO_CELL as u32)
 /// The index of a size class.
 pub type Class = usize;
 
-/// The class of the smallest cell with room for `bytes`, 1..=RUN.
+/// Returns the class of the smallest cell that can hold `bytes`, which must be in `1..=RUN`.
 #[inline(always)]
 pub fn class_of(bytes: usize) -> Class {
     if bytes <= FINE { bytes.div_ceil(GRANULE) - 1 } else { coarse_class(bytes) }
@@ -65,7 +66,7 @@ pub fn class_of(bytes: usize) -> Class {
 
 fn coarse_class(bytes: usize) -> Class {
     let (mut cells, mut class) = (15, FINE_CLASSES);
-    while bytes > size_of_share(cells) {
+    while bytes > coarse_cell_size(cells) {
         cells -= 1;
         class += 1;
     }
@@ -73,14 +74,14 @@ fn coarse_class(bytes: usize) -> Class {
 }
 
 /// Returns the cell size for `cells` cells per run, rounded down to whole cache lines so that table lines stay aligned.
-fn size_of_share(cells: usize) -> usize {
+fn coarse_cell_size(cells: usize) -> usize {
     (RUN / cells) & !63
 }
 
-/// The size of the cells of `class`.
+/// Returns the size of the cells of `class`, in bytes.
 #[inline(always)]
 pub fn cell_size(class: Class) -> usize {
-    if class < FINE_CLASSES { (class + 1) * GRANULE } else { size_of_share(15 - (class - FINE_CLASSES)) }
+    if class < FINE_CLASSES { (class + 1) * GRANULE } else { coarse_cell_size(15 - (class - FINE_CLASSES)) }
 }
 
 fn cells_per_run(class: Class) -> u32 {
@@ -105,18 +106,18 @@ struct Run {
 /// A size-class allocator over one reserved mapping.
 pub struct Arena {
     pages: Pages,
-    /// The size to which the mapping can grow, as far as is known.
+    /// The maximum size of the mapping. It is lowered to the current size if the OS refuses to grow the mapping.
     capacity: usize,
     /// The number of runs in an OS page, or 1 if pages are not larger than runs.
     runs_per_page: usize,
     runs: Vec<Run>,
     /// For each class, the first run with a free cell.
-    rooms: [u32; CLASSES],
+    partial_runs: [u32; CLASSES],
     /// For each class, the total number of free cells in its runs.
-    spare: [u32; CLASSES],
+    free_cells: [u32; CLASSES],
     warm: Vec<u32>,
     cold: Vec<u32>,
-    /// Bytes in live cells.
+    /// The total size of the allocated cells, in bytes.
     live: usize,
     /// Pages from this offset on have not been written since they were last released.
     touched: usize,
@@ -124,17 +125,21 @@ pub struct Arena {
 }
 
 impl Arena {
-    /// Reserves all address space at once, or grows on demand where that is limited.
+    /// Creates an arena and reserves its maximum size. If the process has an address space limit, the mapping instead starts
+    /// small and grows on demand.
     ///
     /// # Panics
     /// If the OS refuses even the minimum reservation.
     pub fn new() -> Arena {
-        Arena::within(if pages::address_space_is_limited() { LEAST } else { MOST }, MOST)
+        Arena::with_capacity(
+            if pages::address_space_is_limited() { MIN_ADDRESS_SPACE } else { MAX_ADDRESS_SPACE },
+            MAX_ADDRESS_SPACE,
+        )
     }
 
-    fn within(initial: usize, capacity: usize) -> Arena {
-        let pages =
-            Pages::reserve(initial, LEAST.min(initial)).expect("the system refuses to reserve memory for the data");
+    fn with_capacity(initial: usize, capacity: usize) -> Arena {
+        let pages = Pages::reserve(initial, MIN_ADDRESS_SPACE.min(initial))
+            .expect("the system refuses to reserve memory for the data");
         // Reserve for the maximum number of runs: untouched pages cost nothing, and growing would copy megabytes.
         let mut runs = Vec::new();
         let _ = runs.try_reserve_exact(pages.len() / RUN);
@@ -143,8 +148,8 @@ impl Arena {
             capacity,
             runs_per_page: pages::page_size().div_ceil(RUN),
             runs,
-            rooms: [NONE; CLASSES],
-            spare: [0; CLASSES],
+            partial_runs: [NONE; CLASSES],
+            free_cells: [0; CLASSES],
             warm: Vec::new(),
             cold: Vec::new(),
             live: 0,
@@ -155,7 +160,7 @@ impl Arena {
         arena
     }
 
-    /// All of the memory; a handle's cell starts at [`offset`].
+    /// Returns the whole mapping. [`offset`] gives the position of a handle's cell in it.
     #[inline(always)]
     pub fn memory(&self) -> &[u8] {
         &self.pages
@@ -173,19 +178,19 @@ impl Arena {
         &self.free_log
     }
 
-    /// Bytes in live cells.
+    /// The total size of the allocated cells, in bytes.
     pub fn live(&self) -> usize {
         self.live
     }
 
-    /// Returns whether only the reserve remains, which a single command cannot exhaust.
+    /// Returns whether the remaining address space has fallen below the reserve (see `RESERVE`).
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
-        self.room() < RESERVE.min(self.capacity / 4)
+        self.available_bytes() < RESERVE.min(self.capacity / 4)
     }
 
     /// Returns a lower bound of the bytes that can still be allocated.
-    fn room(&self) -> usize {
+    fn available_bytes(&self) -> usize {
         self.capacity - (self.runs.len() - self.warm.len() - self.cold.len()) * RUN
     }
 
@@ -195,7 +200,7 @@ impl Arena {
     /// If the address space is exhausted.
     #[inline]
     pub fn allocate(&mut self, class: Class) -> u32 {
-        let mut number = self.rooms[class];
+        let mut number = self.partial_runs[class];
         if number == NONE {
             number = self.open_run(class);
         }
@@ -204,7 +209,7 @@ impl Arena {
         let size = cell_size(class);
         self.live += size;
         run.live += 1;
-        self.spare[class] -= 1;
+        self.free_cells[class] -= 1;
         let granule = run.free;
         let cell = if granule != NO_CELL {
             let at = (first as usize + granule as usize) * GRANULE;
@@ -216,7 +221,7 @@ impl Arena {
             cell
         };
         if run.free == NO_CELL && run.fresh as usize * GRANULE + size > RUN {
-            self.unlist(number);
+            self.unlink(number);
         }
         first + u32::from(cell)
     }
@@ -228,47 +233,49 @@ impl Arena {
         let number = handle / RUN_GRANULES;
         let size = cell_size(class);
         let run = &mut self.runs[number as usize];
-        debug_assert_eq!(run.class as usize, class, "a cell is freed as what it was allocated");
+        debug_assert_eq!(run.class as usize, class, "a cell must be freed with the class it was allocated with");
         let was_full = run.free == NO_CELL && run.fresh as usize * GRANULE + size > RUN;
         self.live -= size;
         run.live -= 1;
-        self.spare[class] += 1;
+        self.free_cells[class] += 1;
         let at = handle as usize * GRANULE;
         self.pages[at..at + 2].copy_from_slice(&run.free.to_le_bytes());
         run.free = (handle % RUN_GRANULES) as u16;
         if run.live == 0 {
             if !was_full {
-                self.unlist(number);
+                self.unlink(number);
             }
-            self.spare[class] -= cells_per_run(class);
+            self.free_cells[class] -= cells_per_run(class);
             self.warm.push(number);
         } else if was_full {
-            self.list(number, class);
+            self.link(number, class);
         }
     }
 
-    /// Moves a cell to the run that is being filled, if a quarter of its own run is unused. Returns its current handle.
+    /// Moves a cell to the run that its class currently allocates from, if more than a quarter of the cell's own run is unused.
+    /// Returns the cell's handle, which is unchanged if the cell did not move.
     #[inline]
     pub fn compact(&mut self, handle: u32) -> u32 {
         let number = handle / RUN_GRANULES;
         let run = &self.runs[number as usize];
         let (class, size) = (usize::from(run.class), cell_size(run.class.into()));
         // A sparse run is in its class's list. If it is not the head, the head has a free cell, so the move opens no new run.
-        if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.rooms[class] == number {
+        if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.partial_runs[class] == number {
             return handle;
         }
         self.relocate(handle)
     }
 
-    /// Allocates `count` contiguous runs. This scans all empty runs, so it must stay off the hot path.
+    /// Allocates `count` contiguous runs, and returns the handle of the first. This scans all empty runs, so it must stay off the
+    /// hot path.
     pub fn allocate_runs(&mut self, count: usize) -> u32 {
         self.live += count * RUN;
         let mut empty: Vec<u32> = self.warm.iter().chain(&self.cold).copied().collect();
         empty.sort_unstable();
-        let rows = empty.chunk_by(|&a, &b| a + 1 == b);
-        let first = match rows.filter(|row| row.len() >= count).min_by_key(|row| row.len()) {
-            Some(row) => {
-                let taken = row[0]..row[0] + count as u32;
+        let spans = empty.chunk_by(|&a, &b| a + 1 == b);
+        let first = match spans.filter(|span| span.len() >= count).min_by_key(|span| span.len()) {
+            Some(span) => {
+                let taken = span[0]..span[0] + count as u32;
                 self.warm.retain(|number| !taken.contains(number));
                 self.cold.retain(|number| !taken.contains(number));
                 taken.clone().for_each(|number| self.runs[number as usize].class = 0);
@@ -295,8 +302,8 @@ impl Arena {
         self.free_log.record_all();
         self.touched = self.resident_end();
         self.runs.clear();
-        self.rooms = [NONE; CLASSES];
-        self.spare = [0; CLASSES];
+        self.partial_runs = [NONE; CLASSES];
+        self.free_cells = [0; CLASSES];
         self.warm.clear();
         self.cold.clear();
         self.live = 0;
@@ -340,8 +347,8 @@ impl Arena {
         let number = self.warm.pop().unwrap_or_else(|| self.take_cold_run());
         self.runs[number as usize] =
             Run { previous: NONE, next: NONE, live: 0, free: NO_CELL, fresh: 0, class: class as u16 };
-        self.spare[class] += cells_per_run(class);
-        self.list(number, class);
+        self.free_cells[class] += cells_per_run(class);
+        self.link(number, class);
         number
     }
 
@@ -359,7 +366,7 @@ impl Arena {
         number
     }
 
-    /// Moves the frontier by one run.
+    /// Appends a run at the frontier, and returns its index.
     fn extend(&mut self) -> u32 {
         let number = self.runs.len();
         let mapped = self.pages.len();
@@ -379,8 +386,8 @@ impl Arena {
         self.touched.max(self.runs.len() * RUN)
     }
 
-    fn list(&mut self, number: u32, class: Class) {
-        let next = std::mem::replace(&mut self.rooms[class], number);
+    fn link(&mut self, number: u32, class: Class) {
+        let next = std::mem::replace(&mut self.partial_runs[class], number);
         let run = &mut self.runs[number as usize];
         (run.previous, run.next) = (NONE, next);
         if next != NONE {
@@ -388,10 +395,10 @@ impl Arena {
         }
     }
 
-    fn unlist(&mut self, number: u32) {
+    fn unlink(&mut self, number: u32) {
         let Run { previous, next, class, .. } = self.runs[number as usize];
         match previous {
-            NONE => self.rooms[class as usize] = next,
+            NONE => self.partial_runs[class as usize] = next,
             _ => self.runs[previous as usize].next = next,
         }
         if next != NONE {
@@ -412,12 +419,12 @@ mod tests {
 
     #[test]
     fn nearly_full_with_a_quarter_left() {
-        let mut arena = Arena::within(8 * RUN, 64 * RUN);
+        let mut arena = Arena::with_capacity(8 * RUN, 64 * RUN);
         let mut handles = Vec::new();
         while !arena.is_nearly_full() {
             handles.push(arena.allocate(class_of(1024)));
         }
-        assert!(handles.len() * 1024 > 44 * RUN && arena.room() > 14 * RUN);
+        assert!(handles.len() * 1024 > 44 * RUN && arena.available_bytes() > 14 * RUN);
         handles.drain(..).for_each(|handle| arena.free(handle, class_of(1024)));
         assert!(!arena.is_nearly_full());
     }
@@ -483,7 +490,7 @@ mod tests {
         let cells: Vec<u32> = (0..5).map(|_| arena.allocate(class_of(RUN))).collect();
         assert!(cells.iter().all(|cell| range.contains(cell)));
         cells[1..].iter().for_each(|&cell| arena.free(cell, class_of(RUN)));
-        assert!(range.contains(&arena.allocate_runs(4)), "and in a row again");
+        assert!(range.contains(&arena.allocate_runs(4)), "freed runs are reused for a contiguous allocation");
         assert!(!range.contains(&arena.allocate_runs(2)));
     }
 

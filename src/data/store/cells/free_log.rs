@@ -1,10 +1,12 @@
 //! Detects stale handles in debug builds. Without debug assertions, these types are empty.
 //!
-//! A handle records how many cells had been freed when it was made. The log keeps the latest free of each of a few buckets of
-//! cells, so its size is fixed and it never reports a valid handle as stale. It misses a stale handle only if another cell of the
-//! same bucket has been freed since, which is unlikely because handles do not outlive a command.
+//! Each handle records the *epoch* at which it was created: the number of cells freed so far. The log hashes cells into a fixed
+//! number of buckets, and each bucket records only its most recently freed cell.
+//!
+//! A valid handle is never reported as stale. A stale handle goes undetected only if another cell of the same bucket has been
+//! freed since, which is unlikely because handles do not outlive a command.
 
-/// A prime, so that cells of any size spread over all buckets.
+/// The number of buckets. It is prime, so that cells of any size spread over all buckets.
 #[cfg(debug_assertions)]
 const BUCKETS: usize = 127;
 
@@ -17,7 +19,7 @@ pub struct FreeLog {
     now: Epoch,
     #[cfg(debug_assertions)]
     cleared: u64,
-    /// Cells, and the epochs that began when they were freed.
+    /// For each bucket, the most recently freed cell and the epoch just after it was freed.
     #[cfg(debug_assertions)]
     freed: [(u32, u64); BUCKETS],
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// A slab allocator. Vacant entries hold the default value, which must not allocate.
 pub struct Slab<T> {
-    places: Chunks<T>,
+    entries: Chunks<T>,
     /// A bitmap of the vacant entries, stored as its non-zero words. The lowest vacant entry is reused first, so that the slab
     /// can shrink.
     free: BTreeMap<u32, u64>,
@@ -21,36 +21,37 @@ impl<T: Default> Default for Slab<T> {
 impl<T: Default> Slab<T> {
     /// Creates an empty slab without allocating.
     pub const fn new() -> Slab<T> {
-        Slab { places: Chunks::new(), free: BTreeMap::new(), vacant: 0 }
+        Slab { entries: Chunks::new(), free: BTreeMap::new(), vacant: 0 }
     }
 
     /// Inserts a value and returns its index.
-    pub fn insert(&mut self, thing: T) -> u32 {
-        let Some(mut word) = self.free.first_entry() else { return self.append(thing) };
+    pub fn insert(&mut self, value: T) -> u32 {
+        let Some(mut word) = self.free.first_entry() else { return self.append(value) };
         let number = word.key() * u64::BITS + word.get().trailing_zeros();
         *word.get_mut() &= word.get() - 1;
         if *word.get() == 0 {
             word.remove();
         }
         self.vacant -= 1;
-        *self.get_mut(number) = thing;
+        *self.get_mut(number) = value;
         number
     }
 
-    fn append(&mut self, thing: T) -> u32 {
-        let number = self.places.len();
+    fn append(&mut self, value: T) -> u32 {
+        let number = self.entries.len();
         assert!(number < u32::MAX as usize, "out of memory: four billion large values");
-        self.places.push(thing);
+        self.entries.push(value);
         number as u32
     }
 
     /// Removes and returns the value at `number`.
     ///
     /// # Panics
-    /// If `number` is out of bounds, as do `get` and `get_mut`. Indexes come from store entries, so this indicates corruption.
+    /// If `number` is out of bounds. `get` and `get_mut` also panic in that case. Indexes come from store entries, so an invalid
+    /// index indicates corruption.
     pub fn remove(&mut self, number: u32) -> T {
         let (word, bit) = (self.free.entry(number / u64::BITS).or_default(), 1 << (number % u64::BITS));
-        debug_assert!(*word & bit == 0, "nothing has number {number}");
+        debug_assert!(*word & bit == 0, "entry {number} is already vacant");
         *word |= bit;
         self.vacant += 1;
         std::mem::take(self.get_mut(number))
@@ -59,7 +60,7 @@ impl<T: Default> Slab<T> {
     /// Moves a value to the lowest vacant entry if its index is at least the number of live values, so that the slab can shrink.
     /// Returns the value's current index.
     pub fn renumber(&mut self, number: u32) -> u32 {
-        if (number as usize) < self.places.len() - self.vacant {
+        if (number as usize) < self.entries.len() - self.vacant {
             return number;
         }
         let value = self.remove(number);
@@ -71,7 +72,7 @@ impl<T: Default> Slab<T> {
         for _ in 0..CHUNK {
             let Some(mut word) = self.free.last_entry() else { return false };
             let bit = word.get().ilog2();
-            if (word.key() * u64::BITS + bit) as usize + 1 != self.places.len() {
+            if (word.key() * u64::BITS + bit) as usize + 1 != self.entries.len() {
                 return false;
             }
             *word.get_mut() ^= 1 << bit;
@@ -79,7 +80,7 @@ impl<T: Default> Slab<T> {
                 word.remove();
             }
             self.vacant -= 1;
-            self.places.pop();
+            self.entries.pop();
         }
         true
     }
@@ -92,34 +93,34 @@ impl<T: Default> Slab<T> {
     /// Returns the value at `number`.
     #[inline]
     pub fn get(&self, number: u32) -> &T {
-        &self.places[number as usize]
+        &self.entries[number as usize]
     }
 
     /// Returns the value at `number`, mutably.
     #[inline]
     pub fn get_mut(&mut self, number: u32) -> &mut T {
-        &mut self.places[number as usize]
+        &mut self.entries[number as usize]
     }
 
     /// Removes the last entry, vacant or not. Only for tearing down a slab, because it invalidates the free bitmap.
     pub fn pop(&mut self) -> Option<T> {
         self.free.pop_last();
-        self.places.pop()
+        self.entries.pop()
     }
 
     /// Returns the number of entries, including vacant ones.
     pub fn places(&self) -> usize {
-        self.places.len()
+        self.entries.len()
     }
 
     /// Returns whether there are no entries, not even vacant ones.
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.entries.is_empty()
     }
 
     /// Returns the bytes of the entries, excluding their heap allocations.
     pub fn overhead(&self) -> usize {
-        self.places.bytes()
+        self.entries.bytes()
     }
 }
 
@@ -128,9 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_reused_and_never_shared() {
+    fn indexes_are_reused_and_never_shared() {
         let mut slab = Slab::new();
-        let [a, b, c] = ["a", "b", "c"].map(|thing| slab.insert(thing));
+        let [a, b, c] = ["a", "b", "c"].map(|value| slab.insert(value));
         assert_eq!(slab.remove(b), "b");
         assert_eq!(slab.remove(a), "a");
         assert_eq!([slab.insert("d"), slab.insert("e"), slab.insert("f")], [a, b, 3]);
@@ -151,8 +152,8 @@ mod tests {
 
     #[test]
     #[cfg(debug_assertions)]
-    #[should_panic(expected = "nothing has number 0")]
-    fn a_number_is_not_freed_twice() {
+    #[should_panic(expected = "entry 0 is already vacant")]
+    fn double_remove_panics() {
         let mut slab = Slab::new();
         slab.insert(1);
         slab.remove(0);

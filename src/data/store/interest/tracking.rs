@@ -18,10 +18,10 @@ use std::sync::Arc;
 pub type Prefixes = Arc<[Box<[u8]>]>;
 
 /// Keys freed per step from a discarded table.
-const FREED: usize = 1000;
+const FREE_STEP_KEYS: usize = 1000;
 
 /// Approximate number of entries that one step of the sweep checks.
-const SWEPT: usize = 512;
+const SWEEP_STEP_ENTRIES: usize = 512;
 
 /// Returns the approximate bytes of a key and its readers.
 fn entry_bytes(key: &[u8], readers: &Vec<Origin>) -> usize {
@@ -35,26 +35,27 @@ type Readers = IndexMap<Box<[u8]>, Vec<Origin>>;
 /// A store's tracking table and pending invalidations.
 #[derive(Default)]
 pub struct Tracking {
-    /// Grouped by slot, because a slot can move to another store. No inner map is empty.
+    /// The tracked keys and their readers. They are grouped by slot, because a slot can move to another store. No inner map is
+    /// empty.
     readers: IndexMap<Slot, Readers>,
-    /// Keys in the table.
+    /// The number of tracked keys.
     keys: usize,
     /// The number of (key, client) pairs.
     items: usize,
-    /// The sum of [`entry_bytes`].
+    /// The sum of [`entry_bytes`] over all tracked keys.
     bytes: usize,
-    /// The position of the sweep: the indexes of a table and of a key in it.
+    /// The position of the sweep: the index of a slot in `readers`, and the index of a key in that slot's map.
     cursor: (usize, usize),
     prefixes: Prefixes,
     changes: Changes,
     /// Tables that were discarded when all keys were invalidated. They are freed in small steps.
-    old: Vec<Readers>,
+    discarded: Vec<Readers>,
 }
 
 /// Pending invalidations.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Keys, in order.
+    /// The invalidations of individual keys, oldest first.
     pub keys: Vec<Change>,
     /// Whether all keys may have changed.
     pub all: bool,
@@ -78,7 +79,7 @@ pub enum Cause {
     Written,
     /// It expired, or was evicted.
     Gone,
-    /// It was evicted from the full tracking table.
+    /// It is no longer tracked, because the tracking table was full.
     Forgotten,
 }
 
@@ -112,20 +113,20 @@ impl Tracking {
             None => table.entry(key.into()).or_default(),
         };
         self.keys += usize::from(readers.is_empty());
-        if let Err(place) = readers.binary_search(&reader) {
+        if let Err(index) = readers.binary_search(&reader) {
             self.bytes -= if readers.is_empty() { 0 } else { entry_bytes(key, readers) };
-            readers.insert(place, reader);
+            readers.insert(index, reader);
             self.bytes += entry_bytes(key, readers);
             self.items += 1;
         }
     }
 
-    /// Takes a key out of the table; returns its readers.
+    /// Removes a key from the table, and returns its readers.
     fn forget(&mut self, key: &[u8]) -> Option<Vec<Origin>> {
-        let (place, _, table) = self.readers.get_full_mut(&Slot::of_key(key))?;
+        let (index, _, table) = self.readers.get_full_mut(&Slot::of_key(key))?;
         let readers = table.swap_remove(key)?;
         if table.is_empty() {
-            self.readers.swap_remove_index(place);
+            self.readers.swap_remove_index(index);
         } else if table.len() < table.capacity() / 8 {
             table.shrink_to(2 * table.len());
         }
@@ -134,11 +135,11 @@ impl Tracking {
         Some(readers)
     }
 
-    /// Removes disconnected readers from the next entries. Returns whether it removed more than a tenth of the readers it
-    /// checked.
+    /// Removes disconnected readers from a batch of keys, starting at `cursor`. Returns whether more than a tenth of the checked
+    /// readers were removed.
     fn sweep(&mut self, is_connected: impl Fn(&Origin) -> bool) -> bool {
         let (mut seen, before) = (0, self.items);
-        while seen < SWEPT {
+        while seen < SWEEP_STEP_ENTRIES {
             let Some((_, table)) = self.readers.get_index_mut(self.cursor.0) else {
                 self.cursor = (0, 0);
                 break;
@@ -166,7 +167,7 @@ impl Tracking {
     }
 
     /// Queues an invalidation for `key` and stops tracking it.
-    fn changed(&mut self, key: &[u8], cause: Cause) {
+    fn invalidate(&mut self, key: &[u8], cause: Cause) {
         let matches_prefix = self.prefixes.iter().any(|prefix| key.starts_with(prefix));
         let readers = self.forget(key).unwrap_or_default();
         if matches_prefix || !readers.is_empty() {
@@ -175,20 +176,20 @@ impl Tracking {
     }
 
     /// Invalidates all keys.
-    fn all_changed(&mut self) {
+    fn invalidate_all(&mut self) {
         (self.keys, self.items, self.bytes) = (0, 0, 0);
         self.changes.keys.clear();
         self.changes.all = true;
-        self.old.extend(std::mem::take(&mut self.readers).into_values());
+        self.discarded.extend(std::mem::take(&mut self.readers).into_values());
     }
 
     /// Frees part of the discarded tables. Returns false if there was nothing to free.
     pub fn free_some(&mut self) -> bool {
-        let mut left = FREED;
-        while let Some(table) = self.old.pop_if(|table| table.len() <= left) {
+        let mut left = FREE_STEP_KEYS;
+        while let Some(table) = self.discarded.pop_if(|table| table.len() <= left) {
             left -= table.len();
         }
-        self.old.last_mut().map(|table| table.truncate(table.len() - left)).is_some() || left < FREED
+        self.discarded.last_mut().map(|table| table.truncate(table.len() - left)).is_some() || left < FREE_STEP_KEYS
     }
 }
 
@@ -199,22 +200,22 @@ impl Observer for Tracking {
 
     fn after_write(&mut self, target: &Target<'_>, outcome: Outcome) {
         if outcome != Outcome::Unchanged && self.is_active() {
-            self.changed(target.key().bytes, Cause::Written);
+            self.invalidate(target.key().bytes, Cause::Written);
         }
     }
 
     fn before_removal(&mut self, target: &Target<'_>, reason: Removal) {
         if self.is_active() {
-            self.changed(target.key().bytes, if reason == Removal::Deleted { Cause::Written } else { Cause::Gone });
+            self.invalidate(target.key().bytes, if reason == Removal::Deleted { Cause::Written } else { Cause::Gone });
         }
     }
 
     fn after_flush(&mut self, _: Flush) {
-        self.all_changed();
+        self.invalidate_all();
     }
 
     fn after_swap(&mut self, _: Contents<'_>, _: Db, _: Db, _: u64) {
-        self.all_changed();
+        self.invalidate_all();
     }
 
     /// Moves a slot's readers to `to`, which must have none for that slot.
@@ -242,7 +243,7 @@ impl crate::data::store::Store {
         self.observers.refresh();
     }
 
-    /// Returns how many keys have readers, and how many readers they have.
+    /// Returns the number of tracked keys and the number of (key, client) pairs.
     pub fn read_counts(&self) -> (usize, usize) {
         self.observers.tracking.counts()
     }
@@ -301,8 +302,8 @@ mod tests {
     fn readers_are_invalidated_once() {
         let (mut store, hasher) = store(1);
         let key = hasher.key(b"k");
-        for who in [2, 1, 2] {
-            store.remember_reader(b"k", reader(who));
+        for client in [2, 1, 2] {
+            store.remember_reader(b"k", reader(client));
         }
         assert_eq!(store.read_counts(), (1, 2));
         for _ in 0..2 {

@@ -21,12 +21,12 @@ use hashbrown::hash_table::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The waiting commands of a store. Consulted only while there are any.
+/// The blocked commands (*waiters*) of a store. Writes skip the lookup of a key's queue while there are no waiters.
 #[derive(Default)]
 pub struct Waits {
-    keys: HashTable<Awaited>,
+    keys: HashTable<AwaitedKey>,
     waiters: HashMap<WaiterId, Arc<Waiter>>,
-    /// How many of them need the stores of several cores.
+    /// The number of waiters that need the stores of several cores.
     multi_core: usize,
     /// The number of keys with a waiter that is woken if the key is deleted.
     woken_by_deletion: usize,
@@ -44,15 +44,15 @@ struct Ready {
     key: Box<[u8]>,
 }
 
-struct Awaited {
+struct AwaitedKey {
     db: Db,
     hash: u64,
     key: Box<[u8]>,
     /// The waiters, in FIFO order.
     queue: BTreeMap<u64, Arc<Waiter>>,
-    /// How many of them are also woken by the key's deletion.
+    /// The number of waiters that are also woken when the key is deleted.
     on_deletion: usize,
-    /// How many of them need the stores of several cores.
+    /// The number of waiters that need the stores of several cores.
     multi_core: usize,
     state: State,
     /// Unix time in milliseconds at which the key becomes ready without a write.
@@ -61,11 +61,11 @@ struct Awaited {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    Quiet,
-    /// It is in the list of ready keys.
+    Idle,
+    /// The key is in the list of ready keys.
     Ready,
-    /// Its queue is stalled until the multi-core command at this position has been retried.
-    StalledKey(u64),
+    /// The key's queue is stalled until the multi-core command at this queue position has been retried.
+    Parked(u64),
 }
 
 impl Waits {
@@ -75,13 +75,13 @@ impl Waits {
         self.waiters.is_empty()
     }
 
-    fn find(&mut self, db: Db, key: &Key<'_>) -> Option<&mut Awaited> {
+    fn find(&mut self, db: Db, key: &Key<'_>) -> Option<&mut AwaitedKey> {
         self.keys.find_mut(key.hash, |awaited| awaited.is(db, key))
     }
 
     fn mark(&mut self, db: Db, key: &Key<'_>) {
         let awaited = self.keys.find_mut(key.hash, |awaited| awaited.is(db, key));
-        if awaited.is_some_and(Awaited::becomes_ready) {
+        if awaited.is_some_and(AwaitedKey::becomes_ready) {
             self.ready.push_back(Ready { moment: self.moment, db, key: key.bytes.into() });
         }
     }
@@ -96,34 +96,34 @@ impl Waits {
         }
     }
 
-    fn enqueue(&mut self, place: u64, waiter: &Arc<Waiter>, key: &Key<'_>) {
+    fn enqueue(&mut self, position: u64, waiter: &Arc<Waiter>, key: &Key<'_>) {
         let db = waiter.db;
         let awaited = match self.keys.entry(key.hash, |awaited| awaited.is(db, key), |awaited| awaited.hash) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Awaited::new(db, key)).into_mut(),
+            Entry::Vacant(entry) => entry.insert(AwaitedKey::new(db, key)).into_mut(),
         };
-        if awaited.queue.insert(place, waiter.clone()).is_none() {
+        if awaited.queue.insert(position, waiter.clone()).is_none() {
             self.woken_by_deletion += usize::from(waiter.on_deletion && awaited.on_deletion == 0);
             awaited.on_deletion += usize::from(waiter.on_deletion);
             awaited.multi_core += usize::from(waiter.is_multi_core());
         }
     }
 
-    fn dequeue(&mut self, place: u64, waiter: &Waiter, key: &Key<'_>) {
+    fn dequeue(&mut self, position: u64, waiter: &Waiter, key: &Key<'_>) {
         let Ok(mut entry) = self.keys.find_entry(key.hash, |awaited| awaited.is(waiter.db, key)) else { return };
         let awaited = entry.get_mut();
-        if awaited.queue.remove(&place).is_none() {
+        if awaited.queue.remove(&position).is_none() {
             return;
         }
         awaited.on_deletion -= usize::from(waiter.on_deletion);
         self.woken_by_deletion -= usize::from(waiter.on_deletion && awaited.on_deletion == 0);
         awaited.multi_core -= usize::from(waiter.is_multi_core());
         if awaited.queue.is_empty() {
-            let (Awaited { timer, db, key, .. }, _) = entry.remove();
+            let (AwaitedKey { timer, db, key, .. }, _) = entry.remove();
             if let Some(time) = timer {
                 self.timers.remove(&(time, db, key));
             }
-        } else if awaited.state == State::StalledKey(place) {
+        } else if awaited.state == State::Parked(position) {
             // The removed waiter was stalling the rest of the queue.
             awaited.state = State::Ready;
             self.ready.push_back(Ready { moment: self.moment, db: waiter.db, key: key.bytes.into() });
@@ -131,7 +131,7 @@ impl Waits {
     }
 }
 
-/// An edit in place wakes no one by itself: a command that adds elements calls [`Store::mark_ready`].
+/// Modifying a value in place does not wake its waiters. A command that adds elements must call [`Store::mark_ready`].
 impl Observer for Waits {
     fn interest(&self) -> Interest {
         if self.is_empty() { Interest::default() } else { Interest::Keys }
@@ -162,17 +162,17 @@ impl Observer for Waits {
     }
 }
 
-impl Awaited {
-    fn new(db: Db, key: &Key<'_>) -> Awaited {
+impl AwaitedKey {
+    fn new(db: Db, key: &Key<'_>) -> AwaitedKey {
         let (hash, key) = (key.hash, key.bytes.into());
-        Awaited {
+        AwaitedKey {
             db,
             hash,
             key,
             queue: BTreeMap::new(),
             on_deletion: 0,
             multi_core: 0,
-            state: State::Quiet,
+            state: State::Idle,
             timer: None,
         }
     }
@@ -183,17 +183,17 @@ impl Awaited {
 
     /// Marks the key ready. Returns whether it must be added to the ready list.
     fn becomes_ready(&mut self) -> bool {
-        let quiet = self.state == State::Quiet;
-        if quiet {
+        let was_idle = self.state == State::Idle;
+        if was_idle {
             self.state = State::Ready;
         }
-        // A parked key (`StalledKey`) is not added now, because `unpark` adds it later.
-        quiet
+        // A parked key is not added to the ready list here, because `unpark` adds it later.
+        was_idle
     }
 }
 
 impl Store {
-    /// Counts the keys with blocked clients, and those among them whose deletion unblocks a client.
+    /// Returns the number of keys with blocked clients, and how many of these keys would unblock a client if deleted.
     pub fn awaited_keys(&self) -> (usize, usize) {
         (self.observers.waits.keys.len(), self.observers.waits.woken_by_deletion)
     }
@@ -228,11 +228,11 @@ impl Store {
         }
     }
 
-    /// Makes up to `budget` keys ready whose timers have expired. Returns whether there were any.
+    /// Fires up to `budget` expired timers, and marks their keys ready. Returns whether any timer fired.
     pub fn fire_timers(&mut self, now: u64, budget: usize) -> bool {
         let due = self.observers.waits.timers.iter().take(budget).take_while(|(time, ..)| *time <= now).count();
         for _ in 0..due {
-            let (_, db, bytes) = self.observers.waits.timers.pop_first().expect("it was counted");
+            let (_, db, bytes) = self.observers.waits.timers.pop_first().expect("at least `due` timers exist");
             let key = self.hasher.key(&bytes);
             self.observers.waits.find(db, &key).expect("a timer is removed with its queue").timer = None;
             self.observers.waits.mark(db, &key);
@@ -262,20 +262,20 @@ impl Store {
             let Ready { db, key, .. } = self.observers.waits.ready.pop_front()?;
             // Skip the key if its last waiter has been removed since it became ready.
             if let Some(awaited) = self.observers.waits.find(db, &self.hasher.key(&key)) {
-                awaited.state = State::Quiet;
+                awaited.state = State::Idle;
                 return Some((db, key));
             }
         }
     }
 
-    /// Queues a command on each of its keys for which `here` returns true.
-    pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, here: impl Fn(&Key<'_>) -> bool) {
+    /// Queues a command on each of its keys for which `is_local` returns true.
+    pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, is_local: impl Fn(&Key<'_>) -> bool) {
         self.observers.waits.waiters.insert(waiter.id, waiter.clone());
         self.observers.refresh();
         self.observers.waits.multi_core += usize::from(waiter.is_multi_core());
         for bytes in &waiter.keys {
             let key = self.hasher.key(bytes);
-            if here(&key) {
+            if is_local(&key) {
                 self.observers.waits.enqueue(waiter.place, waiter, &key);
                 if waiter.is_timed {
                     // Set a timer that is already due. The command is then retried on the next tick, which sets the exact time.
@@ -299,7 +299,7 @@ impl Store {
         Some(waiter)
     }
 
-    /// Returns the commands that wait here.
+    /// Returns the commands that are blocked in this store.
     pub fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
         self.observers.waits.waiters.values()
     }
@@ -309,7 +309,7 @@ impl Store {
         self.observers.waits.waiters.contains_key(id)
     }
 
-    /// Returns whether any command waits here that needs the stores of several cores.
+    /// Returns whether any command that is blocked in this store needs the stores of several cores.
     #[inline]
     pub fn has_multi_core_waiters(&self) -> bool {
         self.observers.waits.multi_core > 0
@@ -323,11 +323,12 @@ impl Store {
 
     /// Returns whether a multi-core command waits for `key` in any database.
     pub fn has_multi_core_waiter_anywhere(&self, key: &Key<'_>) -> bool {
-        let found = |awaited: &Awaited| awaited.multi_core > 0 && *awaited.key == *key.bytes;
+        let found = |awaited: &AwaitedKey| awaited.multi_core > 0 && *awaited.key == *key.bytes;
         self.has_multi_core_waiters() && self.observers.waits.keys.find(key.hash, found).is_some()
     }
 
-    /// Returns the commands in the queue of `key` that are to run again, starting at position `from`.
+    /// Returns the waiters of `key` that should be retried, starting at queue position `from`. If the key does not exist
+    /// (`exists` is false), returns only the waiters that a deletion wakes.
     pub fn waiters_from(
         &mut self,
         db: Db,
@@ -343,19 +344,19 @@ impl Store {
     /// Stalls the queue of `key` until the command at position `at` is retried or removed.
     pub fn park(&mut self, db: Db, key: &Key<'_>, at: u64) {
         if let Some(awaited) = self.observers.waits.find(db, key) {
-            awaited.state = State::StalledKey(at);
+            awaited.state = State::Parked(at);
         }
     }
 
     /// Returns whether the queue of `key` is parked.
     pub fn is_parked(&mut self, db: Db, key: &Key<'_>) -> bool {
-        self.observers.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::StalledKey(_)))
+        self.observers.waits.find(db, key).is_some_and(|awaited| matches!(awaited.state, State::Parked(_)))
     }
 
     /// Undoes [`park`](Store::park) and marks the key ready again.
-    pub fn unpark(&mut self, db: Db, key: &Key<'_>, place: u64) {
+    pub fn unpark(&mut self, db: Db, key: &Key<'_>, position: u64) {
         let Some(awaited) =
-            self.observers.waits.find(db, key).filter(|awaited| awaited.state == State::StalledKey(place))
+            self.observers.waits.find(db, key).filter(|awaited| awaited.state == State::Parked(position))
         else {
             return;
         };
@@ -363,7 +364,7 @@ impl Store {
         self.observers.waits.ready.push_back(Ready { moment: self.observers.waits.moment, db, key: key.bytes.into() });
     }
 
-    /// Returns whether any command waits here.
+    /// Returns whether this store has any waiters, wait queues or ready keys.
     #[cfg(any(test, fuzzing))]
     pub fn is_awaited(&self) -> bool {
         !self.observers.waits.is_empty()

@@ -1,7 +1,7 @@
 //! Versions of watched keys, for WATCH.
 //!
-//! A version combines the number of writes since the key was first watched with whether the key exists. Expiry therefore changes
-//! the version without a write, while deleting an already expired key does not, as in Redis 7.
+//! A version has two parts: the number of writes since the key was first watched, and whether the key exists. Expiry therefore
+//! changes the version without any write, but deleting an already expired key does not. This matches WATCH in Redis 7.
 
 use crate::base::heap;
 use crate::base::ids::Db;
@@ -14,7 +14,7 @@ use crate::slot::Slot;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-/// The watched keys of a store. Consulted on writes only while there are any.
+/// The watched keys of a store. Writes skip the lookup in this table while it is empty.
 #[derive(Default)]
 pub struct Watches(HashTable<Watch>);
 
@@ -32,9 +32,9 @@ impl Store {
         self.observers.watches.0.len()
     }
 
-    /// Moves the versions of watched keys to the store that received their slots.
-    pub fn give_watches(&mut self, to: &mut Store, has_got: impl Fn(Slot) -> bool) {
-        self.observers.watches.give(&mut to.observers.watches, |key| has_got(Slot::of_key(key)));
+    /// Moves the versions of watched keys to the store `to`. `is_moved` selects the slots that `to` has received.
+    pub fn give_watches(&mut self, to: &mut Store, is_moved: impl Fn(Slot) -> bool) {
+        self.observers.watches.move_to(&mut to.observers.watches, |key| is_moved(Slot::of_key(key)));
         self.observers.refresh();
         to.observers.refresh();
     }
@@ -104,9 +104,9 @@ impl Watches {
         }
     }
 
-    /// Moves the watches whose keys match `goes` to `to`, which must not contain them.
-    fn give(&mut self, to: &mut Watches, goes: impl Fn(&[u8]) -> bool) {
-        for watch in self.0.extract_if(|watch| goes(&watch.key)) {
+    /// Moves each watch whose key satisfies `should_move` into `to`. That table must not already contain the key.
+    fn move_to(&mut self, to: &mut Watches, should_move: impl Fn(&[u8]) -> bool) {
+        for watch in self.0.extract_if(|watch| should_move(&watch.key)) {
             to.0.insert_unique(watch.hash, watch, |watch| watch.hash);
         }
     }
@@ -140,7 +140,7 @@ impl Observer for Watches {
         }
     }
 
-    /// Counts a write to each key that exists in either database.
+    /// Treats SWAPDB as a write to each watched key that exists in either of the two databases.
     fn after_swap(&mut self, contents: Contents<'_>, a: Db, b: Db, now: u64) {
         for watch in self.0.iter_mut().filter(|watch| watch.db == a || watch.db == b) {
             let mut cells = [a, b].into_iter().filter_map(|db| contents.find(db, watch.hash, &watch.key));

@@ -1,4 +1,5 @@
-//! Finds sparse runs and moves their cells into the gaps of other runs. The caller updates the references.
+//! Finds sparse runs and moves their live cells into free cells of other runs. The caller must update the handles that refer to
+//! the moved cells.
 
 use super::{Arena, CLASSES, GRANULE, NO_CELL, NONE, RUN, RUN_GRANULES, cell_size, cells_per_run, offset};
 use std::ops::Range;
@@ -6,8 +7,8 @@ use std::ops::Range;
 impl Arena {
     /// Returns the bytes of the runs that would become empty if cells were packed densely.
     pub fn fragmented(&self) -> usize {
-        let classes = (0..CLASSES).filter(|class| self.spare[*class] > 0);
-        classes.map(|class| (self.spare[class] / cells_per_run(class)) as usize * RUN).sum()
+        let classes = (0..CLASSES).filter(|class| self.free_cells[*class] > 0);
+        classes.map(|class| (self.free_cells[class] / cells_per_run(class)) as usize * RUN).sum()
     }
 
     /// Returns the number of runs, including empty ones.
@@ -20,7 +21,7 @@ impl Arena {
         let in_use = numbers.filter_map(|number| Some((number, self.runs.get(number).filter(|run| run.live > 0)?)));
         let movable = in_use.filter(|(_, run)| {
             let capacity = cells_per_run(run.class.into());
-            u32::from(run.live) < capacity && self.spare[usize::from(run.class)] >= capacity
+            u32::from(run.live) < capacity && self.free_cells[usize::from(run.class)] >= capacity
         });
         let emptiest = movable.min_by_key(|(_, run)| usize::from(run.live) * cell_size(run.class.into()));
         let Some((number, run)) = emptiest else { return Vec::new() };
@@ -35,15 +36,15 @@ impl Arena {
         cells.filter(|cell| !is_free[usize::from(*cell)]).map(|cell| first + u32::from(cell)).collect()
     }
 
-    /// Moves a cell to another run of its class, which must have a gap. Returns the new handle.
+    /// Moves a cell to another run of its class, and returns the new handle. At least one other run must have a free cell.
     pub fn relocate(&mut self, handle: u32) -> u32 {
         let number = handle / RUN_GRANULES;
         let run = self.runs[number as usize];
         let class = usize::from(run.class);
-        if self.rooms[class] == number {
+        if self.partial_runs[class] == number {
             debug_assert_ne!(run.next, NONE);
-            self.unlist(run.next);
-            self.list(run.next, class);
+            self.unlink(run.next);
+            self.link(run.next, class);
         }
         let moved = self.allocate(class);
         self.pages.copy_within(offset(handle)..offset(handle) + cell_size(class), offset(moved));
