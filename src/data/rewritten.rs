@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use std::ops::Range;
 
 /// The largest capacity, in bytes or arguments, that is kept for reuse.
-const KEPT: usize = 1024;
+const MAX_RETAINED_CAPACITY: usize = 1024;
 
 /// A list of commands in one reusable buffer.
 #[derive(Default)]
@@ -14,12 +14,12 @@ pub struct Rewritten {
     bytes: Vec<u8>,
     /// Each argument's range in `bytes`.
     args: Vec<Range<usize>>,
-    /// Each command's part of `args`.
+    /// Each command's range in `args`.
     commands: Vec<Range<usize>>,
 }
 
 impl Rewritten {
-    /// Returns how many commands there are.
+    /// Returns the number of commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
@@ -51,7 +51,7 @@ impl Rewritten {
         self.bytes.clear();
         self.args.clear();
         self.commands.clear();
-        if self.bytes.capacity().max(self.args.capacity()) > KEPT {
+        if self.bytes.capacity().max(self.args.capacity()) > MAX_RETAINED_CAPACITY {
             *self = Rewritten::default();
         }
     }

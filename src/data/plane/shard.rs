@@ -1,4 +1,4 @@
-//! The view of one shard that the per-core part of a node-wide command works on.
+//! A view of one shard, which is passed to the per-core part of a node-wide command.
 
 use crate::base::ids::{CoreId, Db};
 use crate::base::simulation::RarePath;
@@ -14,14 +14,15 @@ use crate::slot::Slot;
 
 /// A store that this core holds, with read-only context.
 pub(crate) struct Shard<'a> {
-    /// The core that owns it.
+    /// The core that owns the store.
     pub core: CoreId,
     pub store: &'a mut Store,
     pub settings: &'a Settings,
     pub routes: &'a Routes,
     pub topology: &'a Topology,
     pub hasher: KeyHasher,
-    /// Nanoseconds, request bytes and reply bytes per slot. Empty unless they are recorded and the store is on its own core.
+    /// Execution time in nanoseconds, request bytes and reply bytes for each slot. Empty if none have been recorded, or if
+    /// another core owns the store.
     pub slot_costs: &'a [[u64; 3]],
     /// Unix time in milliseconds.
     pub now: u64,
@@ -37,13 +38,14 @@ impl Shard<'_> {
     /// Calls `read` with the store and the current time, hiding the keys that the client may not list.
     pub fn visible<T>(self, read: impl FnOnce(&mut Store, u64) -> T) -> T {
         let before = std::mem::replace(&mut self.store.policy.ignore_expiry, self.sees_expired);
-        // A replica receives imported keys as ordinary writes, so it hides them by slot ownership.
+        // A replica receives the keys of an unfinished slot import as ordinary writes, so it uses slot ownership to decide which
+        // keys to hide.
         let result = self.store.while_hiding(self.routes.hidden_slots(self.topology), |store| read(store, self.now));
         self.store.policy.ignore_expiry = before;
         result
     }
 
-    /// Watches a key. Returns its version, which starts at 1, or 0 if another shard owns it.
+    /// Watches a key and returns its version, which is at least 1. Returns 0 if another shard owns the key.
     pub fn watch(&mut self, db: Db, key: &[u8]) -> u64 {
         let key = self.hasher.key(key);
         if self.owns(key.slot) { self.store.watch(db, &key, self.now) + 1 } else { 0 }

@@ -1,7 +1,7 @@
 //! Access checks for slots that are migrating, importing or served by a replica.
 //!
 //! [`Routes`](crate::data::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
-//! here, on the core that holds them, just before execution.
+//! here, on the core that holds the keys, just before execution.
 
 use crate::base::ids::{ClientSlot, CoreId, Db};
 use crate::data::command::spec::Keys;
@@ -18,7 +18,8 @@ use bumpalo::Bump;
 type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 
 impl Plane {
-    /// Returns the access mode of a script. It counts as a write if it declares flags without `no-writes`.
+    /// Returns the access mode of a script. The script is treated as a write if it declares flags and `no-writes` is not among
+    /// them.
     pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
         let flags = self.scripts.runtime.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
@@ -55,7 +56,8 @@ impl Plane {
         self.check_keys(service, db, &command.spec.keys_in(args))
     }
 
-    /// Queues a command in MULTI, first querying the owning core if admission depends on its keys.
+    /// Queues a command in MULTI. If its slot is migrating or importing and belongs to another core, first asks that core to
+    /// check which of the keys exist.
     pub(crate) fn check_and_queue(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let command = request.admitted();
         let may_be_open = request.key.is_some_and(|key| self.routes.core(key.slot).is_none());
@@ -76,7 +78,7 @@ impl Plane {
         flow.unwrap_or(Flow::Done)
     }
 
-    /// Checks the keys of an open slot if this core holds the store. Otherwise the check happens later.
+    /// Checks the keys of a migrating or importing slot if this core holds the store. Otherwise the check happens later.
     pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
         let core = keys.first().map(|key| self.routes.owners().of(Slot::of_key(key)));
         core.and_then(|core| self.shard(core)).map_or(Ok(()), |mut shard| shard.check_keys(service, db, keys))
@@ -99,7 +101,7 @@ impl Plane {
         }
     }
 
-    /// Returns the owning core and the check to run there, if the slot of `keys` is open and belongs to another core.
+    /// If the slot of `keys` is migrating or importing and belongs to another core, returns that core and the check to run there.
     pub(crate) fn remote_key_check(
         &self,
         at: ClientSlot,

@@ -34,15 +34,15 @@ impl Plane {
         }
     }
 
-    /// Resumes a client whose reply queue has drained enough. Must be called after every delivery.
+    /// Resumes a client whose reply queue has drained enough. Must be called whenever replies are delivered from that queue.
     pub(crate) fn resume_if_drained(&mut self, client: ClientRef, bump: &Bump) {
         let Some(Client { stall: Some(reason), queue, .. }) = self.clients.get(client) else { return };
-        let most = match reason {
+        let max_pending = match reason {
             StallReason::Blocked | StallReason::Drain => 0,
             StallReason::Backlog => Threshold::MaxOwedReplies.get() / 2 - 1,
             _ => return,
         };
-        if queue.len() <= most {
+        if queue.len() <= max_pending {
             self.release(client.index, *reason, bump);
         }
     }
@@ -59,10 +59,10 @@ impl Plane {
     /// Retries clients stalled on the shard lock, a pause or an output flush.
     pub fn release_held(&mut self, bump: &Bump) {
         for reference in std::mem::take(&mut self.input.stalled_clients) {
-            if let Some(hold) =
+            if let Some(reason) =
                 self.clients.get(reference).and_then(|client| client.stall).filter(|stall| stall.is_polled())
             {
-                self.release(reference.index, hold, bump);
+                self.release(reference.index, reason, bump);
             }
         }
     }

@@ -31,13 +31,13 @@ pub struct Stats {
     pub commands: CommandStats,
     /// Error replies by code.
     pub errors: ErrorStats,
-    /// Slow commands, large requests, large replies.
+    /// The logs of slow commands, large requests and large replies, indexed by `Kind`.
     pub logs: [SlowLog; 3],
     /// Latency events.
     pub latency: latency::Monitor,
     /// Cached store metrics, reported while the shard is locked.
     pub(crate) store: StoreReport,
-    /// Sampled command slots, for the balancer.
+    /// A sample of the slots that commands access, used to balance the slots between cores.
     pub(crate) sampler: Sampler,
     settings: Arc<Settings>,
     clock: fn() -> u64,
@@ -49,8 +49,8 @@ pub struct Stats {
     slot_costs: Vec<[u64; 3]>,
     hotkeys: Option<Box<Tracker>>,
     census: Census,
-    /// Whether the statistics were reset since the store was last on this core.
-    resets_store: bool,
+    /// Whether CONFIG RESETSTAT has yet to be applied to the store, which may be on another core when the reset arrives.
+    store_reset_pending: bool,
 }
 
 /// Returns the RESP-encoded size of a command.
@@ -60,7 +60,7 @@ fn request_bytes(args: &[&[u8]]) -> u64 {
 }
 
 impl Stats {
-    /// Creates zeroed statistics, with the monotonic and CPU clocks. [`configure`](Self::configure) must follow.
+    /// Creates zeroed statistics, with the monotonic and CPU clocks. Call [`configure`](Self::configure) before use.
     pub fn new(log_numbers: [Sequence; 3], clock: fn() -> u64, cpu_clock: fn() -> u64) -> Stats {
         Stats {
             counters: Counters::default(),
@@ -80,7 +80,7 @@ impl Stats {
             slot_costs: Vec::new(),
             hotkeys: None,
             census: Census::default(),
-            resets_store: false,
+            store_reset_pending: false,
         }
     }
 
@@ -109,18 +109,18 @@ impl Stats {
         self.commands.reset();
         self.errors.reset();
         self.slot_costs.clear();
-        self.resets_store = true;
+        self.store_reset_pending = true;
     }
 
     /// Applies a pending reset to this core's store.
     pub(crate) fn sync_store(&mut self, store: &mut Store) {
-        if std::mem::take(&mut self.resets_store) {
+        if std::mem::take(&mut self.store_reset_pending) {
             store.stats = StoreStats::default();
             store.forget_freed();
         }
     }
 
-    /// Returns whether to time quick commands individually, for profiling or a low slow log threshold.
+    /// Returns whether even fast commands must be timed individually: profiling is on, or the slow log threshold is below 1 ms.
     #[inline(always)]
     pub fn times_each_command(&self) -> bool {
         self.times_each_command
@@ -140,21 +140,22 @@ impl Stats {
         mono_ns.saturating_sub(std::mem::replace(&mut now.mono_ns, mono_ns))
     }
 
-    /// Returns the Unix time in milliseconds. Reads the wall clock only if `mono_ns` is in a later quarter millisecond
-    /// than `last`.
+    /// Returns the Unix time in milliseconds. Reuses the time in `last`, without reading the wall clock, if `mono_ns` and `last`
+    /// fall in the same interval of 2^18 ns (about 0.26 ms).
     #[inline(always)]
     pub fn unix_time_at(&self, mono_ns: u64, last: Now) -> u64 {
         if (mono_ns ^ last.mono_ns) >> 18 == 0 { last.unix_ms } else { last.unix_ms.max((self.wall_clock)() / 1000) }
     }
 
-    /// Counts `calls` of a command that took `each_ns`.
+    /// Records `calls` executions of a command, each of which took `each_ns`.
     #[inline(always)]
     pub fn count(&mut self, command: u16, calls: usize, each_ns: u64, failed: bool) {
         self.counters.commands += calls as u64;
         self.commands.called(command, calls as u64, each_ns, failed, self.settings.latency_tracking);
     }
 
-    /// Counts the commands that ran since the clock was last read. Returns the elapsed nanoseconds.
+    /// Records the commands in `all`, and divides the time since the last clock reading evenly among them. Returns that time in
+    /// nanoseconds.
     #[inline(always)]
     pub fn count_all<T>(&mut self, all: &[T], kind: impl Fn(&T) -> (Option<u16>, Outcome), now: &mut Now) -> u64 {
         let elapsed = self.lap(now);
@@ -173,7 +174,7 @@ impl Stats {
         self.errors.replied(error.to_string().as_bytes());
     }
 
-    /// Counts and encodes an error reply, which is the same in both protocols.
+    /// Counts and encodes an error reply, which is the same in RESP2 and RESP3.
     pub fn error_reply(&mut self, error: &Error) -> Vec<u8> {
         self.count_error(error);
         let mut reply = Vec::new();
@@ -181,7 +182,7 @@ impl Stats {
         reply
     }
 
-    /// Like `error_reply`, for a command that did not run.
+    /// Like `error_reply`, but also records a rejected call of `command`.
     pub fn rejection(&mut self, command: u16, error: &Error) -> Vec<u8> {
         self.commands.rejected(command);
         self.error_reply(error)
@@ -203,7 +204,8 @@ impl Stats {
         SlowLog::is_slow(microseconds, &self.settings) || threshold > 0 && microseconds / 1000 >= threshold
     }
 
-    /// Puts a slow command into the latency monitor and, unless its client is gone, the slow log.
+    /// Records a command in the latency monitor and the slow log, if it reaches their thresholds. Skips the slow log if the
+    /// client has disconnected.
     #[inline(never)]
     pub fn log_if_slow(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
         let event = if call.0.spec.is(flag::FAST) { "fast-command" } else { "command" };
@@ -213,7 +215,7 @@ impl Stats {
         }
     }
 
-    /// Logs a command with a large reply, unless its client is gone.
+    /// Logs a command with a large reply, unless its client has disconnected.
     #[inline]
     pub fn log_if_large(&mut self, client: Option<&Client>, call: CommandLine<'_>, bytes: usize, now: Now) {
         if bytes >= self.settings.large_replies.from && client.is_some() {
@@ -221,7 +223,7 @@ impl Stats {
         }
     }
 
-    /// Logs the requests that are large, unless their client is gone.
+    /// Logs the requests that are large, unless their client has disconnected.
     #[cold]
     pub fn log_large_requests(&mut self, client: Option<&Client>, requests: &[Request<'_>], now: Now) {
         for request in requests.iter().filter(|_| client.is_some()) {
@@ -232,15 +234,22 @@ impl Stats {
         }
     }
 
-    /// Adds a command to one of the logs, without its secrets.
+    /// Adds a command to one of the logs, with sensitive arguments redacted.
     #[cold]
     pub fn log(&mut self, kind: Kind, client: Option<&Client>, call: CommandLine<'_>, amount: u64, now: Now) {
         let (spec, args) = (call.0.spec, call.1);
         if !spec.is(flag::SKIP_SLOWLOG) {
             let peer = client.map(|it| (it.session.ends.addr.as_str(), it.session.name.as_slice())).unwrap_or_default();
-            let (shown, most, limits) =
+            let (shown, max_len, limits) =
                 (redacted(spec, args), kind.max_len(&self.settings), self.settings.server.log_entry);
-            self.logs[kind as usize].record(shown.as_deref().unwrap_or(args), amount, peer, now.unix_ms, most, limits);
+            self.logs[kind as usize].record(
+                shown.as_deref().unwrap_or(args),
+                amount,
+                peer,
+                now.unix_ms,
+                max_len,
+                limits,
+            );
         }
     }
 
@@ -253,12 +262,12 @@ impl Stats {
     }
 
     /// Records a keyed command's cost since `began_ns`, if profiling is on.
-    pub(crate) fn note_cost(&mut self, command: &Command, args: &[&[u8]], began_ns: u64, replied: usize) {
+    pub(crate) fn note_cost(&mut self, command: &Command, args: &[&[u8]], began_ns: u64, reply_bytes: usize) {
         // An empty reply means that the command has blocked. It is counted later, when it is served.
-        if !self.is_profiling || replied == 0 {
+        if !self.is_profiling || reply_bytes == 0 {
             return;
         }
-        let costs = [(self.clock)().saturating_sub(began_ns), request_bytes(args), replied as u64];
+        let costs = [(self.clock)().saturating_sub(began_ns), request_bytes(args), reply_bytes as u64];
         let keys = command.spec.keys_in(args);
         let Some(slot) = keys.first().map(|key| Slot::of_key(key)) else { return };
         if self.settings.slot_stats.contains(&true) {
@@ -270,12 +279,12 @@ impl Stats {
         }
     }
 
-    /// Returns the nanoseconds, request bytes and reply bytes per slot, or nothing if none were recorded.
+    /// Returns the nanoseconds, request bytes and reply bytes per slot, or an empty slice if none were recorded.
     pub fn slot_costs(&self) -> &[[u64; 3]] {
         &self.slot_costs
     }
 
-    /// Resets the costs of the slots that fail `keep`.
+    /// Resets the costs of the slots for which `keep` returns false.
     pub fn retain_slots(&mut self, keep: impl Fn(Slot) -> bool) {
         Slot::all().zip(&mut self.slot_costs).filter(|(slot, _)| !keep(*slot)).for_each(|(_, costs)| *costs = [0; 3]);
     }
@@ -291,7 +300,7 @@ impl Stats {
         self.hotkeys.as_ref().map(|tracker| tracker.summary())
     }
 
-    /// Handles HOTKEYS START, STOP and RESET. Returns whether there was anything to do.
+    /// Handles HOTKEYS START, STOP and RESET. Returns false for a STOP without an active session.
     pub(crate) fn order_hotkeys(&mut self, order: &Order, now: Now) -> Result<bool, Error> {
         self.refresh(now);
         let refuse = |text: &'static str| Err(Error::new(text));
@@ -308,7 +317,8 @@ impl Stats {
         Ok(true)
     }
 
-    /// Scans all clients: on demand for commands, and every tick for the metrics endpoint.
+    /// Recomputes the client statistics by scanning all clients. Called when a command needs them, and on every tick for the
+    /// metrics endpoint.
     pub fn take_census(&mut self, clients: &Clients) {
         self.census = Census::default();
         for client in clients.iter() {
@@ -323,7 +333,7 @@ impl Stats {
         }
     }
 
-    /// Returns the result of the last scan.
+    /// Returns the client statistics from the last `take_census`.
     pub fn census(&self) -> Census {
         self.census
     }

@@ -1,7 +1,7 @@
 //! Runs several planes on one thread, without sockets or clocks.
 //!
-//! A seed determines which core runs next and how many messages it takes. The mesh is the real one. As in the event loop,
-//! a core takes messages before client input, and a turn is never interrupted.
+//! A seed determines which core runs next and how many messages it receives. Messages pass through the real mesh. As in the event
+//! loop, a core handles messages before client input, and a turn is never interrupted.
 
 mod reassigning;
 
@@ -34,9 +34,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, LazyLock};
 
 /// The capacity of a queue between two cores. It is small so that tests exercise full queues.
-const QUEUE: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 
-/// The mesh's logical clock, which advances on every read.
+/// Reads the mesh's logical clock, which advances on every read.
 pub fn next_moment() -> u64 {
     thread_local!(static MOMENT: Cell<u64> = const { Cell::new(0) });
     MOMENT.with(|moment| moment.replace(moment.get() + 1))
@@ -57,7 +57,7 @@ pub struct Connection {
 pub struct Node {
     /// The cores.
     pub planes: Vec<Plane>,
-    /// The mesh endpoints of the data cores, followed by that of the bus core.
+    /// The mesh endpoints of the data cores, followed by the bus core's endpoint.
     endpoints: Vec<Endpoint<Message>>,
     /// Messages that did not fit in their queue, by sender.
     backlogs: Vec<VecDeque<(ThreadId, Message)>>,
@@ -65,7 +65,7 @@ pub struct Node {
     unread: Vec<(Connection, Vec<u8>, bool)>,
     /// Log batches that the test has not consumed yet.
     pub logs: VecDeque<Box<LogBatch>>,
-    /// Parts of snapshots.
+    /// The snapshot parts that the data cores have sent to the bus core.
     pub parts: Vec<SnapshotPart>,
     /// The output of each connection.
     replies: HashMap<Connection, Vec<u8>>,
@@ -73,7 +73,7 @@ pub struct Node {
     pub unanswered: Option<Vec<(usize, QueryId)>>,
     /// Whether the mock bus core completes the save after FLUSHALL. If false, the save stays pending.
     pub saves: bool,
-    /// The clients waiting for that save: core, client and reply number.
+    /// The clients waiting for the save after FLUSHALL: core, client and reply number.
     unsaved: Vec<(usize, ClientRef, u32)>,
     schedule: Xoshiro256PlusPlus,
     reassigning: Reassigning,
@@ -87,7 +87,7 @@ impl Node {
         Node::with_clock(cores, seed, settings, || 0)
     }
 
-    /// Like `new`, but each clock read advances time so far that scripts span many turns.
+    /// Like `new`, but each clock read advances the time by a quarter of a script's time slice, so that scripts span many turns.
     pub fn slow(cores: usize, seed: u64, settings: Settings) -> Node {
         thread_local!(static NOW: Cell<u64> = const { Cell::new(0) });
         Node::with_clock(cores, seed, settings, || {
@@ -119,7 +119,7 @@ impl Node {
             plane.now = Now { unix_ms: START, mono_ns: 0 };
             plane
         };
-        let mut mesh = Mesh::new(QUEUE, next_moment);
+        let mut mesh = Mesh::new(QUEUE_CAPACITY, next_moment);
         let mut endpoints = mesh.begin(1 + cores);
         endpoints.rotate_left(1);
         Node {
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Returns whether this exact command has a handler.
+    /// Returns whether `spec` itself has a handler, regardless of its subcommands.
     pub fn has(&self, spec: &Spec) -> bool {
         REGISTRY.runs(spec)
     }
@@ -173,12 +173,12 @@ impl Node {
         endpoint.flush(|_| {});
     }
 
-    /// Delivers up to `most` messages to a core. Returns the number delivered.
-    fn take_messages(&mut self, core: usize, most: usize) -> usize {
+    /// Delivers up to `limit` messages to a core. Returns the number delivered.
+    fn take_messages(&mut self, core: usize, limit: usize) -> usize {
         let started = next_moment();
         self.endpoints[core].look();
         let mut cut = None;
-        for taken in 0..most {
+        for taken in 0..limit {
             let Some((from, message)) = self.endpoints[core].take() else {
                 if self.planes[core].grant_when_drained(&mut self.endpoints[core], &mut cut, &self.bump) {
                     continue;
@@ -189,27 +189,27 @@ impl Node {
             self.planes[core].set_stamp(self.endpoints[core].stamp());
             self.planes[core].message(ThreadId::at(from), message, &self.bump);
         }
-        most
+        limit
     }
 
-    /// Queues client input for a later turn. If `leaves` is set, the client then disconnects.
-    pub fn post(&mut self, who: Connection, bytes: Vec<u8>, leaves: bool) {
-        self.unread.push((who, bytes, leaves));
+    /// Queues client input for a later turn. If `disconnects` is set, the client then disconnects.
+    pub fn post(&mut self, connection: Connection, bytes: Vec<u8>, disconnects: bool) {
+        self.unread.push((connection, bytes, disconnects));
     }
 
     /// Delivers a random part of the queued client input to a core. Returns whether any was delivered.
     fn read(&mut self, core: usize) -> bool {
         let mut has_read = false;
         let mut kept: Vec<(Connection, Vec<u8>, bool)> = Vec::new();
-        for (who, bytes, leaves) in std::mem::take(&mut self.unread) {
-            let is_behind = kept.iter().any(|(other, ..)| *other == who);
-            if who.core != core || is_behind || self.draw(3) == 0 {
-                kept.push((who, bytes, leaves));
+        for (connection, bytes, disconnects) in std::mem::take(&mut self.unread) {
+            let is_behind = kept.iter().any(|(other, ..)| *other == connection);
+            if connection.core != core || is_behind || self.draw(3) == 0 {
+                kept.push((connection, bytes, disconnects));
                 continue;
             }
-            self.deliver_input(who, &bytes);
-            if leaves {
-                self.hang_up(who);
+            self.deliver_input(connection, &bytes);
+            if disconnects {
+                self.hang_up(connection);
             }
             has_read = true;
         }
@@ -217,49 +217,49 @@ impl Node {
         has_read
     }
 
-    fn deliver_input(&mut self, who: Connection, bytes: &[u8]) {
-        let plane = &mut self.planes[who.core];
-        if plane.clients.get(who.client).is_some_and(|client| !client.session.closing) {
-            plane.received(who.client.index, bytes, &self.bump);
+    fn deliver_input(&mut self, connection: Connection, bytes: &[u8]) {
+        let plane = &mut self.planes[connection.core];
+        if plane.clients.get(connection.client).is_some_and(|client| !client.session.closing) {
+            plane.received(connection.client.index, bytes, &self.bump);
         }
     }
 
-    fn hang_up(&mut self, who: Connection) {
-        let plane = &mut self.planes[who.core];
-        if plane.clients.get(who.client).is_some() {
-            plane.clients[who.client.index].silence();
-            plane.input_ended(who.client.index);
+    fn hang_up(&mut self, connection: Connection) {
+        let plane = &mut self.planes[connection.core];
+        if plane.clients.get(connection.client).is_some() {
+            plane.clients[connection.client.index].silence();
+            plane.input_ended(connection.client.index);
         }
     }
 
     /// Kills the client, even if it is blocked.
-    pub fn disconnect(&mut self, who: Connection) {
-        if self.planes[who.core].clients.get(who.client).is_some() {
-            self.planes[who.core].close(who.client.index);
+    pub fn disconnect(&mut self, connection: Connection) {
+        if self.planes[connection.core].clients.get(connection.client).is_some() {
+            self.planes[connection.core].close(connection.client.index);
         }
-        self.end_turn(who.core);
+        self.end_turn(connection.core);
     }
 
     /// Simulates the client closing its socket: input ends and replies are discarded.
-    pub fn leave(&mut self, who: Connection) {
-        self.hang_up(who);
-        self.end_turn(who.core);
+    pub fn leave(&mut self, connection: Connection) {
+        self.hang_up(connection);
+        self.end_turn(connection.core);
     }
 
     /// Delivers input from a client, if it is still connected, and ends its core's turn.
-    pub fn send(&mut self, who: Connection, bytes: &[u8]) {
-        self.take_messages(who.core, usize::MAX);
-        self.deliver_input(who, bytes);
-        self.end_turn(who.core);
+    pub fn send(&mut self, connection: Connection, bytes: &[u8]) {
+        self.take_messages(connection.core, usize::MAX);
+        self.deliver_input(connection, bytes);
+        self.end_turn(connection.core);
     }
 
     /// Runs one turn on a random core. Returns whether the core did any work.
     pub fn turn(&mut self) -> bool {
         let core = self.draw(self.planes.len());
-        let most = self.draw(3 * self.planes.len() + 3);
-        let taken = self.take_messages(core, most);
+        let limit = self.draw(3 * self.planes.len() + 3);
+        let taken = self.take_messages(core, limit);
         let mut worked = taken > 0;
-        if taken < most {
+        if taken < limit {
             worked |= self.read(core);
         }
         if self.planes[core].has_end_of_turn_work() {
@@ -292,7 +292,7 @@ impl Node {
     pub fn settle(&mut self) {
         for _ in 0..1_000_000 {
             self.save();
-            let works = |plane: &Plane| {
+            let has_work = |plane: &Plane| {
                 // Closing a client at the end of a turn can queue messages for the next turn.
                 let has_outgoing = !plane.outbox.is_empty();
                 has_outgoing
@@ -303,7 +303,7 @@ impl Node {
             let in_flight = !self.unread.is_empty()
                 || self.backlogs.iter().any(|backlog| !backlog.is_empty())
                 || self.endpoints.iter_mut().any(Endpoint::has_messages);
-            if !in_flight && !self.planes.iter().any(works) {
+            if !in_flight && !self.planes.iter().any(has_work) {
                 return;
             }
             self.turn();
@@ -312,8 +312,8 @@ impl Node {
     }
 
     /// Takes the connection's output since the last call.
-    pub fn take_replies(&mut self, who: Connection) -> Vec<u8> {
-        std::mem::take(self.replies.get_mut(&who).expect("a connection of this node"))
+    pub fn take_replies(&mut self, connection: Connection) -> Vec<u8> {
+        std::mem::take(self.replies.get_mut(&connection).expect("a connection of this node"))
     }
 
     /// Advances the wall clock, and runs timeouts and periodic tasks.
@@ -335,10 +335,10 @@ impl Node {
     }
 
     /// Sends one command, runs until all cores are idle, and returns the reply.
-    pub fn call(&mut self, who: Connection, line: &str) -> String {
-        self.send(who, &encode(line));
+    pub fn call(&mut self, connection: Connection, line: &str) -> String {
+        self.send(connection, &encode(line));
         self.settle();
-        String::from_utf8_lossy(&self.take_replies(who)).into_owned()
+        String::from_utf8_lossy(&self.take_replies(connection)).into_owned()
     }
 
     /// Panics if an idle node still has locks, pending replies or work in flight.
@@ -378,7 +378,7 @@ impl Node {
         (self.schedule.next_u64() % bound as u64) as usize
     }
 
-    /// Ends a turn as the driver does: sends messages and replies, and closes finished clients.
+    /// Ends a turn as the real event loop does: sends messages and replies, and closes finished clients.
     fn end_turn(&mut self, core: usize) {
         let cores = self.planes.len();
         let plane = &mut self.planes[core];
@@ -412,15 +412,15 @@ impl Node {
         }
         self.say(core, to_cores);
         self.say(cores, answers);
-        steps.into_iter().for_each(|step| self.halt_answered(core, step));
+        steps.into_iter().for_each(|step| self.handle_halt_reply(core, step));
         let plane = &mut self.planes[core];
         plane.output.replies.close();
         let mut out = std::mem::take(&mut plane.output.replies);
         for segment in &out.segments {
             if let Some(client) = plane.clients.get_mut(segment.client) {
                 client.segment = NO_SEGMENT;
-                let who = Connection { core, client: segment.client };
-                let replies = self.replies.get_mut(&who).expect("a connection of this node");
+                let connection = Connection { core, client: segment.client };
+                let replies = self.replies.get_mut(&connection).expect("a connection of this node");
                 let parts = out.attachments.take_parts(segment.client, &out.bytes[segment.start..segment.end]);
                 parts.iter().for_each(|part| replies.extend_from_slice(part));
             }
@@ -463,11 +463,11 @@ pub fn encode(line: &str) -> Vec<u8> {
 }
 
 /// Encodes binary-safe arguments as a RESP command.
-pub fn encode_words(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words.iter().map(AsRef::as_ref) {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
+pub fn encode_words(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        bytes.extend_from_slice(arg);
         bytes.extend_from_slice(b"\r\n");
     }
     bytes

@@ -1,4 +1,5 @@
-//! Multi-core nodes give single-core results for any split of the input, run commands atomically, and leak no locks.
+//! Tests that a multi-core node replies like a single-core node however the input is split, runs commands atomically, and leaks
+//! no locks.
 
 use super::testing::{Connection, Node, count_replies, encode};
 use crate::contract::settings::{OutputLimit, Settings};
@@ -12,7 +13,7 @@ fn key() -> impl Strategy<Value = &'static str> + Clone {
     select(&KEYS[..])
 }
 
-/// A command whose reply does not depend on where and when it is executed.
+/// Generates a command whose reply does not depend on where or when it is executed.
 fn command() -> impl Strategy<Value = String> {
     let value = select(vec!["1", "22", "text", "-7", ""]);
     let two = (key(), key());
@@ -45,7 +46,7 @@ fn command() -> impl Strategy<Value = String> {
 }
 
 /// Encodes commands and splits the bytes at arbitrary offsets.
-fn pieces(commands: &[String], cuts: &[Index]) -> Vec<Vec<u8>> {
+fn chunks(commands: &[String], cuts: &[Index]) -> Vec<Vec<u8>> {
     let bytes: Vec<u8> = commands.iter().flat_map(|line| encode(line)).collect();
     let mut at: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     at.extend([0, bytes.len()]);
@@ -53,7 +54,7 @@ fn pieces(commands: &[String], cuts: &[Index]) -> Vec<Vec<u8>> {
     at.windows(2).map(|pair| bytes[pair[0]..pair[1]].to_vec()).collect()
 }
 
-/// Returns the reference replies: those of a single-core node that receives `commands` one at a time.
+/// Returns the expected replies, obtained by sending `commands` one at a time to a single-core node.
 fn one_by_one(commands: &[String]) -> String {
     let mut node = Node::new(1, 0, Settings::default());
     let client = node.connect(0);
@@ -85,8 +86,8 @@ proptest! {
         let mut node = Node::new(cores, seed, Settings::default());
         let at = node.draw(cores);
         let client = node.connect(at);
-        for piece in pieces(&commands, &cuts) {
-            node.send(client, &piece);
+        for chunk in chunks(&commands, &cuts) {
+            node.send(client, &chunk);
             for _ in 0..turns {
                 node.turn();
             }
@@ -122,7 +123,7 @@ proptest! {
     fn concurrent_clients_get_all_replies_and_leak_no_locks(
         scripts in prop::collection::vec(prop::collection::vec(command(), 1..25), 2..7),
         cuts in prop::collection::vec(any::<Index>(), 0..6),
-        deaths in prop::collection::vec(any::<bool>(), 7),
+        disconnects in prop::collection::vec(any::<bool>(), 7),
         cores in 1..4usize,
         seed in any::<u64>(),
     ) {
@@ -131,21 +132,21 @@ proptest! {
         for (number, script) in scripts.iter().enumerate() {
             let script: Vec<String> = script.iter().filter(|line| !line.starts_with("CLIENT REPLY")).cloned().collect();
             let client = node.connect(number % cores);
-            let mut script = pieces(&script, &cuts);
+            let mut script = chunks(&script, &cuts);
             script.reverse();
             waiting.push((client, script));
         }
         let clients: Vec<Connection> = waiting.iter().map(|(client, _)| *client).collect();
         while !waiting.is_empty() {
             let chosen = node.draw(waiting.len());
-            let (client, pieces) = &mut waiting[chosen];
+            let (client, chunks) = &mut waiting[chosen];
             let client = *client;
-            match pieces.pop() {
-                Some(piece) => node.send(client, &piece),
+            match chunks.pop() {
+                Some(chunk) => node.send(client, &chunk),
                 None => {
                     waiting.swap_remove(chosen);
-                    let number = clients.iter().position(|other| *other == client).expect("one of them");
-                    if deaths[number] {
+                    let number = clients.iter().position(|other| *other == client).expect("the client is in the list");
+                    if disconnects[number] {
                         node.disconnect(client);
                     }
                 }
@@ -155,9 +156,9 @@ proptest! {
         node.settle();
         node.assert_at_rest();
         for (number, client) in clients.into_iter().enumerate() {
-            let asked = scripts[number].iter().filter(|line| !line.starts_with("CLIENT REPLY")).count();
+            let sent = scripts[number].iter().filter(|line| !line.starts_with("CLIENT REPLY")).count();
             let got = count_replies(&node.take_replies(client));
-            prop_assert!(got == asked || deaths[number] && got < asked, "{got} replies to {asked} commands");
+            prop_assert!(got == sent || disconnects[number] && got < sent, "{got} replies to {sent} commands");
             node.disconnect(client);
         }
         node.settle();
@@ -167,7 +168,7 @@ proptest! {
     #[test]
     fn multi_core_commands_are_atomic(
         writers in prop::collection::vec(any::<bool>(), 1..40),
-        deaths in prop::collection::vec(any::<bool>(), 40),
+        disconnects in prop::collection::vec(any::<bool>(), 40),
         cores in 2..4usize,
         seed in any::<u64>(),
     ) {
@@ -182,7 +183,7 @@ proptest! {
                     .iter().flat_map(|line: &String| encode(line)).collect();
                 if number % 2 == 0 { node.send(client, &encode(&format!("MSET{pairs}"))) } else { node.send(client, &transaction) }
                 node.turn();
-                if deaths[number] {
+                if disconnects[number] {
                     node.disconnect(client);
                 }
             } else {
@@ -206,37 +207,37 @@ proptest! {
     fn an_increment_under_watch_is_never_lost(cores in 1..4usize, clients in 2..5usize, steps in 10..60usize, seed in any::<u64>()) {
         let mut node = Node::new(cores, seed, Settings::default());
         let clients: Vec<Connection> = (0..clients).map(|number| node.connect(number % cores)).collect();
-        let mut came = vec![String::new(); clients.len()];
-        let mut owed = vec![0; clients.len()];
+        let mut received = vec![String::new(); clients.len()];
+        let mut expected_replies = vec![0; clients.len()];
         let mut done = 0;
         for step in 0..steps + 20 {
             if step >= steps {
                 node.settle(); // Finish the transactions in flight without starting new ones.
             }
             let chosen = if step < steps { node.draw(clients.len()) } else { step % clients.len() };
-            let (client, came) = (clients[chosen], &mut came[chosen]);
-            came.push_str(&String::from_utf8_lossy(&node.take_replies(client)));
-            if count_replies(came.as_bytes()) < owed[chosen] {
+            let (client, received) = (clients[chosen], &mut received[chosen]);
+            received.push_str(&String::from_utf8_lossy(&node.take_replies(client)));
+            if count_replies(received.as_bytes()) < expected_replies[chosen] {
                 node.turn();
                 continue;
             }
-            match owed[chosen] {
+            match expected_replies[chosen] {
                 // WATCH and GET have replied. EXEC succeeds only if the value is still unchanged.
                 2 => {
-                    let value: u32 = came.split("\r\n").nth(2).and_then(|line| line.parse().ok()).unwrap_or(0);
+                    let value: u32 = received.split("\r\n").nth(2).and_then(|line| line.parse().ok()).unwrap_or(0);
                     let lines = ["MULTI".into(), format!("SET a {}", value + 1), format!("SET b {}", value + 1), "EXEC".into()];
                     node.send(client, &lines.iter().flat_map(|line: &String| encode(line)).collect::<Vec<u8>>());
-                    owed[chosen] = 6;
+                    expected_replies[chosen] = 6;
                 }
                 6 => {
-                    done += usize::from(came.ends_with("*2\r\n+OK\r\n+OK\r\n"));
-                    came.clear();
-                    owed[chosen] = 0;
+                    done += usize::from(received.ends_with("*2\r\n+OK\r\n+OK\r\n"));
+                    received.clear();
+                    expected_replies[chosen] = 0;
                 }
                 _ if step >= steps => {}
                 _ => {
                     node.send(client, &[encode("WATCH a b"), encode("GET a")].concat());
-                    owed[chosen] = 2;
+                    expected_replies[chosen] = 2;
                 }
             }
             node.turn();
@@ -251,14 +252,14 @@ proptest! {
 #[test]
 fn a_publish_reaches_subscribers_of_every_core_and_counts_them() {
     let mut node = Node::new(3, 7, Settings::default());
-    let listeners: Vec<Connection> = (0..6).map(|number| node.connect(number % 3)).collect();
-    for listener in &listeners {
-        node.call(*listener, "SUBSCRIBE news");
+    let subscribers: Vec<Connection> = (0..6).map(|number| node.connect(number % 3)).collect();
+    for subscriber in &subscribers {
+        node.call(*subscriber, "SUBSCRIBE news");
     }
-    let speaker = node.connect(1);
-    assert_eq!(node.call(speaker, "PUBLISH news hello"), ":6\r\n");
-    for listener in listeners {
-        assert_eq!(node.take_replies(listener), b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
+    let publisher = node.connect(1);
+    assert_eq!(node.call(publisher, "PUBLISH news hello"), ":6\r\n");
+    for subscriber in subscribers {
+        assert_eq!(node.take_replies(subscriber), b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
     }
 }
 
@@ -294,9 +295,9 @@ fn huge_random_count_stops_at_output_limit() {
         node.call(client, line);
     }
     for command in ["HRANDFIELD h", "SRANDMEMBER s", "ZRANDMEMBER z"] {
-        let begun = node.call(client, &format!("{command} -9223372036854775807"));
-        assert!(begun.starts_with("*9223372036854775807\r\n$1\r\na\r\n"), "{command}: {begun}");
-        assert!((100..200).contains(&begun.len()), "{command}: {}", begun.len());
+        let truncated = node.call(client, &format!("{command} -9223372036854775807"));
+        assert!(truncated.starts_with("*9223372036854775807\r\n$1\r\na\r\n"), "{command}: {truncated}");
+        assert!((100..200).contains(&truncated.len()), "{command}: {}", truncated.len());
     }
 }
 

@@ -1,4 +1,7 @@
 //! Chooses the blocked command to run next. The wait queues themselves are in the stores, and move with them.
+//!
+//! A *waiter* is a blocked command. A key is *ready* after a change that may unblock its waiters. A ready key is *parked* while
+//! the shards that its next waiter needs are being locked.
 
 use crate::base::ids::{CoreId, Db};
 use crate::data::command::spec::{Spec, flag};
@@ -16,7 +19,7 @@ pub struct ParkedKey {
 }
 
 impl ParkedKey {
-    /// Makes the key ready again, now that all shards are locked.
+    /// Makes the key ready again. Called once all shards are locked.
     pub fn unpark(&self, stores: &mut Stores, hasher: KeyHasher) {
         let key = hasher.key(&self.key);
         stores.of(key.slot).unpark(self.db, &key, self.position);
@@ -27,14 +30,14 @@ impl ParkedKey {
 #[derive(Default)]
 pub struct Wakeups {
     parked: Vec<ParkedKey>,
-    /// Counts commands that ran on several shards, to order their ready keys.
+    /// A sequence number for commands that run on several shards. It orders the ready keys of different stores.
     commands: u64,
-    /// The queue position that was next when the node last became a replica. Waiters with a lower position blocked before that.
+    /// Waiters with a queue position below this value blocked before the node last became a replica.
     demoted_at: u64,
 }
 
 impl Wakeups {
-    /// Records that the node became a replica when `place` was the next queue position.
+    /// Records that the node has become a replica. `place` is the queue position that the next waiter will get.
     pub fn mark_demotion(&mut self, place: u64) {
         self.demoted_at = place;
     }
@@ -44,7 +47,7 @@ impl Wakeups {
         waiter.place < self.demoted_at
     }
 
-    /// Orders the keys that the next command makes ready after those that are ready now.
+    /// Marks the start of a command. Keys that it makes ready will be served after the keys that are already ready.
     #[cold]
     pub fn begin_command(&mut self, stores: &mut Stores) {
         self.commands += 1;
@@ -74,7 +77,8 @@ impl Wakeups {
                 return None;
             }
             position.next = found + 1;
-            // A waiter missing from its first shard was cancelled, and the cancellation has not reached this queue yet.
+            // Skip a waiter that is missing from its first shard: it was cancelled, and the cancellation has not reached this
+            // queue yet.
             if stores.at(waiter.cores[0]).is_some_and(|store| store.has_waiter(&waiter.id)) {
                 return Some(waiter);
             }
@@ -117,7 +121,7 @@ pub fn enqueue(stores: &mut Stores, waiter: Waiter) {
     for core in &waiter.cores {
         stores
             .at(*core)
-            .expect("a command blocks where it ran")
+            .expect("a command holds its shards when it blocks")
             .add_waiter(&waiter, |key| owners.of(key.slot) == *core);
     }
 }
@@ -125,7 +129,7 @@ pub fn enqueue(stores: &mut Stores, waiter: Waiter) {
 /// Removes a command from the queues of its keys.
 pub fn dequeue(stores: &mut Stores, waiter: &Waiter) {
     for core in &waiter.cores {
-        stores.at(*core).expect("a waiter is woken with its shards").remove_waiter(&waiter.id);
+        stores.at(*core).expect("a waiter's shards are held when it is woken").remove_waiter(&waiter.id);
     }
 }
 
@@ -139,7 +143,7 @@ pub fn take_ready(stores: &mut Stores, held: &[CoreId]) -> Option<(Db, Box<[u8]>
     }
 }
 
-/// Returns whether a command writes a key in `stores` on which a multi-core command is blocked. It then needs all shards.
+/// Returns whether a command writes to a key in `stores` that has a multi-core waiter. If so, the write must lock all shards.
 pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &Spec, args: &[&[u8]]) -> bool {
     let is_awaited = |key: Key<'_>| match spec.name() {
         _ if !stores.holds(key.slot) => false,

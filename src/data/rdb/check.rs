@@ -29,7 +29,7 @@ impl Check {
         Ok(())
     }
 
-    /// Ends the input.
+    /// Checks that the stream is complete. Call it after the last `push`.
     ///
     /// # Errors
     /// If the stream is truncated.
@@ -43,9 +43,9 @@ mod tests {
     use super::super::tests::framed;
     use super::*;
 
-    fn check(bytes: &[u8], piece: usize) -> Result<(), Error> {
+    fn check(bytes: &[u8], chunk_size: usize) -> Result<(), Error> {
         let mut check = Check::new(Leniency::default());
-        bytes.chunks(piece).try_for_each(|piece| check.push(piece))?;
+        bytes.chunks(chunk_size).try_for_each(|chunk| check.push(chunk))?;
         check.finish()
     }
 
@@ -53,12 +53,12 @@ mod tests {
     fn detects_invalid_streams() {
         let bytes = framed(|_| {});
         let damaged = [&bytes[..12], b"!", &bytes[13..]].concat();
-        for piece in [1, 5, 9, 1000] {
-            assert_eq!(check(&bytes, piece), Ok(()));
-            assert!(matches!(check(&damaged, piece), Err(Error::Checksum { .. })));
-            assert_eq!(check(b"REDIS0099 and more", piece), Err(Error::Version(99)));
-            assert_eq!(check(b"<html><body>", piece), Err(Error::Signature));
-            assert_eq!(check(b"REDIS", piece), Err(Error::Truncated));
+        for chunk_size in [1, 5, 9, 1000] {
+            assert_eq!(check(&bytes, chunk_size), Ok(()));
+            assert!(matches!(check(&damaged, chunk_size), Err(Error::Checksum { .. })));
+            assert_eq!(check(b"REDIS0099 and more", chunk_size), Err(Error::Version(99)));
+            assert_eq!(check(b"<html><body>", chunk_size), Err(Error::Signature));
+            assert_eq!(check(b"REDIS", chunk_size), Err(Error::Truncated));
         }
         let unchecked = [&bytes[..bytes.len() - 8], &[0; 8]].concat();
         assert_eq!(check(&unchecked, 7), Ok(()));

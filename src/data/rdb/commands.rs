@@ -1,4 +1,4 @@
-//! Writes values as the commands that recreate them, for slot migrations and AOF rewrites. The commands are those of Redis.
+//! Writes values as the commands that recreate them, for slot migrations and AOF rewrites. Uses the same commands as Redis.
 
 use crate::base::ids::Db;
 use crate::data::codec::batch::{Batch, command};
@@ -9,7 +9,7 @@ pub fn select(out: &mut Vec<u8>, db: Db) {
     command(out, &[b"SELECT", itoa::Buffer::new().format(db.0).as_bytes()]);
 }
 
-/// Writes a key's expiry time, if it has one. It follows the value.
+/// Writes PEXPIREAT if the key has an expiry time. Call it after writing the value.
 pub fn put_expiry(out: &mut Vec<u8>, key: &[u8], time: Option<u64>) {
     if let Some(time) = time {
         command(out, &[b"PEXPIREAT", key, itoa::Buffer::new().format(time).as_bytes()]);

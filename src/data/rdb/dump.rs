@@ -11,7 +11,7 @@ use super::{Error, VERSION, kind, opcode, parser, write};
 use crate::data::types::EncodingConfig;
 use crate::data::types::value::{Object, Value};
 
-/// Bytes of the version and the checksum at the end.
+/// The size in bytes of a payload's footer: the version and the checksum.
 const FOOTER: usize = 10;
 
 /// Serializes a value as a DUMP payload.
@@ -28,7 +28,7 @@ pub fn dump(value: Value<'_>, style: Style) -> Vec<u8> {
     out
 }
 
-/// Returns the payload of a listpack or intset with this RDB type.
+/// Wraps an encoded listpack or intset of RDB type `kind` in a DUMP payload.
 pub(crate) fn dump_packed(kind: u8, bytes: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes.len() + 2 * FOOTER);
     out.push(kind);
@@ -38,7 +38,7 @@ pub(crate) fn dump_packed(kind: u8, bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Returns whether Redis and Valkey read a value in different formats.
+/// Returns whether a value must be serialized differently for Redis and for Valkey.
 pub fn depends_on_server(value: Value<'_>) -> bool {
     value.rdb_type(Style::default()).1 != Version::REDIS_7_0
 }
@@ -69,8 +69,8 @@ pub fn restore_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     Ok(sources)
 }
 
-/// Returns whether `payload` has a version that can be read and a valid checksum. A checksum of 0 means that none was
-/// computed: Redis 8 propagates imported slots that way. `trusted` accepts any checksum.
+/// Returns whether `payload` has a supported version and a valid checksum. A checksum of 0 means that none was computed, and is
+/// accepted because Redis 8 uses it when propagating imported slots. If `trusted` is set, the checksum is not verified.
 pub fn is_intact(payload: &[u8], trusted: bool) -> bool {
     let Some(&[low, high, ..]) = payload.last_chunk::<FOOTER>() else { return false };
     Version(u16::from_le_bytes([low, high])).is_known() && has_valid_checksum(payload, trusted)
@@ -83,14 +83,14 @@ pub fn has_valid_checksum(payload: &[u8], trusted: bool) -> bool {
     trusted || sum == 0 || sum == checksum(&payload[..rest.len() + 2])
 }
 
-/// Returns the version of an undamaged payload, if it is newer than the known ones.
+/// Returns the payload's version if it is newer than the supported versions and the checksum is valid.
 pub fn newer_version(payload: &[u8]) -> Option<u16> {
     let &[low, high, ..] = payload.last_chunk::<FOOTER>()?;
     let version = Version(u16::from_le_bytes([low, high]));
     (version.0 > 0 && !version.is_known() && has_valid_checksum(payload, false)).then_some(version.0)
 }
 
-/// Describes the type of a payload's value, if coreslot does not have it.
+/// Returns a description of the payload's value type, if coreslot does not support that type.
 pub fn unsupported_type(payload: &[u8]) -> Option<String> {
     let (body, &[low, high, ..]) = payload.split_last_chunk::<FOOTER>()?;
     let (byte, value) = body.split_first()?;

@@ -1,9 +1,12 @@
 //! Serializes a point-in-time copy of a large value incrementally, while its key keeps changing.
 //!
-//! The copy shares its segments with the live value (`data/types/segments.rs`). Creating it increments one reference count per
-//! branch of a hash, set or sorted set, and is nearly free for a list, stream or string. A write to a shared segment first copies
-//! it, which is at most a few hundred elements. Strings use an `Undo` instead. The value is traversed only once, and a step
-//! exceeds its budget by at most one piece.
+//! The copy shares its segments with the live value (`data/types/segments.rs`). Creating the copy increments one reference count
+//! per branch of a hash, set or sorted set, and is nearly free for a list, stream or string. Before a write changes a shared
+//! segment, it copies that segment, which holds at most a few hundred elements. A string is instead edited in place, and an
+//! `Undo` saves the overwritten bytes.
+//!
+//! The value is traversed only once. A collection is written in *pieces*, the units into which its type divides it (see
+//! `Pieces`). A step exceeds its budget by at most one piece.
 
 use super::encode::{put_length, put_string, work_of};
 use super::undo::Undo;
@@ -24,9 +27,9 @@ fn string_chunk() -> usize {
 /// A copy-on-write snapshot of a value, with the progress of its serialization.
 pub struct Frozen {
     content: Content,
-    /// The number of pieces written, or of bytes for a string.
+    /// The progress so far: pieces written for a collection, or bytes written for a string.
     written: usize,
-    begun: bool,
+    header_written: bool,
 }
 
 enum Content {
@@ -40,7 +43,7 @@ impl Frozen {
         if value.heap_bytes() <= Threshold::WrittenAtOnce.get() {
             return None;
         }
-        Some(Frozen { content: Content::Pieces(value.freeze()?), written: 0, begun: false })
+        Some(Frozen { content: Content::Pieces(value.freeze()?), written: 0, header_written: false })
     }
 
     /// Freezes a long string by sharing it. Returns `None` if it is small enough to write in one step.
@@ -50,11 +53,12 @@ impl Frozen {
 
     /// Freezes the content that a string had before the edits recorded in `undo`.
     pub(in crate::data) fn of_edited(bytes: &Arc<Vec<u8>>, undo: Undo) -> Frozen {
-        Frozen { content: Content::String(bytes.clone(), undo), written: 0, begun: false }
+        Frozen { content: Content::String(bytes.clone(), undo), written: 0, header_written: false }
     }
 
-    /// If this snapshot shares `string`, saves its `ranges` and drops the reference, so that they can be edited in place. It then
-    /// returns the size of the undo data, and the caller must call [`end_edit`](Self::end_edit).
+    /// Prepares for an in-place edit of `string`: saves the bytes in `ranges`, and drops this snapshot's reference to the string.
+    /// Returns the size of the undo data, and the caller must then call [`end_edit`](Self::end_edit). Returns `None` if this
+    /// snapshot does not share `string`, or if the undo data would grow too large.
     pub(in crate::data) fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> Option<usize> {
         let Content::String(bytes, undo) = &mut self.content else { return None };
         (Arc::ptr_eq(bytes, string) && undo.save(string, ranges)).then(|| {
@@ -70,16 +74,16 @@ impl Frozen {
     }
 
     /// Continues writing the value, without its type byte, until `budget` (see `work_of`) is spent or the value is complete.
-    /// Returns the work done and whether it is complete.
+    /// Returns the work done and whether the value is complete.
     pub fn write(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.header_written, true) {
             self.begin(out, style);
         }
         let mut work = 0;
         while work < budget {
             let before = out.len();
-            let (texts, more) = self.piece(out, budget - work, style);
-            work += texts.max(out.len() - before);
+            let (string_cost, more) = self.piece(out, budget - work, style);
+            work += string_cost.max(out.len() - before);
             if !more {
                 return (work, true);
             }
@@ -87,7 +91,8 @@ impl Frozen {
         (work, false)
     }
 
-    /// Writes about `budget` more bytes of whole commands that recreate the value at `key`. Returns whether it is complete.
+    /// Continues writing the commands that recreate the value at `key`, and stops at a command boundary after about `budget`
+    /// bytes. Returns whether the value is complete.
     pub fn write_commands(&mut self, out: &mut Vec<u8>, key: &[u8], budget: usize) -> bool {
         match &mut self.content {
             Content::String(bytes, undo) => {

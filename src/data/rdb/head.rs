@@ -14,7 +14,7 @@ pub struct Attributes {
     pub frequency: Option<u8>,
 }
 
-/// A record up to its value.
+/// The part of a record that precedes its value: the attributes, type and key.
 pub struct Head<'b> {
     pub attributes: Attributes,
     /// The size of the attributes in bytes.
@@ -25,7 +25,7 @@ pub struct Head<'b> {
 }
 
 impl<'b> Head<'b> {
-    /// Parses the start of `bytes`.
+    /// Parses the record at the start of `bytes`, up to its value. Returns `None` if the full parser is needed.
     #[inline(always)]
     pub fn parse(bytes: &'b [u8]) -> Option<Head<'b>> {
         let (mut input, mut attributes) = (Input::new(bytes), Attributes::default());
@@ -45,7 +45,7 @@ impl<'b> Head<'b> {
         None
     }
 
-    /// Returns the size of the record, if its value is one RDB string that is complete.
+    /// Returns the size of the record, if its value is a single RDB string and the input contains all of it.
     #[inline(always)]
     pub fn record_size(&self) -> Option<usize> {
         // Leave types above `SET_LISTPACK` to the full parser, because their meaning depends on the file's version.
@@ -55,7 +55,7 @@ impl<'b> Head<'b> {
         input.take(length as usize).ok().map(|_| input.position())
     }
 
-    /// Returns the type, the listpack or intset, and the record size of a small collection that Redis 7.0 can read.
+    /// If the value is a listpack or intset that Redis 7.0 can read, returns its RDB type, its bytes and the size of the record.
     pub fn packed(&mut self) -> Option<(u8, Cow<'b, [u8]>, usize)> {
         const EMPTY: usize = 8;
         let is_packed = matches!(self.kind, kind::HASH_LISTPACK | kind::ZSET_LISTPACK | kind::SET_INTSET);
@@ -63,7 +63,7 @@ impl<'b> Head<'b> {
         Some((self.kind, bytes, self.value.position()))
     }
 
-    /// Returns the value of a complete string key, and the size of the record.
+    /// If the value is a string and the input contains all of it, returns the string and the size of the record.
     #[inline(always)]
     pub fn string(&mut self) -> Option<(Cow<'b, [u8]>, usize)> {
         if self.kind == kind::STRING { Some((string(&mut self.value)?, self.value.position())) } else { None }

@@ -14,14 +14,14 @@ pub enum Item {
     Record(Record),
     /// A skipped key, with a description of its unsupported type.
     Skipped(Db, Vec<u8>, String),
-    /// The end of the stream. A reader returns it only after any checksum verification.
+    /// The end of the stream. If checksum verification is enabled, a reader returns this only after the checksum has passed.
     End,
 }
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
-    /// The database it is in.
+    /// The key's database.
     pub db: Db,
     /// The key.
     pub key: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct Record {
     pub value: Built,
     /// The expiry time, in Unix milliseconds.
     pub deadline: Option<u64>,
-    /// Seconds since its last use.
+    /// Seconds since the key was last accessed.
     pub idle: Option<u64>,
     /// The LFU counter.
     pub frequency: Option<u8>,

@@ -1,9 +1,9 @@
 //! Redis's serialization format (RDB), for files, full syncs, DUMP and MIGRATE. Writes the format of Redis 7.0 (version 10) by
-//! default, and reads those up to Redis 8.10 and Valkey 9.1 ([`version`]).
+//! default, and reads all versions up to Redis 8.10 and Valkey 9.1 ([`version`]).
 //!
 //! ```text
 //! "REDIS0010" | aux fields | functions | records | EOF | checksum (8 bytes)
-//! record:  [expiry time] [idle time or frequency] type | key | value       SELECTDB where the database changes
+//! record:  [expiry time] [idle time or frequency] type | key | value       preceded by SELECTDB if the database changes
 //! dump:    type | value | version (2 bytes) | checksum (8 bytes)           the payload of DUMP and RESTORE
 //! ```
 //!

@@ -21,11 +21,11 @@ const SAMPLES: [&[u8]; 6] = [
     include_bytes!("../../../tests/formats/valkey-9.1-to-older-types.rdb"),
 ];
 
-/// Parses `bytes` in chunks of `piece` bytes.
-fn read(mut reader: Reader, bytes: &[u8], piece: usize) -> Result<Vec<Item>, Error> {
+/// Parses `bytes` in chunks of `chunk_size` bytes.
+fn read(mut reader: Reader, bytes: &[u8], chunk_size: usize) -> Result<Vec<Item>, Error> {
     let mut items = Vec::new();
-    for piece in bytes.chunks(piece) {
-        reader.push(piece);
+    for chunk in bytes.chunks(chunk_size) {
+        reader.push(chunk);
         while let Some(item) = reader.item()? {
             items.push(item);
         }
@@ -42,9 +42,9 @@ fn reader(skips: bool) -> Reader {
 fn samples_parse_with_any_chunk_size() {
     for sample in SAMPLES {
         let whole = read(reader(true), sample, sample.len()).unwrap();
-        for piece in [1, 7, 1000] {
-            assert_eq!(read(reader(true), sample, piece), Ok(whole.clone()));
-            let seen = read(reader(true).looking(), sample, piece).unwrap();
+        for chunk_size in [1, 7, 1000] {
+            assert_eq!(read(reader(true), sample, chunk_size), Ok(whole.clone()));
+            let seen = read(reader(true).looking(), sample, chunk_size).unwrap();
             assert!(seen.iter().all(|item| !matches!(item, Item::Record(_))) && seen.last() == Some(&Item::End));
         }
     }
@@ -102,21 +102,21 @@ fn module_values_can_be_skipped() {
     let file = [b"REDIS0012", &value.concat()[..], b"\x00\x01a\x01b\xff\0\0\0\0\0\0\0\0"].concat();
     let items = read(reader(true), &file, 3).unwrap();
     assert!(matches!(&items[..], [Item::Skipped(Db(0), _, _), Item::Record(_), Item::End]), "{items:?}");
-    let Err(error) = read(reader(false), &file, 3) else { panic!("it was taken") };
+    let Err(error) = read(reader(false), &file, 3) else { panic!("the module value was accepted") };
     assert!(error.to_string().starts_with("Key 'k' in DB 0 is of the module type 'AAAAAAAAA'"), "{error}");
 }
 
 proptest! {
     #[test]
     fn corrupt_samples_do_not_panic(
-        which in 0..SAMPLES.len(), at in any::<prop::sample::Index>(), byte in any::<u8>(), piece in 1..5000_usize,
+        which in 0..SAMPLES.len(), at in any::<prop::sample::Index>(), byte in any::<u8>(), chunk_size in 1..5000_usize,
     ) {
         let mut bytes = SAMPLES[which].to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
         for skips in [false, true] {
-            _ = read(reader(skips), &bytes, piece);
-            _ = read(reader(skips).looking(), &bytes, piece);
+            _ = read(reader(skips), &bytes, chunk_size);
+            _ = read(reader(skips).looking(), &bytes, chunk_size);
         }
     }
 }

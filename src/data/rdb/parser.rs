@@ -1,4 +1,4 @@
-//! The grammar of an RDB file, as a state machine that keeps no input.
+//! The grammar of an RDB file, as a state machine that does not buffer its input.
 
 use super::checksum::Checksum;
 use super::input::{Fault, Input};
@@ -24,16 +24,16 @@ pub(in crate::data) struct Parser {
     hasher: KeyHasher,
     leniency: Leniency,
     /// Whether values are skipped instead of built.
-    looks: bool,
+    skips_values: bool,
     /// The file's checksum, or 0 if it has none.
     trailer: u64,
     version: Version,
     state: State,
     templates: Templates,
-    /// The slots of all import records so far.
+    /// The slots listed in the Valkey slot import records read so far.
     imports: Box<SlotSet>,
     db: Db,
-    /// The attributes of the next key.
+    /// The expiry time of the next key. The fields below also apply only to the next key.
     deadline: Option<u64>,
     idle: Option<u64>,
     frequency: Option<u8>,
@@ -45,7 +45,7 @@ enum State {
     Opcode,
     Value(Vec<u8>, Builder),
     /// Skipping data, with the item to return afterwards.
-    Passing(Passage, Option<Item>),
+    Skipping(Passage, Option<Item>),
     Checksum,
     Ended,
 }
@@ -69,7 +69,7 @@ impl Parser {
             limits,
             hasher,
             leniency: Leniency::default(),
-            looks: false,
+            skips_values: false,
             trailer: 0,
             version: Version(0),
             state: State::Header,
@@ -89,7 +89,7 @@ impl Parser {
 
     /// Makes the parser skip values instead of building them, so that it returns no records.
     pub fn looking(self) -> Parser {
-        Parser { looks: true, ..self }
+        Parser { skips_values: true, ..self }
     }
 
     /// Returns the selected database.
@@ -115,7 +115,7 @@ impl Parser {
         matches!(self.state, State::Ended)
     }
 
-    /// Compares the file's checksum, if it has one, with that of its bytes.
+    /// Compares the checksum stored in the file, if there is one, with the computed `checksum`.
     pub fn verify(&self, checksum: &Checksum) -> Result<(), Error> {
         let (expected, got) = (checksum.value(), self.trailer);
         if got == 0 || got == expected { Ok(()) } else { Err(Error::Checksum { expected, got }) }
@@ -137,14 +137,15 @@ impl Parser {
         })
     }
 
-    /// Parses one opcode or value. If the input is incomplete, leaves its position where parsing must resume.
+    /// Parses one opcode or value. If the input is incomplete, leaves `input` at the position where parsing must resume.
     pub fn step(&mut self, input: &mut Input<'_>) -> Result<Option<Item>, Fault> {
         let start = input.position();
         let result = match &mut self.state {
             State::Value(key, builder) => {
                 let encoding = EncodingConfig { limits: &self.limits, hasher: self.hasher };
                 let mut built = match builder.read(input, &self.templates, encoding) {
-                    // Only module values fail like this. Their decoders do not know the key, and stop at the start of a field.
+                    // Only module decoders return this error. They do not know the key, so it is supplied here. They stop at the
+                    // start of a field, so the rest of the value can be skipped as module data.
                     Err(Fault::Bad(Error::Unsupported { what, .. })) => {
                         let key = std::mem::take(key);
                         self.state = self.skip_key(key, what, Some(&[Part::Marked]))?;
@@ -155,9 +156,9 @@ impl Parser {
                 if let (Some(value), Built::Value(Object::Stream(stream))) = (self.supplement.take(), &mut built) {
                     supplement::apply(stream, &value)?;
                 }
-                return Ok(self.record(built).filter(|_| !self.looks));
+                return Ok(self.record(built).filter(|_| !self.skips_values));
             }
-            State::Passing(passage, item) => {
+            State::Skipping(passage, item) => {
                 passage.read(input)?;
                 let item = item.take();
                 self.state = State::Opcode;
@@ -190,11 +191,11 @@ impl Parser {
             opcode::FUNCTION => return Err(Error::Corrupt("Pre-release function format not supported.").into()),
             opcode::MODULE_AUX => {
                 let module = ModuleId(input.length()?).name();
-                self.pass_or(Error::Module(module), &[Part::Marked])?;
+                self.skip_or_fail(Error::Module(module), &[Part::Marked])?;
             }
             opcode::KEY_META if !self.version.is_valkey() => {
                 let error = Error::Corrupt("The RDB file contains key metadata of a module");
-                self.pass_or(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
+                self.skip_or_fail(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
             }
             opcode::SLOT_IMPORT if self.version.is_valkey() => return self.slot_import(input).map(Some),
             opcode::HASH_TEMPLATE if !self.version.is_valkey() => self.templates.define(input)?,
@@ -244,26 +245,26 @@ impl Parser {
     fn value(&mut self, kind: u8, key: Vec<u8>, input: &mut Input<'_>) -> Result<State, Fault> {
         match (unsupported(kind, input)?, shape::of(kind)) {
             (Some(what), parts) => Ok(self.skip_key(key, what, parts)?),
-            (None, Some(parts)) if self.looks => Ok(State::Passing(Passage::over(parts), None)),
+            (None, Some(parts)) if self.skips_values => Ok(State::Skipping(Passage::over(parts), None)),
             (None, _) => Ok(State::Value(key, Builder::new(kind)?)),
         }
     }
 
-    /// Returns the state that skips the remaining `parts` of an unsupported value, or an error if that is disabled.
+    /// Returns the state that skips the remaining `parts` of an unsupported value, or an error if it cannot be skipped.
     fn skip_key(&mut self, key: Vec<u8>, what: String, parts: Option<&'static [Part]>) -> Result<State, Error> {
         let Some(parts) = parts.filter(|_| self.leniency.skips) else {
             return Err(Error::Unsupported { db: self.db, key, what });
         };
         (self.deadline, self.idle, self.frequency) = (None, None, None);
-        Ok(State::Passing(Passage::over(parts), Some(Item::Skipped(self.db, key, what))))
+        Ok(State::Skipping(Passage::over(parts), Some(Item::Skipped(self.db, key, what))))
     }
 
     /// Skips an unsupported record if skipping is enabled, and otherwise returns `error`.
-    fn pass_or(&mut self, error: Error, parts: &'static [Part]) -> Result<(), Error> {
+    fn skip_or_fail(&mut self, error: Error, parts: &'static [Part]) -> Result<(), Error> {
         if !self.leniency.skips {
             return Err(error);
         }
-        self.state = State::Passing(Passage::over(parts), None);
+        self.state = State::Skipping(Passage::over(parts), None);
         Ok(())
     }
 
@@ -286,7 +287,7 @@ impl Parser {
     }
 }
 
-/// Describes the next value if its type `kind` is unsupported.
+/// Returns a description of the next value's type if that type is unsupported, and `None` otherwise.
 pub(super) fn unsupported(kind: u8, input: &mut Input<'_>) -> Result<Option<String>, Fault> {
     let start = input.position();
     Ok(match kind {

@@ -1,4 +1,4 @@
-//! Divides an RDB stream by slot into standard RDB files. Records are copied as they are, including those of modules.
+//! Divides an RDB stream by slot into standard RDB files. Records are copied unchanged, including module records.
 
 use super::Error;
 use super::checksum::Checksum;
@@ -15,7 +15,7 @@ pub struct Partition {
     /// For each slot, the index of the output file (*part*) that gets its keys, or `None` if they are dropped.
     part_of: Vec<Option<usize>>,
     unparsed: Vec<u8>,
-    /// The length of `unparsed` that the next step needs.
+    /// The number of bytes that `unparsed` must hold before parsing can continue.
     wanted: usize,
     scope: Scope,
     /// The encoded attributes of the next key, buffered until its slot is known.
@@ -41,7 +41,7 @@ impl Partition {
         }
     }
 
-    /// Returns the next bytes of each part. Input after the end of the stream is ignored.
+    /// Parses more input, and returns the bytes to append to each output file. Input after the end of the stream is ignored.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
         let (mut parts, mut unparsed) = (vec![Vec::new(); self.checksums.len()], std::mem::take(&mut self.unparsed));
         unparsed.extend_from_slice(if self.parser.is_ended() { &[] } else { bytes });

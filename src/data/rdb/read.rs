@@ -14,13 +14,13 @@ use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
 
 /// The number of consumed bytes above which the buffer is compacted.
-const KEPT: usize = 64 * 1024;
+const COMPACTION_THRESHOLD: usize = 64 * 1024;
 
 /// An RDB parser with an input buffer and checksum verification.
 pub struct Reader {
     parser: Parser,
     buffer: Vec<u8>,
-    /// How much of the buffer was read.
+    /// The number of bytes of `buffer` that have been parsed.
     read: usize,
     /// The buffer length needed for parsing to continue.
     wanted: usize,
@@ -58,7 +58,7 @@ impl Reader {
 
     /// Appends input.
     pub fn push(&mut self, bytes: &[u8]) {
-        if self.read == self.buffer.len() || self.read > KEPT {
+        if self.read == self.buffer.len() || self.read > COMPACTION_THRESHOLD {
             self.buffer.drain(..self.read);
             self.wanted = self.wanted.saturating_sub(self.read);
             self.read = 0;
@@ -74,11 +74,12 @@ impl Reader {
         (self.buffer, self.wanted, self.read) = (bytes, self.wanted.saturating_sub(self.read), 0);
     }
 
-    /// Calls `visit` with the database, key, value and expiry time of each ordinary string key that comes next, without
-    /// allocating. If `trusts` is set, also visits packed collections without decoding them, and passes their RDB type.
+    /// Reads consecutive string keys on the fast path, without building values, and stops at any other record. Calls `visit` with
+    /// the database, key, value and expiry time of each. If `is_trusted` is set, also visits listpacks and intsets without
+    /// decoding them, and passes their RDB type as the last argument.
     pub(crate) fn flat_records<E>(
         &mut self,
-        trusts: bool,
+        is_trusted: bool,
         mut visit: impl FnMut(Db, &[u8], &[u8], Option<u64>, Option<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
         let start = self.read;
@@ -86,7 +87,7 @@ impl Reader {
             && !self.parser.has_attributes()
             && let Some(mut head) = Head::parse(&self.buffer[self.read..])
         {
-            let (kind, value, size) = match (head.string(), trusts.then(|| head.packed()).flatten()) {
+            let (kind, value, size) = match (head.string(), is_trusted.then(|| head.packed()).flatten()) {
                 (Some((value, size)), _) => (None, value, size),
                 (_, Some((kind, value, size))) => (Some(kind), value, size),
                 _ => break,
@@ -99,7 +100,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the next item, or `None` if more input is needed. Do not call it after an error or the end.
+    /// Returns the next item, or `None` if more input is needed. Do not call it after an error or `Item::End`.
     pub fn item(&mut self) -> Result<Option<Item>, Error> {
         loop {
             if self.buffer.len() < self.wanted || self.is_ended() {
@@ -130,12 +131,12 @@ impl Reader {
         }
     }
 
-    /// Bytes read so far.
+    /// Returns the number of bytes parsed so far.
     pub fn position(&self) -> u64 {
         self.total
     }
 
-    /// Returns whether the end was read.
+    /// Returns whether the end of the stream has been reached.
     pub fn is_ended(&self) -> bool {
         self.parser.is_ended()
     }

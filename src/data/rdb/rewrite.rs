@@ -1,4 +1,4 @@
-//! Converts an RDB stream to commands: the base of an AOF without `aof-use-rdb-preamble`.
+//! Converts an RDB stream to commands. This produces the base file of an AOF when `aof-use-rdb-preamble` is off.
 
 use super::Error;
 use super::commands;
@@ -70,8 +70,8 @@ mod tests {
         let (mut rewriter, mut out) = (Rewriter::new(hasher), Vec::new());
         snapshot.chunks(3).for_each(|bytes| rewriter.push(bytes.to_vec(), &mut out).unwrap());
         let text = String::from_utf8(out).unwrap();
-        let words = text.split("\r\n").filter(|word| !word.starts_with('$'));
-        words.collect::<Vec<_>>().join(" ")
+        let tokens = text.split("\r\n").filter(|token| !token.starts_with('$'));
+        tokens.collect::<Vec<_>>().join(" ")
     }
 
     #[test]

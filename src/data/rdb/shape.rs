@@ -1,6 +1,6 @@
 //! The layout of each RDB type, for skipping a value without building it.
 //!
-//! A [`Passage`] buffers nothing. It resumes where the input ended, even inside a string.
+//! A [`Passage`] skips one value without buffering it. If the input runs out, even inside a string, skipping resumes there.
 
 use super::input::{Fault, Input};
 use super::{Error, kind};
@@ -28,20 +28,21 @@ pub enum Part {
 
 use Part::{Array, Bytes, Each, Element, Float, Lengths, Marked, Text};
 
-/// A raw stream ID, and a timestamp.
+/// A raw stream ID.
 const ID: Part = Bytes(16);
+/// A timestamp.
 const TIME: Part = Bytes(8);
 
 /// The nodes of a stream.
 const NODES: Part = Each(&[Text, Text]);
 /// A group's pending entries: ID, delivery time and delivery count.
-const GIVEN: Part = Each(&[ID, TIME, Lengths(1)]);
+const PENDING: Part = Each(&[ID, TIME, Lengths(1)]);
 /// Consumers: name, seen time, active time (since Redis 7.2) and pending IDs.
 const CONSUMERS: Part = Each(&[Text, TIME, Each(&[ID])]);
 const CONSUMERS_3: Part = Each(&[Text, TIME, TIME, Each(&[ID])]);
-const GROUPS_3: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3]);
-/// Redis 8.8 adds the entries released by XNACK.
-const GROUPS_5: Part = Each(&[Text, Lengths(3), GIVEN, CONSUMERS_3, Each(&[ID])]);
+const GROUPS_3: Part = Each(&[Text, Lengths(3), PENDING, CONSUMERS_3]);
+/// Consumer groups in the format of Redis 8.8, which adds the IDs of the entries released by XNACK.
+const GROUPS_5: Part = Each(&[Text, Lengths(3), PENDING, CONSUMERS_3, Each(&[ID])]);
 /// The recent idempotent IDs of each producer, which Redis 8.6 uses to detect duplicates.
 const PRODUCERS: Part = Each(&[Text, Each(&[Text, Lengths(2)])]);
 
@@ -63,8 +64,8 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
         kind::HASH_EXPIRING => &[TIME, Each(&[Lengths(1), Text, Text])],
         kind::HASH_LISTPACK_EXPIRING => &[TIME, Text],
         kind::VALKEY_HASH_2 => &[Each(&[Text, Text, TIME])],
-        kind::STREAM => &[NODES, Lengths(3), Each(&[Text, Lengths(2), GIVEN, CONSUMERS])],
-        kind::STREAM_2 => &[NODES, Lengths(8), Each(&[Text, Lengths(3), GIVEN, CONSUMERS])],
+        kind::STREAM => &[NODES, Lengths(3), Each(&[Text, Lengths(2), PENDING, CONSUMERS])],
+        kind::STREAM_2 => &[NODES, Lengths(8), Each(&[Text, Lengths(3), PENDING, CONSUMERS])],
         kind::STREAM_3 => &[NODES, Lengths(8), GROUPS_3],
         kind::STREAM_4 => &[NODES, Lengths(8), GROUPS_3, Lengths(2), PRODUCERS, Lengths(2)],
         kind::STREAM_5 => &[NODES, Lengths(8), GROUPS_5, Lengths(2), PRODUCERS, Lengths(2)],
@@ -75,16 +76,16 @@ pub fn of(kind: u8) -> Option<&'static [Part]> {
 }
 
 /// A sequence of parts that is being skipped.
-struct Row {
+struct Frame {
     parts: &'static [Part],
     next: usize,
     /// The remaining repetitions, including the current one.
-    left: u64,
+    remaining: u64,
 }
 
 /// The progress of skipping a value.
 pub struct Passage {
-    rows: Vec<Row>,
+    stack: Vec<Frame>,
     /// The bytes to skip before the next part.
     bytes: u64,
 }
@@ -92,7 +93,7 @@ pub struct Passage {
 impl Passage {
     /// Starts skipping a value with this layout.
     pub fn over(parts: &'static [Part]) -> Passage {
-        Passage { rows: vec![Row { parts, next: 0, left: 1 }], bytes: 0 }
+        Passage { stack: vec![Frame { parts, next: 0, remaining: 1 }], bytes: 0 }
     }
 
     /// Continues skipping. Progress is kept if the input is incomplete.
@@ -102,20 +103,20 @@ impl Passage {
             if self.bytes > 0 {
                 return Err(Fault::Short(input.position() + 1));
             }
-            let Some(row) = self.rows.last_mut() else { return Ok(()) };
-            let Some(part) = row.parts.get(row.next) else {
-                (row.next, row.left) = (0, row.left - 1);
-                if row.left == 0 {
-                    self.rows.pop();
+            let Some(frame) = self.stack.last_mut() else { return Ok(()) };
+            let Some(part) = frame.parts.get(frame.next) else {
+                (frame.next, frame.remaining) = (0, frame.remaining - 1);
+                if frame.remaining == 0 {
+                    self.stack.pop();
                 }
                 continue;
             };
-            row.next += 1;
+            frame.next += 1;
             let start = input.position();
             if let Err(fault) = self.part(*part, input) {
                 input.rewind(start);
-                if let Some(row) = self.rows.last_mut() {
-                    row.next -= 1;
+                if let Some(frame) = self.stack.last_mut() {
+                    frame.next -= 1;
                 }
                 return Err(fault);
             }
@@ -130,17 +131,21 @@ impl Passage {
             // 253 to 255 denote NaN and the infinities, and no text follows.
             Float => self.bytes = Some(input.byte()?).filter(|length| *length < 253).unwrap_or(0).into(),
             Each(parts) => {
-                let left = input.length()?;
-                if left > 0 {
-                    self.rows.push(Row { parts, next: 0, left });
+                let remaining = input.length()?;
+                if remaining > 0 {
+                    self.stack.push(Frame { parts, next: 0, remaining });
                 }
             }
             Array => {
-                let left = input.length()?;
+                let remaining = input.length()?;
                 if input.length()? != 0 {
                     input.length()?;
                 }
-                self.rows.extend((left > 0).then_some(Row { parts: &[Lengths(1), Element], next: 0, left }));
+                self.stack.extend((remaining > 0).then_some(Frame {
+                    parts: &[Lengths(1), Element],
+                    next: 0,
+                    remaining,
+                }));
             }
             Element => match input.length()? {
                 0 | 3 => self.bytes = input.text_length()?,
@@ -154,16 +159,16 @@ impl Passage {
                     3 => &[Bytes(4), Marked],
                     4 => &[Bytes(8), Marked],
                     5 if matches!(input.clone().length(), Err(Fault::Bad(_))) => &[Text, Marked],
-                    // The uncompressed bitmap of a Bloom filter may exceed the maximum length of a string.
+                    // Bypass the length limit of `Text`, because the uncompressed bitmap of a Bloom filter may exceed it.
                     5 => {
                         self.bytes = input.length()?;
                         &[Marked]
                     }
                     _ => return Err(Error::Corrupt("a module value has an unknown tag").into()),
                 };
-                // Replace the finished row, so that the stack does not grow with each tag.
-                self.rows.pop_if(|row| row.next == row.parts.len() && row.left == 1);
-                self.rows.push(Row { parts, next: 0, left: 1 });
+                // Replace the finished frame, so that the stack does not grow with each tag.
+                self.stack.pop_if(|frame| frame.next == frame.parts.len() && frame.remaining == 1);
+                self.stack.push(Frame { parts, next: 0, remaining: 1 });
             }
         }
         Ok(())

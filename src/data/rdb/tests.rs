@@ -42,12 +42,12 @@ fn encoding() -> EncodingConfig<'static> {
     EncodingConfig { limits: &LIMITS, hasher: KeyHasher::new(1) }
 }
 
-/// Parses `bytes` in chunks of `piece` bytes.
-fn read(bytes: &[u8], piece: usize) -> (Vec<Item>, Option<Error>) {
+/// Parses `bytes` in chunks of `chunk_size` bytes.
+fn read(bytes: &[u8], chunk_size: usize) -> (Vec<Item>, Option<Error>) {
     let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(1), true);
     let mut items = Vec::new();
-    for piece in bytes.chunks(piece) {
-        reader.push(piece);
+    for chunk in bytes.chunks(chunk_size) {
+        reader.push(chunk);
         loop {
             match reader.item() {
                 Ok(Some(item)) => items.push(item),
@@ -88,8 +88,8 @@ fn round_trips_with_any_chunk_size() {
     assert_eq!((&items[3], &items[5]), (&Item::Record(first), &Item::End));
     let Item::Record(second) = &items[4] else { panic!("{:?}", items[4]) };
     assert_eq!((second.deadline, &second.value), (None, &Built::Value(Object::string(b"value".repeat(3000)))));
-    for piece in [1, 2, 7, 100] {
-        assert_eq!(read(&bytes, piece).0, items);
+    for chunk_size in [1, 2, 7, 100] {
+        assert_eq!(read(&bytes, chunk_size).0, items);
     }
 }
 
@@ -132,8 +132,8 @@ fn keys_are_loaded_into_the_stores_of_the_cores_that_own_them() {
     let load = |plan: &Plan, bytes: &[u8]| {
         let mut loader = Loader::new(plan.clone(), &settings);
         let mut ended = false;
-        for piece in bytes.chunks(100) {
-            ended = loader.push(piece)?;
+        for chunk in bytes.chunks(100) {
+            ended = loader.push(chunk)?;
         }
         assert_eq!((ended, loader.position()), (true, bytes.len() as u64));
         loader.finish()
@@ -170,7 +170,7 @@ fn dump_payloads_match_redis() {
     }
 }
 
-/// A collection of each kind with these elements.
+/// Builds a collection of each type from `elements`.
 fn collections(elements: &[Vec<u8>]) -> Vec<Object> {
     let (mut list, mut set, mut zset, mut hash) = (List::default(), Set::new(), Zset::default(), Hash::new());
     for (number, element) in elements.iter().enumerate() {
@@ -187,7 +187,7 @@ fn collections(elements: &[Vec<u8>]) -> Vec<Object> {
     vec![Object::List(list), Object::Set(set), Object::Zset(zset), Object::Hash(hash), Object::Hash(expiring)]
 }
 
-/// `elements` as a ziplist of strings.
+/// Encodes `elements` as a ziplist of strings.
 fn ziplist(elements: &[&[u8]]) -> Vec<u8> {
     let (mut bytes, mut last) = (vec![0; 10], 10);
     for (number, element) in elements.iter().enumerate() {
@@ -276,7 +276,7 @@ proptest! {
     #[test]
     fn round_trip_preserves_encodings(
         elements in prop::collection::vec(prop_oneof!["[0-9]{1,4}", ".{0,12}", "[ab]{0,90}"], 1..300),
-        compressed in any::<bool>(), for_valkey in any::<bool>(), piece in 1..3000_usize,
+        compressed in any::<bool>(), for_valkey in any::<bool>(), chunk_size in 1..3000_usize,
     ) {
         let elements: Vec<_> = elements.into_iter().map(String::into_bytes).collect();
         let style = Style { compressed, for_valkey, ..Style::default() };
@@ -292,7 +292,7 @@ proptest! {
             let value = object.value();
             write::record(out, &write::Record { key: b"k", value, deadline: None, idle: 0, frequency: 0 }, style);
         });
-        let (items, error) = read(&stream, piece);
+        let (items, error) = read(&stream, chunk_size);
         prop_assert_eq!((items.len(), error), (objects.len() + 2, None));
         for (item, object) in items[1..].iter().zip(objects) {
             let Item::Record(record) = item else { panic!("{item:?}") };
@@ -302,19 +302,19 @@ proptest! {
 
     #[test]
     fn chunking_does_not_affect_parsing(
-        start in any::<bool>(), bytes in prop::collection::vec(any::<u8>(), 0..300), piece in 1..20_usize,
+        start in any::<bool>(), bytes in prop::collection::vec(any::<u8>(), 0..300), chunk_size in 1..20_usize,
     ) {
         let mut stream = if start { b"REDIS0010".to_vec() } else { Vec::new() };
         stream.extend(bytes);
-        prop_assert_eq!(read(&stream, piece), read(&stream, stream.len().max(1)));
+        prop_assert_eq!(read(&stream, chunk_size), read(&stream, stream.len().max(1)));
     }
 
     #[test]
-    fn corrupt_stream_does_not_panic(at in any::<prop::sample::Index>(), bit in 0..8_u8, piece in 1..500_usize) {
+    fn corrupt_stream_does_not_panic(at in any::<prop::sample::Index>(), bit in 0..8_u8, chunk_size in 1..500_usize) {
         let mut bytes = sample(Usage::Idle);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        read(&bytes, piece);
+        read(&bytes, chunk_size);
     }
 
     #[test]

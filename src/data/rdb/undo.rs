@@ -1,11 +1,11 @@
-//! The former content of a string that is being edited in place, as the blocks that were overwritten.
+//! Preserves the original content of a string that is edited in place, by saving each block before it is overwritten.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 const BLOCK: usize = 64;
 
-/// Restores a string that has since been overwritten in part, or extended.
+/// The data needed to reconstruct a string after it has been partly overwritten or extended.
 pub struct Undo {
     length: usize,
     blocks: BTreeMap<usize, [u8; BLOCK]>,
@@ -16,7 +16,7 @@ impl Undo {
         Undo { length: string.len(), blocks: BTreeMap::new() }
     }
 
-    /// Returns the former length.
+    /// Returns the original length.
     pub fn length(&self) -> usize {
         self.length
     }
@@ -40,7 +40,7 @@ impl Undo {
         true
     }
 
-    /// Appends the former content of a `range` of `string` to `out`.
+    /// Appends the original content of a `range` of `string` to `out`.
     pub fn restore(&self, string: &[u8], range: Range<usize>, out: &mut Vec<u8>) {
         let mut at = range.start;
         for (&start, block) in self.blocks.range(range.start / BLOCK * BLOCK..range.end) {

@@ -19,7 +19,7 @@ pub struct Record<'r> {
     pub value: Value<'r>,
     /// The expiry time, in Unix milliseconds.
     pub deadline: Option<u64>,
-    /// Seconds since its last use. Written only with `Usage::Idle`.
+    /// Seconds since the key was last accessed. Written only with `Usage::Idle`.
     pub idle: u64,
     /// The LFU counter. Written only with `Usage::Frequency`.
     pub frequency: u8,
@@ -94,7 +94,7 @@ pub fn record_head(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
     put_string(out, record.key, style.compressed);
 }
 
-/// Writes the EOF opcode. The caller must append the little-endian checksum of all bytes, including this one.
+/// Writes the EOF opcode. The caller must append the little-endian checksum of all bytes, including this opcode.
 pub fn end(out: &mut Vec<u8>) {
     out.push(opcode::END);
 }

@@ -3,8 +3,8 @@
 //! Routing reads only immutable snapshots, so it never waits. A table with one byte per slot handles the common case, and marks
 //! the slots that need the slow path.
 //!
-//! For an open (migrating or importing) slot, the outcome depends on which keys exist. The core that holds them checks that
-//! immediately before executing the command ([`SlotService`]).
+//! For an open (migrating or importing) slot, the outcome depends on which of the command's keys exist. The core that holds the
+//! slot looks them up immediately before executing the command ([`SlotService`]).
 
 use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;
@@ -31,9 +31,9 @@ pub enum Route {
     Local(SlotService),
     /// Forward the command to the given core.
     Hop(CoreId),
-    /// Execute it here after locking the shards of these cores, which are in ascending order.
+    /// Execute the command on this core after locking the shards of these cores, which are in ascending order.
     MultiCore(Vec<CoreId>),
-    /// Reject it with this error or redirect.
+    /// Reject the command with this error or redirect.
     Rejected(Error),
 }
 
@@ -53,7 +53,7 @@ pub enum SlotService {
     Importing,
 }
 
-/// The properties of a command and its client that matter for slots that are not served unconditionally.
+/// The properties of a command and its client that determine whether a slot is served or redirected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotAccess {
     /// The command writes.
@@ -66,7 +66,7 @@ pub struct SlotAccess {
     pub channels: bool,
     /// Whether the command moves keys between nodes.
     pub migrates: bool,
-    /// Selects the address in a redirect.
+    /// The client's transport, which determines the address given in a redirect.
     pub transport: Transport,
     /// CLIENT NO-TOUCH is on, so the command does not update the LRU or LFU state of keys.
     pub no_touch: bool,
@@ -74,7 +74,7 @@ pub struct SlotAccess {
 
 /// The routing table, indexed by slot.
 pub struct Routes {
-    /// The serving core, or [`ELSEWHERE`].
+    /// For each slot, the core that serves it, or [`ELSEWHERE`].
     serving: Box<[u8; SLOTS]>,
     owners: OwnerMap,
     cluster: bool,
@@ -105,7 +105,8 @@ impl Routes {
         self.reads_when_down = settings.cluster_allow_reads_when_down;
         self.channels_when_down = settings.cluster_allow_pubsubshard_when_down;
         let (serves_all, is_up, me) = (!self.cluster, topology.cluster_ok(), topology.me);
-        // Branch-free so that it vectorizes: resharding runs this several times for each slot.
+        // This loop is branch-free so that it vectorizes. Resharding rebuilds the table several times for each slot that it
+        // moves.
         for ((serving, node), core) in self.serving.iter_mut().zip(topology.owners.iter()).zip(self.owners.all()) {
             *serving = if serves_all | (*node == me) & is_up { core.0 } else { ELSEWHERE };
         }
@@ -201,7 +202,7 @@ impl Routes {
         }
     }
 
-    /// The cores whose stores a keyed command needs.
+    /// Returns the cores whose stores a keyed command needs.
     pub fn cores_of(&self, spec: &Spec, args: &[&[u8]]) -> BTreeSet<CoreId> {
         if !self.cluster && spec.reaches_any_key(args) {
             return self.owners.cores().collect();
@@ -225,8 +226,8 @@ impl Routes {
         self.one_slot(&keys, slot_access, topology)
     }
 
-    /// Returns how `keys` are served, if they are in one slot. As in Redis, an unassigned first slot is reported before
-    /// CROSSSLOT.
+    /// Checks that `keys` are in one slot, and returns how this node serves that slot. As in Redis, if the first key's slot is
+    /// unassigned, that error takes precedence over CROSSSLOT.
     pub fn one_slot(&self, keys: &[&[u8]], slot_access: SlotAccess, topology: &Topology) -> Result<SlotService, Error> {
         let Some((first, rest)) = keys.split_first().filter(|_| self.cluster) else { return Ok(SlotService::Full) };
         let slot = Slot::of_key(first);
@@ -300,7 +301,7 @@ impl Routes {
         self.service(slot, SlotAccess { asking: true, ..slot_access }, topology).map(drop)
     }
 
-    /// Returns whether shard channels of `slot` belong to this node's shard.
+    /// Returns whether this node serves the shard channels of `slot`, as the slot's primary or as a replica.
     pub fn has_channels(&self, slot: Slot, topology: &Topology) -> bool {
         !self.cluster || topology.is_mine(slot) || topology.is_my_primarys(slot)
     }

@@ -40,7 +40,8 @@ fn node(letter: u8, port: u16) -> NodeView {
     }
 }
 
-/// This node owns slots 0 to 9 and is migrating slot 1. Another owns 10 to 19, of which this node is importing slot 11.
+/// Returns a topology in which this node owns slots 0 to 9, and another node owns 10 to 19. This node is migrating slot 1 and
+/// importing slot 11.
 fn topology() -> Topology {
     let mut owners = Box::new([NO_NODE; SLOTS]);
     owners[..10].fill(0);

@@ -1,7 +1,7 @@
 //! The native functions of the sandbox: `redis.*`, random numbers, and helpers for `prelude.lua`.
 //!
 //! Their errors propagate through Lua as a [`Failure`] inside mlua's error value. Wherever a script can catch one, the prelude
-//! converts it to a Redis-style error table (`problem`).
+//! converts it to a Redis-style error table by calling `native.problem`.
 
 use super::bridge::Bridge;
 use super::{call, library};
@@ -13,7 +13,7 @@ use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
 /// Converts an error to the table that scripts see.
-fn problem(lua: &Lua, error: &mlua::Error) -> Result<Table> {
+fn error_table(lua: &Lua, error: &mlua::Error) -> Result<Table> {
     let text = match error.downcast_ref::<Failure>() {
         Some(failure) => failure.text.clone(),
         None => format!("ERR {}", message(error)).into_bytes(),
@@ -36,7 +36,7 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     native.set("killed", lua.create_function(move |_, ()| Ok(inner.killed.get()))?)?;
     let inner = bridge.clone();
     native.set("check_stack", lua.create_function(move |_, ()| inner.check_stack())?)?;
-    native.set("problem", lua.create_function(|lua, error: mlua::Error| problem(lua, &error))?)?;
+    native.set("problem", lua.create_function(|lua, error: mlua::Error| error_table(lua, &error))?)?;
     native.set("position", lua.create_function(|lua, ()| Ok(position(lua)))?)?;
     let functions = lua.create_table()?;
     functions.set("redis", redis(lua, bridge)?)?;
@@ -53,7 +53,7 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     Ok(native)
 }
 
-/// Source and line of the innermost function of a script.
+/// Returns the source name and current line of the innermost stack frame that belongs to a user's script or library.
 fn position(lua: &Lua) -> (Option<String>, Option<usize>) {
     for level in 1.. {
         let found = lua.inspect_stack(level, |debug| {
@@ -70,7 +70,7 @@ fn position(lua: &Lua) -> (Option<String>, Option<usize>) {
     (None, None)
 }
 
-/// The functions of `redis.*`.
+/// Creates the table of `redis.*` functions.
 fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     let table = lua.create_table()?;
     call::add(lua, &table, Rc::as_ptr(bridge))?;
@@ -80,13 +80,13 @@ fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
         let digest = sha1_smol::Sha1::from(text.map(|text| text.as_bytes().to_vec()).unwrap_or_default()).digest();
         digest.to_string().into_lua(lua)
     })?;
-    // As in Redis, these two return argument errors instead of raising them.
+    // As in Redis, `error_reply` and `status_reply` return argument errors instead of raising them.
     add(lua, &table, "error_reply", |lua, args: MultiValue| {
-        let [Value::String(text)] = args.as_slices().0 else { return returned(lua, WRONG) };
+        let [Value::String(text)] = args.as_slices().0 else { return error_value(lua, WRONG_ARGUMENTS) };
         one_field(lua, "err", error_text(&text.as_bytes())).map(Value::Table)
     })?;
     add(lua, &table, "status_reply", |lua, args: MultiValue| {
-        let [Value::String(text)] = args.as_slices().0 else { return returned(lua, WRONG) };
+        let [Value::String(text)] = args.as_slices().0 else { return error_value(lua, WRONG_ARGUMENTS) };
         one_field(lua, "ok", text.as_bytes()).map(Value::Table)
     })?;
     add(lua, &table, "log", |lua, args: MultiValue| log(lua, &args))?;
@@ -124,10 +124,10 @@ fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     Ok(table)
 }
 
-const WRONG: &str = "wrong number or type of arguments";
+const WRONG_ARGUMENTS: &str = "wrong number or type of arguments";
 
-/// Returns an error table instead of raising it.
-fn returned(lua: &Lua, text: &str) -> Result<Value> {
+/// Creates an error table for a native function to return rather than raise.
+fn error_value(lua: &Lua, text: &str) -> Result<Value> {
     one_field(lua, "err", format!("ERR {text}")).map(Value::Table)
 }
 
@@ -137,8 +137,8 @@ fn error_text(text: &[u8]) -> Vec<u8> {
     if memchr::memchr(b' ', text).is_some() { text.to_vec() } else { [b"ERR ", text].concat() }
 }
 
-/// Creates the `os` table, whose only function is `os.clock`. It returns monotonic time instead of the process's CPU time, which
-/// would include other cores.
+/// Creates the `os` table, whose only function is `os.clock`. That function returns monotonic time, because the process's CPU
+/// time would include the work of other cores.
 fn os(lua: &Lua, clock: fn() -> u64) -> Result<Table> {
     let table = lua.create_table()?;
     add(lua, &table, "clock", move |_, _: MultiValue| Ok(Value::Number(clock() as f64 / 1e9)))?;
@@ -170,7 +170,7 @@ fn constants(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// `redis.log(level, text ...)`.
+/// Implements `redis.log(level, text ...)`.
 fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
     let [level, texts @ ..] = args.as_slices().0 else {
         return failure("redis.log() requires two arguments or more.");
@@ -199,15 +199,15 @@ fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
     Ok(Value::Nil)
 }
 
-/// `math.random` and `math.randomseed`: the generator of Redis, so that a seed gives the same numbers everywhere.
+/// Creates `math.random` and `math.randomseed`. They use Redis's generator, so a seed gives the same numbers as in Redis.
 fn random(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     let table = lua.create_table()?;
     let inner = bridge.clone();
     add(lua, &table, "random", move |lua, args: MultiValue| {
         let state = inner.random.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & 0xffff_ffff_ffff;
         inner.random.set(state);
-        let most = i32::MAX as u64;
-        let ratio = ((state >> 17) % most) as f64 / most as f64;
+        let max = i32::MAX as u64;
+        let ratio = ((state >> 17) % max) as f64 / max as f64;
         let bounds: Option<Vec<f64>> =
             args.iter().map(|bound| lua.coerce_number(bound.clone()).ok().flatten().map(f64::trunc)).collect();
         match bounds.as_deref() {

@@ -3,8 +3,9 @@
 //! A script runs on its own stack ([`corosensei`]). It yields to the core when it calls a command or exhausts its time slice. Lua
 //! code therefore never holds a reference to the core's data, and a slow script delays only clients that need its keys.
 //!
-//! Owned by the data core's thread. Invariant: `yielder` is set exactly while a coroutine's body runs. While that is suspended,
-//! the core may use the interpreter to compile other scripts, and must not yield through the suspended coroutine.
+//! The bridge is owned by the data core's thread. Invariant: `yielder` is set if and only if a coroutine's body is running. While
+//! the coroutine is suspended, the core may use the interpreter to compile other scripts, and must not yield through the
+//! suspended coroutine.
 
 #![allow(unsafe_code)] // Raw pointers to the coroutine's yielder and to a reply being converted; one Lua C API call.
 
@@ -18,11 +19,12 @@ use std::ptr;
 pub enum Suspend {
     /// The script calls the command in the bridge's [`Arguments`].
     Call,
-    /// The script requests an ACL check of that command.
+    /// The script requests an ACL check of the command in the bridge's `arguments`.
     Check,
     /// The script's time slice has expired.
     Slice,
-    /// The debugger has stopped it, to send the bridge's `lines` to the client and await a command.
+    /// The debugger has stopped the script. The core must send the bridge's `lines` to the client and wait for a debugger
+    /// command.
     Stop,
 }
 
@@ -51,7 +53,7 @@ impl Arguments {
         self.ends.clear();
     }
 
-    /// Returns their total length in bytes.
+    /// Returns the total length of the arguments in bytes.
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
@@ -81,16 +83,17 @@ pub struct Lent<'b> {
 /// The state shared by the engine, the running script and the native functions.
 pub struct Bridge {
     yielder: Cell<*const Yielder<Resume, Suspend>>,
-    /// Addresses near the start of the thread's stack and of the running script's.
+    /// An address near the start of the thread's stack.
     thread_stack: usize,
+    /// An address near the start of the running script's stack.
     script_stack: Cell<usize>,
-    /// The command a script calls.
+    /// The arguments of the command that the script is calling.
     pub arguments: RefCell<Arguments>,
     /// KEYS and ARGV of the script being started.
     pub inputs: [RefCell<Arguments>; 2],
     /// The replies being converted, each with the stack address of the frame that borrowed it.
     lent: RefCell<Vec<(usize, Vec<u8>)>>,
-    /// Memory for the next reply.
+    /// A recycled buffer for the next reply.
     spare: Cell<Vec<u8>>,
     /// The debugger's output for its client.
     pub lines: RefCell<Vec<Vec<u8>>>,
@@ -135,15 +138,15 @@ impl Bridge {
     /// Runs a coroutine's `body` with `yielder` installed.
     pub fn enter<R>(&self, yielder: &Yielder<Resume, Suspend>, body: impl FnOnce() -> R) -> R {
         /// Clears the yielder on return or unwinding.
-        struct Leave<'b>(&'b Bridge);
-        impl Drop for Leave<'_> {
+        struct YielderGuard<'b>(&'b Bridge);
+        impl Drop for YielderGuard<'_> {
             fn drop(&mut self) {
                 self.0.yielder.set(ptr::null());
             }
         }
         self.yielder.set(yielder);
         self.script_stack.set(stack_position());
-        let _leave = Leave(self);
+        let _guard = YielderGuard(self);
         body()
     }
 
@@ -151,14 +154,14 @@ impl Bridge {
     /// that frame must not own the reply. A later call frees replies that were abandoned this way.
     pub fn lend(&self, reply: Vec<u8>) -> Lent<'_> {
         let frame = 0_u8;
-        let place = (&raw const frame).addr();
+        let frame_address = (&raw const frame).addr();
         let mut lent = self.lent.borrow_mut();
         // The stack grows downwards, so live callers have higher addresses and all other entries are abandoned. Calls can nest:
         // an allocation during a conversion may run a finalizer that calls a command.
-        lent.retain(|(other, _)| *other > place);
+        lent.retain(|(other, _)| *other > frame_address);
         let bytes: *const [u8] = &*reply;
         let index = lent.len();
-        lent.push((place, reply));
+        lent.push((frame_address, reply));
         // SAFETY: the bytes are on the heap, and are neither modified nor freed until `give_back` is called or the borrowing
         // frame has exited.
         Lent { bytes: unsafe { &*bytes }, index }
@@ -209,7 +212,7 @@ impl Bridge {
     }
 
     /// Suspends the script until it is resumed. Returns `None` outside a script, such as while a library is loading.
-    pub fn suspend(&self, why: Suspend) -> Option<Resume> {
+    pub fn suspend(&self, reason: Suspend) -> Option<Resume> {
         let yielder = self.yielder.replace(ptr::null());
         if yielder.is_null() {
             return None;
@@ -217,7 +220,7 @@ impl Bridge {
         // SAFETY: `enter` sets the pointer from a reference that outlives `body`, and clears it before returning. It is null
         // while the body is suspended, so the caller is that body: an interpreter has one coroutine at a time
         // (`Engine::running`), and both stay on one thread because neither is `Send`.
-        let resume = unsafe { &*yielder }.suspend(why);
+        let resume = unsafe { &*yielder }.suspend(reason);
         self.yielder.set(yielder);
         Some(resume)
     }
@@ -229,7 +232,7 @@ fn stack_position() -> usize {
     std::hint::black_box(&raw const marker).addr()
 }
 
-/// Lua's own `debug` library, which no script may see.
+/// Returns Lua's standard `debug` library, which must never be exposed to scripts.
 pub fn debug_library(lua: &Lua) -> mlua::Result<Table> {
     // SAFETY: `luaopen_debug` takes no arguments and needs a few stack slots, which `exec_raw` guarantees. It leaves one table on
     // the stack, and runs in protected mode, so it may raise an error.

@@ -43,7 +43,7 @@ fn call(stack: &Stack, bridge: &Bridge) -> bool {
         raise(stack, "ERR redis.call/pcall can only be called inside a script invocation");
     }
     let reply = match take_arguments(stack, bridge) {
-        Ok(()) => leave(stack, bridge, Suspend::Call),
+        Ok(()) => yield_for_reply(stack, bridge, Suspend::Call),
         Err(text) => bridge.lend(format!("-{text}\r\n").into_bytes()),
     };
     let error = reply.bytes.strip_prefix(b"-");
@@ -70,7 +70,7 @@ impl IsNative for Check {
         if let Err(text) = take_arguments(stack, bridge) {
             raise(stack, text);
         }
-        let reply = leave(stack, bridge, Suspend::Check);
+        let reply = yield_for_reply(stack, bridge, Suspend::Check);
         let refused = reply.bytes.strip_prefix(b"-");
         match refused {
             Some(text) => convert::push_field(stack, "err", text.trim_ascii_end()),
@@ -85,8 +85,8 @@ impl IsNative for Check {
 }
 
 /// Suspends the script until the core provides a reply.
-fn leave<'b>(stack: &Stack, bridge: &'b Bridge, why: Suspend) -> Lent<'b> {
-    let lent = match bridge.suspend(why) {
+fn yield_for_reply<'b>(stack: &Stack, bridge: &'b Bridge, reason: Suspend) -> Lent<'b> {
+    let lent = match bridge.suspend(reason) {
         Some(Resume::Reply(reply)) => Some(bridge.lend(reply)),
         _ => None,
     };
@@ -102,10 +102,10 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
     // No Lua error can be raised during this borrow, because the stack is only read.
     let mut arguments = bridge.arguments.borrow_mut();
     arguments.clear();
-    for place in 1..=count {
-        match stack.kind(place) {
+    for index in 1..=count {
+        match stack.kind(index) {
             Kind::Text => {
-                let text = stack.bytes(place);
+                let text = stack.bytes(index);
                 if arguments.length() + text.len() > limits::SCRIPT_OUTPUT {
                     return Err("ERR Lua redis lib command arguments are too long");
                 }

@@ -1,4 +1,4 @@
-//! What a core has learned about the shards that each script needs. [`late_lock`](super::late_lock) explains its use.
+//! Classifies scripts by the shards that they need. [`late_lock`](super::late_lock) explains how each class is run.
 
 use crate::base::bytes::to_lower;
 use crate::base::limits;
@@ -12,7 +12,7 @@ use std::collections::HashSet;
 /// The minimum interval between log lines about scripts that accessed keys outside their slot.
 const LOG_INTERVAL_NS: u64 = 600_000_000_000;
 
-/// A bounded cache of script and function names. Losing an entry only costs time.
+/// A bounded set of script SHA-1s and function names. It is cleared when full, which is safe: the scripts are classified again.
 #[derive(Default)]
 struct Names(HashSet<Box<[u8]>>);
 
@@ -35,7 +35,7 @@ impl Names {
     }
 }
 
-/// Classifies scripts by the keys that they access.
+/// One core's record of the scripts in each class.
 #[derive(Default)]
 pub(crate) struct Confinement {
     /// Scripts that lock all shards before running.
@@ -44,7 +44,7 @@ pub(crate) struct Confinement {
     unconfined: Names,
     /// Scripts that stay in the slot of their declared keys.
     confined: Names,
-    /// The monotonic time before which no script is logged.
+    /// The earliest monotonic time at which `log_left_slot` may log again.
     next_log_ns: u64,
 }
 

@@ -2,11 +2,11 @@
 //!
 //! The script runs on its client's core with all shards locked, so other clients wait, as in Redis's SYNC mode. It
 //! stops before its first line. At each stop the client gets the debugger's output and sends a command. At the end it
-//! gets the remaining output and the EVAL reply, and is closed.
+//! gets the remaining output and the EVAL reply, and its connection is closed.
 //!
 //! With `SCRIPT DEBUG YES`, changes are not propagated and are rolled back at the end. Redis forks instead.
 //!
-//! Invariant: a job has a session exactly while the engine debugs its script.
+//! Invariant: `Job::session` is set if and only if the engine is debugging the job's script.
 
 use crate::base::ids::{ClientRef, ClientSlot, Db};
 use crate::base::limits;
@@ -23,14 +23,14 @@ use crate::resp::parse::{self, Limits, ParseState, Parsed};
 use bumpalo::Bump;
 
 impl Job {
-    /// Returns whether it is waiting for a debugger command.
+    /// Returns whether the script is waiting for a debugger command.
     pub(crate) fn is_stopped(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.stopped)
     }
 
-    /// Returns whether its changes will be rolled back.
+    /// Returns whether the script's changes will be rolled back.
     pub(crate) fn is_undone(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| session.before.is_some())
+        self.session.as_ref().is_some_and(|session| session.undo_log.is_some())
     }
 
     /// Lets a script that the debugger has stopped continue in the next turn.
@@ -40,7 +40,7 @@ impl Job {
 
     /// Adds the keys that a command is about to change to the undo log, if there is one.
     pub(super) fn save_keys(&mut self, stores: &mut Stores, hasher: KeyHasher, (command, args): CommandLine<'_>) {
-        let Some(before) = self.session.as_mut().and_then(|session| session.before.as_mut()) else { return };
+        let Some(undo_log) = self.session.as_mut().and_then(|session| session.undo_log.as_mut()) else { return };
         for key in command.spec.keys_in(args).into_iter().filter(|_| command.spec.is(flag::WRITE)) {
             let key = hasher.key(key);
             let store = stores.of(key.slot);
@@ -49,7 +49,7 @@ impl Job {
                 Db::all(store.databases()).filter(|db| *db == self.db || matches!(command.spec.name(), "move" | "copy"))
             {
                 let copy = || store.peek(db, &key, self.began_ms).map(|handle| store.copy_of(handle));
-                before.entry((db, key.bytes.into())).or_insert_with(copy);
+                undo_log.entry((db, key.bytes.into())).or_insert_with(copy);
             }
         }
     }
@@ -68,7 +68,8 @@ impl Scripts {
 }
 
 impl Plane {
-    /// Reports a stop to the debugging client. Returns false if there is none.
+    /// Marks the script as stopped, and sends the debugger's output to the debugging client. Returns false if no debugging client
+    /// is connected.
     pub(crate) fn stopped_in_debugger(&mut self) -> bool {
         let (lines, job) = (self.scripts.runtime.engine().lines(), self.scripts.job_mut());
         let client = job.caller.client().filter(|client| self.clients.get(*client).is_some());
@@ -111,7 +112,7 @@ impl Plane {
     /// Ends the session, rolling back if needed. Returns the remaining output as a reply.
     pub(crate) fn end_session(&mut self, job: &mut Job) -> Vec<u8> {
         let Some(session) = job.session.as_mut() else { return Vec::new() };
-        for ((db, key), value) in session.before.take().into_iter().flatten() {
+        for ((db, key), value) in session.undo_log.take().into_iter().flatten() {
             let (key, now) = (self.options.hasher.key(&key), self.now.unix_ms);
             let store = self.stores.of(key.slot);
             store.remove(db, &key, now);

@@ -6,12 +6,13 @@ use crate::data::plane::testing::{Connection, Node, encode};
 const SCRIPT: &str =
     "redis.call('set',KEYS[1],'new')\nredis.call('rpush',KEYS[2],'x')\nreturn\tredis.call('get',KEYS[1])";
 
-/// Creates a three-core node with a debugged script stopped before its first line. Also returns its client and a second one.
-fn stopped(how: &str) -> (Node, Connection, Connection) {
+/// Creates a three-core node with a debugged script stopped before its first line. Returns the node, the debugging client and a
+/// second client.
+fn stopped(mode: &str) -> (Node, Connection, Connection) {
     let mut node = Node::new(3, 7, Settings::default());
     let (user, other) = (node.connect(0), node.connect(1));
     node.call(other, "SET a old PX 100000");
-    assert_eq!(node.call(user, &format!("SCRIPT DEBUG {how}")), "+OK\r\n");
+    assert_eq!(node.call(user, &format!("SCRIPT DEBUG {mode}")), "+OK\r\n");
     let stop = node.call(user, &format!("EVAL {SCRIPT} 2 a b"));
     assert_eq!(stop, "*2\r\n+* Stopped at 1, stop reason = step over\r\n+-> 1   redis.call('set',KEYS[1],'new')\r\n");
     (node, user, other)
@@ -19,15 +20,15 @@ fn stopped(how: &str) -> (Node, Connection, Connection) {
 
 #[test]
 fn debug_mode_keeps_or_rolls_back_changes() {
-    for (how, value, list) in [("SYNC", "$3\r\nnew\r\n", ":1\r\n"), ("YES", "$3\r\nold\r\n", ":0\r\n")] {
-        let (mut node, user, other) = stopped(how);
+    for (mode, value, list) in [("SYNC", "$3\r\nnew\r\n", ":1\r\n"), ("YES", "$3\r\nold\r\n", ":0\r\n")] {
+        let (mut node, user, other) = stopped(mode);
         let step = node.call(user, "step");
         assert!(step.starts_with("*4\r\n+<redis> set a new\r\n+<reply> \"+OK\"\r\n+* Stopped at 2"), "{step}");
         assert_eq!(node.call(user, "continue"), "*1\r\n+<endsession>\r\n$3\r\nnew\r\n");
         assert_eq!(node.call(other, "GET a"), value);
         assert_eq!(node.call(other, "LLEN b"), list);
-        let deadline = node.call(other, "PTTL a");
-        assert_eq!(deadline, if how == "YES" { ":100000\r\n" } else { ":-1\r\n" });
+        let ttl = node.call(other, "PTTL a");
+        assert_eq!(ttl, if mode == "YES" { ":100000\r\n" } else { ":-1\r\n" });
         node.assert_at_rest();
     }
 }
@@ -46,7 +47,7 @@ fn other_clients_wait_for_debug_session() {
 }
 
 #[test]
-fn a_script_that_can_not_begin_ends_its_session() {
+fn script_that_fails_to_start_ends_the_debug_session() {
     let mut node = Node::new(1, 7, Settings::default());
     let user = node.connect(0);
     node.call(user, "SCRIPT DEBUG YES");
@@ -60,7 +61,7 @@ fn a_script_that_can_not_begin_ends_its_session() {
 }
 
 #[test]
-fn a_key_that_was_moved_or_copied_to_another_database_is_undone_there() {
+fn move_and_copy_are_rolled_back_in_the_target_database() {
     let mut node = Node::new(3, 7, Settings::default());
     let (user, other) = (node.connect(0), node.connect(1));
     node.call(other, "SET a old");

@@ -25,7 +25,7 @@ use std::rc::Rc;
 /// The shards locked for a script.
 #[derive(Clone, Debug, Default)]
 pub struct LockedShards {
-    /// Their cores.
+    /// The cores that own the shards.
     pub(crate) cores: Vec<CoreId>,
     /// The token that counts the lock request as in flight, if there was a request.
     pub(crate) pass: Option<Pass>,
@@ -35,7 +35,7 @@ pub struct LockedShards {
 pub enum Caller {
     /// A client of this core.
     Client(ClientRef),
-    /// A client of another core, in a single-command batch.
+    /// A client of another core. Holds that core's ID and the hop batch, which contains only this command.
     Batch(ThreadId, Box<HopBatch>),
     /// The primary or the AOF.
     Primary,
@@ -54,7 +54,7 @@ pub(crate) struct Running {
     pub(crate) is_function: bool,
     pub(crate) read_only: bool,
     pub(crate) flags: Flags,
-    /// Whether `cluster-confine-scripts` applied to it when it started.
+    /// Whether `cluster-confine-scripts` applied to the script when it started.
     pub(crate) is_confined: bool,
     pub(crate) declares_keys: bool,
     /// Whether the script runs in a transaction, and so logs its writes as part of that transaction's atomic unit.
@@ -66,9 +66,9 @@ pub(crate) struct Running {
 pub(crate) struct Progress {
     /// Whether it has written, or is about to.
     pub(crate) wrote: bool,
-    /// Whether it has had an effect that prevents a restart.
+    /// Whether it has called a command that is not read-only. After that, it cannot be restarted.
     pub(crate) acted: bool,
-    /// The keys that it has accessed.
+    /// Tracks whether the script has accessed only its declared keys.
     pub(crate) reach: Reach,
     /// Whether it has made a call that `cluster-confine-scripts` rejects, or would reject.
     pub(crate) left_slot: bool,
@@ -78,53 +78,55 @@ pub(crate) struct Progress {
     pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.
     pub(crate) busy: bool,
-    /// The command whose answer it waits for.
+    /// The asynchronous command whose reply the script is waiting for.
     pub(crate) awaits: Option<&'static Command>,
     /// Its pending late lock request.
     pub(crate) late_lock: Option<BorrowId>,
     pub(crate) permit: Option<HeldPermit>,
-    /// For how many turns its current call has waited for the permit.
+    /// The number of turns that its current call has waited for the script permit. See `late_lock.rs`.
     pub(crate) permit_waits: u32,
 }
 
 /// A script that is running.
 pub(crate) struct Job {
     pub(crate) caller: Caller,
-    /// The shards locked for it.
+    /// The shards locked for the script.
     pub(crate) cores: Vec<CoreId>,
-    /// A bit set of the shards that it may use: `cores`, those of its transaction, and this core's.
+    /// A bit set of the shards that the script may use: `cores`, the shards locked by its transaction, and this core's shard.
     pub(crate) held: u128,
-    /// The stores of those shards, while the script is suspended.
+    /// The stores of the shards in `held`, while the script is suspended.
     pub(crate) stores: Withdrawn,
-    /// Counts the script as in flight, even across a restart.
+    /// The token that marks the script as in flight. It is kept across a restart.
     pub(crate) pass: Pass,
-    /// Whether it locked the local shard when it suspended.
+    /// Whether the script locked this core's shard when it suspended, and so must unlock the shard when it finishes.
     pub(crate) locked: bool,
     pub(crate) db: Db,
     /// The reply protocol.
     pub(crate) proto: Proto,
     /// The caller's access mode.
     pub(crate) slot_access: SlotAccess,
-    /// Its ACL identity, unless unrestricted.
+    /// The caller's ACL identity, or `None` if the caller is unrestricted.
     pub(crate) run_as: Option<Box<RunAs>>,
     pub(crate) script: Running,
     pub(crate) progress: Progress,
     /// The calling client.
     pub(crate) origin: Origin,
-    /// The keys it was called with, if its client tracks what it reads.
+    /// The declared keys, if the caller's reads are tracked for client-side caching.
     pub(crate) tracked: Option<Vec<Box<[u8]>>>,
     /// In cluster mode, the slot of the first key that it declared or accessed.
     pub(crate) slot: Option<Slot>,
-    /// The ID of the calling command.
+    /// The ID of the command that started the script, such as EVAL.
     pub(crate) command: u16,
-    /// The start time, monotonic and Unix.
+    /// The start time on the monotonic clock.
     pub(crate) began_ns: u64,
+    /// The start time in Unix milliseconds, or 0 for a replicated script.
     pub(crate) began_ms: u64,
-    /// The calling command, saved for FUNCTION STATS or on suspension.
+    /// The arguments of the command that started the script, for restarts, logs and FUNCTION STATS. Empty until the script first
+    /// suspends.
     pub(crate) args: Vec<Vec<u8>>,
     /// While the script is suspended, the writes that it or its transaction will log as one atomic unit.
     pub(crate) unit: Option<Unit>,
-    /// The conditions that rejected writes when it or its transaction started.
+    /// The conditions that reject writes, such as OOM, as captured when the script or its transaction started.
     pub(crate) write_checks: WriteChecks,
     /// Its debugging session, if any.
     pub(crate) session: Option<Session>,
@@ -134,7 +136,7 @@ pub(crate) struct Job {
 pub struct Call<'a> {
     /// The caller.
     pub caller: Caller,
-    /// The whole command.
+    /// All arguments, including the command name.
     pub args: &'a [&'a [u8]],
     /// The resolved command.
     pub command: &'static Command,
@@ -144,23 +146,23 @@ pub struct Call<'a> {
     pub proto: Proto,
     /// The caller's access mode. See [`SlotAccess`].
     pub slot_access: SlotAccess,
-    /// Its ACL identity, unless unrestricted.
+    /// The caller's ACL identity, or `None` if the caller is unrestricted.
     pub run_as: Option<Box<RunAs>>,
-    /// The shards locked for it.
+    /// The shards locked for the script.
     pub shards: LockedShards,
     /// The debug mode, if any.
     pub debugging: Option<Debugging>,
 }
 
 impl<'a> Call<'a> {
-    /// Returns an unrestricted call that has locked no shards.
+    /// Creates a call with no ACL restrictions and no locked shards.
     pub fn new(caller: Caller, (command, args): (&'static Command, &'a [&'a [u8]]), db: Db, proto: Proto) -> Call<'a> {
         let (slot_access, shards) = Default::default();
         Call { caller, args, command, db, proto, slot_access, run_as: None, shards, debugging: None }
     }
 }
 
-/// A script that is done.
+/// A finished script and its reply.
 pub(crate) struct Ended {
     pub(crate) job: Box<Job>,
     pub(crate) reply: Vec<u8>,
@@ -173,23 +175,23 @@ impl Job {
         self.script.name.bytes()
     }
 
-    /// Returns whether its flags let it use keys of several slots.
+    /// Returns whether the script's flags let it use keys of several slots.
     pub(crate) fn may_cross_slots(&self) -> bool {
         self.script.flags.any(Flags::COMPATIBLE) || self.script.flags.any(Flags::ALLOW_CROSS_SLOT)
     }
 
-    /// Records a call that reaches beyond its slot. Returns whether `cluster-confine-scripts` allows that.
+    /// Records that a call accesses keys outside the script's slot. Returns whether `cluster-confine-scripts` allows the call.
     pub(crate) fn leave_slot(&mut self) -> bool {
         self.progress.left_slot |= !self.script.flags.any(Flags::ALLOW_CROSS_SLOT);
         !self.script.is_confined
     }
 
-    /// Records that it may use these shards.
+    /// Records that the script may use the shards of `cores`.
     pub(crate) fn hold(&mut self, cores: &[CoreId]) {
         cores.iter().for_each(|core| self.held |= 1 << core.0);
     }
 
-    /// Returns whether it holds the shards of all `cores`.
+    /// Returns whether the script holds every shard. `cores` is the number of data cores.
     pub(crate) fn holds_all(&self, cores: usize) -> bool {
         self.held.count_ones() as usize == cores
     }
@@ -206,25 +208,26 @@ impl Job {
         if self.progress.permit.is_some() { Priority::Permit } else { Priority::Acted }
     }
 
-    /// Returns whether it can restart without visible effects.
+    /// Returns whether the script can restart without visible effects.
     pub(crate) fn may_restart(&self) -> bool {
         !self.progress.acted && !self.script.in_transaction && !matches!(self.caller, Caller::Primary)
     }
 
-    /// Returns its description for other cores.
+    /// Returns the description that other cores receive when the script becomes busy.
     pub(crate) fn describe(&self) -> SlowScript {
         let Running { name, is_function, .. } = &self.script;
         let (name, is_function) = (name.bytes().to_vec(), *is_function);
         SlowScript { name, is_function, args: self.args.clone(), began_ns: self.began_ns }
     }
 
-    /// Returns whether this command is the script's first write, and so needs the script permit or all shards.
+    /// Returns whether the script needs the script permit, or all shards, to run `command`. This applies to the first write of a
+    /// script that may still need a late lock.
     pub(crate) fn needs_permit(&self, command: &Command) -> bool {
         let is_known = self.progress.reach == Reach::Known || self.progress.acted || self.script.in_transaction;
         !is_known && !command.spec.is(flag::READONLY)
     }
 
-    /// Records whether a command accesses undeclared keys.
+    /// Updates `progress.reach` if the command accesses an undeclared key.
     pub(crate) fn note_keys(&mut self, command: &Command, args: &[&[u8]]) {
         if let Reach::Named(named) = &self.progress.reach
             && self.may_cross_slots()
@@ -234,7 +237,7 @@ impl Job {
         }
     }
 
-    /// Checks a command against the script's flags, and the conditions under which it started.
+    /// Checks a command against the script's flags and `write_checks`, and records whether the command writes.
     pub(crate) fn admit(&mut self, command: &Command, is_read_only: bool) -> Result<(), Error> {
         let (spec, flags) = (command.spec, self.script.flags);
         let may_write = spec.is(flag::WRITE | flag::MAY_REPLICATE);
@@ -263,15 +266,15 @@ impl Job {
 
 /// The state of a debugging session.
 pub(crate) struct Session {
-    /// Whether it is waiting for a debugger command.
+    /// Whether the script is waiting for a debugger command.
     pub(crate) stopped: bool,
     /// The undo log, or `None` if changes are kept.
-    pub(crate) before: Option<UndoLog>,
+    pub(crate) undo_log: Option<UndoLog>,
 }
 
 impl Session {
     pub(crate) fn new(debugging: Debugging) -> Session {
-        Session { stopped: false, before: (debugging == Debugging::Undone).then(UndoLog::new) }
+        Session { stopped: false, undo_log: (debugging == Debugging::Undone).then(UndoLog::new) }
     }
 }
 
@@ -281,9 +284,9 @@ pub enum Reach {
     /// Accesses need not be recorded: the script is known to stay in its slot, or can never need a late lock.
     #[default]
     Known,
-    /// Only these declared keys so far.
+    /// The script has accessed only its declared keys so far. Holds those keys.
     Named(Vec<Box<[u8]>>),
-    /// May include undeclared keys.
+    /// The script may access undeclared keys.
     Further,
 }
 

@@ -1,9 +1,9 @@
 //! Late locks: a running script locks further shards. Part of [`run`](crate::data::plane::scripts::run) and
 //! [`locking`](crate::data::plane::cross_core::locking).
 //!
-//! A script may access undeclared keys in any local slot. At that point it already holds shards, so it cannot follow
-//! the lock order, and those shards cannot catch up with the new ones. If it has only read so far, it restarts with all
-//! shards locked. Writes cannot be rolled back, so a script that has written preempts other lock requests:
+//! A script may access undeclared keys in any local slot. At that point it already holds shards, so it cannot follow the lock
+//! order. Nor can the shards that it holds be brought to the same point in time as the new ones. If it has only read so far, it
+//! restarts with all shards locked. Writes cannot be rolled back, so a script that has written preempts other lock requests:
 //!
 //! ```text
 //! script's core     shard's owner               lock holder
@@ -17,10 +17,11 @@
 //! loser's call fails. The following rules avoid conflicts. Among the scripts that may need more shards, they let only
 //! one write at a time:
 //! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
-//! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot needs nothing.
+//! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot never needs
+//!   another shard.
 //! - Any other script takes the node's single *permit* before its first write. This needs no messages, and delays only
-//!   such scripts. If the permit stays unavailable, the script restarts with all shards, because the holder may be
-//!   waiting for it.
+//!   other scripts that need the permit. If the permit stays unavailable, the script restarts with all shards locked, because
+//!   the permit's holder may be waiting for this script's shard.
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
 //! sends a recall to a waiting holder, and one of the two yields.
@@ -84,8 +85,8 @@ impl Plane {
         self.all_cores().into_iter().filter(|core| !self.script_holds(*core)).collect()
     }
 
-    /// Returns whether the script may use a shard. The store's presence is not enough: another lock request may hold
-    /// it, and release it at any time.
+    /// Returns whether the script may use a shard. It is not enough that the store is on this core: another lock request may hold
+    /// the store, and release it at any time.
     fn script_holds(&mut self, core: CoreId) -> bool {
         match self.scripts.job() {
             Job { caller: Caller::Primary, .. } => self.stores.at(core).is_some(),
@@ -140,7 +141,7 @@ impl Plane {
                 RarePath::LockPreempted.reached();
                 self.restart_request(request, bump)
             }
-            // Ignore a recall caused by this core's own script: the store is already on its way back to its owner.
+            // Ignore a recall caused by this core's own script: the store is already being returned to its owner.
             Some(_) if late.from == from => {}
             Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
             Some(_) => self.outbox.send(late.from, Message::Denied(late.number)),
@@ -154,8 +155,8 @@ impl Plane {
         job.progress.late_lock = None;
         job.hold(cores);
         let client = job.caller.client().filter(|_| job.script.in_transaction).and_then(|it| self.clients.get_mut(it));
-        let of_transaction = client.and_then(|client| client.session.multi.as_mut()?.running.as_mut());
-        of_transaction.unwrap_or(&mut job.cores).extend(cores);
+        let transaction_cores = client.and_then(|client| client.session.multi.as_mut()?.running.as_mut());
+        transaction_cores.unwrap_or(&mut job.cores).extend(cores);
         self.resume_script(Step::Call, bump);
     }
 

@@ -36,7 +36,7 @@ fn call() -> impl Strategy<Value = String> {
 }
 
 /// Generates a call of a script that accesses an undeclared key, with a varying SHA-1.
-fn reaching_call() -> impl Strategy<Value = String> {
+fn undeclared_key_call() -> impl Strategy<Value = String> {
     let (key, script) = (0..KEYS.len(), select(vec![TAKE, GIVE]));
     (key, 1..KEYS.len(), script, 2..30usize).prop_map(|(from, further, script, n)| {
         let to = KEYS[(from + further) % KEYS.len()];
@@ -49,7 +49,7 @@ proptest! {
 
     #[test]
     fn undeclared_keys_are_never_denied(
-        calls in prop::collection::vec((call(), reaching_call()), 1..30),
+        calls in prop::collection::vec((call(), undeclared_key_call()), 1..30),
         cluster_enabled: bool,
         cores in 2..5usize,
         turns in 0..4usize,
@@ -57,8 +57,8 @@ proptest! {
     ) {
         let mut node = Node::new(cores, seed, Settings { cluster_enabled, ..Settings::default() });
         let clients: Vec<Connection> = (0..5).map(|number| node.connect(number % cores)).collect();
-        for (number, (any, reaching)) in calls.iter().enumerate() {
-            node.send(clients[number % clients.len()], &encode(if cluster_enabled { reaching } else { any }));
+        for (number, (any, undeclared)) in calls.iter().enumerate() {
+            node.send(clients[number % clients.len()], &encode(if cluster_enabled { undeclared } else { any }));
             (0..turns).for_each(|_| {
                 node.turn();
             });
@@ -88,32 +88,32 @@ proptest! {
     ) {
         let mut node = Node::new(cores, seed, Settings { cluster_enabled: true, ..Settings::default() });
         let clients: Vec<Connection> = (0..5).map(|number| node.connect(number % cores)).collect();
-        let mut dead = [false; 5];
-        let mut owed = [0; 5];
-        for (number, (call, in_transaction, dies)) in calls.iter().enumerate() {
+        let mut disconnected = [false; 5];
+        let mut expected_replies = [0; 5];
+        for (number, (call, in_transaction, disconnects)) in calls.iter().enumerate() {
             let client = clients[number % clients.len()];
             let lines = if *in_transaction { vec!["MULTI", call, "EXEC"] } else { vec![call.as_str()] };
             let bytes: Vec<u8> = lines.iter().flat_map(|line| encode(line)).collect();
-            owed[number % clients.len()] += lines.len();
+            expected_replies[number % clients.len()] += lines.len();
             node.send(client, &bytes);
             (0..turns).for_each(|_| {
                 node.turn();
             });
-            if *dies {
-                dead[number % clients.len()] = true;
+            if *disconnects {
+                disconnected[number % clients.len()] = true;
                 node.disconnect(client);
             }
         }
         node.settle();
         node.assert_at_rest();
-        for (number, client) in clients.iter().enumerate().filter(|(number, _)| !dead[*number]) {
+        for (number, client) in clients.iter().enumerate().filter(|(number, _)| !disconnected[*number]) {
             let got = replies(&node.take_replies(*client));
-            prop_assert_eq!(got.len(), owed[number], "a reply for each command");
+            prop_assert_eq!(got.len(), expected_replies[number], "a reply for each command");
             for reply in got {
                 let reply = reply.strip_prefix("*1\r\n").unwrap_or(&reply);
-                let fine = [":0\r\n", "$5\r\nmoved\r\n", "+OK\r\n", "+QUEUED\r\n", "$-1\r\n"].contains(&reply);
+                let is_expected = [":0\r\n", "$5\r\nmoved\r\n", "+OK\r\n", "+QUEUED\r\n", "$-1\r\n"].contains(&reply);
                 let value = reply.starts_with('$');
-                prop_assert!(fine || value, "{}", reply);
+                prop_assert!(is_expected || value, "{}", reply);
             }
         }
         let client = node.connect(0);

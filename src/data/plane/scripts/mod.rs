@@ -35,14 +35,14 @@ use bumpalo::Bump;
 
 /// One core's scripting state.
 pub struct Scripts {
-    /// The interpreter and its code.
+    /// The interpreter, the script cache and the function libraries.
     pub runtime: runtime::Runtime,
     pub(crate) confinement: confinement::Confinement,
     busy: busy::BusyScripts,
     pub(crate) job: Option<Box<Job>>,
     /// The last library change and its reply, if another core made it.
     last_remote_change: Option<(Change, Vec<u8>)>,
-    /// Kills deferred until the script is busy, at most one per client.
+    /// SCRIPT KILL and FUNCTION KILL requests that wait until the script is busy or has finished, at most one per client.
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// Scratch memory of the command that a script calls.
     bump: Bump,
@@ -83,7 +83,8 @@ impl Scripts {
             .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
     }
 
-    /// Returns whether a script may hold this core's shard.
+    /// Returns whether a script may be holding this core's shard. A busy script holds it even after finishing, until the other
+    /// cores have acknowledged that it has finished.
     pub(crate) fn has_store(&self) -> bool {
         self.job.is_some() || self.busy.awaits_acks()
     }
@@ -112,7 +113,7 @@ impl Scripts {
         }
     }
 
-    /// Returns whether a script cannot need a shard other than that of its declared keys.
+    /// Returns whether a script is known to need only the shard that owns its declared keys.
     pub(crate) fn is_confined(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
         self.is_confined_by_directive(call, settings) || self.confinement.is_confined(call, &self.runtime.known)
     }
@@ -129,7 +130,7 @@ impl Scripts {
         self.runtime.release_engine();
     }
 
-    /// Releases memory that finished scripts have left. Called on every tick.
+    /// Releases memory that finished scripts no longer need. Called on every tick.
     pub(crate) fn reclaim(&mut self) {
         self.runtime.collect_idle();
         if self.bump.allocated_bytes() > limits::KEEP_ARENA {
@@ -153,8 +154,8 @@ impl Scripts {
         }
     }
 
-    /// If `change` repeats the last change made by another core, takes the reply to that change. This is needed because a client
-    /// that uses the per-core ports sends the same change to every port.
+    /// If `change` equals the last change made by another core, removes and returns the saved reply to that change. This is
+    /// needed because a client that uses the per-core ports sends the same change to every port.
     pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
         self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
     }

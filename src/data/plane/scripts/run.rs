@@ -1,16 +1,16 @@
 //! Runs scripts and functions in time slices, on the core that owns their keys.
 //!
 //! `run_until_suspended` drives the engine, which yields when:
-//! - The script calls a command. It usually runs at once. A missing shard restarts the script, or is requested
-//!   with a late lock. A query suspends the script until it is answered.
-//! - The time slice ends. The shard is locked, and `continue_script` runs each turn.
+//! - The script calls a command. The command usually runs at once. If it needs a shard that the script does not hold, the script
+//!   restarts or requests a late lock. If it sends a query to another core, the script is suspended until the answer arrives.
+//! - The time slice ends. The script locks its shard, and `continue_script` gives it another slice in each turn.
 //! - The script finishes. It replies and releases its locks.
 //!
-//! A suspended script takes its stores with it (`cross_core/suspension.rs`).
+//! A suspended script keeps exclusive access to its stores (`cross_core/suspension.rs`).
 //! After `busy-reply-threshold`, other clients get BUSY.
 //! Commands that need a connection, such as PUBLISH, run on a pseudo-client.
 //!
-//! Invariant: there is a job exactly while the engine runs a script.
+//! Invariant: `Scripts::job` is set if and only if the engine is running a script.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::base::limits;
@@ -43,8 +43,8 @@ use bumpalo::Bump;
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
 impl Plane {
-    /// Routes a script to its keys. Locks all shards first in standalone mode, or if the script declares no keys or is
-    /// known to be multi-core.
+    /// Routes a script to the core that owns its keys. Locks all shards first in standalone mode, or if the script declares no
+    /// keys or is known to be multi-core.
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
         let slot_access = self.script_slot_access(at, request.args, command);
@@ -73,8 +73,8 @@ impl Plane {
         }
     }
 
-    /// Forwards a script to its keys' core. Unless known to be confined, it may lock all shards or restart, so its
-    /// client must have nothing else in flight.
+    /// Forwards a script to the core that owns its keys. A script that is not known to be confined to its slot may lock all
+    /// shards or restart, so its client must have no other commands in flight.
     fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
         let is_known = self.scripts.is_confined((command, request.args), &self.settings);
@@ -88,7 +88,7 @@ impl Plane {
         flow
     }
 
-    /// Runs a local client's script. If it suspends, it becomes responsible for unlocking its shards.
+    /// Runs a local client's script. If the script suspends, it takes over `shards` and unlocks them when it finishes.
     pub(crate) fn execute_script(&mut self, at: ClientSlot, request: &Request<'_>, shards: LockedShards) -> Flow {
         let command = request.admitted();
         let client = &self.clients[at];
@@ -127,7 +127,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Runs the script of a client of another core, which came alone in a batch.
+    /// Runs a script that arrived in a hop batch. The script is the only command in `batch`.
     pub(crate) fn execute_script_batch(
         &mut self,
         from: ThreadId,
@@ -139,7 +139,7 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        // Check for loading again, because it may have begun while a restarted script waited for its locks.
+        // Check again whether the node is loading, because a load may have begun while a restarted script waited for its locks.
         let admitted =
             if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
         if let Err(error) = admitted {
@@ -206,7 +206,7 @@ impl Plane {
         }
     }
 
-    /// Starts a script. Returns its result unless it suspends.
+    /// Starts a script. Returns its result, or `None` if it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
         // Exempt replicated scripts from eviction, because a primary or an AOF cannot resend a script after NOSCRIPT.
         let pin = self.replication.applying;
@@ -215,10 +215,10 @@ impl Plane {
             Err(error) => return Err((call.caller, error)),
         };
         let Prepared { function, flags, name, keys, argv, read_only, is_function } = prepared;
-        let transacts = matches!(&call.caller, Caller::Client(client) if self.transacting(client.index));
-        let in_transaction = transacts || self.replication.applying && self.replication.log.is_in_unit();
+        let client_in_exec = matches!(&call.caller, Caller::Client(client) if self.transacting(client.index));
+        let in_transaction = client_in_exec || self.replication.applying && self.replication.log.is_in_unit();
         let (origin, tracks) = self.origin_of(&call.caller);
-        let write_checks = self.write_checks_for(&call, transacts);
+        let write_checks = self.write_checks_for(&call, client_in_exec);
         if !self.replication.applying
             && let Err(error) = self.role.admit_script(flags, read_only, &write_checks)
         {
@@ -288,7 +288,7 @@ impl Plane {
         transaction.map_or(self.settings.confines_scripts(), |transaction| transaction.confines_scripts)
     }
 
-    /// Returns one bit for each shard that a script starts with.
+    /// Returns a bit set of the shards that a script holds when it starts.
     fn shards_of(&self, call: &Call<'_>) -> u128 {
         let transaction = call.caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
         let cores = transaction.and_then(|transaction| transaction.running.as_ref()).unwrap_or(&call.shards.cores);
@@ -313,10 +313,10 @@ impl Plane {
     }
 
     /// Returns the conditions that reject a script's writes. A transaction uses those captured at EXEC.
-    fn write_checks_for(&mut self, call: &Call<'_>, transacts: bool) -> WriteChecks {
+    fn write_checks_for(&mut self, call: &Call<'_>, client_in_exec: bool) -> WriteChecks {
         let is_oom = match &call.caller {
             Caller::Primary => return WriteChecks::default(),
-            Caller::Client(client) if transacts => {
+            Caller::Client(client) if client_in_exec => {
                 let transaction = self.clients[client.index].session.multi.as_ref();
                 return transaction.map(|transaction| transaction.write_checks.clone()).unwrap_or_default();
             }

@@ -44,7 +44,7 @@ const SHA_DIGITS: usize = 40;
 
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// The code that a core can run.
+/// One core's Lua interpreter, with the scripts and functions that it can run.
 pub struct Runtime {
     /// The Lua interpreter, created on first use.
     engine: Option<Box<Engine>>,
@@ -76,7 +76,8 @@ impl Runtime {
         self.engine.as_deref_mut().expect("a script has an interpreter")
     }
 
-    /// Creates the interpreter on first use and after `lua-enable-deprecated-api` has changed.
+    /// Returns the interpreter, the script cache and the libraries. Creates the interpreter on first use, and again after
+    /// `lua-enable-deprecated-api` has changed.
     #[inline]
     fn open(&mut self, settings: &Settings) -> Result<(&Engine, &mut Known, &mut Libraries), Error> {
         let deprecated = settings.lua_enable_deprecated_api;
@@ -97,7 +98,7 @@ impl Runtime {
         Ok(sha)
     }
 
-    /// Finds the script that a command calls. With `pin`, the text of an EVAL is never evicted.
+    /// Finds the script or function that a command calls. With `pin`, a script sent with EVAL is never evicted from the cache.
     pub(crate) fn prepare<'a>(
         &mut self,
         (command, args): CommandLine<'a>,
@@ -172,7 +173,8 @@ impl Runtime {
         self.engine.iter_mut().filter(|engine| !engine.is_running()).for_each(|engine| engine.collect_idle());
     }
 
-    /// Returns a known script's declared flags, if any.
+    /// Returns the flags declared by the script or function that `args` calls. Returns `None` if the script or function is not
+    /// found, or if the script has no shebang line.
     pub(crate) fn declared_flags(&self, args: &[&[u8]], command: &Command) -> Option<Flags> {
         let name = command.spec.full_name();
         let flags = match args.get(1)? {
@@ -183,7 +185,7 @@ impl Runtime {
         flags.filter(|flags| !flags.any(Flags::COMPATIBLE))
     }
 
-    /// Returns a command's effective flags, accounting for queued commands and declared script flags.
+    /// Returns a command's effective flags. For EXEC they depend on the queued commands, and for a script on its declared flags.
     pub(crate) fn flags_of(&self, session: &Session, args: &[&[u8]], command: &Command) -> u32 {
         let flags = session.flags_in_effect(command);
         if !matches!(command.run, Run::Script) {

@@ -1,6 +1,6 @@
-//! The lock on one core's shard: who holds it, who is next, and which messages wait for it.
+//! The lock on one core's shard: its holder, the queued lock requests, and the messages deferred until it is released.
 //!
-//! Only the owning core touches it, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking)
+//! Only the owning core accesses the lock, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking)
 //! describes the protocol.
 
 mod purpose;
@@ -18,13 +18,13 @@ use std::collections::VecDeque;
 /// The holder of a shard lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// A lock request from the given core. If it is another core, the store has moved there.
+    /// A lock request from the given core. If that core is not the shard's owner, the store has moved there.
     Request(ThreadId, BorrowId),
     /// A suspended script of this core.
     Script,
     /// A batch that was returned to the given core for an ACL recheck.
     AclCheck(ThreadId),
-    /// The bus core, which moves slots between cores.
+    /// The bus core, while it moves slots between cores.
     Halt,
     /// Reserved for the first queued late lock (a running script's request), which has not been granted yet.
     Reserved,
@@ -35,7 +35,7 @@ pub enum Holder {
 pub struct ShardLock {
     holder: Option<Holder>,
     queue: VecDeque<(ThreadId, BorrowId)>,
-    /// Requests of running scripts, which precede everything else.
+    /// Late lock requests, which come from running scripts. They take priority over `queue` and `deferred`.
     late: VecDeque<LateLock>,
     deferred: Vec<Stalled>,
 }
@@ -46,7 +46,7 @@ impl ShardLock {
         self.holder
     }
 
-    /// Returns whether there is a holder.
+    /// Returns whether the shard is locked.
     #[inline(always)]
     pub fn is_locked(&self) -> bool {
         self.holder.is_some()
@@ -72,7 +72,7 @@ impl ShardLock {
         );
     }
 
-    /// Frees the shard, or reserves it if a late request waits.
+    /// Unlocks the shard, or reserves it if a late lock request is queued.
     pub fn release(&mut self) {
         self.holder = self.late.front().map(|_| Holder::Reserved);
     }
@@ -104,7 +104,7 @@ impl ShardLock {
         self.late.push_back(request);
     }
 
-    /// Returns the late requests that wait.
+    /// Returns the queued late lock requests.
     pub fn late(&self) -> &VecDeque<LateLock> {
         &self.late
     }
@@ -114,7 +114,7 @@ impl ShardLock {
         self.late.pop_front().expect("the shard is reserved for a late request")
     }
 
-    /// Keeps a message until the shard is available.
+    /// Defers a message until the shard is available.
     pub(crate) fn defer(&mut self, message: Stalled) {
         self.deferred.push(message);
     }
@@ -125,7 +125,7 @@ impl ShardLock {
         &self.deferred
     }
 
-    /// Takes the deferred messages that pass `filter`.
+    /// Removes and returns the deferred messages that match `filter`.
     pub(crate) fn take_deferred(&mut self, filter: impl Fn(&Stalled) -> bool) -> Vec<Stalled> {
         self.deferred.extract_if(.., |message| filter(message)).collect()
     }

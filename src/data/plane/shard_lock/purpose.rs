@@ -9,14 +9,14 @@ use crate::data::plane::wakeups::ParkedKey;
 /// A client that shares a lock request.
 pub(crate) struct GroupMember {
     pub client: ClientRef,
-    /// Its command, or `None` for its transaction. Neither contains a script.
+    /// The command to run, or `None` to run the client's transaction. A group member never runs a script.
     pub command: Option<Vec<Vec<u8>>>,
-    /// The number of buffered input bytes that were received before the shards caught up. Only the commands in these bytes may
-    /// run under the locks.
+    /// The number of buffered input bytes that were received before the shards caught up (see `cross_core/locking/catch_up.rs`).
+    /// Only the commands in these bytes may run under the locks.
     pub input: usize,
 }
 
-/// What runs once the locks are held.
+/// The work to run once the locks are held.
 pub(crate) enum Purpose {
     /// Clients that share one request, to reduce cross-core wakeups.
     Group(Vec<GroupMember>),
@@ -24,19 +24,19 @@ pub(crate) enum Purpose {
     Script(ClientRef, Vec<Vec<u8>>),
     /// A client's transaction.
     Transaction(ClientRef),
-    /// A part of a client's command.
+    /// A closure that runs the part of a client's command that needs the locks.
     Work(ClientRef, Work),
     /// The commands that are blocked on a key.
     Wake(ParkedKey),
-    /// A client's MIGRATE, and its number.
+    /// A client's MIGRATE, with the ID of the migration.
     Migration(ClientRef, u64),
-    /// A request of the bus core.
+    /// An operation requested by the bus core.
     GlobalOp(QueryId, Box<GlobalOp>),
     /// The script that is running on this core.
     RunningScript,
     /// The script of another core's client.
     ScriptBatch(ThreadId, Box<HopBatch>),
-    /// A batch whose only command wakes a blocked command that needs several cores.
+    /// A hop batch with a single write, to a key on which a multi-core command is blocked.
     Batch(ThreadId, Box<HopBatch>),
 }
 

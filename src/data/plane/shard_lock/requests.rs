@@ -2,9 +2,11 @@
 //! describes the protocol.
 //!
 //! ```text
-//! unsent --end of turn--> acquiring --all held, and a cut--> catching up --all back--> finished
+//! unsent --end of turn--> acquiring --all held, cut taken--> catching up --all granted again--> finished
 //!     ^------------------ restarted under a new ID --------------'
 //! ```
+//!
+//! A *cut* is a point in the mesh's message order. A shard *catches up* by processing its deferred messages up to the cut.
 //!
 //! A restart changes the ID, so that grants and recalls for the old attempt no longer match a request.
 
@@ -17,7 +19,7 @@ struct Request<P> {
     cores: Vec<CoreId>,
     /// A bit set of the shards granted so far.
     held: u128,
-    /// For a multi-shard request, the messages that each shard had processed when it was granted.
+    /// For a multi-shard request, the cut up to which each core had processed its messages when it granted its shard.
     cuts: Vec<(CoreId, Cut)>,
     /// The number of stores sent back to their owners to catch up.
     catching_up: usize,
@@ -32,8 +34,7 @@ pub struct LockRequests<P> {
     unsent: Vec<(BorrowId, bool)>,
     /// A request from an earlier turn that more work may still join, because its shards have not started to catch up.
     joinable: Option<BorrowId>,
-    /// Requests that hold all their shards and wait for a *cut*: the point in the mesh's message order to which those shards must
-    /// catch up.
+    /// Requests that hold all their shards and are waiting for this core to take a cut.
     complete: Vec<BorrowId>,
 }
 
@@ -44,7 +45,7 @@ impl<P> Default for LockRequests<P> {
     }
 }
 
-/// Returns one bit for each of `cores`.
+/// Returns `cores` as a bit set.
 pub(crate) fn bits_of(cores: &[CoreId]) -> u128 {
     cores.iter().fold(0, |bits, core| bits | 1 << core.0)
 }
@@ -69,7 +70,8 @@ impl<P> LockRequests<P> {
         !self.unsent.is_empty()
     }
 
-    /// Adds shards to the last queued request, if its purpose `matches`. `more` maps its current bit set to the shards to add.
+    /// Adds shards to the last queued request, if `matches` accepts its purpose. `more` receives the bit set of the request's
+    /// current shards, and returns the shards to add.
     pub fn widen_last(&mut self, matches: impl FnOnce(&P) -> bool, more: impl FnOnce(u128) -> u128) {
         let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id));
         let Some(request) = request.filter(|request| matches(&request.purpose)) else { return };
@@ -80,25 +82,25 @@ impl<P> LockRequests<P> {
     /// Returns the queued requests to send, after using `merge` to combine them with earlier ones where possible.
     /// Requests for different single shards are not merged, so that they run in parallel.
     pub fn take_unsent(&mut self, merge: impl Fn(&mut P, &mut P) -> bool) -> Vec<BorrowId> {
-        let (sent, mut hosts, mut ids) = (self.joinable, Vec::from_iter(self.joinable), Vec::new());
+        let (sent, mut targets, mut ids) = (self.joinable, Vec::from_iter(self.joinable), Vec::new());
         for (id, may_merge) in self.unsent.drain(..) {
             let Some(mut request) = self.pending.remove(&id) else { continue };
-            let (wanted, is_wide) = (bits_of(&request.cores), request.cores.len() > 1);
+            let (wanted, is_multi_shard) = (bits_of(&request.cores), request.cores.len() > 1);
             let joins = |id: &BorrowId| {
-                let host = self.pending.get_mut(id).expect("a host is pending");
-                let has = bits_of(&host.cores);
-                let fits = wanted & !has == 0 || Some(*id) != sent && is_wide && host.cores.len() > 1;
-                let is_merged = fits && merge(&mut host.purpose, &mut request.purpose);
+                let target = self.pending.get_mut(id).expect("a merge target is pending");
+                let has = bits_of(&target.cores);
+                let fits = wanted & !has == 0 || Some(*id) != sent && is_multi_shard && target.cores.len() > 1;
+                let is_merged = fits && merge(&mut target.purpose, &mut request.purpose);
                 if is_merged && wanted & !has != 0 {
-                    host.cores = cores_in(has | wanted).collect();
+                    target.cores = cores_in(has | wanted).collect();
                 }
                 is_merged
             };
-            if may_merge && hosts.iter().rev().any(joins) {
+            if may_merge && targets.iter().rev().any(joins) {
                 continue;
             }
-            hosts.extend(may_merge.then_some(id));
-            self.joinable = (may_merge && is_wide).then_some(id).or(self.joinable);
+            targets.extend(may_merge.then_some(id));
+            self.joinable = (may_merge && is_multi_shard).then_some(id).or(self.joinable);
             self.pending.insert(id, request);
             ids.push(id);
         }
@@ -152,8 +154,8 @@ impl<P> LockRequests<P> {
         !self.complete.is_empty()
     }
 
-    /// Takes a request that holds all its shards. Also returns the other cores that may be behind `cut`, which must
-    /// catch up and grant again.
+    /// Starts the catch-up of one request that holds all its shards. Returns its ID and the cores, other than `home`, that may be
+    /// behind `cut`. Those cores must catch up and then grant their shards again.
     pub fn start_catch_up(&mut self, cut: &Cut, home: CoreId) -> Option<(BorrowId, Vec<CoreId>)> {
         let id = self.complete.pop()?;
         self.joinable.take_if(|joinable| *joinable == id);
@@ -179,7 +181,8 @@ mod tests {
     use super::*;
     use crate::mesh::Mesh;
 
-    /// Ends a turn with requests for these sets of shards. Returns those that are sent.
+    /// Queues one request for each bit set in `wanted`, and ends the turn. Returns the bit sets of the requests left after
+    /// merging.
     fn turn(requests: &mut LockRequests<()>, wanted: &[u128]) -> Vec<u128> {
         for bits in wanted {
             let id = requests.start(cores_in(*bits).collect(), ());

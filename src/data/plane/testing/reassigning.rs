@@ -1,4 +1,4 @@
-//! Slot reassignment and core addition for the mock bus core.
+//! Slot reassignment and core addition for the mock bus core. Both happen during a *halt*, which pauses all data cores.
 
 use super::{Node, REGISTRY};
 use crate::base::ids::CoreId;
@@ -35,10 +35,10 @@ impl Node {
         }
     }
 
-    pub(super) fn halt_answered(&mut self, core: usize, step: Step) {
+    pub(super) fn handle_halt_reply(&mut self, core: usize, step: Step) {
         let Some((mut halt, slots)) = self.reassigning.halt.take() else { return };
-        let (mut out, is_patient) = (Vec::new(), self.draw(10) > 0);
-        match halt.answered(ThreadId(core as u16), step, &self.reassigning.owners, is_patient, &mut out) {
+        let (mut out, may_retry) = (Vec::new(), self.draw(10) > 0);
+        match halt.answered(ThreadId(core as u16), step, &self.reassigning.owners, may_retry, &mut out) {
             Progress::Waiting => self.reassigning.halt = Some((halt, slots)),
             Progress::Aborted => {}
             Progress::Halted(mut halted) => {
