@@ -1,22 +1,25 @@
 //! Leader leases: a primary that holds one has not been replaced.
 //!
-//! A primary sends its clock in a ping. A voter that agrees on its slots and has not voted against it echoes the timestamp, and
-//! promises not to elect a successor for one lease time. With a quorum, the lease lasts 90% of that time from the timestamp.
+//! A primary requests a lease by sending a timestamp in a ping. A *voter* (a primary with slots) grants the request if it agrees
+//! on the sender's slots and has not voted to replace the sender. The voter echoes the timestamp, and promises not to elect a
+//! successor for one lease time. Once a quorum has granted it, the lease lasts for 90% of the lease time from the timestamp.
 //!
-//! Any election quorum includes one of these voters, so the lease expires first. Only clock rates must agree. A forward jump of
-//! the wall clock, as after a machine suspension, voids the lease. A new or restarted voter does not know of earlier promises, so
-//! it acts as if it had just made one.
+//! Any election quorum includes one of these voters, so the lease expires before a successor can be elected. Clocks must run at
+//! about the same rate, but need not be synchronized. A forward jump of the wall clock, as after a machine suspension, voids the
+//! lease. A new or restarted voter does not know of earlier promises, so it acts as if it had just made one.
 //!
-//! Voters are contacted only for these uses:
+//! A primary requests a lease only for these purposes:
 //!
 //! - Replies under `ack-policy` and `read-policy` require a lease ([`LeaseState`]).
-//! - With a [short lease](super::options::Options::has_short_lease), a primary with eligible replicas stops serving unless all of
-//!   them, or a quorum, reply within the lease time. Peers suspect it after that time, and a replica starts no election until its
-//!   own promise expires. The bus core replies, so load on data cores has no effect.
+//! - With a [short lease](super::options::Options::has_short_lease), a primary with eligible replicas stops serving unless all
+//!   those replicas, or a quorum of voters, reply within the lease time. Peers suspect a primary that is silent for that long,
+//!   and a replica starts no election until its own promise expires. The bus core answers lease requests, so load on the data
+//!   cores does not delay them.
 //! - A lease ends the rejoin delay early.
 //!
-//! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time if a proxy closes all of a
-//! primary's connections unnoticed, and after `CLUSTER FAILOVER FORCE` or `TAKEOVER`. Redis or Valkey nodes disable leases.
+//! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time in two cases: a proxy closes
+//! all of a primary's connections without the primary noticing, or `CLUSTER FAILOVER FORCE` or `TAKEOVER` is used. Leases are
+//! disabled in a cluster that has Redis or Valkey nodes.
 
 use super::LinkId;
 use super::nodes::{Node, NodeIx};
@@ -31,12 +34,12 @@ const RENEWALS: u64 = 6;
 const RETRY_MS: u64 = 90;
 
 /// How long renewals continue after a reply last needed a lease.
-const WANTED_MS: u64 = 60_000;
+const KEEP_RENEWING_MS: u64 = 60_000;
 
 /// The tolerated forward jump of the wall clock.
-const JUMP_MS: u64 = 50;
+const MAX_CLOCK_JUMP_MS: u64 = 50;
 
-/// Whether a primary may confirm replies.
+/// The state of a primary's lease, which determines whether it may send replies under `ack-policy` and `read-policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
     /// The primary holds a lease.
@@ -54,8 +57,9 @@ pub enum LeaseState {
 pub(super) struct Lease {
     wanted_until: u64,
     requested_at: u64,
-    /// The duration of leases requested since `valid_from`. Earlier ones are void.
+    /// The current lease time.
     time_ms: u64,
+    /// Grants of requests from before this time are void.
     valid_from: u64,
     /// The latest timestamp granted by a quorum.
     held_from: Option<u64>,
@@ -63,6 +67,7 @@ pub(super) struct Lease {
     safe_at: u64,
     /// When this node last lost slots that were not migrating.
     deposed_at: Option<u64>,
+    /// When this process last resumed from a pause. A peer's silence before that time does not count against its lease.
     awake_since: u64,
     voter_since: Option<u64>,
     /// The primary and link last notified of this replica's eligibility.
@@ -74,23 +79,23 @@ impl Lease {
         self.deposed_at = view.own.clock.map(|now| now.mono_ms);
     }
 
-    fn lasts(&self, from: u64, now: Now) -> bool {
+    fn is_unexpired(&self, from: u64, now: Now) -> bool {
         now.mono_ms < from + self.time_ms - self.time_ms / 10
     }
 
     /// Records that a reply needs a lease. Returns whether one must be requested immediately.
     pub fn want(&mut self, view: &mut View, now: Now) -> bool {
         become_strict(view);
-        std::mem::replace(&mut self.wanted_until, now.mono_ms + WANTED_MS) <= now.mono_ms
+        std::mem::replace(&mut self.wanted_until, now.mono_ms + KEEP_RENEWING_MS) <= now.mono_ms
     }
 
     pub fn status(&self, view: &View, now: Now) -> LeaseState {
-        let is_deposed = !view.is_voter(view.me()) && self.deposed_at.is_some_and(|at| self.lasts(at, now));
+        let is_deposed = !view.is_voter(view.me()) && self.deposed_at.is_some_and(|at| self.is_unexpired(at, now));
         if view.myself().replicaof().is_some() || is_deposed {
             LeaseState::Lost
         } else if view.foreign_nodes() > 0 {
             LeaseState::Unleased
-        } else if self.held_from.is_some_and(|from| self.lasts(from, now)) || !view.is_voter(view.me()) {
+        } else if self.held_from.is_some_and(|from| self.is_unexpired(from, now)) || !view.is_voter(view.me()) {
             LeaseState::Held
         } else {
             LeaseState::InDoubt
@@ -101,7 +106,7 @@ impl Lease {
     pub fn check_clocks(&mut self, view: &mut View, now: Now) {
         let time_ms = view.options().lease_ms();
         let last = view.own.clock.replace(now).unwrap_or(now);
-        let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + JUMP_MS;
+        let has_jumped = now.unix_ms.saturating_sub(last.unix_ms) > now.since(last) + MAX_CLOCK_JUMP_MS;
         if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
             (self.held_from, self.valid_from, self.requested_at) = (None, now.mono_ms + 1, 0);
         }
@@ -112,7 +117,7 @@ impl Lease {
 
     /// Updates the cluster state when the lease expires or is regained.
     pub fn check_expiry(&mut self, view: &mut View, now: Now) {
-        let has_expired = view.own.lapses && !self.lasts(self.safe_at, now);
+        let has_expired = view.own.lapses && !self.is_unexpired(self.safe_at, now);
         let has_lapsed = view.is_voter(view.me()) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
             self.held_from = None;
@@ -128,7 +133,7 @@ impl Lease {
         }
     }
 
-    /// Updates the lease mode. Returns whether a renewal is due.
+    /// Updates whether this primary uses a short lease. Returns whether a renewal is due.
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
         let is_voter = view.is_voter(view.me());
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
@@ -140,8 +145,9 @@ impl Lease {
         if !std::mem::replace(&mut view.own.lapses, lapses) {
             self.safe_at = now.mono_ms;
         }
-        let is_missed = now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.lasts(from, now));
-        let period = if is_missed || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
+        let is_awaited =
+            now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.is_unexpired(from, now));
+        let period = if is_awaited || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
         now.mono_ms >= self.requested_at + period
     }
 
@@ -193,25 +199,26 @@ impl Lease {
         }
     }
 
-    /// Returns the time until this voter may elect `candidate` to replace `primary`.
+    /// Returns how many milliseconds this voter must wait before it may vote for `candidate` to replace `primary`.
     pub fn promised_for(&self, view: &View, primary: NodeIx, candidate: NodeIx, now: Now) -> u64 {
         let node = &view.nodes[primary];
         if has_forfeited_lease(view, primary) {
             return 0;
         }
         let strict = [node.terms(), view.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);
-        let unknown = strict.map_or(0, |terms| self.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
-        node.lease.promised_until.max(unknown).saturating_sub(now.mono_ms)
+        let assumed_promise =
+            strict.map_or(0, |terms| self.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
+        node.lease.promised_until.max(assumed_promise).saturating_sub(now.mono_ms)
     }
 
-    /// Returns whether `node` must have stopped serving after `silence` milliseconds.
+    /// Returns whether `node`, silent for `silence` milliseconds, must have stopped serving because its short lease has expired.
     pub fn has_outlasted_lease(&self, view: &View, node: NodeIx, silence: u64, now: Now) -> bool {
-        let (terms, listened) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
-        terms.lapses && view.options().fast_failure_detection && silence.min(listened) > terms.lease_ms.into()
+        let (terms, awake_ms) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
+        terms.lapses && view.options().fast_failure_detection && silence.min(awake_ms) > terms.lease_ms.into()
     }
 }
 
-/// Returns until when this node has promised not to help replace `primary`.
+/// Returns the expiry time of this node's promise not to help replace `primary`.
 pub(super) fn promised_until(view: &View, primary: NodeIx) -> u64 {
     if has_forfeited_lease(view, primary) { 0 } else { view.nodes[primary].lease.promised_until }
 }
@@ -241,7 +248,7 @@ fn is_rejoining(view: &View, now: Now) -> bool {
     view.options().fast_failure_detection && view.state.must_wait_to_rejoin(view.options(), now)
 }
 
-/// Adopts strict mode from another node of this shard.
+/// Enters strict mode (see `become_strict`) if `sender` belongs to this shard and is in strict mode.
 pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
     let shard = |node: NodeIx| view.nodes[node].replicaof().unwrap_or(node);
     if view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me()) {
@@ -249,7 +256,8 @@ pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
     }
 }
 
-/// Enters strict mode, and saves that for the offset comparison after a restart.
+/// Enters *strict mode*, which records that this shard has sent replies under `ack-policy` or `read-policy`. The mode is
+/// persisted, because it affects how a restarted primary compares its offset with its replicas (`failover/comparison.rs`).
 fn become_strict(view: &mut View) {
     if !std::mem::replace(&mut view.own.is_strict, true) {
         view.pending.config_changed();

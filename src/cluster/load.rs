@@ -102,19 +102,19 @@ impl View {
             }
             self.pending.config_changed();
         }
-        for slots in name_ranges(&foreign) {
+        for slots in format_ranges(&foreign) {
             log::warn!(
                 "I have keys for slot {slots}, but the slot is assigned to another node. Setting it to importing state."
             );
         }
-        for slots in name_ranges(&unassigned) {
+        for slots in format_ranges(&unassigned) {
             log::warn!("I have keys for unassigned slot {slots}. Taking responsibility for it.");
         }
     }
 }
 
-/// Lists the slots in at most 128 lines. One line per slot would overflow the log's queue.
-fn name_ranges(slots: &SlotSet) -> Vec<String> {
+/// Formats the slot ranges as at most 128 log lines. One line per slot would overflow the logger's queue.
+fn format_ranges(slots: &SlotSet) -> Vec<String> {
     let name = |(first, last): &(Slot, Slot)| match first == last {
         true => first.number().to_string(),
         false => format!("{}-{}", first.number(), last.number()),
@@ -125,7 +125,7 @@ fn name_ranges(slots: &SlotSet) -> Vec<String> {
         .collect()
 }
 
-/// Loads all listed or referenced nodes. Forward references are allowed.
+/// Loads every node that has a line or is referenced by one. A line may refer to a node that is listed later.
 fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable, Corrupt> {
     let mut nodes = NodeTable::default();
     for line in &conf.nodes {
@@ -145,7 +145,7 @@ fn load_nodes(conf: &NodesConf, tls_cluster: bool, now: Now) -> Result<NodeTable
             return Err(Corrupt::file(Problem::OwnPrimary));
         }
         nodes.set_replicaof(replica, Some(primary));
-        // The file omits this flag, without which no replica would migrate to the primary.
+        // nodes.conf does not store this flag. Restore it, because replicas migrate only to primaries that have it.
         nodes[primary].set_flag(NodeFlags::MIGRATE_TO, true);
     }
     Ok(nodes)
@@ -157,7 +157,7 @@ fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     node.hostname.clone_from(&line.address.hostname);
     (node.port, node.secondary_port) = line.address.client_ports(tls_cluster);
     node.bus_port = line.address.bus_port;
-    // Timestamps from the previous process are meaningless; keep only their presence.
+    // Timestamps from the previous process are meaningless, so replace each one that is set with the current time.
     node.ping_sent = line.pinged.then_some(now);
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn adopted_slots_take_few_log_lines() {
-        assert_eq!(name_ranges(&Slot::all().filter(|slot| slot.number() != 1).collect()), ["0", "2-16383"]);
-        assert_eq!(name_ranges(&Slot::all().step_by(2).collect()).len(), 128);
+        assert_eq!(format_ranges(&Slot::all().filter(|slot| slot.number() != 1).collect()), ["0", "2-16383"]);
+        assert_eq!(format_ranges(&Slot::all().step_by(2).collect()).len(), 128);
     }
 }

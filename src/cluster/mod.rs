@@ -1,9 +1,9 @@
 //! The control plane: cluster membership, failover, slot migration and the CLUSTER command.
 //!
-//! The bus core, or the simulator, passes events and the time to [`Cluster`] and executes the [`Action`]s that it returns.
-//! Data cores see only [`Topology`] snapshots. `Cluster` routes packets (`receive`) and other events (`route`) to the
-//! subsystems in [`gossip`], [`lease`], [`failover`], [`migration`] and `claims`. They share the `View`, which collects their
-//! side effects, and send packets through the `Bus`. Changes that involve several of them are returned to `Cluster`.
+//! The *driver* (the bus core or the simulator) passes events and the time to [`Cluster`] and executes the [`Action`]s that it
+//! returns. Data cores see only [`Topology`] snapshots. `Cluster` routes packets (`receive`) and other events (`route`) to the
+//! subsystems in [`gossip`], [`lease`], [`failover`], [`migration`] and `claims`. The subsystems send packets through the `Bus`
+//! and share the `View`, which collects their side effects. If a change involves several subsystems, `Cluster` applies it.
 //!
 //! Invariants, in addition to [`Cluster::check_invariants`]:
 //! - There is no I/O and no clock. The same seed and calls produce the same actions.
@@ -65,8 +65,8 @@ pub enum Action {
     },
     /// Delete every key of the node.
     FlushAll,
-    /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. On failure, pass the remaining actions to
-    /// [`Cluster::survives_failed_save`], or a vote or claim could be repeated after a crash.
+    /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. If the save fails, execute only those remaining actions
+    /// that [`Cluster::survives_failed_save`] accepts. Otherwise the node could send a vote or claim that it forgets in a crash.
     SaveConfig,
     /// Like [`Action::SaveConfig`], but fsync may be deferred.
     WriteConfig,
@@ -92,7 +92,8 @@ pub enum Action {
     /// The handover with this number ended; the flag is true if its slots moved. Resume writes if [`Cluster::handover_noted`]
     /// returns true.
     HandedOver(u64, bool),
-    /// Granted slots were not claimed in time. Unpause their writes so that they are rejected.
+    /// The migration target has not claimed the granted slots in time. Unpause writes to those slots, so that clients get an
+    /// error instead of waiting.
     HandoverIsLate,
     /// Retry operations that await confirmation from a replica or a migration source.
     Confirmed,
@@ -100,7 +101,7 @@ pub enum Action {
     Deliver(Publications),
 }
 
-/// Identifies a bus connection. The driver numbers inbound links, and the control plane outbound ones.
+/// Identifies a bus connection. The driver assigns the IDs of inbound links, and the control plane assigns outbound IDs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
@@ -130,7 +131,7 @@ pub enum LinkEnd {
 pub struct Replication {
     /// This node's replication offset; 0 while the data is missing.
     pub offset: u64,
-    /// Whether a replica's dataset is being replaced, which makes it ineligible.
+    /// Whether this replica's dataset is being replaced, which makes the replica ineligible for failover.
     pub data_missing: bool,
     /// The time since the last contact with the primary; `None` if there was none since startup.
     pub primary_silent_ms: Option<u64>,
@@ -222,13 +223,13 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Checks for a long process suspension, after which a primary rejects writes until a quorum replies.
+    /// Checks whether the process was suspended for a long time. If so, a primary rejects writes until a quorum replies.
     pub fn was_stopped(&mut self, now: Now) -> Vec<Action> {
         self.check_suspension(now);
         self.settle(now)
     }
 
-    /// Records a failed save and schedules a retry. Commands cannot change the configuration until it succeeds.
+    /// Records a failed save and schedules a retry. Commands cannot change the configuration until a save succeeds.
     pub fn save_failed(&mut self) {
         self.view.save_failed();
     }
@@ -247,8 +248,8 @@ impl Cluster {
         self.view.saved();
     }
 
-    /// Reconciles the slot map with the slots `populated` from disk. Claims unassigned ones, and marks those of other nodes as
-    /// importing so that `redis-cli --cluster fix` finds their keys.
+    /// Reconciles the slot map with `populated`, the slots for which keys were loaded from disk. Claims each unassigned slot.
+    /// Marks each slot that another node owns as importing, so that `redis-cli --cluster fix` finds its keys.
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         if self.view.myself().is_replica() {
             return Vec::new(); // Only primaries claim slots.
@@ -307,17 +308,18 @@ impl Cluster {
         self.view.myself().replicaof().map(|primary| self.view.nodes[primary].id)
     }
 
-    /// Returns the numbers of the last ping to any node, and of the last one that this node's primary answered.
+    /// Returns two ping sequence numbers: the last ping sent to any node, and the last ping that this node's primary answered.
     pub fn primary_pings(&self) -> Option<(u64, u64)> {
         self.view.myself().replicaof().map(|primary| (self.bus.links.last_ping(), self.view.nodes[primary].reply.ping))
     }
 
-    /// Returns a snapshot. Its node indices are dense, unlike those of the node table.
+    /// Returns a snapshot of the topology. Its node indices have no gaps, so they can differ from the indices in the node table.
     pub fn topology(&self) -> Topology {
         self.view.topology(&self.migration)
     }
 
-    /// Detects a long process suspension, and then discards votes and links, which may be stale.
+    /// Checks whether the process was suspended for a long time. If so, cancels any election and closes the outbound links,
+    /// because the votes and buffered packets may be stale.
     fn check_suspension(&mut self, now: Now) {
         self.lease.check_clocks(&mut self.view, now);
         self.lease.check_expiry(&mut self.view, now);

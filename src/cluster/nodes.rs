@@ -1,6 +1,6 @@
 //! The table of all known nodes, including this one.
 //!
-//! A [`NodeIx`] is reused after its node is removed, so holders must drop it then. Iteration order is deterministic.
+//! A [`NodeIx`] must be discarded when its node is removed, because indices are reused. Iteration order is deterministic.
 
 mod status;
 
@@ -68,7 +68,7 @@ pub struct Node {
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`, or 0 if unset.
     pub zone: u32,
-    /// For a replica, the highest epoch it has advertised; see [`NodeTable::effective_epoch`].
+    /// Its config epoch. For a replica, this is the highest one that it has advertised; see [`NodeTable::effective_epoch`].
     config_epoch: u64,
     /// Its current epoch when it last became a replica. Any election that it wins afterwards has a higher epoch.
     pub demoted_in: u64,
@@ -85,7 +85,7 @@ pub struct Node {
     pub sync: SyncEvidence,
     /// Its last pong that could be matched to a ping.
     pub reply: Reply,
-    /// The arrival time of an unverified FAIL message about it.
+    /// When a FAIL message about it arrived. The message takes effect only if this node's own observations confirm it.
     pub fail_received: Option<Now>,
     pub failed_at: Option<Now>,
     /// When this primary lost its last replica. Only replicas track this.
@@ -111,34 +111,36 @@ pub struct NodeLease {
     pub terms: Option<Terms>,
     /// The timestamp of the latest lease request that the peer granted.
     pub granted_from: u64,
-    /// When this node's promise not to replace it expires.
+    /// When this node's promise not to help replace the peer expires.
     pub promised_until: u64,
 }
 
-/// What was observed of a peer since its last packet: see `gossip/crash.rs`.
+/// Evidence of a peer's crash, collected since its last packet. `gossip/crash.rs` explains the rules and defines witnesses.
 #[derive(Clone, Debug, Default)]
 pub struct CrashEvidence {
-    /// Whether it closed a connection with this node or with a witness.
+    /// Whether the peer closed a connection with this node or with a witness.
     pub(super) has_closed: bool,
-    /// The witnesses that are still connected to it.
+    /// The witnesses that are still connected to the peer.
     pub(super) connected: Vec<NodeId>,
 }
 
 /// What this node knows about a peer's replication stream. Only `failover/in_sync.rs` writes it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SyncEvidence {
-    /// A primary's last offset on the inbound and on the outbound link. Packets can be reordered between the two.
+    /// The last offset that this primary sent on the inbound link (`announced`) and on the outbound link (`replied`). They are
+    /// kept separately because packets can be reordered between the two links.
     pub(super) announced: Option<u64>,
     pub(super) replied: Option<u64>,
-    /// Whether this primary went down while a candidate was not in sync. Its return then ends the failover.
+    /// Whether this primary went down while a candidate was not in sync. If so, the failover ends when the primary returns.
     pub(super) is_awaited: bool,
     /// Whether this replica has been silent since its primary restarted.
     pub(super) missed_restart: bool,
-    /// This node's own offset in its last report to this voter.
+    /// The replication offset that this node last reported to the peer, if the peer is a voter.
     pub(super) sent: u64,
 }
 
-/// The state reported in a pong. Only a pong has a bounded age: other packets may have waited in a TCP buffer.
+/// The state that a peer reported in a pong. A pong is known to be newer than its ping, whereas any other packet may have waited
+/// in a TCP buffer indefinitely.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reply {
     /// The node-wide sequence number of a ping that was sent before the pong.
@@ -150,7 +152,7 @@ pub struct Reply {
 /// A replica's latest confirmation; see `migration/replica_sync.rs`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Confirmed {
-    /// The confirmed version.
+    /// The version of the primary's migration state that the replica confirmed.
     pub version: u64,
     /// The replica's current epoch when it confirmed.
     pub epoch: u64,
@@ -177,7 +179,7 @@ pub struct Dialing {
     pub since: Option<Now>,
     pub last: Option<Now>,
     pub failures: u32,
-    /// The count and start time of consecutive refusals.
+    /// The number of consecutive refused connections, and the time of the first.
     pub refused: Option<(u32, Now)>,
 }
 
@@ -186,13 +188,13 @@ pub struct Link {
     pub id: LinkId,
     pub created: Now,
     pub pings: u64,
-    /// The n-th pong answers the n-th ping, or a later one if a packet was lost.
+    /// The number of pongs received. The n-th pong answers the n-th ping, or a later one if a packet was lost.
     pub pongs: u64,
     /// Replies to pings up to this number may predate a known epoch or slot change. Later replies are *fresh*.
     pub stale_pings: u64,
-    /// The ping whose pong becomes [`Node::reply`]: its number on this link, and among all pings.
+    /// The ping whose pong will be stored in [`Node::reply`], as (number on this link, node-wide sequence number).
     pub tracked_ping: Option<(u64, u64)>,
-    /// The last replica sync version sent.
+    /// The version of the migration state that was last sent on this link; see `migration/replica_sync.rs`.
     pub synced_version: Option<u64>,
     /// Whether a reply on this link has announced support for batches of published messages.
     pub takes_batches: bool,
@@ -263,7 +265,7 @@ impl Node {
         }
     }
 
-    /// Returns its port for TLS or plaintext clients, or its main port if it announces only that.
+    /// Returns the node's port for TLS or plaintext clients. Falls back to the main port if there is no secondary port.
     pub fn port_for(&self, tls: bool, options: &Options) -> u16 {
         if tls != options.tls_cluster && self.secondary_port != 0 { self.secondary_port } else { self.port }
     }
@@ -306,7 +308,7 @@ impl Node {
         self.flags.any(NodeFlags::FAIL)
     }
 
-    /// Returns whether connecting has failed. A link that is still being opened for the first time does not count.
+    /// Returns whether the node has no outbound link, and either a connection attempt has failed or its address is unknown.
     pub fn is_unreachable(&self) -> bool {
         self.link.is_none() && (self.dialing.failures > 0 || self.has_no_address())
     }
@@ -326,7 +328,7 @@ impl Node {
         self.data_received.map_or(unanswered, |at| now.since(at).min(unanswered))
     }
 
-    /// Returns whether this replica counts when candidates are ranked.
+    /// Returns whether this replica is included when candidates are ranked.
     pub fn is_electable(&self) -> bool {
         !self.flags.any(NodeFlags::NO_FAILOVER) && !self.has_failed()
     }
@@ -343,12 +345,12 @@ impl Node {
         self.flags.any(NodeFlags::MYSELF)
     }
 
-    /// Returns the start of the outstanding ping or of the failed connection attempts.
+    /// Returns when the outstanding ping was sent or, if there is none, when the current series of failed connections began.
     pub fn waiting_since(&self) -> Option<Now> {
         self.ping_sent.or(self.dialing.since.filter(|_| self.dialing.failures > 0))
     }
 
-    /// Returns its shard ID. A shard is named after its first primary.
+    /// Returns its shard ID, or its node ID if it has announced none. By default, a shard has the ID of its first primary.
     pub fn shard_id(&self) -> NodeId {
         if let ShardId::Known(shard) = self.shard { shard } else { self.id }
     }

@@ -47,7 +47,7 @@ pub struct NodesConf {
     pub disclaimed: SlotSet,
     /// This node's shard ID, unless it is the ID of the shard's primary.
     pub shard: Option<NodeId>,
-    /// Whether its shard has confirmed a reply under `ack-policy` or `read-policy`.
+    /// Whether this node's shard has confirmed a reply under `ack-policy` or `read-policy`.
     pub is_strict: bool,
 }
 
@@ -66,7 +66,7 @@ pub struct NodeLine {
     pub pinged: bool,
     /// Whether it had ever answered.
     pub answered: bool,
-    /// The config epoch; for a replica, that of its primary.
+    /// The config epoch. A replica's line has its primary's epoch.
     pub config_epoch: u64,
     /// Inclusive slot ranges.
     pub slots: Vec<(Slot, Slot)>,
@@ -227,9 +227,9 @@ fn parse_node(fields: &[&str]) -> Result<NodeLine, Problem> {
 /// fields, of which only the ports are used.
 fn parse_address(text: &str) -> Option<Address> {
     let mut parts = text.split(',');
-    let coordinates = parts.next().unwrap_or_default();
+    let ip_and_ports = parts.next().unwrap_or_default();
     let hostname = parts.next().unwrap_or_default();
-    let (ip, ports) = coordinates.rsplit_once(':')?;
+    let (ip, ports) = ip_and_ports.rsplit_once(':')?;
     let (port, bus_port) = match ports.split_once('@') {
         Some((port, bus_port)) => (port.parse().ok()?, bus_port.parse().ok()?),
         None => (ports.parse().ok()?, BUS_PORT_OFFSET.checked_add(ports.parse().ok()?)?),

@@ -13,12 +13,13 @@ pub const MAX_IP_LENGTH: usize = 45;
 /// The longest host name. Source: Redis 7.0 `NET_HOST_STR_LEN`, 256 including the terminating NUL.
 pub const MAX_HOSTNAME_LENGTH: usize = 255;
 
-/// The default of `cluster-node-timeout`, and the short lease that goes with it.
+/// The default `cluster-node-timeout`.
 const DEFAULT_TIMEOUT_MS: u64 = 15_000;
+/// The default lease time if `ack-policy` waits for replicas and the node timeout has its default value.
 const DEFAULT_LEASE_MS: u64 = 3000;
 
-/// The minimum lease time. Leases are renewed on ticks, so a lease must span several of them.
-const SHORTEST_LEASE_MS: u64 = 500;
+/// The minimum lease time. Leases are renewed on ticks, so a lease must span several ticks.
+const MIN_LEASE_MS: u64 = 500;
 
 /// `cluster-preferred-endpoint-type`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub enum EndpointType {
     Unknown,
 }
 
-/// The directives; `Default` gives Redis's defaults.
+/// The cluster's configuration directives. `Default` gives Redis's defaults.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `port`.
@@ -47,9 +48,9 @@ pub struct Options {
     pub bus_port: u16,
     /// `cluster-announce-ip`.
     pub announce_ip: Option<String>,
-    /// `cluster-announce-port`; 0 means the real one.
+    /// `cluster-announce-port`; 0 means the listening port.
     pub announce_port: u16,
-    /// `cluster-announce-tls-port`; 0 means the real one.
+    /// `cluster-announce-tls-port`; 0 means the listening port.
     pub announce_tls_port: u16,
     /// `cluster-announce-bus-port`; 0 means the bus port.
     pub announce_bus_port: u16,
@@ -187,15 +188,15 @@ impl Options {
         Ok(())
     }
 
-    /// Returns how long a lease lasts. Unless configured, it is shorter than the node timeout only if an early failover
-    /// cannot lose acknowledged writes, and the node timeout has its default value.
+    /// Returns how long a lease lasts. The default is the node timeout. A shorter default applies if `ack-policy` waits for
+    /// replicas, so that an early failover cannot lose acknowledged writes, and the node timeout has its default value.
     pub fn lease_ms(&self) -> u64 {
         let wanted = match (self.lease_time_ms, self.node_timeout_ms) {
             (0, DEFAULT_TIMEOUT_MS) if self.ack_replicas > 0 => DEFAULT_LEASE_MS,
             (0, timeout) => timeout,
             (lease, timeout) => lease.min(timeout),
         };
-        wanted.clamp(SHORTEST_LEASE_MS, u32::MAX.into())
+        wanted.clamp(MIN_LEASE_MS, u32::MAX.into())
     }
 
     /// Returns whether a primary stops serving, and may be replaced, before the node timeout.
@@ -203,8 +204,8 @@ impl Options {
         self.fast_failure_detection && self.lease_ms() < self.node_timeout_ms
     }
 
-    /// Returns the timeout for reconnecting a bus link with unacknowledged data. Returns `None` unless a short lease or
-    /// `ack-policy` makes clients depend on a responsive bus, because reconnecting loses the link's buffered pub/sub messages.
+    /// Returns how long data on a bus link may stay unacknowledged before the link is reconnected. Reconnecting loses the link's
+    /// buffered pub/sub messages, so this is `None` unless a short lease or `ack-policy` makes clients depend on the bus.
     pub fn stall_timeout_ms(&self) -> Option<u64> {
         (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }
@@ -218,7 +219,8 @@ impl Options {
         let announced_or = |announced: u16, real: u16| if announced == 0 { real } else { announced };
         let plain = announced_or(self.announce_port, self.port);
         match (self.tls_cluster, self.announce_tls_port) {
-            // As in Redis 7.0, `cluster-announce-port` alone maps the TLS port if that is the main or the only port.
+            // As in Redis 7.0, if `cluster-announce-tls-port` is unset, `cluster-announce-port` also applies to a TLS port that
+            // is the main or the only port.
             (true, 0) => (announced_or(self.announce_port, self.tls_port), self.port),
             (false, 0) if self.port == 0 => (plain, announced_or(self.announce_port, self.tls_port)),
             (true, tls) => (tls, plain),
@@ -226,7 +228,7 @@ impl Options {
         }
     }
 
-    /// Returns the core ports to announce. There are none if the client ports are remapped.
+    /// Returns the per-core ports to announce. There are none if an announced client port differs from the listening ports.
     pub fn core_ports(&self) -> CorePorts {
         let real = [0, self.port, self.tls_port];
         let mut announced = [self.announce_port, self.announce_tls_port].into_iter().chain(self.attributes.ports);

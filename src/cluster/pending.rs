@@ -10,7 +10,8 @@ pub struct Pending {
     pub actions: Vec<Action>,
     /// Actions that follow the save and the new topology, such as sending packets and deleting keys.
     pub outgoing: Vec<Action>,
-    /// A completed handover. It precedes the save, because writes are paused and the offer is already on disk.
+    /// The action that reports a completed handover. It precedes the save so that paused writes resume sooner. This is safe
+    /// because the offer is already on disk.
     pub urgent: Option<Action>,
     /// Write nodes.conf: `save` with fsync, `write` without.
     pub save: bool,
@@ -43,9 +44,9 @@ impl Pending {
         self.routing_changed();
     }
 
-    /// Records the epoch of a vote request without fsync. After a power loss the candidate may reuse the epoch, as any other
-    /// candidate may. The epoch still has at most one winner, because voters fsync their votes and the winner fsyncs its
-    /// promotion.
+    /// Records a new election epoch, which is written without fsync. After a power loss this candidate may reuse the epoch, which
+    /// is no different from another candidate using it. The epoch still has at most one winner, because voters fsync their votes
+    /// and the winner fsyncs its promotion.
     pub fn votes_requested(&mut self) {
         self.write = true;
     }

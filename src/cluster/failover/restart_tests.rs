@@ -87,8 +87,8 @@ fn only_a_replica_that_has_followed_a_strict_primary_replaces_its_aof() {
         [(true, Some(u64::MAX / 2), true), (true, None, false), (false, Some(0), false)]
     {
         let mut network = three_shards(Options { ack_replicas: is_strict.into(), ..Options::default() });
-        let known = Replication { offset: 100, primary_silent_ms: silent_ms, ..Replication::default() };
-        network.members[3].cluster.replication(known);
+        let replication = Replication { offset: 100, primary_silent_ms: silent_ms, ..Replication::default() };
+        network.members[3].cluster.replication(replication);
         restart_from_log(&mut network);
         network.run_until(5000, |network| !network.members[0].cluster.compares_data());
         assert_eq!(is_primary(&network, 3), yields, "{is_strict} {silent_ms:?}");

@@ -8,7 +8,8 @@ use crate::cluster::view::View;
 use crate::contract::topology::{NodeFlags, NodeId};
 use std::cmp::Reverse;
 
-/// A possible migration. The fields are in order of precedence, and the least value is the best.
+/// A possible move of a replica from its primary (the *donor*) to a primary without working replicas (the *orphan*). Moves are
+/// compared field by field, and the lowest is the best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Move {
     cost: Cost,
@@ -54,8 +55,8 @@ impl Cost {
     }
 }
 
-/// Returns each spare replica's best move, best first. Returns `None` if all moves cost the same, or if a live node knows only
-/// Redis's rule.
+/// Returns each spare replica's best move, best first. Returns `None` if all moves cost the same, or if any live node does not
+/// support this ranking and would choose by Redis's rule.
 pub fn rank(view: &View, orphans: &[NodeIx]) -> Option<Vec<Move>> {
     let absent = NodeFlags::FAIL.with(NodeFlags::HANDSHAKE).with(NodeFlags::NO_ADDRESS);
     let is_live = |node: &&Node| !node.flags().any(absent);

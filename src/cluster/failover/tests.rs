@@ -14,7 +14,7 @@ pub fn three_shards(options: Options) -> Network {
     network
 }
 
-/// Puts every replica in sync with its primary, and waits for gossip to propagate that.
+/// Puts every replica in sync with its primary, and waits for gossip to propagate the new state.
 pub(in crate::cluster) fn settle(network: &mut Network) {
     for member in 0..network.members.len() {
         set_replication(network, member, 100, 0);
@@ -23,8 +23,9 @@ pub(in crate::cluster) fn settle(network: &mut Network) {
 }
 
 fn set_replication(network: &mut Network, member: usize, offset: u64, silent_ms: u64) {
-    let known = Replication { offset, primary_silent_ms: Some(silent_ms), link_up: true, ..Replication::default() };
-    network.members[member].cluster.replication(known);
+    let replication =
+        Replication { offset, primary_silent_ms: Some(silent_ms), link_up: true, ..Replication::default() };
+    network.members[member].cluster.replication(replication);
 }
 
 pub fn owner_of_slot_0(network: &Network, member: usize) -> Option<usize> {
@@ -104,7 +105,7 @@ fn split_vote_resolves_quickly() {
     settle(&mut network);
     for (voter, candidate) in [(1, 3), (2, 6)] {
         let request = request_of(&network, candidate, |packet| packet.header.message_flags.force_ack = true);
-        assert!(ask(&mut network, voter, candidate, request).iter().any(is_vote));
+        assert!(request_vote(&mut network, voter, candidate, request).iter().any(is_vote));
     }
     network.set(0, Machine::Dead);
     network.run_until(3000, |network| all_agree(network, 3) || all_agree(network, 6));
@@ -145,14 +146,17 @@ fn vote_is_persisted_first_and_cast_once_per_epoch() {
     network.run_until(1000, |network| network.view(1, 0).unwrap().has_failed());
     let request = request_of(&network, 3, |_| {});
     let epoch = request.header.current_epoch;
-    let actions = ask(&mut network, 1, 3, request.clone());
+    let actions = request_vote(&mut network, 1, 3, request.clone());
     assert!(network.members[1].cluster.nodes_conf().contains(&format!("lastVoteEpoch {epoch}")));
     let saved = actions.iter().position(|action| matches!(action, Action::SaveConfig));
     let sent = actions.iter().position(is_vote);
     assert!(saved.unwrap() < sent.unwrap());
-    assert!(!ask(&mut network, 1, 3, request).iter().any(is_vote), "one vote per epoch");
+    assert!(!request_vote(&mut network, 1, 3, request).iter().any(is_vote), "one vote per epoch");
     let newer = request_of(&network, 3, |packet| packet.header.current_epoch = epoch + 1);
-    assert!(ask(&mut network, 1, 3, newer).iter().any(is_vote), "the same candidate may ask again in a newer epoch");
+    assert!(
+        request_vote(&mut network, 1, 3, newer).iter().any(is_vote),
+        "the same candidate may ask again in a newer epoch"
+    );
 }
 
 #[test]
@@ -160,7 +164,7 @@ fn a_vote_is_denied_for_each_of_redis_reasons() {
     let mut network = three_shards(Options::default());
     let denied = |network: &mut Network, change: &dyn Fn(&mut Packet)| {
         let request = request_of(network, 3, change);
-        !ask(network, 1, 3, request).iter().any(is_vote)
+        !request_vote(network, 1, 3, request).iter().any(is_vote)
     };
     assert!(denied(&mut network, &|_| {}), "the primary is up");
     network.set(0, Machine::Dead);
@@ -169,7 +173,7 @@ fn a_vote_is_denied_for_each_of_redis_reasons() {
     assert!(denied(&mut network, &|packet| packet.header.config_epoch = 0), "an old view of the slots");
     network.members[4].machine = Machine::Stopped;
     let request = request_of(&network, 3, |_| {});
-    assert!(!ask(&mut network, 4, 3, request).iter().any(is_vote), "a replica has no vote");
+    assert!(!request_vote(&mut network, 4, 3, request).iter().any(is_vote), "a replica has no vote");
     assert!(!denied(&mut network, &|_| {}));
 }
 
@@ -181,7 +185,7 @@ fn a_node_that_may_have_been_replaced_does_not_vote() {
     network.set(1, Machine::Stopped);
     network.now.mono_ms += 8000;
     let request = request_of(&network, 3, |_| {});
-    assert!(!ask(&mut network, 1, 3, request).iter().any(is_vote));
+    assert!(!request_vote(&mut network, 1, 3, request).iter().any(is_vote));
     assert!(network.members[1].cluster.view.state.down().is_some());
 }
 
@@ -329,7 +333,8 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
 fn only_automatic_vote_requests_that_follow_another_shard_skip_fsync() {
     use crate::cluster::nodes::NodeIx;
     use crate::cluster::testing::{at, bus_of, view_of};
-    // The primary named in an earlier request, whether this failover is manual, and whether it needs fsync.
+    // Each case has the primary of a candidate that requested votes earlier, whether this failover is manual, and whether this
+    // node's own vote request needs an fsync.
     for (earlier, is_manual, syncs) in
         [(None, false, true), (Some(0), false, true), (Some(1), true, true), (Some(1), false, false)]
     {
@@ -440,10 +445,10 @@ fn paused_writes_resume_after_topology_is_published() {
     me.view.slots.unassign_all_of(me.view.me());
     me.become_replica_of(successor);
     let actions = me.settle(now);
-    let place = |wanted: fn(&Action) -> bool| actions.iter().position(wanted);
-    let reported = place(|action| matches!(action, Action::PublishTopology(_)));
-    let released = place(|action| matches!(action, Action::PauseWrites(None)));
-    assert!(reported.is_some() && reported < released, "{actions:?}");
+    let index_of = |wanted: fn(&Action) -> bool| actions.iter().position(wanted);
+    let published = index_of(|action| matches!(action, Action::PublishTopology(_)));
+    let released = index_of(|action| matches!(action, Action::PauseWrites(None)));
+    assert!(published.is_some() && published < released, "{actions:?}");
 }
 
 #[test]
@@ -535,8 +540,8 @@ fn vote_of(network: &Network, voter: usize, candidate: usize) -> Packet {
     packet
 }
 
-/// Delivers a request to a voter and returns its actions.
-fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -> Vec<Action> {
+/// Delivers a vote request and returns the voter's actions.
+fn request_vote(network: &mut Network, voter: usize, candidate: usize, request: Packet) -> Vec<Action> {
     let (id, ip, now) = (network.id(candidate), network.members[candidate].ip.clone(), network.now);
     let cluster = &mut network.members[voter].cluster;
     let inbound = cluster.view.nodes[cluster.view.nodes.find(id).unwrap()].inbound_link.expect("they are connected").id;
@@ -545,9 +550,9 @@ fn ask(network: &mut Network, voter: usize, candidate: usize, request: Packet) -
 
 #[test]
 fn returning_primary_loses_epoch_tie_to_successor() {
-    for smaller_comes_back in [true, false] {
+    for old_has_lower_id in [true, false] {
         let mut network = three_shards(Options::default());
-        let pair = (0..3).find(|old| (network.id(*old) < network.id(old + 3)) == smaller_comes_back);
+        let pair = (0..3).find(|old| (network.id(*old) < network.id(old + 3)) == old_has_lower_id);
         let Some((old, candidate)) = pair.map(|old| (old, old + 3)) else { continue };
         // The old primary bumps and persists its epoch, then crashes before announcing it.
         let cluster = &mut network.members[old].cluster;

@@ -2,7 +2,7 @@
 //!
 //! - A primary that may have been replaced does not vote. If its successor also voted, one epoch could have two winners.
 //! - A candidate that retries in a later epoch may receive the vote again.
-//! - A candidate that withdraws releases its voters.
+//! - If a candidate withdraws, the votes for it are released, so its voters need not wait to vote for another replica.
 //! - A candidate that is not in sync gets the vote only after the node timeout.
 
 use super::eligibility::may_be_freshest;
@@ -33,7 +33,7 @@ struct Ballot {
     at: Now,
 }
 
-/// Why a vote is denied. Texts are Redis 7.0's where it has one.
+/// Why a vote is denied. Messages match Redis 7.0 where it has an equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denial {
     #[error("this node is not a voter")]
@@ -65,7 +65,7 @@ pub enum Denial {
 }
 
 impl Voter {
-    /// Votes for `sender`, or returns why not. The caller must persist the vote before sending it.
+    /// Votes for `sender`, or returns the reason for the denial. The caller must persist the vote before sending it.
     pub fn vote(
         &mut self,
         view: &mut View,
@@ -123,7 +123,8 @@ impl Voter {
         Ok(())
     }
 
-    /// Returns the deferred request once it is due. Drops it if it is obsolete, or if a sibling has more data.
+    /// Returns the deferred vote request once it can be answered. Discards the request if it is obsolete, or if another replica
+    /// of the same primary has more data than the candidate.
     pub fn take_deferred(&mut self, view: &mut View, now: Now) -> Option<(NodeIx, Header)> {
         let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs().current())?;
         let candidate = view.find_peer(header.sender)?;
@@ -142,18 +143,18 @@ impl Voter {
     /// Returns whether an outstanding vote could still replace `primary`.
     fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
         let node = &view.nodes[primary];
-        let counts =
+        let is_outstanding =
             |ballot: &Ballot| ballot.epoch > node.config_epoch() && now.since(ballot.at) < view.vote_timeout_ms();
-        self.ballots.iter().any(|ballot| ballot.primary == node.id && counts(ballot))
+        self.ballots.iter().any(|ballot| ballot.primary == node.id && is_outstanding(ballot))
     }
 
-    /// Releases votes for a candidate that has withdrawn. A vote is kept if the packet's epoch is older than the vote's, because
-    /// such a packet was sent before the candidate asked for that vote.
+    /// Releases the votes for a candidate that has withdrawn. A vote is kept if its epoch is higher than the header's, because
+    /// the header was then sent before the candidate requested that vote.
     pub fn release_ballots(&mut self, header: &Header) {
         if header.extras.is_some_and(|extras| !extras.terms.is_candidate) {
-            let is_its =
+            let is_for_sender =
                 |ballot: &Ballot| ballot.candidate == header.sender && header.replicaof == Some(ballot.primary);
-            self.ballots.retain(|ballot| !is_its(ballot) || ballot.epoch > header.current_epoch);
+            self.ballots.retain(|ballot| !is_for_sender(ballot) || ballot.epoch > header.current_epoch);
         }
     }
 
@@ -172,7 +173,7 @@ impl Voter {
         assert_eq!(primaries.len(), self.ballots.len(), "two outstanding votes to replace one primary");
     }
 
-    /// Grants or denies a lease request. Returns the stamp to echo, which is 0 for a denial.
+    /// Grants or denies a lease request. Returns the timestamp to echo, which is 0 for a denial.
     pub fn grant_lease(&self, view: &mut View, primary: NodeIx, header: &Header, now: Now) -> u64 {
         let extras = header.extras.unwrap_or_default();
         // A primary that was partitioned may still own some slots while others have a new owner. So if it reports the cluster

@@ -6,7 +6,7 @@ use crate::cluster::now::Now;
 use crate::contract::topology::NodeId;
 use std::collections::BTreeMap;
 
-/// Reports of a ban whose expiry times differ by less than this stem from the same CLUSTER FORGET.
+/// Two reports of a ban are attributed to the same CLUSTER FORGET if their expiry times differ by at most this much.
 const SAME_BAN_MS: u64 = 5000;
 /// How long an expired ban is kept to recognize late reports. TCP can deliver them minutes later, when a partition heals.
 const RETENTION_MS: u64 = 300_000;
@@ -47,7 +47,7 @@ impl Bans {
         self.until.get(&id).is_some_and(|until| now.mono_ms < *until)
     }
 
-    /// Drops old bans, and selects the latest ones for gossip. Nodes that have rejoined are left out.
+    /// Drops bans past their retention time, and selects the newest active bans for gossip, except for nodes that have rejoined.
     pub fn refresh(&mut self, nodes: &NodeTable, now: Now) {
         self.until.retain(|_, until| now.mono_ms < *until + RETENTION_MS);
         let remaining = self.until.iter().map(|(id, until)| (*id, until.saturating_sub(now.mono_ms) / 1000));

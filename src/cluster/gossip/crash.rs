@@ -6,7 +6,8 @@
 //! 2. No connection with it is left, in either direction, including the replication link.
 //! 3. No witness is still connected to it. The witnesses are the nodes of its shard and a few random voters.
 //!
-//! A witness that does not reply is not waited for. When evidence is missing, the node timeout or the lease still applies.
+//! The detector does not wait for witnesses that fail to reply. If the evidence is incomplete, the peer is still suspected after
+//! the node timeout or its lease time.
 
 use super::Bus;
 use super::send::choose;
@@ -17,9 +18,10 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Body, Contact};
 use crate::contract::topology::NodeId;
 
-/// The minimum count and duration of consecutive refused connections before a crash is assumed. The wait lets witnesses reply.
-const REFUSALS: u32 = 3;
-const REFUSED_MS: u64 = 200;
+/// A crash is assumed only after `MIN_REFUSALS` consecutive refused connections over at least `MIN_REFUSED_MS`. The delay gives
+/// the witnesses time to reply.
+const MIN_REFUSALS: u32 = 3;
+const MIN_REFUSED_MS: u64 = 200;
 
 const RANDOM_WITNESSES: usize = 3;
 
@@ -62,8 +64,8 @@ impl View {
 }
 
 impl Bus {
-    /// Handles a refused connection by asking witnesses whether they are connected to `node`: all of them on the first refusal,
-    /// and on later refusals only those that last reported a connection.
+    /// Handles a refused connection by asking witnesses whether they are connected to `node`. The first refusal queries all
+    /// witnesses. Later refusals query only the witnesses that last reported a connection.
     pub fn connection_refused(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
         let witnesses: Vec<NodeIx> = match entry.dialing.refused {
@@ -85,8 +87,8 @@ impl Bus {
         self.suspect_if_crashed(view, node, now);
     }
 
-    /// Called on each tick while `node` has no address, because a different node answered at its old one. Each call counts as
-    /// a refused connection.
+    /// Records the equivalent of a refused connection. Called on each tick for a node whose address was cleared because a
+    /// different node answered there.
     pub fn address_missing(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let dialing = &mut view.nodes[node].dialing;
         dialing.since.get_or_insert(now);
@@ -111,8 +113,10 @@ impl Bus {
 
     fn suspect_if_crashed(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let entry = &view.nodes[node];
-        let persists =
-            entry.dialing.refused.is_some_and(|(times, first)| times >= REFUSALS && now.since(first) >= REFUSED_MS);
+        let persists = entry
+            .dialing
+            .refused
+            .is_some_and(|(times, first)| times >= MIN_REFUSALS && now.since(first) >= MIN_REFUSED_MS);
         let was_up = entry.pong_received.is_some() && !entry.is_suspected() && !entry.has_failed();
         if view.options().fast_failure_detection && persists && was_up && view.looks_crashed(node) {
             log::info!("Node {} closed its connections and refuses new ones: assuming that it crashed.", entry);

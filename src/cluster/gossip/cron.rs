@@ -1,9 +1,9 @@
-//! Periodic bus work, and the packets of failure detection.
+//! Runs the bus timers, and sends and handles failure detection packets.
 
 use super::Bus;
-use super::failure::{aggregators, check_silence, holds_failure, mark_failed, record_pong, uses_redis_rules};
+use super::failure::{aggregators, check_silence, mark_failed, must_keep_fail_flag, record_pong, uses_redis_rules};
 use super::links::link_is_stuck;
-use super::send::{choose, draw};
+use super::send::{choose, random_index};
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{Dialing, NodeIx};
 use crate::cluster::now::Now;
@@ -11,9 +11,10 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Body, GossipKind, Header};
 use crate::contract::topology::NodeId;
 
-/// The interval for pinging the stalest of [`CHOICES`] random nodes. Source: Redis 7.0 `clusterCron`.
+/// At this interval, [`PING_SAMPLE_SIZE`] random nodes are sampled, and the one with the oldest pong is pinged. Source: Redis 7.0
+/// `clusterCron`.
 const RANDOM_PING_MS: u64 = 1000;
-const CHOICES: usize = 5;
+const PING_SAMPLE_SIZE: usize = 5;
 
 /// The number of voters that receive a report of overdue nodes.
 const FANOUT: usize = 4;
@@ -33,7 +34,8 @@ impl Bus {
             return;
         }
         self.last_random_ping = Some(now);
-        let chosen: Vec<NodeIx> = (0..CHOICES).map(|_| nodes[draw(&mut self.random, nodes.len())]).collect();
+        let chosen: Vec<NodeIx> =
+            (0..PING_SAMPLE_SIZE).map(|_| nodes[random_index(&mut self.random, nodes.len())]).collect();
         let silent_longest = chosen
             .into_iter()
             .filter(|ix| view.is_idle(*ix) && !view.nodes[*ix].is_in_handshake())
@@ -64,7 +66,7 @@ impl Bus {
         let interval = Some(view.options().ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
         let pong_is_old = view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
         // Keep pinging a failed node, because only its own pong clears FAIL, not gossip about it.
-        let may_be_back = view.nodes[node].has_failed() && !holds_failure(view, node, now);
+        let may_be_back = view.nodes[node].has_failed() && !must_keep_fail_flag(view, node, now);
         if view.is_idle(node) && (pong_is_old || may_be_back || view.must_confirm_restart(node)) {
             self.ping(view, node, now);
         }
@@ -101,8 +103,8 @@ impl Bus {
         self.report_new_suspects(view);
     }
 
-    /// Reports new suspicions to the aggregators and to the suspects' replicas. Any of them broadcasts FAIL on reaching a quorum,
-    /// which is faster than gossip and avoids all-to-all traffic.
+    /// Reports newly suspected nodes to their replicas and to a few primaries that aggregate reports. A recipient broadcasts FAIL
+    /// once it has reports from a quorum. This is faster than gossip and avoids all-to-all traffic.
     fn report_new_suspects(&mut self, view: &mut View) {
         let suspects = self.detector.take_new_suspects(view);
         if suspects.is_empty() || !view.is_voter(view.me()) {
@@ -142,7 +144,7 @@ impl Bus {
         }
     }
 
-    /// Handles a pong on the outbound link. Returns whether it is fresh.
+    /// Handles a pong on the outbound link. Returns whether it is fresh (see `Link::stale_pings`).
     pub fn pong_received(&mut self, view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
         let is_fresh = record_pong(view, node, header, now);
         let takes_batches = header.extras.is_some() && header.message_flags.batches;

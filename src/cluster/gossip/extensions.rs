@@ -12,7 +12,7 @@ use crate::contract::topology::NodeId;
 use std::sync::Arc;
 
 impl Bus {
-    /// Records the sender's dialect, and resends what earlier packets to it had to omit.
+    /// Records the sender's dialect. If it supports more extensions than assumed, sends the ones that earlier packets omitted.
     pub fn learn_dialect(&mut self, view: &mut View, sender: NodeIx, header: &Header, extensions: &Extensions) {
         let node = &mut view.nodes[sender];
         let dialect = match extensions.shard {
@@ -53,8 +53,8 @@ impl View {
             node.hostname = hostname;
             self.pending.config_changed();
         }
-        // A peer omits extensions until it knows this node's dialect. Missing extensions therefore count only in a reply from a
-        // peer that has connected to this node.
+        // A peer omits extensions until it knows this node's dialect. Their absence is therefore meaningful only in a reply from
+        // a peer that has also connected to this node.
         if shard.is_some() || !link.is_inbound() && node.inbound_link.is_some() {
             self.pending.publish |= node.attributes != attributes;
             (node.shard, node.attributes) = (shard.map_or(ShardId::Unsupported, ShardId::Known), attributes);
@@ -66,8 +66,8 @@ impl View {
 /// Removes the extensions that `peer` would misread or log warnings about.
 pub fn restrict_extensions(view: &View, peer: Option<&Node>, packet: &mut Arc<Packet>) {
     let dialect = peer.map(|peer| peer.dialect).unwrap_or_default();
-    // Redis and Valkey invent a shard ID for a primary that announces none, and expect its replicas to have the same ID. A
-    // replica of such a primary therefore omits its own shard ID from packets to them.
+    // Redis and Valkey generate a shard ID for a primary that announces none, and expect its replicas to have the same ID. If
+    // this node's primary announces no shard ID, this node therefore omits its own from packets to Redis and Valkey.
     let is_invented = |primary: NodeIx| view.nodes[primary].shard == ShardId::Unsupported;
     let omits_shard = peer.is_some_and(|peer| peer.is_foreign()) && view.myself().replicaof().is_some_and(is_invented);
     if (dialect != Dialect::Coreslot || omits_shard)

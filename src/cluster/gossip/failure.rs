@@ -1,10 +1,9 @@
-//! Failure detection: from silence to suspicion (PFAIL, this node's own opinion), from suspicion to a quorum's agreement
-//! (FAIL), and back.
+//! Failure detection. This node *suspects* a silent peer (PFAIL), and marks it FAIL once a quorum agrees.
 //!
 //! Reports and FAIL messages can wait in TCP buffers during a partition and arrive after it has healed. So, unlike in Redis:
 //!
-//! - A node that answers is not marked FAIL, and its first pong clears the flag. The exception is a replica's own primary while
-//!   that reports the cluster as down: it may be cut off from the voters only, and has to be replaced.
+//! - A node that answers is not marked FAIL, and its first pong clears the flag. The exception is a replica's own primary, if it
+//!   reports `cluster_state:fail`. That primary may reach its replica but not the voters, and must then be replaced.
 //! - A node that could not reach a quorum gives its peers time to reconnect before it marks any of them FAIL.
 //!
 //! Redis's rules apply in a cluster with Redis or Valkey nodes. Those nodes keep the FAIL flag even if the primary answers again,
@@ -23,10 +22,10 @@ const UNDO_TIMEOUTS: u64 = 2;
 /// A node is unresponsive once a reply is outstanding for this long.
 const UNANSWERED_MS: u64 = 1000;
 
-/// The time for all links to reconnect after a partition heals. Attempts are one second apart.
+/// The time allowed for all links to reconnect after a partition heals. A connecting node sends one SYN per second.
 const RECONNECT_MS: u64 = 1200;
 
-/// How long a FAIL message waits to be verified.
+/// How long a received FAIL message stays valid while this node tries to confirm it.
 const VERIFY_MS: u64 = 5000;
 
 /// The number of primaries that aggregate failure reports.
@@ -95,7 +94,7 @@ impl FailureDetector {
         if !entry.is_suspected() || entry.has_failed() || self.awaits_reconnects(view) {
             return false;
         }
-        // Fast path: too few reports for the cached cluster size.
+        // Fast path: there are too few reports for a quorum, judging by the cached number of voters.
         if entry.failure_reports.len() < view.state.size() / 2 {
             return false;
         }
@@ -143,7 +142,7 @@ fn is_down_primary(view: &View, node: NodeIx) -> bool {
     view.myself().replicaof() == Some(node) && view.nodes[node].reports_down && !uses_redis_rules(view)
 }
 
-/// Returns the healthy primaries with the lowest IDs.
+/// Returns the nodes that aggregate failure reports: the healthy primaries with the lowest IDs.
 pub fn aggregators(view: &View) -> Vec<NodeIx> {
     let up = |node: &Node| node.is_primary() && !node.flags().any(DOWN.with(NodeFlags::HANDSHAKE));
     let mut first: Vec<(NodeId, NodeIx)> =
@@ -195,14 +194,15 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
     if entry.is_suspected() {
         entry.clear_suspicion();
         view.pending.health_changed();
-    } else if entry.has_failed() && !holds_failure(view, node, now) && !is_down_primary(view, node) {
+    } else if entry.has_failed() && !must_keep_fail_flag(view, node, now) && !is_down_primary(view, node) {
         clear_failure(view, node);
     }
     is_fresh
 }
 
-/// Returns whether Redis's rules keep the FAIL flag of a primary that answers, so that its failover can finish.
-pub fn holds_failure(view: &View, node: NodeIx, now: Now) -> bool {
+/// Returns whether `node` must stay marked FAIL even if it answers. Under Redis's rules, a primary keeps the flag for a while so
+/// that its failover can finish.
+pub fn must_keep_fail_flag(view: &View, node: NodeIx, now: Now) -> bool {
     let undo_after = view.options().node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
     uses_redis_rules(view)
         && view.is_voter(node)

@@ -44,7 +44,8 @@ impl Bus {
 }
 
 impl Links {
-    /// Handles the first reply of a handshake. Returns false if the sender is already known, and `node` must be forgotten.
+    /// Handles the first reply of a handshake. Returns false if the sender is already known, in which case the caller must
+    /// forget the temporary entry `node`.
     pub fn finish_handshake(&mut self, view: &mut View, node: NodeIx, incoming: &Incoming<'_>) -> bool {
         let header = incoming.header;
         if let Some(known) = view.find_peer(header.sender) {
@@ -77,9 +78,9 @@ impl Links {
 
 impl View {
     pub fn handshake_is_stale(&self, node: NodeIx, now: Now) -> bool {
-        let longest = self.options().node_timeout_ms.max(MIN_HANDSHAKE_MS);
+        let timeout_ms = self.options().node_timeout_ms.max(MIN_HANDSHAKE_MS);
         let node = &self.nodes[node];
-        node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > longest)
+        node.is_in_handshake() && node.created.is_none_or(|at| now.since(at) > timeout_ms)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Cooperative probing, which starts all voters' timeouts for an unresponsive node at about the same time.
 //!
-//! Redis pings are up to half a node timeout apart, so reaching a quorum can take 1.5 node timeouts. Here a node reports an
-//! overdue reply to a few voters, which ping the target and forward the report if they get no reply either. Suspicion still
-//! requires each node's own timeout. A node that receives nothing pings all voters, to detect its own isolation equally fast.
+//! Redis pings are up to half a node timeout apart, so reaching a quorum can take 1.5 node timeouts. Here, a node whose ping is
+//! overdue reports the silent peer to a few voters. They ping that peer, and forward the report if they get no reply either. Each
+//! node still waits for its own timeout before it suspects the peer. A node that receives no packets at all pings every voter, to
+//! detect its own isolation equally fast.
 //!
 //! This is off by default: failing over earlier than Redis would lose writes in partitions that Redis survives.
 
@@ -16,9 +17,9 @@ const OVERDUE_DIVISOR: u64 = 30;
 const OVERDUE_MS: std::ops::RangeInclusive<u64> = 100..=500;
 
 /// The expected upper bound of a round trip.
-const ANSWERED_MS: u64 = 50;
+const MAX_ROUND_TRIP_MS: u64 = 50;
 
-/// Limits report-triggered pings, which would worsen cluster-wide overload.
+/// The limit on pings triggered by reports. Without it, these pings would worsen a cluster-wide overload.
 const MAX_PINGS_PER_TICK: usize = 32;
 
 #[derive(Debug, Default)]
@@ -28,7 +29,7 @@ pub struct Inquiry {
     /// Nodes to report unless they reply.
     inquired: Vec<NodeIx>,
     /// Report-triggered pings since the last tick.
-    asked: usize,
+    triggered_pings: usize,
     /// The time of the last packet from any known node.
     last_received: Option<Now>,
 }
@@ -49,16 +50,16 @@ impl Inquiry {
     /// Handles a peer's report that `node` is overdue. Returns whether to ping it.
     pub fn reported(&mut self, view: &View, node: NodeIx, now: Now) -> bool {
         let is_quiet = view.nodes[node].data_received.is_none_or(|at| now.since(at) > overdue_ms(view));
-        let may_ask = may_inquire(view, node) && self.asked < MAX_PINGS_PER_TICK;
-        let pings = may_ask && is_quiet && view.is_idle(node) && view.is_voter(view.me());
+        let may_ping = may_inquire(view, node) && self.triggered_pings < MAX_PINGS_PER_TICK;
+        let pings = may_ping && is_quiet && view.is_idle(node) && view.is_voter(view.me());
         if pings {
-            self.asked += 1;
+            self.triggered_pings += 1;
             self.inquire(node);
         }
         pings
     }
 
-    /// If the lease renewal of this replica's primary is late, starts an inquiry about the primary and returns that node.
+    /// Returns this replica's primary if its lease renewal is late. The primary is then reported as overdue unless it replies.
     pub fn watch_primary(&mut self, view: &View, now: Now) -> Option<NodeIx> {
         let primary = view.myself().replicaof()?;
         let (node, terms) = (&view.nodes[primary], view.nodes[primary].terms());
@@ -81,17 +82,18 @@ impl Inquiry {
 
     /// Returns the nodes that became overdue since the last tick.
     pub fn tick(&mut self, view: &View, now: Now) -> Vec<NodeIx> {
-        self.asked = 0;
+        self.triggered_pings = 0;
         let nodes = &view.nodes;
         self.inquired.retain(|ix| nodes.get(*ix).is_some_and(is_overdue));
-        let has_waited = |ix: &NodeIx| nodes[*ix].waiting_since().is_some_and(|since| now.since(since) >= ANSWERED_MS);
+        let has_waited =
+            |ix: &NodeIx| nodes[*ix].waiting_since().is_some_and(|since| now.since(since) >= MAX_ROUND_TRIP_MS);
         let (due, later): (Vec<NodeIx>, _) = self.inquired.iter().partition(|ix| has_waited(ix));
         self.inquired = later;
         self.overdue.extend(&due);
         due
     }
 
-    /// Returns whether nothing was received since an overdue ping was sent, so this node may be the one that is partitioned.
+    /// Returns whether this node may itself be partitioned: it has received no packet since it sent its oldest overdue ping.
     pub fn is_isolated(&mut self, view: &View) -> bool {
         let since = self.overdue(view).iter().filter_map(|ix| Some(view.nodes[*ix].ping_sent?.mono_ms)).min();
         since.is_some_and(|since| self.last_received.is_none_or(|at| at.mono_ms < since))

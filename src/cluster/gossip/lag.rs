@@ -1,6 +1,7 @@
 //! Measures replication lag for bounded-staleness reads on replicas with an `availability-zone`.
 //!
-//! Once a replica reaches the offset in a pong, it has every write that preceded the ping.
+//! The replica pings its primary, whose pong carries its replication offset. Once the replica reaches that offset, it has every
+//! write that the primary made before the ping.
 
 use crate::cluster::LinkId;
 use crate::cluster::nodes::NodeIx;
@@ -26,7 +27,7 @@ impl LagProbe {
         self.caught_up_at.take()
     }
 
-    /// Completes the current probe if possible. Returns the primary if it must be pinged for a new one.
+    /// Completes the current probe if possible. Returns the primary if it must be pinged to start a new probe.
     pub fn poll(&mut self, view: &View, now: Now) -> Option<NodeIx> {
         let primary = view.myself().replicaof().filter(|_| view.options().zone != 0 && view.replication.link_up);
         let link = primary.and_then(|primary| view.nodes[primary].link);

@@ -22,7 +22,7 @@ impl Bus {
             Peer::Outbound(node) if view.nodes[*node].is_in_handshake() => Some(None),
             Peer::Outbound(node) if view.nodes[*node].id == incoming.header.sender => Some(Some(*node)),
             Peer::Outbound(node) => {
-                self.links.lose_address(view, *node);
+                self.links.clear_address(view, *node);
                 None
             }
             Peer::Probe => None,
@@ -48,7 +48,7 @@ impl Bus {
         (node.crash, node.reports_down) = (CrashEvidence::default(), header.down);
         node.replication_offset = header.offset;
         let is_newer = node.learn_epoch(header.config_epoch);
-        // nodes.conf omits this port, so a change does not mean that the node moved.
+        // nodes.conf omits the secondary port, so a new value does not mean that the node's address has changed.
         let secondary_port = header.announced_secondary_port();
         let has_new_port = std::mem::replace(&mut node.secondary_port, secondary_port) != secondary_port;
         let Extras { core_ports, zone, .. } = header.extras.unwrap_or_default();
@@ -79,13 +79,13 @@ impl Bus {
         for entry in entries {
             match view.nodes.find(entry.id) {
                 Some(node) if node == view.me() => {}
-                Some(node) => self.compare(view, sender, node, entry, now),
-                None => self.learn(view, entry, now),
+                Some(node) => self.update_known_node(view, sender, node, entry, now),
+                None => self.add_gossiped_node(view, entry, now),
             }
         }
     }
 
-    fn compare(&mut self, view: &mut View, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
+    fn update_known_node(&mut self, view: &mut View, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
         let is_up = !entry.flags.any(DOWN);
         if view.nodes[sender].is_primary() && sender != node {
             if record_report(view, sender, node, is_up, now) {
@@ -114,7 +114,7 @@ impl Bus {
 
     /// Adds a gossiped node under its reported ID. No handshake is used, because it would add whichever node has that address
     /// now, possibly one from another cluster.
-    fn learn(&mut self, view: &mut View, entry: &GossipEntry, now: Now) {
+    fn add_gossiped_node(&mut self, view: &mut View, entry: &GossipEntry, now: Now) {
         if !has_address(entry) || self.bans.holds(entry.id, now) {
             return;
         }
@@ -156,7 +156,7 @@ impl Links {
     }
 
     /// Clears an address at which a different node replies.
-    fn lose_address(&mut self, view: &mut View, node: NodeIx) {
+    fn clear_address(&mut self, view: &mut View, node: NodeIx) {
         log::info!("Node {} is no longer at its address: another node answers there.", view.nodes[node]);
         self.disconnect(view, node);
         let entry = &mut view.nodes[node];

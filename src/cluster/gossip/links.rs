@@ -1,5 +1,5 @@
-//! Bus connections. Each peer has an outbound and an inbound link. Replies use the link of the request; most other packets use the
-//! outbound link.
+//! Bus connections. Each peer has an outbound and an inbound link. A reply is sent on the link that carried the request; most
+//! other packets use the outbound link.
 //!
 //! ```text
 //!  none --connect--> dialing --opened: send PING or MEET--> open
@@ -154,36 +154,36 @@ impl Links {
 
     pub fn expire_probes(&mut self, view: &mut View, now: Now) {
         while let Some((_, link, _)) = self.probes.pop_front_if(|(.., at)| now.since(*at) > PROBE_MS) {
-            self.cut(view, link);
+            self.close_link(view, link);
         }
     }
 
-    /// Applies the connect timeout. With TLS the socket layer does so instead: aborting slow handshakes under load could prevent
-    /// any from completing.
+    /// Aborts a connection attempt that has timed out. With TLS, only the socket layer applies a timeout, because aborting slow
+    /// handshakes under load could prevent all of them from completing.
     pub fn expire_attempt(&mut self, view: &mut View, node: NodeIx, now: Now) {
         if view.options().tls_cluster {
             return;
         }
-        let longest = MIN_DIALING_MS.max(view.options().node_timeout_ms / DIALING_DIVISOR);
+        let timeout_ms = MIN_DIALING_MS.max(view.options().node_timeout_ms / DIALING_DIVISOR);
         let Some((link, started)) = view.nodes[node].dialing.attempt else { return };
-        if now.since(started) > longest {
-            self.cut(view, link);
+        if now.since(started) > timeout_ms {
+            self.close_link(view, link);
             record_failure(&mut view.nodes[node].dialing, LinkEnd::Lost, now);
         }
     }
 
     pub fn disconnect(&mut self, view: &mut View, node: NodeIx) {
-        outbound(&view.nodes[node]).for_each(|link| self.cut(view, link));
+        outbound(&view.nodes[node]).for_each(|link| self.close_link(view, link));
         (view.nodes[node].link, view.nodes[node].dialing.attempt) = (None, None);
     }
 
     pub fn disconnect_inbound(&mut self, view: &mut View, node: NodeIx) {
         if let Some(link) = view.nodes[node].inbound_link.take() {
-            self.cut(view, link.id);
+            self.close_link(view, link.id);
         }
     }
 
-    /// Attributes an inbound link to `node` and closes its previous one. Returns whether to ping the node again.
+    /// Attributes an inbound link to `node` and closes the node's previous inbound link. Returns whether to ping the node again.
     pub fn identify(&mut self, view: &mut View, link: LinkId, node: NodeIx, now: Now) -> bool {
         if view.nodes[node].inbound_link.is_some_and(|known| known.id == link) {
             return false;
@@ -203,7 +203,7 @@ impl Links {
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 
-    fn cut(&mut self, view: &mut View, link: LinkId) {
+    fn close_link(&mut self, view: &mut View, link: LinkId) {
         if self.remove(link).is_some() {
             view.pending.outgoing.push(Action::Close(link));
         }
@@ -220,7 +220,7 @@ impl Links {
         }
     }
 
-    /// Returns the number of the last ping. A [`Node::reply`] with a higher number was sent after this call.
+    /// Returns the sequence number of the last ping. If a [`Node::reply`] has a higher number, its pong was sent after this call.
     pub fn last_ping(&self) -> u64 {
         self.pings
     }
@@ -257,7 +257,8 @@ fn record_failure(dialing: &mut Dialing, end: LinkEnd, now: Now) {
     dialing.refused = (end == LinkEnd::Refused).then_some((times.saturating_add(1), first));
 }
 
-/// Returns whether to reconnect an unresponsive link. Unlike Redis, also does so while the inbound link works.
+/// Returns whether the outbound link to `node` is unresponsive and must be reconnected. Unlike in Redis, this can be true while
+/// packets still arrive on the inbound link.
 pub fn link_is_stuck(view: &View, node: NodeIx, half_timeout: u64, now: Now) -> bool {
     let (entry, timeout) = (&view.nodes[node], view.options().node_timeout_ms);
     let (Some(link), Some(ping)) = (entry.link, entry.ping_sent) else { return false };

@@ -1,6 +1,7 @@
 //! The cluster bus protocol, compatible with Redis 7.0.
 //!
-//! `Bus` owns the links and the failure detector. `learn` applies incoming gossip, `cron` runs the timers, and `send` builds packets.
+//! `Bus` owns the links and the failure detector. `learn` applies incoming gossip, `cron` runs the timers, and `send` builds
+//! packets.
 //!
 //! Invariants:
 //! - A packet from an unknown sender changes only this node's address and the pending handshakes.

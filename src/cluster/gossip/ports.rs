@@ -1,7 +1,7 @@
 //! How the secondary client port is announced.
 //!
-//! A node's main port uses the same transport as the bus; its secondary port uses the other one. With `tls-cluster yes`, every
-//! implementation reads the bus field `pport` as the plaintext port. With `tls-cluster no` they differ:
+//! A node's main port uses the same transport (TLS or plaintext) as the bus, and its secondary port uses the other. With
+//! `tls-cluster yes`, every implementation reads the bus field `pport` as the plaintext port. With `tls-cluster no` they differ:
 //!
 //! | receiver | reads `pport` as |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | Redis 7.2 and later, Valkey | the TLS port |
 //! | earlier coreslot releases | the plaintext port, so they must receive 0 |
 //!
-//! Therefore a TLS port goes in `pport` only to Redis and Valkey. coreslot nodes read it from the header's extras.
+//! `pport` therefore carries a TLS port only in packets to Redis and Valkey. coreslot reads that port from `Header::extras`.
 
 use crate::cluster::nodes::Node;
 use crate::cluster::view::View;

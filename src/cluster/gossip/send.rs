@@ -17,7 +17,8 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::sync::Arc;
 
-/// Gossip covers a tenth of the nodes, so reports spread within two node timeouts. Source: Redis 7.0 `clusterSendPing`.
+/// Each gossip packet describes a tenth of the nodes, so that failure reports spread within two node timeouts. Source: Redis 7.0
+/// `clusterSendPing`.
 const GOSSIP_DIVISOR: usize = 10;
 const MIN_GOSSIP_ENTRIES: usize = 3;
 
@@ -165,7 +166,8 @@ impl Bus {
         view.packet(Body::Gossip { kind, entries, extensions })
     }
 
-    /// Gossips about all suspected and overdue nodes, plus a sample. A shuffled deck makes sampling cheap and fair.
+    /// Sends gossip about the suspected and overdue nodes, plus a random sample of the others. The sample is drawn from a
+    /// shuffled list (`deck`), which is cheap and covers all nodes evenly.
     pub fn send_gossip(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, to: Option<NodeIx>) {
         let known = view.nodes.len();
         let wanted = (known / GOSSIP_DIVISOR).max(MIN_GOSSIP_ENTRIES).min(known.saturating_sub(2));
@@ -224,14 +226,14 @@ fn should_gossip(view: &View, ix: NodeIx) -> bool {
 /// Returns a uniform sample of at most `count` nodes.
 pub fn choose(random: &mut Xoshiro256PlusPlus, mut nodes: Vec<NodeIx>, count: usize) -> Vec<NodeIx> {
     for index in 0..count.min(nodes.len()) {
-        let other = index + draw(random, nodes.len() - index);
+        let other = index + random_index(random, nodes.len() - index);
         nodes.swap(index, other);
     }
     nodes.truncate(count);
     nodes
 }
 
-pub fn draw(random: &mut Xoshiro256PlusPlus, bound: usize) -> usize {
+pub fn random_index(random: &mut Xoshiro256PlusPlus, bound: usize) -> usize {
     (random.next_u64() % bound.max(1) as u64) as usize
 }
 

@@ -1,16 +1,16 @@
 //! Protects newly imported slots against stale claims.
 //!
-//! A migration completes on the target first, but the source may have a higher epoch after another import, a collision or a
-//! failover. Under Redis's rules, the target would then give the slot back and delete the only copy of its keys.
+//! A migration completes on the target first, but the source may have a higher epoch after another import, an epoch collision or
+//! a failover. Under Redis's rules, the target would then give the slot back and delete the only copy of its keys.
 //!
-//! The slot therefore stays in `Phase::Arrived`, also across restarts, until the source and then each of its eligible replicas
-//! has sent a fresh reply without the claim. In the meantime:
+//! The slot therefore stays in `Phase::Arrived`, even across restarts, until the source and then each of its eligible replicas
+//! has *released* the slot by sending a fresh reply (see `Link::stale_pings`) that does not claim it. In the meantime:
 //!
-//! - No claim takes the slot. This node responds with a higher epoch, which Redis nodes also accept.
+//! - No other node's claim can take the slot. This node overrides the claim with a higher epoch, which Redis nodes also accept.
 //! - The slot cannot migrate again, so a target only ever defends against one shard.
 //!
-//! A replaced node must not defend slots. It does not bump its epoch during the rejoin delay, and stops defending when it loses a
-//! replica or slots that were not migrating.
+//! A node that was replaced in a failover must not defend slots. A node therefore does not bump its epoch during the rejoin
+//! delay. It also stops defending at any sign of a failover: a replica leaves it, or it loses slots that were not migrating.
 
 use crate::cluster::Action;
 use crate::cluster::gossip::Bus;
@@ -62,7 +62,7 @@ fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(
     let is_next = |ix: NodeIx| ix != view.me() && (primary == source || ix > source);
     let next = view.nodes.replicas_of(primary).find(|(ix, _)| is_next(*ix) && view.may_be_elected(*ix, now));
     let next = next.map(|(ix, _)| ix);
-    let all = view.slots.arrivals().filter(|(slot, its)| *its == source && is_released(*slot));
+    let all = view.slots.arrivals().filter(|(slot, from)| *from == source && is_released(*slot));
     for slot in all.map(|(slot, _)| slot).collect::<Vec<_>>() {
         match next {
             Some(replica) => view.slots.arrive(slot, replica),
@@ -77,8 +77,8 @@ fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(
 
 /// Restarts the release sequence at `successor` after a failover in the source shard.
 pub fn redirect_arrivals(view: &mut View, old: NodeIx, successor: NodeIx) {
-    let of_siblings = view.slots.arrivals().filter(|(_, source)| view.nodes[*source].replicaof() == Some(old));
-    for slot in of_siblings.map(|(slot, _)| slot).collect::<Vec<_>>() {
+    let awaiting_replicas = view.slots.arrivals().filter(|(_, source)| view.nodes[*source].replicaof() == Some(old));
+    for slot in awaiting_replicas.map(|(slot, _)| slot).collect::<Vec<_>>() {
         slot_arrived(view, slot, successor);
     }
 }
@@ -106,7 +106,7 @@ fn query_source(view: &mut View, bus: &mut Bus, source: NodeIx, now: Now) {
 pub fn settle_arrivals(view: &mut View, bus: &mut Bus, source: NodeIx, header: &Header, now: Now) {
     let follows_me = header.replicaof == Some(view.myself().id);
     let is_released = |slot: Slot| follows_me || !has_slot(&header.slots, slot);
-    if !view.slots.arrivals().any(|(slot, its)| its == source && is_released(slot)) {
+    if !view.slots.arrivals().any(|(slot, from)| from == source && is_released(slot)) {
         return;
     }
     if header.config_epoch >= view.myself().config_epoch() && !follows_me {

@@ -1,7 +1,7 @@
 //! Slots that a replica's primary has gained, but whose keys the replica may not have yet.
 //!
-//! The cluster bus can overtake the replication stream. The replica redirects reads of such a slot until it has reached the offset
-//! in a header that claims the slot. It would otherwise return nil for keys that were never deleted.
+//! The cluster bus can overtake the replication stream. When a header from the primary claims a new slot, the replica redirects
+//! reads of that slot until it has reached the header's offset. It would otherwise return nil for keys that exist.
 
 use crate::cluster::slots::has_slot;
 use crate::cluster::view::View;
@@ -9,7 +9,7 @@ use crate::cluster::wire::Header;
 use crate::slot::Slot;
 use std::collections::BTreeMap;
 
-/// The offset that each slot needs, or `u64::MAX` while that is unknown.
+/// For each slot, the replication offset from which the replica may serve it, or `u64::MAX` while the offset is unknown.
 #[derive(Debug, Default)]
 pub struct CatchUp(BTreeMap<Slot, u64>);
 
@@ -19,7 +19,8 @@ impl CatchUp {
         self.0.insert(slot, u64::MAX);
     }
 
-    /// Records the offset in a header from the primary. The offset decreases only after a restart; the lower value then applies.
+    /// Records the header's offset for each slot that the primary claims in it. The lowest reported offset applies. That is the
+    /// first one, unless the primary has restarted.
     pub fn primary_reported(&mut self, header: &Header) {
         let claimed = self.0.iter_mut().filter(|(slot, _)| has_slot(&header.slots, **slot));
         claimed.for_each(|(_, offset)| *offset = header.offset.min(*offset));

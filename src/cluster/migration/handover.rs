@@ -9,19 +9,21 @@
 //! The target T builds a hidden copy of the slots, and requests them from the source S once it has caught up.
 //!
 //! 1. S accepts no writes to the slots from before it sends the last change until it knows the outcome of the grant.
-//! 2. T claims them only with a grant received on the link that carried the changes, and within [`LEASE_MS`] of its request.
-//!    It persists the claim under a new epoch before it serves or announces it.
-//! 3. S accepts that claim regardless of epochs. It resumes writes only if T, queried after the lease has expired, replies
-//!    without the claim, or on `CANCELSLOTMIGRATIONS` or `FORGET`. Until then it rejects writes to these slots only.
-//! 4. After a restart, S treats a persisted offer as granted. So does a promoted replica, which confirmed the offer earlier.
+//! 2. T claims the slots only if the grant arrives on the link that carried the changes, within [`LEASE_MS`] of its request.
+//!    T persists the claim under a new epoch before it serves the slots or announces the claim.
+//! 3. S accepts that claim regardless of epochs. If no claim arrives, S queries T after `ASK_AFTER_MS`. S resumes writes
+//!    only if T replies without the claim, or on `CANCELSLOTMIGRATIONS` or `FORGET`. Other slots stay writable meanwhile.
+//! 4. After a restart, S treats a persisted offer as granted. S's replicas confirm the offer before the grant, so a
+//!    promoted replica knows of the offer and also treats it as granted.
 //!
-//! By (1) and (2), a claimant has every acknowledged write. The outcome is final when the lease expires, even if T restarts, so
-//! by (3) the two never both serve. A claim whose epoch is not above S's may be a delayed packet from an earlier ownership, so
-//! S accepts it only in reply to a ping sent after the grant. T defends the slots against S's old claim (`arrivals.rs`).
+//! By (1) and (2), T has every acknowledged write when it claims the slots. The outcome is final after `LEASE_MS`, even if T
+//! restarts, so by (3) S and T never both serve the slots. If a claim's epoch is not higher than S's, the packet may date from an
+//! earlier time when T owned the slots. S therefore accepts that claim only in reply to a ping sent after the grant. T defends
+//! the slots against S's old claim (`arrivals.rs`).
 //!
-//! If T is replaced, S takes a higher epoch than T can have and queries the successor. T may return with an unannounced claim,
-//! but takes no new epoch during the rejoin delay. Limitation: if it cannot reach its successor for that long, it wins the
-//! slots back, and the writes that S accepted in the meantime are lost.
+//! If T is replaced in a failover, S takes a higher epoch than T can have, and queries T's successor. T may return with a claim
+//! that it never announced, but it takes no new epoch during the rejoin delay. Limitation: if T cannot reach its successor within
+//! that delay, T wins the slots back, and the writes that S accepted in the meantime are lost.
 
 use crate::base::simulation::RarePath;
 use crate::cluster::Action;
@@ -36,10 +38,10 @@ use crate::slot::set::SlotSet;
 
 /// How long after its request the target may claim the slots.
 pub const LEASE_MS: u64 = 1500;
-/// How long after a grant the source queries the outcome. Allows for clock drift.
+/// How long after a grant the source queries the outcome. It exceeds `LEASE_MS` to allow for clock drift.
 pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
 /// How long writes to granted slots pause before they are rejected.
-const HOLD_MS: u64 = LEASE_MS;
+const MAX_WRITE_PAUSE_MS: u64 = LEASE_MS;
 const QUERY_INTERVAL_MS: u64 = 500;
 
 /// The interval for repeating `Action::HandedOver` until the driver acknowledges it. The action can be lost, because a failed
@@ -51,7 +53,7 @@ pub(in crate::cluster) struct Handover {
     transfer: Option<Transfer>,
     /// The number of grants that have ended.
     ended: u64,
-    /// Until the driver acknowledges the last outcome: whether the slots moved, and when that was last reported.
+    /// The outcome that the driver has yet to acknowledge: whether the slots moved, and when the outcome was last reported.
     outcome: Option<(bool, Option<u64>)>,
 }
 
@@ -110,7 +112,7 @@ impl Handover {
         let Some(Transfer { target, slots, stage, .. }) = &mut self.transfer else { return false };
         let has_left = |slot: Slot| !view.owns(slot);
         let moved = match (event, &mut *stage) {
-            // A slot that has left may return with different keys, so it voids the whole offer.
+            // Losing any offered slot voids the whole offer, because that slot could return with different keys.
             (Event::OwnersChanged, Stage::Offered) if slots.iter().any(has_left) => true,
             (Event::OwnersChanged, Stage::Granted { .. }) if slots.iter().all(has_left) => true,
             (Event::Demoted, _) => true,
@@ -156,7 +158,7 @@ impl Handover {
         let Transfer { target, slots, stage, .. } = self.transfer.as_mut()?;
         let Stage::Granted { since, rejects_writes, query } = stage else { return None };
         let (age, node) = (now.mono_ms.saturating_sub(*since), &mut view.nodes[*target]);
-        if age >= HOLD_MS && !std::mem::replace(rejects_writes, true) {
+        if age >= MAX_WRITE_PAUSE_MS && !std::mem::replace(rejects_writes, true) {
             log::warn!("Node {} has not claimed the granted slots {slots}: rejecting writes to them", node);
             view.pending.publish = true;
             view.pending.outgoing.push(Action::HandoverIsLate);
@@ -170,7 +172,8 @@ impl Handover {
         Some(*target)
     }
 
-    /// Supersedes any unannounced claim by a replaced target, unless this node may have been replaced itself.
+    /// Takes a new epoch after the target was replaced, to supersede any claim that the old target made but did not announce.
+    /// This is postponed while this node may itself have been replaced.
     pub fn supersede_old_target(&mut self, view: &mut View, now: Now) {
         if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
             &mut self.transfer

@@ -1,13 +1,13 @@
 //! A replica's copy of its primary's migration state.
 //!
-//! In Redis 7.0 a promoted replica knows nothing of open slots, so migrated keys appear to be missing. Here it:
+//! In Redis 7.0 a promoted replica knows nothing of open slots, so migrated keys appear to be missing. Here, a promoted replica:
 //!
 //! - reopens migrating and importing slots;
-//! - takes slots that were about to arrive, because the primary may have claimed them just before failing;
+//! - takes slots whose import was about to complete, because the primary may have claimed them just before failing;
 //! - treats a handover offer as granted;
 //! - skips slots that the primary has released, even if their new owner is not known yet.
 //!
-//! The other end of each migration switches to the promoted replica, even if that runs Redis.
+//! The other node in each migration continues with the promoted replica, even if that replica runs Redis.
 
 use crate::cluster::nodes::NodeIx;
 use crate::cluster::slots::{has_slot, slots_in};
@@ -58,7 +58,8 @@ impl Inherited {
             || offer.as_ref().is_some_and(|(other, slots)| *other == id && has_slot(slots, slot))
     }
 
-    /// Returns whether this shard is importing. It then has the only copy of some keys, and must not be demoted.
+    /// Returns whether this shard is importing slots. If so, it has the only copy of some keys, and its nodes must not become
+    /// replicas in another shard.
     pub fn imports_slots(&self, view: &View) -> bool {
         let is_import = |open: &OpenSlot| open.direction == Direction::Importing;
         view.slots.all_open(Direction::Importing).next().is_some() || self.open.per_key.iter().any(is_import)
@@ -69,8 +70,8 @@ impl Inherited {
         self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
     }
 
-    /// Returns the slots whose keys may already be on another node, and that node. This includes an offer, because the primary's
-    /// deletions can arrive before this replica learns of the handover.
+    /// Maps each slot whose keys may already be on another node to that node. Offered slots are included, because the primary's
+    /// deletions can arrive before this replica learns that the handover has completed.
     pub fn exports(&self) -> BTreeMap<Slot, NodeId> {
         self.departed.clone().into_iter().chain(self.open.leaving()).collect()
     }

@@ -1,4 +1,4 @@
-//! Slot migration. `Migration` coordinates the parts of this module and sends their packets.
+//! Slot migration. `Migration` coordinates the submodules and sends their packets.
 //!
 //! Each slot is in one `slots::Phase` on each node. It moves key by key (CLUSTER SETSLOT) or atomically ([`handover`]):
 //!
@@ -10,8 +10,9 @@
 //! ```
 //!
 //! SETSLOT STABLE reverts Migrating and Importing. Transitions marked `*` wait for [`replica_sync`], so that a promoted replica
-//! resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot until the source shard has released it.
-//! `strays` handles keys left in a Remote slot, and `catch_up` a replica that lacks the keys of its primary's new slots.
+//! resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot until the source shard has released it. `strays`
+//! deletes keys that remain in a Remote slot. `catch_up` makes a replica redirect reads of its primary's new slots until it has
+//! their keys.
 
 pub(super) mod arrivals;
 mod catch_up;
@@ -47,7 +48,7 @@ pub(super) struct Migration {
 impl Migration {
     pub fn check_invariants(&self, view: &View) {
         self.handover.check_invariants(view);
-        for (slot, _, peer) in self.incremental(view) {
+        for (slot, _, peer) in self.per_key_migrations(view) {
             assert!(view.nodes.get(peer).is_some(), "the peer of {slot:?} was removed");
         }
         for (slot, source) in view.slots.arrivals() {
@@ -56,7 +57,7 @@ impl Migration {
     }
 
     /// Returns all key-by-key migrations, including those that await confirmation.
-    fn incremental(&self, view: &View) -> impl Iterator<Item = (Slot, Direction, NodeIx)> {
+    fn per_key_migrations(&self, view: &View) -> impl Iterator<Item = (Slot, Direction, NodeIx)> {
         let both = [Direction::Migrating, Direction::Importing].into_iter();
         let open = both.flat_map(|way| view.slots.all_open(way).map(move |(slot, other)| (slot, way, other)));
         let arrived = view.slots.per_key_arrivals().map(|(slot, source)| (slot, Direction::Importing, source));
@@ -67,7 +68,7 @@ impl Migration {
         let encode =
             |(slot, direction, other): (_, _, NodeIx)| OpenSlot { slot, direction, other: view.nodes[other].id };
         OpenSlots {
-            per_key: self.incremental(view).map(encode).collect(),
+            per_key: self.per_key_migrations(view).map(encode).collect(),
             offer: self.handover.offered(view).map(|(target, slots)| (target, Box::new(bits_of(slots.iter())))),
         }
     }
@@ -126,7 +127,7 @@ impl Migration {
         slots.iter().for_each(|slot| view.assign(slot, view.me()));
         view.slots.arrive_atomic(slots.iter(), source);
         view.nodes[source].mark_pings_stale();
-        // Always take a new epoch, so that voters deny a replica that missed this claim.
+        // Always take a new epoch, so that voters do not elect a replica that missed this claim.
         view.take_next_epoch();
         view.pending.config_changed();
         view.pending.announce = true;
@@ -152,14 +153,14 @@ impl Migration {
         self.sync.drop_intents(|other, _| other == node);
     }
 
-    /// Handles a fresh reply whose claims have been applied.
+    /// Handles a fresh reply (see `Link::stale_pings`). The caller must have applied the reply's slot claims.
     pub fn replied(&mut self, view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, now: Now) {
         settle_arrivals(view, bus, sender, header, now);
         self.handover_event(view, Event::Replied(sender));
         self.strays.owner_replied(view, sender);
     }
 
-    /// Runs the work that any event can unblock.
+    /// Advances waiting work. Called after every event, because any event can unblock it.
     pub fn poll(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.handover.supersede_old_target(view, now);
         view.pending.publish |= self.catch_up.update(view);
@@ -168,7 +169,7 @@ impl Migration {
         }
     }
 
-    /// Opens a slot once all eligible replicas have confirmed the intent.
+    /// Marks a slot as migrating or importing. Returns an error until all eligible replicas have confirmed the change.
     pub fn open_slot(
         &mut self,
         view: &mut View,
@@ -184,7 +185,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Prepares to claim an imported slot once replicas have confirmed. Returns whether the epoch was bumped.
+    /// Prepares to claim an imported slot, and returns whether the epoch was bumped. Returns an error until all eligible replicas
+    /// have confirmed the change.
     pub fn prepare_arrival(&mut self, view: &mut View, slot: Slot, now: Now) -> Result<bool, Error> {
         self.sync.check_intent(view, slot, Direction::Importing, view.me(), now)?;
         let is_bumped = view.bump_epoch(now)?;
@@ -257,10 +259,10 @@ impl Migration {
         }
     }
 
-    /// Announces an arrival and queries its source. Rate-limited unless `is_urgent`.
+    /// Broadcasts this node's claim to a newly imported slot, and pings the slot's source. Rate-limited unless `is_urgent`.
     pub fn announce_arrival(&mut self, view: &mut View, bus: &mut Bus, is_urgent: bool, now: Now) {
-        // Immediately tell the replicas that do not support `replica_sync`: if promoted, they claim only the slots that they know
-        // of.
+        // Immediately notify the replicas that do not support `replica_sync`, because a promoted replica claims only the slots
+        // that it knows about.
         let me = Some(view.me());
         bus.gossip_with(view, GossipKind::Pong, |node| node.replicaof() == me && !replica_sync::may_confirm(node));
         self.announcements.request(is_urgent);

@@ -1,19 +1,20 @@
 //! Synchronous replication of migration state and epochs to eligible replicas.
 //!
 //! Before a partition is detected, two primaries in the minority could migrate a slot while the majority elects a replica that is
-//! unaware of it. A primary therefore sends a versioned `OpenSlots` packet, and waits for all eligible replicas to confirm it:
+//! unaware of the migration. A primary therefore sends its migration state in a versioned `OpenSlots` packet. It waits for all
+//! eligible replicas to confirm that version at these points:
 //!
 //! 1. Before it opens or grants a slot, so that a successor accepts no writes that the target could miss.
 //! 2. Before it completes a key-by-key import, so that a successor also takes the slot. Otherwise the returning primary would
 //!    hide writes that the successor accepted through ASK.
-//! 3. Before it bumps its epoch without votes, so that an election at least ties, and the elected node wins ties. A replica
-//!    confirms nothing while it requests votes.
+//! 3. Before it bumps its epoch without votes, so that a replica elected meanwhile gets at least the same epoch. The elected
+//!    node wins a tie. A replica confirms nothing while it requests votes.
 //!
-//! Redis, Valkey and older releases do not confirm and are not waited for. With `cluster-replica-validity-factor 0`, a replica
-//! that is marked FAIL is not waited for either.
+//! The primary does not wait for replicas that run Redis, Valkey or an older release, because they never confirm. With
+//! `cluster-replica-validity-factor 0`, it also does not wait for a replica that is marked FAIL.
 //!
-//! If a confirmation is lost, a promoted replica may complete an import that was rejected. Finish such a migration with
-//! `redis-cli --cluster fix`; do not revert it manually.
+//! If a confirmation is lost, a promoted replica may complete an import although its former primary replied with an error. Finish
+//! that migration with `redis-cli --cluster fix`; do not revert it manually.
 
 use crate::cluster::nodes::{Confirmed, Node, NodeIx};
 use crate::cluster::now::Now;
@@ -56,7 +57,8 @@ pub fn awaits_replica_sync(error: &Error) -> bool {
 }
 
 impl ReplicaSync {
-    /// Checks that replicas have confirmed a transition, and otherwise records it as an intent.
+    /// Checks that all eligible replicas have confirmed a transition. If they have not, records it as an `Intent` to send to
+    /// them.
     pub fn check_intent(
         &mut self,
         view: &View,
@@ -67,10 +69,10 @@ impl ReplicaSync {
     ) -> Result<(), Error> {
         let version = match self.intents.get(&(slot, direction)).copied() {
             Some(intent) if intent.other == other => intent.version,
-            rival => {
+            conflicting => {
                 // Replace a conflicting intent only once it is confirmed. Otherwise two retried commands could keep replacing
                 // each other's intent, and neither would finish.
-                rival.map_or(Ok(()), |rival| view.check_confirmed(rival.version, now))?;
+                conflicting.map_or(Ok(()), |conflicting| view.check_confirmed(conflicting.version, now))?;
                 self.changed(view)
             }
         };
@@ -107,7 +109,7 @@ impl ReplicaSync {
         self.sent != self.version(view)
     }
 
-    /// Returns the links to the replicas that lack the current version, and marks it as sent on them.
+    /// Returns the replica links on which the current version has not been sent, and marks that version as sent.
     pub fn take_unsent(&mut self, view: &mut View) -> Vec<LinkId> {
         self.sent = self.version(view);
         let links = view.my_replicas_mut().filter_map(|node| node.link.as_mut());
@@ -171,7 +173,7 @@ impl View {
     }
 }
 
-/// Returns whether `node` supports confirmation, assuming so until its first packet.
+/// Returns whether `node` supports confirmation. Support is assumed until the node's first packet arrives.
 pub(super) fn may_confirm(node: &Node) -> bool {
     node.data_received.is_none() || node.terms().confirms
 }

@@ -1,7 +1,8 @@
-//! Deferred deletion of keys in slots that another node reportedly owns.
+//! Deferred deletion of *strays*: keys in slots that another node reportedly owns.
 //!
 //! These keys may be the only copy: a former primary may have claimed the slots just before failing, or this node may have lost
-//! them to a stale claim. They are deleted once the owner confirms its claim, and otherwise kept for `redis-cli --cluster fix`.
+//! the slots to a stale claim. The keys are deleted once the owner confirms its claim. Otherwise they are kept for `redis-cli
+//! --cluster fix`.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -17,7 +18,7 @@ const QUERY_INTERVAL_MS: u64 = 500;
 #[derive(Debug, Default)]
 pub struct Strays {
     slots: BTreeSet<Slot>,
-    asked: Option<u64>,
+    queried_at: Option<u64>,
 }
 
 impl Strays {
@@ -26,7 +27,7 @@ impl Strays {
             view.nodes[owner].mark_pings_stale();
         }
         self.slots.extend(slots);
-        self.asked = None;
+        self.queried_at = None;
     }
 
     pub fn remove(&mut self, slots: &SlotSet) {
@@ -34,10 +35,10 @@ impl Strays {
     }
 
     pub fn owners_to_query(&mut self, view: &View, now: Now) -> BTreeSet<NodeIx> {
-        if self.slots.is_empty() || self.asked.is_some_and(|asked| now.mono_ms < asked + QUERY_INTERVAL_MS) {
+        if self.slots.is_empty() || self.queried_at.is_some_and(|at| now.mono_ms < at + QUERY_INTERVAL_MS) {
             return BTreeSet::new();
         }
-        self.asked = Some(now.mono_ms);
+        self.queried_at = Some(now.mono_ms);
         self.slots.retain(|slot| view.myself().is_primary() && !view.owns(*slot));
         self.slots.iter().filter_map(|slot| view.slots.owner(*slot)).collect()
     }
@@ -45,7 +46,7 @@ impl Strays {
     /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
     pub fn owner_replied(&mut self, view: &mut View, sender: NodeIx) {
         if view.saves_fail() {
-            return; // Keep the keys: while saves fail, the data cores may not have been told of the new owner.
+            return; // Keep the keys: while saves fail, the data cores may still route these slots to this node.
         }
         let claimed = self.slots.extract_if(.., |slot| view.slots.claimed_owner(*slot) == Some(sender));
         let dropped: Vec<_> = claimed.filter(|slot| view.slots.opened(*slot, Direction::Importing).is_none()).collect();

@@ -64,8 +64,8 @@ fn atomic_migration_state_is_persisted() {
     );
     assert_eq!(load(&text).unwrap().nodes_conf(), text);
     assert_eq!(problem(&text.replace("7-8", "8-7")), Problem::Slot);
-    let of_others = text.replace("7-8", "300-300");
-    assert!(!load(&of_others).unwrap().nodes_conf().contains("arrived"), "only owned slots can be arrivals");
+    let with_unowned_slot = text.replace("7-8", "300-300");
+    assert!(!load(&with_unowned_slot).unwrap().nodes_conf().contains("arrived"), "only owned slots can be arrivals");
 }
 
 #[test]

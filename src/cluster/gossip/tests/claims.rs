@@ -56,8 +56,8 @@ fn epoch_collisions_are_resolved() {
     epochs.sort();
     epochs.dedup();
     assert_eq!(epochs.len(), 5);
-    let most = (0..5).map(|member| network.id(member)).max().unwrap();
-    let greatest = (0..5).find(|member| network.id(*member) == most).unwrap();
+    let highest_id = (0..5).map(|member| network.id(member)).max().unwrap();
+    let greatest = (0..5).find(|member| network.id(*member) == highest_id).unwrap();
     assert_eq!(network.view(greatest, greatest).unwrap().config_epoch(), 0, "the highest ID keeps its epoch");
 }
 
@@ -216,11 +216,11 @@ fn demotion_is_accepted_after_lost_pongs() {
     let mut network = Network::cluster(3, 0, quick());
     let (top, id) = (network.id(0), network.id(2));
     let now = network.now;
-    let asker = &mut network.members[1].cluster;
-    asker.drop_kind(Some(MessageKind::Pong));
-    let node = asker.view.nodes.find(id).unwrap();
-    (0..3).for_each(|_| asker.bus.ping(&mut asker.view, node, now));
-    let actions = asker.settle(now);
+    let observer = &mut network.members[1].cluster;
+    observer.drop_kind(Some(MessageKind::Pong));
+    let node = observer.view.nodes.find(id).unwrap();
+    (0..3).for_each(|_| observer.bus.ping(&mut observer.view, node, now));
+    let actions = observer.settle(now);
     network.act(1, actions);
     network.run(10);
     network.members[1].cluster.drop_kind(None);
@@ -358,7 +358,7 @@ fn released_slot_does_not_inherit_epoch_reported_by_replica() {
     let ping = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
     let mut packet = network.members[1].cluster.view.packet(ping);
     let (former, reported) = (network.id(0), slots_in(&packet.header.slots).collect::<Vec<_>>());
-    // Node 0 has given slot 0 away, and then taken all of node 1's.
+    // Node 0 has given slot 0 away, and then taken all of node 1's slots.
     *packet.header.slots = bits_of((1..reported[0].number()).map(slot).chain(reported));
     (packet.header.replicaof, packet.header.config_epoch) = (Some(former), 100);
     let ip = network.members[1].ip.clone();

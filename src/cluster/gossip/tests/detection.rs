@@ -8,13 +8,13 @@ use crate::cluster::testing::{Machine, Network};
 use crate::cluster::wire::Body;
 use crate::contract::topology::{DownReason, NodeFlags};
 
-fn has(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool {
+fn has_flag(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool {
     network.view(member, other).unwrap().flags().any(flag)
 }
 
 fn all_flagged(network: &Network, of: usize, flag: NodeFlags) -> bool {
     let others = (0..network.members.len()).filter(|member| *member != of && network.is_up(*member));
-    others.into_iter().all(|member| has(network, member, of, flag))
+    others.into_iter().all(|member| has_flag(network, member, of, flag))
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn a_silent_node_is_suspected_then_failed_by_a_majority() {
     let mut network = Network::cluster(3, 1, redis_timing());
     network.set(0, Machine::Isolated);
     let down = NodeFlags::PFAIL.with(NodeFlags::FAIL);
-    let suspected = network.run_until(5000, |network| has(network, 1, 0, down));
+    let suspected = network.run_until(5000, |network| has_flag(network, 1, 0, down));
     assert!((1000..4000).contains(&suspected), "{suspected} ms");
     let failed = network.run_until(3000, |network| all_flagged(network, 0, NodeFlags::FAIL));
     assert!(failed < 2000, "{failed} ms");
@@ -38,7 +38,7 @@ fn a_silent_node_is_suspected_then_failed_by_a_majority() {
     assert_eq!(
         network.members[0].topology.as_ref().unwrap().down,
         Some(DownReason::Minority),
-        "it detects its isolation"
+        "the isolated node detects the partition"
     );
 }
 
@@ -76,7 +76,7 @@ fn both_sides_detect_partition_soon_after_node_timeout() {
 
 #[test]
 fn short_partition_causes_no_suspicion() {
-    // The link reconnects after half a node timeout. If that attempt is lost, a retry must precede PFAIL.
+    // The link reconnects after half a node timeout. If that attempt is lost, a retry must succeed before PFAIL is set.
     for interruption in (2500..=4000).step_by(250) {
         let mut network = Network::cluster(5, 0, Options { node_timeout_ms: 5000, ..Options::default() });
         network.run(interruption);
@@ -86,7 +86,7 @@ fn short_partition_causes_no_suspicion() {
         for _ in 0..50 {
             network.run(100);
             let down = NodeFlags::PFAIL.with(NodeFlags::FAIL);
-            assert!((1..5).all(|member| !has(&network, member, 0, down)), "{interruption} ms");
+            assert!((1..5).all(|member| !has_flag(&network, member, 0, down)), "{interruption} ms");
         }
     }
 }
@@ -95,12 +95,12 @@ fn short_partition_causes_no_suspicion() {
 fn cooperative_probing_does_not_shorten_timeout() {
     let mut network = Network::cluster(5, 0, Options { lease_time_ms: 15_000, ..Options::default() });
     network.set(0, Machine::Stopped);
-    let asked = |network: &Network| (1..5).all(|member| network.view(member, 0).unwrap().ping_sent.is_some());
-    network.run_until(4000, asked);
+    let all_have_pinged = |network: &Network| (1..5).all(|member| network.view(member, 0).unwrap().ping_sent.is_some());
+    network.run_until(4000, all_have_pinged);
     network.run(8000);
     network.set(0, Machine::Up);
     network.run(20_000);
-    assert!((1..5).all(|member| !has(&network, member, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL))));
+    assert!((1..5).all(|member| !has_flag(&network, member, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL))));
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn quick_restart_causes_no_suspicion() {
     network.run(150);
     network.set(0, Machine::Up);
     network.run(50);
-    assert!((1..6).all(|member| !has(&network, member, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL))));
+    assert!((1..6).all(|member| !has_flag(&network, member, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL))));
 }
 
 #[test]
@@ -152,18 +152,18 @@ fn a_node_that_refuses_connections_but_still_sends_is_not_suspected() {
     network.bar(1, 0);
     for _ in 0..19 {
         network.run(100);
-        assert!(!has(&network, 1, 0, NodeFlags::PFAIL));
+        assert!(!has_flag(&network, 1, 0, NodeFlags::PFAIL));
     }
 }
 
 #[test]
 fn a_fail_message_about_a_node_that_answers_is_ignored() {
-    let mut network = with_data(Network::cluster(3, 1, Options::default()));
+    let mut network = with_synced_replicas(Network::cluster(3, 1, Options::default()));
     let (packet, ip) =
         (network.members[1].cluster.view.packet(Body::Fail(network.id(0))), network.members[1].ip.clone());
     (2..6).for_each(|member| _ = network.inject(member, packet.clone(), &ip));
     for _ in 0..6000 {
-        assert!((1..6).all(|member| !has(&network, member, 0, NodeFlags::FAIL)));
+        assert!((1..6).all(|member| !has_flag(&network, member, 0, NodeFlags::FAIL)));
         network.run(1);
     }
 }
@@ -185,7 +185,7 @@ fn minority_cannot_mark_fail() {
     network.set(0, Machine::Isolated);
     network.set(1, Machine::Isolated);
     network.run(10_000);
-    assert!(has(&network, 2, 0, NodeFlags::PFAIL) && !has(&network, 2, 0, NodeFlags::FAIL));
+    assert!(has_flag(&network, 2, 0, NodeFlags::PFAIL) && !has_flag(&network, 2, 0, NodeFlags::FAIL));
     assert_eq!(network.members[2].topology.as_ref().unwrap().down, Some(DownReason::Minority));
 }
 
@@ -198,7 +198,7 @@ fn slotless_primary_does_not_count_toward_quorum() {
     network.set(0, Machine::Isolated);
     network.set(1, Machine::Isolated);
     network.run(10_000);
-    assert!((2..7).all(|member| !has(&network, member, 0, NodeFlags::FAIL)));
+    assert!((2..7).all(|member| !has_flag(&network, member, 0, NodeFlags::FAIL)));
 }
 
 #[test]
@@ -208,12 +208,12 @@ fn first_pong_clears_fail_on_replica() {
     network.run_until(1000, |network| all_flagged(network, 3, NodeFlags::FAIL));
     assert!(network.members[1].topology.as_ref().unwrap().cluster_ok(), "replicas do not affect coverage");
     network.set(3, Machine::Up);
-    let took = network.run_until(2000, |network| (0..3).all(|member| !has(network, member, 3, NodeFlags::FAIL)));
+    let took = network.run_until(2000, |network| (0..3).all(|member| !has_flag(network, member, 3, NodeFlags::FAIL)));
     assert!(took < 700, "{took} ms");
 }
 
 /// Connects all replicas to their primaries and waits for convergence.
-fn with_data(mut network: Network) -> Network {
+fn with_synced_replicas(mut network: Network) -> Network {
     settle(&mut network);
     network.run(10_000);
     network
@@ -221,7 +221,7 @@ fn with_data(mut network: Network) -> Network {
 
 #[test]
 fn redis_rules_clear_fail_after_two_timeouts() {
-    let mut network = with_data(Network::cluster(3, 1, redis_timing()));
+    let mut network = with_synced_replicas(Network::cluster(3, 1, redis_timing()));
     // Drop vote requests, so that member 0 is not replaced although its replica is eligible.
     (1..3).for_each(|voter| network.members[voter].cluster.drop_kind(Some(MessageKind::FailoverAuthRequest)));
     network.set(0, Machine::Dead);
@@ -230,7 +230,7 @@ fn redis_rules_clear_fail_after_two_timeouts() {
     network.run(3500);
     assert!(all_flagged(&network, 0, NodeFlags::FAIL));
     network.run(3000);
-    assert!(!has(&network, 1, 0, NodeFlags::FAIL) && !has(&network, 2, 0, NodeFlags::FAIL));
+    assert!(!has_flag(&network, 1, 0, NodeFlags::FAIL) && !has_flag(&network, 2, 0, NodeFlags::FAIL));
     network.run(3000);
     assert!((0..3).all(|member| network.members[member].topology.as_ref().unwrap().cluster_ok()));
 }
@@ -239,7 +239,7 @@ fn redis_rules_clear_fail_after_two_timeouts() {
 fn first_pong_clears_fail_without_eligible_replicas() {
     for (replicas, replica_no_failover, dead) in [(0, false, &[0][..]), (1, true, &[0]), (1, false, &[0, 3])] {
         let mut network =
-            with_data(Network::cluster(3, replicas, Options { replica_no_failover, ..Options::default() }));
+            with_synced_replicas(Network::cluster(3, replicas, Options { replica_no_failover, ..Options::default() }));
         dead.iter().for_each(|member| network.set(*member, Machine::Dead));
         network.run_until(1000, |network| all_flagged(network, 0, NodeFlags::FAIL));
         network.run(500);
@@ -257,7 +257,7 @@ fn fail_flags_survive_restart() {
     network.run(100);
     network.set(1, Machine::Dead);
     network.set(1, Machine::Up);
-    assert!(has(&network, 1, 0, NodeFlags::FAIL));
+    assert!(has_flag(&network, 1, 0, NodeFlags::FAIL));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn resumed_process_suspects_no_peers() {
     network.set(2, Machine::Up);
     for _ in 0..30 {
         network.run(100);
-        assert!(!has(&network, 2, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL)));
+        assert!(!has_flag(&network, 2, 0, NodeFlags::PFAIL.with(NodeFlags::FAIL)));
     }
 }
 

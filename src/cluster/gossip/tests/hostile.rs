@@ -135,7 +135,7 @@ fn packets_with_own_id_are_ignored() {
 fn inconsistent_packets_from_peers_are_harmless() {
     let mut network = Network::cluster(3, 1, quick());
     let (me, peer) = (network.id(0), network.id(1));
-    let odd = Header { replicaof: Some(peer), slots: Box::new([255; 2048]), config_epoch: 50, ..header(peer) };
+    let inconsistent = Header { replicaof: Some(peer), slots: Box::new([255; 2048]), config_epoch: 50, ..header(peer) };
     let bodies = [
         gossip(GossipKind::Ping, vec![entry(me, "10.9.9.9", NodeFlags::FAIL)]),
         Body::Fail(me),
@@ -146,7 +146,7 @@ fn inconsistent_packets_from_peers_are_harmless() {
         open_slots(),
     ];
     for body in bodies {
-        network.inject(0, Packet { header: odd.clone(), body }, "10.0.0.2");
+        network.inject(0, Packet { header: inconsistent.clone(), body }, "10.0.0.2");
     }
     let myself = network.view(0, 0).unwrap();
     assert!(myself.is_primary() && !myself.has_failed());
@@ -242,7 +242,7 @@ fn packets(ids: Vec<NodeId>) -> impl Strategy<Value = Packet> {
     (headers, body).prop_map(|(header, body)| Packet { header, body })
 }
 
-fn names() -> Vec<NodeId> {
+fn node_ids() -> Vec<NodeId> {
     let network = Network::of(4, quick());
     (0..4).map(|member| network.id(member)).chain([unknown_id()]).collect()
 }
@@ -250,7 +250,7 @@ fn names() -> Vec<NodeId> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
     #[test]
-    fn no_packet_breaks_a_node(packets in prop::collection::vec((0usize..4, packets(names()), 0usize..5), 1..40)) {
+    fn no_packet_breaks_a_node(packets in prop::collection::vec((0usize..4, packets(node_ids()), 0usize..5), 1..40)) {
         let mut network = Network::cluster(2, 1, quick());
         for (member, packet, from) in packets {
             network.inject(member, packet, &format!("10.0.0.{from}"));

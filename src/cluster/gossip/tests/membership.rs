@@ -247,8 +247,8 @@ fn replication_offset_propagates() {
 fn cluster_links_reports_buffer_stats() {
     let mut network = Network::cluster(2, 0, quick());
     let link = network.view(0, 1).unwrap().link.unwrap().id;
-    let figures = LinkStats { writing: true, send_buffer_allocated: 9, send_buffer_used: 3 };
-    network.members[0].cluster.link_stats(link, figures);
+    let stats = LinkStats { writing: true, send_buffer_allocated: 9, send_buffer_used: 3 };
+    network.members[0].cluster.link_stats(link, stats);
     let links = network.reply_to(0, "CLUSTER LINKS");
     let to = format!("|$2|to|$4|node|$40|{}|", network.id(1));
     assert!(links.starts_with("*2|") && links.contains(&to) && links.contains("|$4|from|"), "{links}");
@@ -292,13 +292,13 @@ fn published_messages_reach_cluster_or_shard() {
 #[test]
 fn migrate_to_flag_tracks_replicas() {
     let mut network = Network::cluster(2, 1, quick());
-    let may = |network: &Network, of: usize| network.view(1, of).unwrap().flags().any(NodeFlags::MIGRATE_TO);
-    assert!(may(&network, 0));
-    assert!(!may(&network, 2));
+    let has_flag = |network: &Network, of: usize| network.view(1, of).unwrap().flags().any(NodeFlags::MIGRATE_TO);
+    assert!(has_flag(&network, 0));
+    assert!(!has_flag(&network, 2));
     let other = network.id(1);
     network.reply_to(2, &format!("CLUSTER REPLICATE {other}"));
     network.run(3000);
-    assert!(!may(&network, 0), "its replica left without failing");
+    assert!(!has_flag(&network, 0), "its replica left without failing");
 }
 
 #[test]

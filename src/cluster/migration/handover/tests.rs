@@ -1,4 +1,4 @@
-//! Atomic migration under single faults. `tests/sim/whole.rs` combines them.
+//! Atomic migration with one fault at a time. `tests/sim/whole.rs` tests combinations of faults.
 
 use super::*;
 use crate::cluster::Action;
@@ -42,7 +42,7 @@ fn is_held(network: &Network, slot: u16) -> bool {
     Slot::new(slot).is_some_and(|slot| topology.is_mine(slot) && topology.is_held(slot))
 }
 
-fn ends(network: &Network) -> Vec<bool> {
+fn outcomes(network: &Network) -> Vec<bool> {
     let reported = network.members[0].data.iter();
     reported.filter_map(|action| if let Action::HandedOver(_, moved) = action { Some(*moved) } else { None }).collect()
 }
@@ -52,7 +52,7 @@ fn claim_completes_handover() {
     let mut network = granted(&[7, 8]);
     take(&mut network, &[7, 8]);
     network.run(10);
-    assert!(ends(&network).first().is_some_and(|moved| *moved));
+    assert!(outcomes(&network).first().is_some_and(|moved| *moved));
     network.run(1000);
     assert!(!network.members[0].saved.contains("handover"), "{}", network.members[0].saved);
 }
@@ -73,7 +73,7 @@ fn restarted_source_queries_target_before_accepting_writes() {
         assert!(is_held(&network, 7) && is_held(&network, 9) && !is_held(&network, 8));
         network.set(1, Machine::Up);
         network.run(5000);
-        assert_eq!(ends(&network).first(), Some(&is_taken));
+        assert_eq!(outcomes(&network).first(), Some(&is_taken));
         assert!(!is_held(&network, 7));
         let topology = network.members[0].topology.as_ref().unwrap();
         assert_eq!(topology.is_mine(Slot::new(7).unwrap()), !is_taken);
@@ -104,10 +104,10 @@ fn claim_that_predates_grant_is_ignored() {
     let body = Body::Gossip { kind: GossipKind::Ping, entries: Vec::new(), extensions: Box::default() };
     network.inject(0, Packet { header, body }, "10.0.0.2");
     network.run(100);
-    assert!(ends(&network).is_empty());
+    assert!(outcomes(&network).is_empty());
     take(&mut network, &[7]);
     network.run(100);
-    assert_eq!(ends(&network).first(), Some(&true));
+    assert_eq!(outcomes(&network).first(), Some(&true));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_grant_without_a_claim_ends_when_the_target_has_answered() {
     network.run(LEASE_MS + 500);
     assert!(is_held(&network, 7));
     network.run(ASK_AFTER_MS);
-    assert_eq!(ends(&network).first(), Some(&false));
+    assert_eq!(outcomes(&network).first(), Some(&false));
     assert!(!is_held(&network, 7));
 }
 

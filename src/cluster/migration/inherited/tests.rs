@@ -1,5 +1,4 @@
-//! Failover of either end of a migration. Slot 0 moves from member 0 to member 1, whose
-//! replicas are 3 and 4.
+//! Failover of the source or the target of a migration. Slot 0 moves from member 0 (replica: 3) to member 1 (replica: 4).
 
 use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, three_shards};
 use crate::cluster::options::Options;
@@ -62,7 +61,7 @@ fn target_successor_resumes_import() {
 }
 
 #[test]
-fn both_ends_may_fail() {
+fn migration_survives_failover_of_source_and_target() {
     let mut network = migrating();
     kill(&mut network, 0, 3);
     network.set(0, Machine::Up);
@@ -114,7 +113,7 @@ fn reconnected_replica_receives_open_slots() {
     network.bar(0, 3);
     let target = network.id(1);
     let command = format!("CLUSTER SETSLOT 0 MIGRATING {target}");
-    assert!(network.reply_to(0, &command).starts_with("-NOREPLICAS"), "it refuses connections, but could be elected");
+    assert!(network.reply_to(0, &command).starts_with("-NOREPLICAS"), "the replica is still eligible");
     network.unbar();
     ok(&mut network, 0, &command);
     kill(&mut network, 0, 3);
@@ -133,8 +132,8 @@ fn changing_primary_replaces_inherited_state() {
     assert_eq!(owner_of_slot_0(&network, 3), Some(0));
 }
 
-/// The target claimed a slot just before crashing, under the epoch of its successor's election. The source queried
-/// the successor and resumed serving.
+/// The target claims a slot just before it crashes, and its successor is elected under the same epoch as that claim. The source
+/// queries the successor and resumes serving the slot. The old target must not get the slot when it returns.
 #[test]
 fn replaced_target_loses_unannounced_claim() {
     for options in [Options::default(), Options { node_timeout_ms: 2000, ..Options::default() }] {
@@ -158,7 +157,7 @@ fn replaced_target_loses_unannounced_claim() {
     }
 }
 
-/// Makes member 1 claim slot 0 and crash before announcing it. Its replica is elected.
+/// Makes member 1 claim slot 0 and crash before announcing the claim. Its replica is elected.
 fn claimed_before_crash(options: Options) -> Network {
     let mut network = migrating_with(options);
     let line = format!("CLUSTER SETSLOT 0 NODE {}", network.id(1));
@@ -203,7 +202,7 @@ fn target_loses_epoch_tie_to_failed_successor() {
     network.run(2000);
     network.set(1, Machine::Up);
     network.run(10_000);
-    assert!(!is_primary(&network, 1), "it lacks its successor's writes");
+    assert!(!is_primary(&network, 1), "the old target lacks its successor's writes");
     assert_eq!(owner_of_slot_0(&network, 2), Some(4));
 }
 

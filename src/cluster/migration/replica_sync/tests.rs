@@ -55,7 +55,7 @@ fn unreachable_eligible_replica_blocks_migration() {
     offer(&mut network);
     assert!(grant(&mut network).unwrap_err().starts_with("NOREPLICAS"));
     network.run(35_000);
-    assert_eq!(grant(&mut network), Ok(()), "its data is too old by now");
+    assert_eq!(grant(&mut network), Ok(()), "the replica's data is now too old for an election");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn target_defends_slot_until_source_replicas_release_it() {
     set_slot(&mut network, TARGET, "NODE", TARGET);
     network.run(500);
     assert_eq!(owner_of_slot_0(&network, SOURCE), Some(TARGET));
-    // The uninformed replica replaces the source, with all its slots and the highest epoch.
+    // A replica that missed the end of the migration replaces the source, and claims all its slots under the highest epoch.
     let view = &mut network.members[CANDIDATE].cluster.view;
     view.raise_current_epoch(view.epochs().current() + 5);
     assert_eq!(network.reply_to(CANDIDATE, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
