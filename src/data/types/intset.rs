@@ -39,8 +39,8 @@ impl Intset {
 
     /// Validates untrusted bytes as a non-empty, strictly ascending intset.
     pub fn from_bytes(bytes: Vec<u8>) -> Option<Intset> {
-        let word = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize);
-        let (width, count) = (word(0)?, word(4)?);
+        let read_u32 = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?) as usize);
+        let (width, count) = (read_u32(0)?, read_u32(4)?);
         if !matches!(width, 2 | 4 | 8) || count == 0 || Some(bytes.len() - HEADER) != count.checked_mul(width) {
             return None;
         }
@@ -48,7 +48,7 @@ impl Intset {
         (1..count).all(|index| set.at(index - 1) < set.at(index)).then_some(set)
     }
 
-    /// Its bytes, as Redis stores and sends them.
+    /// Returns the encoded bytes, in Redis's format.
     pub fn as_bytes(&self) -> &[u8] {
         if self.bytes.is_empty() { &EMPTY } else { &self.bytes[..self.offset(self.len())] }
     }
@@ -58,29 +58,29 @@ impl Intset {
         self.bytes.heap_bytes()
     }
 
-    /// Returns how many integers it has.
+    /// Returns the number of integers.
     pub fn len(&self) -> usize {
         self.bytes
             .get(4..HEADER)
             .map_or(0, |count| u32::from_le_bytes([count[0], count[1], count[2], count[3]]) as usize)
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the intset is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The integer with this index in ascending order.
+    /// Returns the integer at `index`. Index 0 is the smallest.
     pub fn get(&self, index: usize) -> Option<i64> {
         (index < self.len()).then(|| self.at(index))
     }
 
-    /// Its integers, ascending.
+    /// Iterates over the integers in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = i64> + ExactSizeIterator + Clone + '_ {
         (0..self.len()).map(|index| self.at(index))
     }
 
-    /// Returns whether `value` is in it.
+    /// Returns whether the intset contains `value`.
     pub fn contains(&self, value: i64) -> bool {
         self.search(value).is_ok()
     }

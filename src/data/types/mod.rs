@@ -1,7 +1,7 @@
 //! The data structures for lists, hashes, sets, sorted sets and streams. They do not depend on stores, commands or clocks.
 //!
-//! Each has a compact encoding for small sizes and a general one, selected by Redis's directives. [`value`] lists the types, and
-//! connects each to the store and to the file formats.
+//! Each type has a compact encoding for small values and a general encoding. Redis's configuration directives set the thresholds
+//! between them. [`value`] lists the types, and connects each to the store and to the file formats.
 
 mod block;
 pub mod bloom;

@@ -1,22 +1,22 @@
-//! A segmented vector for collections of any size. Growing it moves at most a few kilobytes, and cloning it increments one
-//! reference count per branch of segments.
+//! A segmented vector for collections of any size. Elements are stored in segments, and segments are grouped into branches.
+//! Growing the vector moves at most a few kilobytes, and cloning it increments one reference count per branch.
 //!
 //! ```text
-//! few   [segment segment ...]                                   at most `BRANCH`
-//! many  [branch branch ...]    branch: [segment segment ...]    all but the last have `BRANCH`
+//! few   [segment segment ...]                                   at most `BRANCH` segments
+//! many  [branch branch ...]    branch: [segment segment ...]    every branch but the last has `BRANCH` segments
 //! ```
 //!
-//! Clones share all branches and segments. A write copies only the affected branch's list and segment, so a snapshot can keep a
-//! point-in-time view of a large collection. Invariants: if there are several segments, each has capacity `SEGMENT`; unused
-//! positions hold `T::default()`.
+//! Clones share all branches and segments. A write copies only the affected segment and its branch's list of segments, so a
+//! snapshot can keep a point-in-time view of a large collection. Invariants: if there are several segments, each has capacity
+//! `SEGMENT`; unused positions hold `T::default()`.
 
 use crate::base::heap::{Defrag, Relocator, rounded_arc};
 use std::sync::Arc;
 
 /// Segments per branch. Modifying a shared branch updates this many reference counts.
 const BRANCH: usize = 64;
-/// Bytes of a branch's reference counts.
-const COUNTS: usize = 2 * size_of::<usize>();
+/// The size of the two reference counts in a branch's `Arc`.
+const REFCOUNT_BYTES: usize = 2 * size_of::<usize>();
 
 /// A copy-on-write vector with `SEGMENT` elements per segment. Keep `SEGMENT` small if elements are expensive to clone, since a
 /// write may copy three segments. A `SEGMENT` of one less than a power of two leaves room for the reference counts in the
@@ -127,10 +127,10 @@ impl<T> List<T> {
             List::One(_) => 0,
             List::Few(few) => list(few),
             List::Many(branches) => {
-                let each = COUNTS + size_of::<Vec<Arc<[T]>>>();
+                let branch_overhead = REFCOUNT_BYTES + size_of::<Vec<Arc<[T]>>>();
                 let full = branches.len().saturating_sub(1) * BRANCH * size_of::<Arc<[T]>>();
                 let last = branches.last().map_or(0, |last| list(last));
-                branches.capacity() * size_of::<usize>() + branches.len() * each + full + last
+                branches.capacity() * size_of::<usize>() + branches.len() * branch_overhead + full + last
             }
         }
     }
@@ -151,7 +151,7 @@ impl<T, const SEGMENT: usize> Default for Segments<T, SEGMENT> {
 }
 
 impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
-    /// Returns how many elements it has.
+    /// Returns the number of elements.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -165,13 +165,13 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         }
     }
 
-    /// Adds an element.
+    /// Appends an element.
     pub fn push(&mut self, element: T) {
-        if self.len == self.places() {
+        if self.len == self.capacity() {
             match self.len {
-                0 => self.segments.push(places(1, std::iter::empty())),
-                len if len < SEGMENT => self.resize_only(SEGMENT.min(2 * len + 1)),
-                _ => self.segments.push(places(SEGMENT, std::iter::empty())),
+                0 => self.segments.push(new_segment(1, std::iter::empty())),
+                len if len < SEGMENT => self.resize_single_segment(SEGMENT.min(2 * len + 1)),
+                _ => self.segments.push(new_segment(SEGMENT, std::iter::empty())),
             }
         }
         self.len += 1;
@@ -186,8 +186,8 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         self.len = last;
         if last.is_multiple_of(SEGMENT) {
             self.segments.pop();
-        } else if self.segments.len() == 1 && last * 4 <= self.places() {
-            self.resize_only(last * 2);
+        } else if self.segments.len() == 1 && last * 4 <= self.capacity() {
+            self.resize_single_segment(last * 2);
         }
         Some(element)
     }
@@ -198,7 +198,8 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         if index == self.len { Some(last) } else { Some(std::mem::replace(&mut self[index], last)) }
     }
 
-    /// Drops the last branch or segment if a clone shares it, which frees no elements. Returns whether it did.
+    /// Drops the last branch or segment if a clone shares it. This frees no elements, because the clone still owns them. Returns
+    /// whether anything was dropped.
     pub fn pop_shared(&mut self) -> bool {
         let shared = self.segments.pop_shared();
         if shared {
@@ -207,28 +208,28 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         shared
     }
 
-    /// Its elements in order.
+    /// Iterates over the elements in order.
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         (0..self.segments.len()).flat_map(|number| self.segments.get(number).iter()).take(self.len)
     }
 
-    fn places(&self) -> usize {
+    fn capacity(&self) -> usize {
         match &self.segments {
             List::One(only) => only.len(),
             segments => segments.len() * SEGMENT,
         }
     }
 
-    fn resize_only(&mut self, count: usize) {
+    fn resize_single_segment(&mut self, count: usize) {
         if let List::One(only) = &mut self.segments {
             let old = Arc::make_mut(only);
-            *only = places(count, old.iter_mut().take(self.len.min(count)).map(std::mem::take));
+            *only = new_segment(count, old.iter_mut().take(self.len.min(count)).map(std::mem::take));
         }
     }
 }
 
 /// Creates a segment of capacity `count` from `elements`, padded with defaults.
-fn places<T: Default>(count: usize, mut elements: impl Iterator<Item = T>) -> Arc<[T]> {
+fn new_segment<T: Default>(count: usize, mut elements: impl Iterator<Item = T>) -> Arc<[T]> {
     (0..count).map(|_| elements.next().unwrap_or_default()).collect()
 }
 

@@ -8,15 +8,15 @@ use crate::base::heap::{Defrag, Relocator};
 use crate::base::number::parse_i64;
 use crate::base::random::Random;
 
-/// Hard limit on the members of an intset, regardless of configuration. Source: Redis 7.0 `setTypeAdd`.
-const LARGEST_INTSET: usize = 1 << 30;
+/// Hard limit on the number of members of an intset, regardless of configuration. Source: Redis 7.0 `setTypeAdd`.
+const MAX_INTSET_ENTRIES: usize = 1 << 30;
 
 /// A set.
 #[derive(Clone, Debug)]
 pub enum Set {
     /// Integers in ascending order.
     Intset(Intset),
-    /// Any members.
+    /// Arbitrary strings, in no particular order.
     Dict(Box<Dict<()>>),
 }
 
@@ -27,7 +27,7 @@ impl Default for Set {
 }
 
 impl Set {
-    /// An empty set.
+    /// Creates an empty set.
     pub fn new() -> Set {
         Set::Intset(Intset::new())
     }
@@ -35,13 +35,13 @@ impl Set {
     /// Converts an intset to a dict if it exceeds the limits, for example after loading.
     pub fn fit(&mut self, encoding: EncodingConfig<'_>) {
         if let Set::Intset(intset) = self
-            && intset.len() > encoding.limits.set_intset_entries.min(LARGEST_INTSET)
+            && intset.len() > encoding.limits.set_intset_entries.min(MAX_INTSET_ENTRIES)
         {
             self.make_dict(encoding);
         }
     }
 
-    /// Returns how many members it has.
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         match self {
             Set::Intset(intset) => intset.len(),
@@ -49,12 +49,12 @@ impl Set {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns whether `member` is in it.
+    /// Returns whether the set contains `member`.
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match self {
@@ -85,7 +85,7 @@ impl Set {
         }
         match self {
             Set::Dict(dict) => dict.insert(member, ()),
-            Set::Intset(_) => unreachable!("it has become a dict"),
+            Set::Intset(_) => unreachable!("the intset case is handled above"),
         }
     }
 
@@ -102,7 +102,7 @@ impl Set {
         }
     }
 
-    /// Its members.
+    /// Iterates over the members.
     pub fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
         let (intset, dict) = match self {
             Set::Intset(intset) => (Some(intset), None),

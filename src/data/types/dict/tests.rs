@@ -84,8 +84,8 @@ fn small_items_take_little_more_than_their_bytes() {
     for number in 0..count {
         dict.insert(format!("{number:010}").as_bytes(), b"0123456789");
     }
-    let each = dict.heap_bytes() / count;
-    assert!(each < 31, "{each} bytes for 20");
+    let bytes_per_item = dict.heap_bytes() / count;
+    assert!(bytes_per_item < 31, "{bytes_per_item} bytes per 20-byte item");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn key(number: u16) -> Vec<u8> {
 }
 
 /// Recomputes the total size of the buckets and large items.
-fn counted<V: Value>(dict: &Dict<V>) -> usize {
+fn recompute_bytes<V: Value>(dict: &Dict<V>) -> usize {
     dict.buckets.iter().map(Bucket::bytes).sum::<usize>()
         + dict.large.iter().flat_map(|large| large.iter()).map(|item| item.heap_bytes()).sum::<usize>()
 }
@@ -132,7 +132,7 @@ proptest! {
         3 => (0..400u16).prop_map(Step::Remove),
     ], 0..1500)) {
         let (mut dict, mut model) = (empty::<Bytes>(), HashMap::new());
-        let (mut set, mut moments) = (empty::<()>(), empty::<Moment>());
+        let (mut set, mut expiry_times) = (empty::<()>(), empty::<Moment>());
         for step in steps {
             match step {
                 Step::Insert(number, length) => {
@@ -140,23 +140,23 @@ proptest! {
                     let is_new = model.insert(key(number), value.clone()).is_none();
                     prop_assert_eq!(dict.insert(&key(number), &value), is_new);
                     prop_assert_eq!(set.insert(&key(number), ()), is_new);
-                    prop_assert_eq!(moments.insert(&key(number), length as u64), is_new);
+                    prop_assert_eq!(expiry_times.insert(&key(number), length as u64), is_new);
                 }
                 Step::Remove(number) => {
-                    let was_there = model.remove(&key(number)).is_some();
-                    prop_assert_eq!(dict.remove(&key(number)), was_there);
-                    prop_assert_eq!(set.remove(&key(number)), was_there);
-                    prop_assert_eq!(moments.remove(&key(number)), was_there);
+                    let existed = model.remove(&key(number)).is_some();
+                    prop_assert_eq!(dict.remove(&key(number)), existed);
+                    prop_assert_eq!(set.remove(&key(number)), existed);
+                    prop_assert_eq!(expiry_times.remove(&key(number)), existed);
                 }
             }
             prop_assert_eq!(dict.len(), model.len());
         }
-        prop_assert_eq!((dict.bytes, set.bytes), (counted(&dict), counted(&set)));
+        prop_assert_eq!((dict.bytes, set.bytes), (recompute_bytes(&dict), recompute_bytes(&set)));
         for number in 0..400 {
             let value = model.get(&key(number));
             prop_assert_eq!(dict.get(&key(number)), value.map(Vec::as_slice));
             prop_assert_eq!([set.contains(&key(number)), dict.contains(&key(number))], [value.is_some(); 2]);
-            prop_assert_eq!(moments.get(&key(number)), value.map(|value| value.len() as u64));
+            prop_assert_eq!(expiry_times.get(&key(number)), value.map(|value| value.len() as u64));
         }
         let mut all = HashMap::new();
         dict.iter().for_each(|(key, value)| _ = all.insert(key.to_vec(), value.to_vec()));

@@ -35,18 +35,19 @@ impl Raw for u64 {
 pub struct Expiring {
     /// All fields, including expired ones.
     pub(super) plain: Hash,
-    deadlines: Dict<Moment>,
+    expiry_times: Dict<Moment>,
     /// A lower bound on the expiry times.
     earliest: u64,
-    /// The cursor of the expiry scan. `left` is the earliest expiry time among the fields that this pass has kept.
+    /// The cursor at which `expire_some` resumes its scan of `expiry_times`.
     cursor: u64,
-    left: u64,
+    /// The earliest expiry time that was retained or set during the current scan. It replaces `earliest` when the scan completes.
+    next_earliest: u64,
 }
 
 impl Expiring {
     /// Wraps a hash that has no TTLs yet.
     pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
-        Expiring { plain, deadlines: Dict::new(hasher), earliest: u64::MAX, cursor: 0, left: u64::MAX }
+        Expiring { plain, expiry_times: Dict::new(hasher), earliest: u64::MAX, cursor: 0, next_earliest: u64::MAX }
     }
 
     /// Returns the underlying hash, including expired fields.
@@ -61,7 +62,7 @@ impl Expiring {
 
     /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
-        self.deadlines.get(field)
+        self.expiry_times.get(field)
     }
 
     /// Like `deadline`, for a field that was read from the hash.
@@ -70,65 +71,66 @@ impl Expiring {
     }
 
     pub(super) fn set_deadline(&mut self, field: &[u8], deadline: u64) {
-        self.deadlines.insert(field, deadline);
-        (self.earliest, self.left) = (self.earliest.min(deadline), self.left.min(deadline));
+        self.expiry_times.insert(field, deadline);
+        (self.earliest, self.next_earliest) = (self.earliest.min(deadline), self.next_earliest.min(deadline));
     }
 
     /// Removes the TTL of `field`. Returns false if it had none.
     pub(super) fn clear_deadline(&mut self, field: &[u8]) -> bool {
-        self.deadlines.remove(field)
+        self.expiry_times.remove(field)
     }
 
     /// Returns whether no field has a TTL.
     pub(super) fn is_plain(&self) -> bool {
-        self.deadlines.is_empty()
+        self.expiry_times.is_empty()
     }
 
     /// Iterates over the unexpired fields and their values.
-    pub(super) fn living(&self, now: u64) -> impl Iterator<Item = Pair<'_>> {
+    pub(super) fn unexpired(&self, now: u64) -> impl Iterator<Item = Pair<'_>> {
         self.plain.iter().filter(move |(field, _)| self.deadline_of(*field).is_none_or(|deadline| deadline > now))
     }
 
-    /// Examines about `budget` fields and removes the expired ones. Returns their names and the number examined.
+    /// Examines about `budget` fields and removes the expired ones. Returns the names of the removed fields and the number of
+    /// fields examined.
     pub(super) fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
-        let (mut dead, mut seen): (Vec<Box<[u8]>>, usize) = (Vec::new(), 0);
-        while seen < budget && self.earliest <= now {
+        let (mut expired, mut examined): (Vec<Box<[u8]>>, usize) = (Vec::new(), 0);
+        while examined < budget && self.earliest <= now {
             if self.cursor == 0 {
-                self.left = u64::MAX;
+                self.next_earliest = u64::MAX;
             }
-            let (left, found) = (&mut self.left, dead.len());
-            self.cursor = self.deadlines.scan(self.cursor, |field, deadline| {
-                seen += 1;
+            let (next_earliest, batch_start) = (&mut self.next_earliest, expired.len());
+            self.cursor = self.expiry_times.scan(self.cursor, |field, deadline| {
+                examined += 1;
                 if deadline <= now {
-                    dead.push(field.into());
+                    expired.push(field.into());
                 } else {
-                    *left = deadline.min(*left);
+                    *next_earliest = deadline.min(*next_earliest);
                 }
             });
-            for field in &dead[found..] {
+            for field in &expired[batch_start..] {
                 self.plain.remove(field);
-                self.deadlines.remove(field);
+                self.expiry_times.remove(field);
             }
             if self.cursor == 0 {
-                self.earliest = self.left;
+                self.earliest = self.next_earliest;
             }
         }
-        (dead, seen)
+        (expired, examined)
     }
 
     /// Returns the heap usage in bytes. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
-        size_of::<Expiring>() + self.plain.heap_bytes() + self.deadlines.heap_bytes()
+        size_of::<Expiring>() + self.plain.heap_bytes() + self.expiry_times.heap_bytes()
     }
 
     /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
-        self.deadlines.release(budget) || self.plain.release(budget)
+        self.expiry_times.release(budget) || self.plain.release(budget)
     }
 }
 
 impl Defrag for Expiring {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
-        self.plain.defrag(part, relocator) | self.deadlines.defrag(part, relocator)
+        self.plain.defrag(part, relocator) | self.expiry_times.defrag(part, relocator)
     }
 }

@@ -68,7 +68,7 @@ impl Default for Hash {
 }
 
 impl Hash {
-    /// An empty hash.
+    /// Creates an empty hash.
     pub fn new() -> Hash {
         Hash::Listpack(Listpack::new())
     }
@@ -120,7 +120,7 @@ impl Hash {
         }
     }
 
-    /// Returns whether it is listpack-encoded and has no TTLs.
+    /// Returns whether the hash is listpack-encoded and has no field TTLs.
     pub fn is_small(&self) -> bool {
         matches!(self.form(), Form::Listpack(_) | Form::Record(_))
     }
@@ -170,9 +170,9 @@ impl Hash {
     /// Removes the TTL of `field`. Returns false if it had none.
     pub fn clear_deadline(&mut self, field: &[u8]) -> bool {
         let FormMut::Expiring(expiring) = self.form_mut() else { return false };
-        let had = expiring.clear_deadline(field);
+        let had_ttl = expiring.clear_deadline(field);
         self.simplify();
-        had
+        had_ttl
     }
 
     /// Returns whether any field may have expired.
@@ -188,12 +188,13 @@ impl Hash {
         expiring.deadline(field).is_some_and(|deadline| deadline <= now) && self.remove(field)
     }
 
-    /// Examines about `budget` fields and removes the expired ones. Returns their names and the number examined.
+    /// Examines about `budget` fields and removes the expired ones. Returns the names of the removed fields and the number of
+    /// fields examined.
     pub fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let FormMut::Expiring(expiring) = self.form_mut() else { return (Vec::new(), 0) };
-        let dead = expiring.expire_some(now, budget);
+        let expired = expiring.expire_some(now, budget);
         self.simplify();
-        dead
+        expired
     }
 
     /// Reverts to a plain hash if no TTLs remain.
@@ -210,7 +211,7 @@ impl Hash {
         self.expiring().map_or(self, Expiring::plain)
     }
 
-    /// Returns how many fields it has.
+    /// Returns the number of fields, including expired fields that have not been removed yet.
     pub fn len(&self) -> usize {
         match self.form() {
             Form::Listpack(listpack) => listpack.len() / 2,
@@ -220,7 +221,7 @@ impl Hash {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the hash is empty.
     pub fn is_empty(&self) -> bool {
         match self.form() {
             Form::Listpack(listpack) => listpack.is_empty(),
@@ -230,7 +231,7 @@ impl Hash {
         }
     }
 
-    /// The value of `field`.
+    /// Returns the value of `field`, even if the field has expired.
     pub fn get(&self, field: &[u8]) -> Option<Entry<'_>> {
         match self.form() {
             Form::Listpack(listpack) => {
@@ -243,7 +244,7 @@ impl Hash {
         }
     }
 
-    /// Returns whether it has `field`.
+    /// Returns whether the hash contains `field`, expired or not.
     pub fn contains(&self, field: &[u8]) -> bool {
         match self.form() {
             Form::Listpack(listpack) => find(listpack, field).is_some(),
@@ -308,9 +309,9 @@ impl Hash {
             }
             FormMut::Dict(dict) => dict.remove(field),
             FormMut::Expiring(expiring) => {
-                let was_there = expiring.plain.remove(field);
+                let existed = expiring.plain.remove(field);
                 self.clear_deadline(field);
-                was_there
+                existed
             }
             FormMut::Listpack(listpack) => match find(listpack, field) {
                 Some(place) => {
@@ -322,7 +323,7 @@ impl Hash {
         }
     }
 
-    /// Its fields and values.
+    /// Iterates over the fields and their values, including expired fields.
     pub fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
         let (listpacks, dict) = match self.plain().form() {
             Form::Listpack(listpack) => (Some((listpack, None)), None),
@@ -434,9 +435,9 @@ pub struct HashAt<'h> {
 }
 
 impl<'h> HashAt<'h> {
-    /// Returns how many fields there are.
+    /// Returns the number of unexpired fields.
     pub fn len(self) -> usize {
-        self.expiring.map_or_else(|| self.hash.len(), |expiring| expiring.living(self.now).count())
+        self.expiring.map_or_else(|| self.hash.len(), |expiring| expiring.unexpired(self.now).count())
     }
 
     /// Returns whether there are no unexpired fields.
@@ -444,7 +445,7 @@ impl<'h> HashAt<'h> {
         self.len() == 0
     }
 
-    /// The value of `field`.
+    /// Returns the value of `field`, or `None` if the field is missing or has expired.
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<Entry<'h>> {
         if self.hides(field) { None } else { self.hash.get(field) }
@@ -462,19 +463,20 @@ impl<'h> HashAt<'h> {
         deadline.is_some_and(|deadline| deadline <= self.now)
     }
 
-    /// The fields and values.
+    /// Iterates over the unexpired fields and their values.
     pub fn iter(self) -> impl Iterator<Item = Pair<'h>> {
         let pairs = self.hash.iter();
         pairs.filter(move |(field, _)| self.expiring.is_none() || !self.hides(field.text(&mut itoa::Buffer::new())))
     }
 
-    /// Collects the unexpired fields and values. Returns `None` if no field can have expired.
+    /// Collects the unexpired fields and values. Returns `None` if the hash is known to have no expired fields, in which case the
+    /// caller can read it directly.
     pub fn living(self) -> Option<Vec<Pair<'h>>> {
-        self.expiring.map(|expiring| expiring.living(self.now).collect())
+        self.expiring.map(|expiring| expiring.unexpired(self.now).collect())
     }
 }
 
-/// Returns where `field` is.
+/// Returns the position of `field` in a listpack of alternating fields and values.
 fn find(listpack: &Listpack, field: &[u8]) -> Option<Place> {
     listpack.find(listpack.first()?, field, 1)
 }
@@ -530,16 +532,16 @@ mod tests {
 
     #[test]
     fn loaded_listpack_is_validated() {
-        let of = |texts: &[&str]| {
+        let hash_of = |texts: &[&str]| {
             let mut listpack = Listpack::new();
             texts.iter().for_each(|text| listpack.push_back(text.as_bytes()));
             Hash::from_listpack(listpack)
         };
-        assert!(of(&[]).is_none() && of(&["a"]).is_none() && of(&["a", "1", "a", "2"]).is_none());
-        let mut hash = of(&["a", "1", "b", "1"]).unwrap();
+        assert!(hash_of(&[]).is_none() && hash_of(&["a"]).is_none() && hash_of(&["a", "1", "a", "2"]).is_none());
+        let mut hash = hash_of(&["a", "1", "b", "1"]).unwrap();
         hash.fit(encoding());
         assert_eq!((hash.encoding(), hash.len()), ("listpack", 2));
-        let mut hash = of(&["a", "01234567890"]).unwrap();
+        let mut hash = hash_of(&["a", "01234567890"]).unwrap();
         hash.fit(encoding());
         assert_eq!(hash.encoding(), "hashtable");
     }

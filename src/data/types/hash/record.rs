@@ -1,4 +1,5 @@
-//! Records: small hashes that share their field names and store only values. Application objects often have identical fields.
+//! Records: small hashes that store only their values, and share one list of field names, called a schema. This saves memory
+//! because application objects often have identical fields.
 //!
 //! A hash becomes a record when it is inserted into a store that has recently seen the same fields in the same order. It reverts
 //! to a listpack when a field is added or removed. The only difference visible to clients is memory usage.
@@ -13,14 +14,15 @@ use crate::data::types::listpack::{Entry, Listpack, Place};
 use std::sync::Arc;
 
 /// Minimum number of fields for which sharing is worth the extra indirection.
-const FEWEST_FIELDS: usize = 16;
-/// Allowed total size of a schema's field names: above a record's own overhead, and small enough to index in one turn.
+const MIN_FIELDS: usize = 16;
+/// The allowed total size of a schema's field names. The minimum ensures that sharing saves more than a record's own overhead.
+/// The maximum ensures that the names can be indexed in one event-loop turn.
 const FIELD_BYTES: std::ops::RangeInclusive<usize> = 2 * size_of::<Large>()..=16 * 1024;
 /// The number of times that a field list must be seen before it gets a schema. Two would be too few, because a single hash is
 /// seen a second time when it is renamed or copied.
-const SIGHTINGS: u32 = 4;
-/// Maximum number of candidate field lists counted at a time.
-const CANDIDATES: usize = 1024;
+const MIN_OCCURRENCES: u32 = 4;
+/// Maximum number of field lists in `Schemas::candidates`. When the map is full, it is cleared.
+const MAX_CANDIDATES: usize = 1024;
 
 /// A hash stored as a shared schema and a listpack of values.
 #[derive(Clone, Debug)]
@@ -40,15 +42,15 @@ struct Schema {
 /// A store's schemas, limited to [`limits::SCHEMA_BYTES`].
 #[derive(Default)]
 pub struct Schemas {
-    /// Keyed by the hash of the field list.
+    /// The schemas, keyed by the hash code of their field list.
     all: HashMap<u64, Arc<Schema>>,
-    /// Occurrence counts of field lists that have no schema yet, keyed by hash.
+    /// Occurrence counts of field lists that have no schema yet, keyed by hash code.
     candidates: HashMap<u64, u32>,
     bytes: usize,
 }
 
 impl Record {
-    /// Returns its fields, in order.
+    /// Returns the field names, in order.
     pub fn fields(&self) -> &Listpack {
         &self.schema.fields
     }
@@ -101,11 +103,11 @@ impl Schema {
 }
 
 impl Schemas {
-    /// Converts `hash` to a record if its field list is common.
+    /// Converts `hash` to a record if the same field list has been seen often enough to have a schema.
     pub fn share(&mut self, hash: &mut Hash, hasher: KeyHasher) {
         if let Hash::Listpack(pairs) = hash
-            && pairs.len() >= 2 * FEWEST_FIELDS
-            && let Some(schema) = self.find_or_make(pairs.every_other(0), hasher)
+            && pairs.len() >= 2 * MIN_FIELDS
+            && let Some(schema) = self.find_or_create(pairs.every_other(0), hasher)
         {
             *hash = Hash::Large(Box::new(Large::Record(Record { schema, values: pairs.every_other(1) })));
         }
@@ -122,7 +124,7 @@ impl Schemas {
         self.bytes
     }
 
-    fn find_or_make(&mut self, fields: Listpack, hasher: KeyHasher) -> Option<Arc<Schema>> {
+    fn find_or_create(&mut self, fields: Listpack, hasher: KeyHasher) -> Option<Arc<Schema>> {
         if !FIELD_BYTES.contains(&fields.as_bytes().len()) {
             return None;
         }
@@ -130,7 +132,7 @@ impl Schemas {
         if let Some(schema) = self.all.get(&key) {
             return (schema.fields == fields).then(|| schema.clone());
         }
-        if self.bytes >= limits::SCHEMA_BYTES || self.count_sighting(key) < SIGHTINGS {
+        if self.bytes >= limits::SCHEMA_BYTES || self.count_occurrence(key) < MIN_OCCURRENCES {
             return None;
         }
         let schema = Arc::new(Schema::new(fields, hasher));
@@ -140,8 +142,8 @@ impl Schemas {
         Some(schema)
     }
 
-    fn count_sighting(&mut self, key: u64) -> u32 {
-        if self.candidates.len() == CANDIDATES {
+    fn count_occurrence(&mut self, key: u64) -> u32 {
+        if self.candidates.len() == MAX_CANDIDATES {
             self.candidates.clear();
         }
         let count = self.candidates.entry(key).or_default();
@@ -170,17 +172,17 @@ mod tests {
     }
 
     /// Returns a field name for the tests. Every third name is an integer.
-    fn name_field(kind: usize, index: usize) -> Vec<u8> {
+    fn field_name(kind: usize, index: usize) -> Vec<u8> {
         if index.is_multiple_of(3) { format!("{index}") } else { format!("field:{kind}:{index}") }.into_bytes()
     }
 
     fn make_hash(kind: usize, fields: usize) -> Hash {
         let (mut hash, encoding) = (Hash::new(), encoding());
-        (0..fields).for_each(|index| _ = hash.set(&name_field(kind, index), &name_field(0, index + 1), encoding));
+        (0..fields).for_each(|index| _ = hash.set(&field_name(kind, index), &field_name(0, index + 1), encoding));
         hash
     }
 
-    fn share_often(schemas: &mut Schemas, hash: &Hash, times: u32) -> Hash {
+    fn share_repeatedly(schemas: &mut Schemas, hash: &Hash, times: u32) -> Hash {
         let mut copies = vec![hash.clone(); times as usize];
         copies.iter_mut().for_each(|copy| schemas.share(copy, encoding().hasher));
         copies.pop().unwrap()
@@ -193,11 +195,11 @@ mod tests {
     #[test]
     fn common_schemas_are_shared_until_unused() {
         let (mut schemas, hash) = (Schemas::default(), make_hash(0, 100));
-        assert!(!is_record(&share_often(&mut schemas, &make_hash(0, FEWEST_FIELDS - 1), 10)));
-        assert!(!is_record(&share_often(&mut schemas, &hash, SIGHTINGS - 1)));
-        let record = share_often(&mut schemas, &hash, 1);
+        assert!(!is_record(&share_repeatedly(&mut schemas, &make_hash(0, MIN_FIELDS - 1), 10)));
+        assert!(!is_record(&share_repeatedly(&mut schemas, &hash, MIN_OCCURRENCES - 1)));
+        let record = share_repeatedly(&mut schemas, &hash, 1);
         assert!(is_record(&record) && record.heap_bytes() * 10 < hash.heap_bytes() * 6);
-        assert!(!is_record(&share_often(&mut schemas, &make_hash(1, 100), 1)));
+        assert!(!is_record(&share_repeatedly(&mut schemas, &make_hash(1, 100), 1)));
         schemas.free_unused();
         assert!(schemas.heap_bytes() > 1000);
         drop(record);
@@ -209,11 +211,11 @@ mod tests {
     fn schemas_and_candidates_are_bounded() {
         let mut schemas = Schemas::default();
         let kept: Vec<Hash> =
-            (0..3000).map(|kind| share_often(&mut schemas, &make_hash(kind, 20), SIGHTINGS)).collect();
+            (0..3000).map(|kind| share_repeatedly(&mut schemas, &make_hash(kind, 20), MIN_OCCURRENCES)).collect();
         assert!(is_record(&kept[0]) && !is_record(&kept[2999]) && schemas.heap_bytes() < limits::SCHEMA_BYTES + 10_000);
         let mut schemas = Schemas::default();
-        (0..3000).for_each(|kind| _ = share_often(&mut schemas, &make_hash(kind, 20), 1));
-        assert!(schemas.candidates.len() <= CANDIDATES && schemas.heap_bytes() == 0);
+        (0..3000).for_each(|kind| _ = share_repeatedly(&mut schemas, &make_hash(kind, 20), 1));
+        assert!(schemas.candidates.len() <= MAX_CANDIDATES && schemas.heap_bytes() == 0);
     }
 
     proptest! {
@@ -222,10 +224,10 @@ mod tests {
             steps in proptest::collection::vec((0..21_usize, 0..12_u8, "[0-9]{1,20}|[a-z]{0,66}"), 0..12),
         ) {
             let (mut plain, encoding) = (make_hash(0, 20), encoding());
-            let mut record = share_often(&mut Schemas::default(), &plain, SIGHTINGS);
+            let mut record = share_repeatedly(&mut Schemas::default(), &plain, MIN_OCCURRENCES);
             prop_assert!(is_record(&record));
             for (index, step, value) in steps {
-                let field = name_field(0, index);
+                let field = field_name(0, index);
                 let [one, other] = [&mut record, &mut plain].map(|hash| {
                     let result = match step {
                         0 => hash.remove(&field),

@@ -1,13 +1,16 @@
 //! Reads the compact hashes of Redis 8.10 (RDB 15) into ordinary hashes.
 //!
-//! A template is a list of field names. A file defines each one once, while a DUMP payload includes its own.
+//! A template is a list of field names. An RDB file defines each template once, and its hashes refer to the template by ID. A
+//! DUMP payload includes the field names inline.
 //!
 //! ```text
 //! opcode 242  ID, count, names
-//! type 29     fields, Listpack::from_rdb(unused ID, values)     fields: 0, Listpack::from_rdb(names)
-//! type 30     Listpack::from_rdb(ID, values)                         or 1, count, names
+//! type 29     fields, listpack(unused ID, values)
+//! type 30     listpack(ID, values)
 //! type 31     fields, values
 //! type 32     ID, values
+//!
+//! fields      either (0, listpack(names)) or (1, count, names)
 //! ```
 
 use crate::data::codec::input::{Fault, Input};
@@ -46,7 +49,8 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Reads the next part. Returns the hash after the last one.
+    /// Reads the next part of the hash: its template, one value, or a listpack of all values. Returns the hash once it is
+    /// complete.
     pub fn part(
         &mut self,
         kind: u8,

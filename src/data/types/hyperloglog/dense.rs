@@ -4,10 +4,10 @@ use super::REGISTERS;
 
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
-/// Bytes of all registers.
+/// The total size of the registers in bytes.
 pub const SIZE: usize = REGISTERS * BITS / 8;
 
-/// A register's value.
+/// Returns the value of the register at `index`.
 #[inline]
 pub fn get(registers: &[u8], index: usize) -> u8 {
     let (byte, bit) = (index * BITS / 8, index * BITS % 8);
@@ -29,7 +29,7 @@ pub fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
     true
 }
 
-/// Reads two bytes. A byte past the end reads as zero.
+/// Reads the little-endian `u16` at offset `byte`. A byte past the end reads as zero.
 fn pair(registers: &[u8], byte: usize) -> u16 {
     u16::from_le_bytes([registers[byte], registers.get(byte + 1).copied().unwrap_or(0)])
 }

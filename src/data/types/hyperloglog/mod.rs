@@ -1,5 +1,5 @@
-//! HyperLogLog: estimates the number of distinct elements in at most 12 KiB. The format is byte-for-byte Redis's, because clients
-//! can GET and SET it and it is serialized unchanged.
+//! HyperLogLog: estimates the number of distinct elements in at most 12 KiB. The format matches Redis's byte for byte, because
+//! clients can GET and SET the value as a string, and because the value is serialized unchanged.
 //!
 //! ```text
 //! "HYLL" | encoding: 0 dense, 1 sparse | 3 zeroes | cached count: u64, top bit set = not valid | registers
@@ -15,11 +15,11 @@ pub mod sparse;
 #[cfg(test)]
 mod tests;
 
-/// Bits of a hash that choose the register.
+/// The number of hash bits that select the register.
 const INDEX_BITS: u32 = 14;
-/// How many registers there are.
+/// The number of registers.
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// Bits of a hash in which zeroes are counted.
+/// The number of remaining hash bits, in which the run of zeroes is measured.
 const RUN_BITS: u32 = 64 - INDEX_BITS;
 
 const MAGIC: &[u8; 4] = b"HYLL";
@@ -36,7 +36,7 @@ pub struct Corrupt;
 /// The register encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Six bits each.
+    /// Six bits per register.
     Dense,
     /// Run-length encoded.
     Sparse,
@@ -77,26 +77,26 @@ pub fn forget_cached_count(bytes: &mut [u8]) {
     bytes[CACHE.end - 1] |= 0x80;
 }
 
-/// The registers' bytes.
+/// Returns the encoded registers, which follow the header.
 pub fn registers(bytes: &[u8]) -> &[u8] {
     &bytes[HEADER..]
 }
 
 /// Adds an element to a dense HyperLogLog in place. Returns whether a register changed.
 pub fn add_dense(bytes: &mut [u8], element: &[u8]) -> bool {
-    let (index, run) = place(element);
+    let (index, run) = index_and_run(element);
     dense::raise(&mut bytes[HEADER..], index, run)
 }
 
 /// Returns whether adding `element` would leave a dense HyperLogLog unchanged.
 pub fn is_in_dense(bytes: &[u8], element: &[u8]) -> bool {
-    let (index, run) = place(element);
+    let (index, run) = index_and_run(element);
     dense::get(&bytes[HEADER..], index) >= run
 }
 
 /// Adds an element and returns whether a register changed. Converts to dense if the size would exceed `sparse_max` bytes.
 pub fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
-    let (index, run) = place(element);
+    let (index, run) = index_and_run(element);
     raise(bytes, index, run, sparse_max)
 }
 
@@ -125,33 +125,33 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
         return Ok(());
     }
-    let mut wide = [0; dense::SIZE];
+    let mut dense_registers = [0; dense::SIZE];
     let mut index = 0;
     for run in sparse::runs(registers(bytes)) {
         let run = run?;
         for _ in 0..run.length {
-            dense::raise(&mut wide, index, run.value);
+            dense::raise(&mut dense_registers, index, run.value);
             index += 1;
         }
     }
     bytes.truncate(HEADER);
     bytes[4] = DENSE;
-    bytes.extend(wide);
+    bytes.extend(dense_registers);
     Ok(())
 }
 
-/// Merges `bytes` into `most` by taking the maximum of each register. `bytes` must have a valid header.
-pub fn merge_into(most: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrupt> {
+/// Merges `bytes` into `merged` by taking the maximum of each register. `bytes` must have a valid header.
+pub fn merge_into(merged: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
         let registers = registers(bytes);
-        most.iter_mut().enumerate().for_each(|(index, most)| *most = (*most).max(dense::get(registers, index)));
+        merged.iter_mut().enumerate().for_each(|(index, max)| *max = (*max).max(dense::get(registers, index)));
         return Ok(());
     }
     // Validate all runs before modifying anything.
     sparse::runs(registers(bytes)).try_for_each(|run| run.map(drop))?;
     let mut index = 0;
     for run in sparse::runs(registers(bytes)).flatten() {
-        most[index..index + run.length].iter_mut().for_each(|most| *most = (*most).max(run.value));
+        merged[index..index + run.length].iter_mut().for_each(|max| *max = (*max).max(run.value));
         index += run.length;
     }
     Ok(())
@@ -179,7 +179,7 @@ pub fn count_registers(registers: &[u8; REGISTERS]) -> u64 {
 }
 
 /// Returns an element's register index, and the length of its run of zeroes plus one.
-fn place(element: &[u8]) -> (usize, u8) {
+fn index_and_run(element: &[u8]) -> (usize, u8) {
     const SEED: u64 = 0xadc8_3b19;
     let hash = murmur64a(element, SEED);
     // A sentinel bit bounds the run length.
@@ -195,7 +195,7 @@ pub(super) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
     let mut words = bytes.chunks_exact(8);
     for word in &mut words {
-        let mut word = u64::from_le_bytes(word.try_into().expect("chunks are of eight")).wrapping_mul(M);
+        let mut word = u64::from_le_bytes(word.try_into().expect("each chunk has 8 bytes")).wrapping_mul(M);
         word ^= word >> R;
         hash = (hash ^ word.wrapping_mul(M)).wrapping_mul(M);
     }

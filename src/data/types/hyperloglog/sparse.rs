@@ -8,14 +8,14 @@
 
 use super::{Corrupt, REGISTERS};
 
-/// All registers are 0.
+/// The encoded registers of an empty HyperLogLog: a single run of zeroes.
 pub const EMPTY: [u8; 2] = [0x7F, 0xFF];
 
-const LONGEST_SHORT: usize = 64;
-const LONGEST_VALUES: usize = 4;
-const LARGEST: u8 = 32;
+const MAX_SHORT_ZERO_RUN: usize = 64;
+const MAX_VALUE_RUN: usize = 4;
+const MAX_VALUE: u8 = 32;
 /// Number of runs checked for merging after an update. Source: Redis 7.0 `hllSparseSet`.
-const TIDIED: usize = 5;
+const MERGE_SCAN_RUNS: usize = 5;
 
 /// Consecutive registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +39,12 @@ impl Run {
                 let low = *bytes.get(1).ok_or(Corrupt)?;
                 Ok(Run { value: 0, length: (length << 8 | usize::from(low)) + 1, size: 2 })
             }
-            _ => Ok(Run { value: (first >> 2 & 0x1F) + 1, length: length % LONGEST_VALUES + 1, size: 1 }),
+            _ => Ok(Run { value: (first >> 2 & 0x1F) + 1, length: length % MAX_VALUE_RUN + 1, size: 1 }),
         }
     }
 
     /// Returns whether the registers are nonzero.
-    fn has_values(&self) -> bool {
+    fn is_nonzero(&self) -> bool {
         self.value > 0
     }
 }
@@ -69,16 +69,16 @@ pub fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<Run, Corrupt>> {
     })
 }
 
-/// Encodes a run of zero registers.
+/// Encodes a run of `length` registers whose value is 0.
 fn write_zeroes(out: &mut Vec<u8>, length: usize) {
     match length {
         0 => {}
-        1..=LONGEST_SHORT => out.push(length as u8 - 1),
+        1..=MAX_SHORT_ZERO_RUN => out.push(length as u8 - 1),
         _ => out.extend([0x40 | ((length - 1) >> 8) as u8, (length - 1) as u8]),
     }
 }
 
-/// Writes up to four registers of a value above 0.
+/// Encodes a run of up to four registers with the same nonzero value.
 fn write_values(out: &mut Vec<u8>, value: u8, length: usize) {
     if length > 0 {
         out.push(0x80 | (value - 1) << 2 | (length as u8 - 1));
@@ -87,7 +87,7 @@ fn write_values(out: &mut Vec<u8>, value: u8, length: usize) {
 
 /// The result of raising a register.
 pub enum Raised {
-    /// The register was already at least that high.
+    /// The register already held the requested value or a higher one.
     Same,
     /// The updated register data.
     Registers(Vec<u8>),
@@ -98,10 +98,10 @@ pub enum Raised {
 /// Raises a register to at least `value`. As in Redis, growth beyond `limit` bytes is rejected even if merging adjacent runs
 /// would shrink the result again.
 pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Raised, Corrupt> {
-    if value > LARGEST {
+    if value > MAX_VALUE {
         return Ok(Raised::TooLarge);
     }
-    // Find the run that contains the register, and its predecessor.
+    // Find the run that contains the register, and the run before that one.
     let (mut at, mut first, mut before) = (0, 0, None);
     let run = loop {
         if at >= bytes.len() {
@@ -121,7 +121,7 @@ pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Rais
     let mut out = Vec::with_capacity(bytes.len() + 4);
     out.extend(&bytes[..at]);
     let (left, right) = (index - first, first + run.length - 1 - index);
-    if run.has_values() {
+    if run.is_nonzero() {
         write_values(&mut out, run.value, left);
         write_values(&mut out, value, 1);
         write_values(&mut out, run.value, right);
@@ -134,18 +134,18 @@ pub fn raise(bytes: &[u8], index: usize, value: u8, limit: usize) -> Result<Rais
     if out.len() > bytes.len() && out.len() > limit {
         return Ok(Raised::TooLarge);
     }
-    tidy(&mut out, before.unwrap_or(0));
+    merge_runs(&mut out, before.unwrap_or(0));
     Ok(Raised::Registers(out))
 }
 
 /// Merges adjacent runs of equal value, starting at `at`.
-fn tidy(bytes: &mut Vec<u8>, mut at: usize) {
-    for _ in 0..TIDIED {
+fn merge_runs(bytes: &mut Vec<u8>, mut at: usize) {
+    for _ in 0..MERGE_SCAN_RUNS {
         let Some(Ok(run)) = bytes.get(at..).filter(|rest| !rest.is_empty()).map(Run::read) else { return };
         let next = bytes.get(at + 1..).filter(|rest| !rest.is_empty()).map(Run::read);
         match next {
             Some(Ok(next))
-                if run.has_values() && next.value == run.value && run.length + next.length <= LONGEST_VALUES =>
+                if run.is_nonzero() && next.value == run.value && run.length + next.length <= MAX_VALUE_RUN =>
             {
                 bytes.remove(at);
                 bytes[at] = 0x80 | (run.value - 1) << 2 | (run.length + next.length - 1) as u8;

@@ -25,14 +25,14 @@ fn invalid_header_is_rejected() {
 
 /// Covers CVE-2025-32023 and similar input: runs that span too many or too few registers, and a truncated run.
 #[test]
-fn corrupt_runs_are_an_error_and_touch_nothing() {
+fn corrupt_runs_are_rejected_without_modification() {
     let overlong = [0x7F, 0xFF].repeat(140_000);
     for registers in [&b""[..], &[0x7F], &[0x40], &[0x7F, 0xFE], &[0x7F, 0xFF, 0x80], &[0x80; 5000], &overlong] {
         let mut bytes = sparse_of(registers);
         assert_eq!(count(&bytes), Err(Corrupt));
-        let mut most = [0; REGISTERS];
-        assert_eq!(merge_into(&mut most, &bytes), Err(Corrupt));
-        assert!(most.iter().all(|most| *most == 0));
+        let mut merged = [0; REGISTERS];
+        assert_eq!(merge_into(&mut merged, &bytes), Err(Corrupt));
+        assert!(merged.iter().all(|register| *register == 0));
         assert_eq!(make_dense(&mut bytes), Err(Corrupt));
         assert_eq!(bytes, sparse_of(registers));
         let _ = add(&mut bytes, b"element", SPARSE_MAX);
@@ -42,20 +42,20 @@ fn corrupt_runs_are_an_error_and_touch_nothing() {
 
 #[test]
 fn estimates_are_accurate_in_both_encodings() {
-    let (mut one, mut wide) = (new(), new());
-    make_dense(&mut wide).unwrap();
+    let (mut initially_sparse, mut always_dense) = (new(), new());
+    make_dense(&mut always_dense).unwrap();
     let mut next = 1;
     for number in 1..=100_000u64 {
-        add(&mut one, &number.to_le_bytes(), SPARSE_MAX).unwrap();
-        add_dense(&mut wide, &number.to_le_bytes());
+        add(&mut initially_sparse, &number.to_le_bytes(), SPARSE_MAX).unwrap();
+        add_dense(&mut always_dense, &number.to_le_bytes());
         if number == next {
-            let counted = count(&one).unwrap();
-            assert_eq!(counted, count(&wide).unwrap());
-            assert!(counted.abs_diff(number) as f64 <= (number as f64 * 0.05).ceil(), "{counted} of {number}");
+            let estimated = count(&initially_sparse).unwrap();
+            assert_eq!(estimated, count(&always_dense).unwrap());
+            assert!(estimated.abs_diff(number) as f64 <= (number as f64 * 0.05).ceil(), "{estimated} of {number}");
             next *= 10;
         }
     }
-    assert_eq!(encoding(&one), Some(Encoding::Dense));
+    assert_eq!(encoding(&initially_sparse), Some(Encoding::Dense));
 }
 
 proptest! {

@@ -1,11 +1,11 @@
-//! Converts the CBOR in which Redis 8.8 saves a document to JSON text.
+//! Converts CBOR to JSON text. Redis 8.8 saves JSON documents as CBOR.
 
 use super::MAX_DEPTH;
 use super::scalar::{Number, put_string};
 use ciborium_ll::{Decoder, Header, simple};
 use half::{bf16, f16};
 
-/// Returns the text, or `None` if the input is malformed. The caller must still parse the text.
+/// Returns the JSON text, or `None` if the input is malformed. The text can be invalid JSON, so the caller must parse it.
 pub fn to_text(input: &[u8]) -> Option<Vec<u8>> {
     let mut converter = Converter { input, out: Vec::with_capacity(input.len() * 3 / 2) };
     converter.value(0)?;
@@ -56,7 +56,8 @@ impl Converter<'_> {
         Some(())
     }
 
-    /// Converts a byte string of little-endian numbers. The tags are those of RFC 8746, and Redis's 65536 for bfloat16.
+    /// Converts a byte string of little-endian numbers. `tag` gives the element type, as defined in RFC 8746. Redis adds tag
+    /// 65536 for bfloat16.
     fn typed_array(&mut self, tag: u64) -> Option<()> {
         let width = match tag {
             64 | 72 => 1,

@@ -1,4 +1,4 @@
-//! Properties of the parsers for any input, shared by property tests and the fuzzer.
+//! Consistency checks that the parsers must pass for any input. The property tests and the fuzzer both run them.
 
 use super::parse::parse;
 use super::select::Selector;

@@ -1,8 +1,8 @@
 //! JSON documents, stored as minified text.
 //!
-//! A small document is one string. In a large one, each array or object above 1 KiB is a *tree*: a list of chunks that hold the
-//! text of several members, or one nested tree. Reading a whole document copies its chunks, and reading or changing a field
-//! touches one chunk. Snapshots share the chunks.
+//! A small document is one string. In a large one, each array or object above 1 KiB is a *tree*: a list of chunks. Each chunk
+//! holds either the text of consecutive members or one nested tree. Reading a whole document copies its chunks, and reading or
+//! changing a field touches one chunk. Snapshots share the chunks.
 //!
 //! All stored text is *canonical*, as [`parse`] writes it: valid, without whitespace or duplicate names, and with one spelling
 //! for each string and number. Scanning it therefore needs no checks, and equal strings have equal bytes.
@@ -28,9 +28,9 @@ use std::sync::Arc;
 pub(crate) use tree::Cursor;
 use tree::Tree;
 
-/// The deepest nesting of arrays and objects. Source: Valkey's `json.max-path-limit`. Redis allows one level less.
+/// The maximum nesting depth of arrays and objects. Source: Valkey's `json.max-path-limit`. Redis allows one level less.
 pub const MAX_DEPTH: usize = 128;
-/// The size of minified text to which commands can grow a document, and the largest reply.
+/// The maximum size to which commands can grow a document, in bytes of minified text. It also limits the size of a reply.
 pub const MAX_SIZE: usize = 2 << 30;
 
 /// A JSON document.
@@ -52,7 +52,7 @@ impl Default for Root {
 /// A reference to a JSON value.
 #[derive(Clone, Copy, Debug)]
 pub enum Node<'a> {
-    /// Its canonical text.
+    /// A value stored as canonical text.
     Text(&'a [u8]),
     /// A large array or object.
     Tree(&'a Arc<Tree>),
@@ -72,14 +72,14 @@ pub struct Member<'a> {
 pub enum Edit<'a> {
     /// Replaces the value.
     Replace(Node<'a>),
-    /// Replaces a range of its members. The names in an object must stay unique.
+    /// Replaces a range of the members of an array or object. The names in an object must stay unique.
     Splice(Range<usize>, &'a [Member<'a>]),
-    /// Like a splice at the end, without scanning the members to find it.
+    /// Appends members to an array or object. Unlike `Splice`, it does not scan the existing members to find the position.
     Append(&'a [Member<'a>]),
 }
 
 impl<'a> Member<'a> {
-    /// Returns an array element.
+    /// Creates an array element: a member with an empty label.
     pub fn element(value: Node<'a>) -> Member<'a> {
         Member { label: b"", value }
     }
@@ -96,7 +96,7 @@ impl<'a> Member<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Returns the first byte of its text, which determines its type.
+    /// Returns the first byte of the value's text, which determines its type.
     #[inline]
     pub fn first_byte(self) -> u8 {
         match self {
@@ -105,22 +105,22 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Returns whether it is an array.
+    /// Returns whether the value is an array.
     pub fn is_array(self) -> bool {
         self.first_byte() == b'['
     }
 
-    /// Returns whether it is an object.
+    /// Returns whether the value is an object.
     pub fn is_object(self) -> bool {
         self.first_byte() == b'{'
     }
 
-    /// Returns whether it is an array or an object.
+    /// Returns whether the value is an array or an object.
     pub fn is_container(self) -> bool {
         self.is_array() || self.is_object()
     }
 
-    /// Returns the length of its text, in O(1).
+    /// Returns the length of the value's text in bytes. O(1).
     pub fn size(self) -> usize {
         match self {
             Node::Text(text) => text.len(),
@@ -169,12 +169,12 @@ impl<'a> Node<'a> {
         Some((index, member.value))
     }
 
-    /// Returns the descendant at `address`: the index of a member for each level.
+    /// Returns the descendant at `address`. An address lists the index of the member to enter at each nesting level.
     pub fn at(self, address: &[u32]) -> Option<Node<'a>> {
         address.iter().try_fold(self, |node, index| Some(node.member(*index as usize)?.value))
     }
 
-    /// Passes its text to `put`, in pieces.
+    /// Passes the value's text to `put`, as one or more consecutive slices.
     pub fn for_each_piece(self, put: &mut impl FnMut(&[u8])) {
         match self {
             Node::Text(text) => put(text),
@@ -182,13 +182,13 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Appends its text to `out`.
+    /// Appends the value's text to `out`.
     pub fn write(self, out: &mut Vec<u8>) {
         out.reserve(self.size());
         self.for_each_piece(&mut |piece| out.extend_from_slice(piece));
     }
 
-    /// Returns its text.
+    /// Returns a copy of the value's text.
     pub fn to_text(self) -> Vec<u8> {
         let mut text = Vec::new();
         self.write(&mut text);
@@ -200,7 +200,7 @@ impl<'a> Node<'a> {
         match (self, other) {
             _ if self.size() != other.size() || self.first_byte() != other.first_byte() => false,
             (Node::Text(text), Node::Text(other)) if text == other => true,
-            // If all members match and the sizes are equal, `other` has no additional ones.
+            // If all members match and the sizes are equal, `other` has no additional members.
             _ if self.is_object() => self
                 .members()
                 .all(|member| other.find(member.name()).is_some_and(|(_, value)| value.equals(member.value))),
@@ -231,7 +231,7 @@ impl Json {
         }
     }
 
-    /// Changes the value at `address`, which must exist. The caller enforces the limits.
+    /// Changes the value at `address`, which must exist. The caller must enforce `MAX_DEPTH` and `MAX_SIZE`.
     pub fn edit(&mut self, address: &[u32], edit: &Edit<'_>) {
         match (&mut self.0, address, edit) {
             (_, [], Edit::Replace(value)) => *self = Json::new(*value),
@@ -291,7 +291,8 @@ impl Json {
         }
     }
 
-    /// Frees about `budget` chunks that no copy shares. Returns whether any remain. The document can then only be dropped.
+    /// Frees about `budget` chunks, skipping trees that are shared with a clone. Returns whether any chunks remain to be freed.
+    /// After the first call, the document may only be released further or dropped.
     pub fn release(&mut self, mut budget: usize) -> bool {
         match &mut self.0 {
             Root::Text(_) => false,
@@ -311,7 +312,8 @@ impl Defrag for Json {
         match &mut self.0 {
             Root::Text(text) => text.defrag(part, relocator),
             Root::Tree(tree) => {
-                // Finding a part is linear in the number of chunks, so a huge document gets larger parts.
+                // Each call defragments one byte range of the text. Finding that range takes time linear in the number of chunks,
+                // so a huge document uses longer ranges to limit the number of calls.
                 let length = (tree.size() / 1024).max(32 * 1024);
                 Tree::defrag(tree, part * length..(part + 1) * length, relocator);
                 (part + 1) * length < tree.size()

@@ -23,7 +23,7 @@ impl Parsed {
         Node::Text(&self.text)
     }
 
-    /// Returns how deeply its arrays and objects nest.
+    /// Returns the maximum nesting depth of the value's arrays and objects.
     pub fn depth(&self) -> usize {
         self.depth
     }
@@ -40,7 +40,8 @@ pub enum Precision {
 }
 
 impl Precision {
-    /// Returns a short decimal that has the same value as `number` in this format. It is infinite if that is out of range.
+    /// Rounds `number` to this format, and returns a value with few decimal digits that rounds to the same result. Returns an
+    /// infinity if `number` is out of the format's range.
     fn round(self, number: f64) -> f64 {
         let narrow = |number: f64| match self {
             Precision::F16 => f16::from_f64(number).to_f64(),
@@ -48,7 +49,7 @@ impl Precision {
         };
         match self {
             Precision::F64 => number,
-            Precision::F32 => ryu::Buffer::new().format(number as f32).parse().expect("it was just formatted"),
+            Precision::F32 => ryu::Buffer::new().format(number as f32).parse().expect("a formatted float parses"),
             Precision::F16 | Precision::Bf16 => {
                 let exact = narrow(number);
                 let mut decimals =
@@ -173,7 +174,7 @@ impl<'de> Visitor<'de> for &mut Writer {
         Number::Float(value).with_text(|text| self.put(text))
     }
 
-    /// Copies a string that had no escape sequence in the input, and so needs none.
+    /// Copies a string that had no escape sequence in the input, and therefore needs no escaping in the output.
     #[inline(always)]
     fn visit_borrowed_str<E>(self, string: &'de str) -> Result<(), E> {
         self.out.push(b'"');

@@ -5,9 +5,9 @@ use super::scalar::put_string;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
-/// The deepest nesting of parentheses and filters.
+/// The maximum nesting depth of parentheses and filters.
 pub const MAX_NESTING: usize = 128;
-/// The longest path, in bytes.
+/// The maximum length of a path, in bytes.
 pub const MAX_LENGTH: usize = 16 << 20;
 
 /// A member's name in canonical text, without quotes.
@@ -15,7 +15,7 @@ pub type Name<'a> = Cow<'a, [u8]>;
 /// The steps of a path.
 pub type Steps<'a> = SmallVec<[Step<'a>; 4]>;
 
-/// Selects children of each value that the previous step has selected.
+/// One step of a path. It selects children of each value that the previous step has selected.
 #[derive(Debug)]
 pub enum Step<'a> {
     /// `.name` or `["name"]`.
@@ -34,14 +34,14 @@ pub enum Step<'a> {
     Filter(Box<Filter<'a>>),
 }
 
-/// A condition.
+/// The condition of a filter step.
 #[derive(Debug)]
 pub enum Filter<'a> {
     /// `||`.
     Any(Vec<Filter<'a>>),
     /// `&&`.
     All(Vec<Filter<'a>>),
-    /// The term has a value.
+    /// True if the term yields at least one value.
     Exists(Term<'a>),
     /// A comparison.
     Compare(Term<'a>, Operator, Term<'a>),
@@ -52,9 +52,9 @@ pub enum Filter<'a> {
 pub enum Term<'a> {
     /// A scalar in canonical text.
     Literal(Vec<u8>),
-    /// A path from `@`.
+    /// A path that starts at `@`, the value being tested.
     Relative(Vec<Step<'a>>),
-    /// A path from `$`.
+    /// A path that starts at `$`, the root of the document.
     Absolute(Vec<Step<'a>>),
 }
 
@@ -116,7 +116,7 @@ struct Parser<'a> {
     nesting: usize,
 }
 
-fn is_in_name(byte: u8) -> bool {
+fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(byte, b'_' | b'-' | b'#' | b'$' | b'%' | b'+' | b'/' | b':' | b'^' | b'`' | b'~' | 0x80..)
 }
@@ -140,7 +140,7 @@ impl<'a> Parser<'a> {
         &self.path[start..self.at]
     }
 
-    /// Consumes `token` if it is next.
+    /// Skips spaces, and consumes `token` if it is next. Returns whether it was consumed.
     #[inline(always)]
     fn eat(&mut self, token: &str) -> bool {
         let is_next = self.peek().is_some() && self.path[self.at..].starts_with(token.as_bytes());
@@ -175,8 +175,8 @@ impl<'a> Parser<'a> {
 
     #[inline]
     fn selector(&mut self) -> Parsed<Step<'a>> {
-        if self.peek().is_some_and(is_in_name) {
-            Ok(Step::Name(self.take_while(is_in_name).into()))
+        if self.peek().is_some_and(is_name_byte) {
+            Ok(Step::Name(self.take_while(is_name_byte).into()))
         } else if self.eat("*") {
             Ok(Step::All)
         } else if self.eat("[") {
@@ -213,7 +213,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses items with separators, and joins them if there are several.
+    /// Parses one or more items delimited by `separator`. Returns a single item unchanged, and combines several with `join`.
     fn list<T>(&mut self, separator: &str, item: impl Fn(&mut Self) -> Parsed<T>, join: fn(Vec<T>) -> T) -> Parsed<T> {
         let (mut items, mut last) = (Vec::new(), item(self)?);
         while self.eat(separator) {
@@ -226,7 +226,7 @@ impl<'a> Parser<'a> {
         Ok(join(items))
     }
 
-    /// Consumes an integer if one is next. It saturates.
+    /// Consumes an integer if one is next. The value saturates on overflow.
     fn integer(&mut self) -> Option<i64> {
         let (start, sign) = (self.at, if self.eat("-") { -1 } else { 1 });
         match self.take_while(|byte| byte.is_ascii_digit()) {
@@ -290,7 +290,7 @@ impl<'a> Parser<'a> {
                 let mut steps = Steps::new();
                 self.at += 1;
                 // Redis allows the first dot to be left out.
-                if self.peek().is_some_and(|byte| is_in_name(byte) || byte == b'*') {
+                if self.peek().is_some_and(|byte| is_name_byte(byte) || byte == b'*') {
                     steps.push(self.selector()?);
                 }
                 self.steps(&mut steps)?;

@@ -1,11 +1,12 @@
-//! The regular expressions of filters. Their work is charged to the budget of the path.
+//! Regular expressions in JSONPath filters. The cost of compiling and matching them is charged to the work budget that limits
+//! path evaluation (see `select.rs`).
 
 use regex_automata::Input;
 use regex_automata::hybrid::dfa::{self, DFA};
 use regex_automata::nfa::thompson::pikevm::{self, PikeVM};
 use regex_automata::nfa::thompson::{Config, WhichCaptures};
 
-/// The memory limit of a compiled regular expression, which is the default of the `regex` crate.
+/// The memory limit of a compiled regular expression. It equals the default limit of the `regex` crate.
 const MAX_REGEX_BYTES: usize = 10 << 20;
 
 /// A compiled regular expression.
@@ -17,7 +18,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// Returns the pattern, unless it is invalid or too large, and the work of compiling it.
+    /// Returns the compiled pattern and the cost of compiling it. The pattern is `None` if it is invalid or too large.
     pub fn compile(pattern: &str) -> (Option<Box<Pattern>>, usize) {
         let config = Config::new().nfa_size_limit(Some(MAX_REGEX_BYTES)).which_captures(WhichCaptures::Implicit);
         let slow = match PikeVM::builder().thompson(config).build(pattern) {
@@ -34,7 +35,8 @@ impl Pattern {
         (Some(Box::new(Pattern { fast, slow: (slow, cache) })), 1024 + nfa.memory_usage() / 4)
     }
 
-    /// Returns whether the pattern occurs in `text`, or `None` if the `budget` does not suffice.
+    /// Returns whether the pattern matches anywhere in `text`, and subtracts the cost of the search from `budget`. Returns `None`
+    /// if the cost exceeds the budget.
     pub fn search(&mut self, text: &[u8], budget: &mut usize) -> Option<bool> {
         if let Some((dfa, cache)) = &mut self.fast {
             let before = cache.memory_usage();

@@ -2,10 +2,10 @@
 
 use super::text::value_end;
 
-/// The strings to insert.
+/// The strings that are inserted between tokens to format JSON text.
 #[derive(Default, PartialEq)]
 pub struct Layout<'a> {
-    /// Repeated for each level, at the start of a line.
+    /// Written at the start of a line, once per nesting level.
     pub indent: &'a [u8],
     /// Ends a line.
     pub newline: &'a [u8],
@@ -14,7 +14,7 @@ pub struct Layout<'a> {
 }
 
 impl Layout<'_> {
-    /// Passes the output to `put`, as pieces with a number of repetitions.
+    /// Formats `text`. Calls `put(bytes, count)` for each fragment of the output, where `count` is how often to repeat `bytes`.
     pub fn print(&self, text: &[u8], mut put: impl FnMut(&[u8], usize)) {
         let (mut at, mut depth) = (0, 0);
         while at < text.len() {

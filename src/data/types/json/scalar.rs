@@ -1,11 +1,11 @@
-//! Strings and numbers: conversion from and to canonical text, and their order.
+//! Strings and numbers: comparison, and conversion to and from canonical text.
 
 use super::Node;
 use crate::base::number::parse_i64;
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-/// A finite number. An integer outside the range of `i64` counts as a float.
+/// A finite number. An integer outside the range of `i64` is represented as a float.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
     /// An integer.
@@ -23,7 +23,7 @@ impl Number {
         }
     }
 
-    /// Passes its canonical text to `take`.
+    /// Passes the number's canonical text to `take`.
     pub fn with_text<T>(self, take: impl FnOnce(&[u8]) -> T) -> T {
         match self {
             Number::Integer(value) => take(itoa::Buffer::new().format(value).as_bytes()),
@@ -33,24 +33,24 @@ impl Number {
 }
 
 impl<'a> Node<'a> {
-    /// Returns its value if it is a number.
+    /// Returns the value if it is a number.
     pub fn as_number(self) -> Option<Number> {
         let Node::Text(text @ [b'-' | b'0'..=b'9', ..]) = self else { return None };
         parse_i64(text).map(Number::Integer).or_else(|| str::from_utf8(text).ok()?.parse().ok().map(Number::Float))
     }
 
-    /// Returns its value if it is a boolean.
+    /// Returns the value if it is a boolean.
     pub fn as_bool(self) -> Option<bool> {
         matches!(self.first_byte(), b't' | b'f').then(|| self.first_byte() == b't')
     }
 
-    /// Returns its unescaped UTF-8 bytes if it is a string.
+    /// Returns the unescaped UTF-8 bytes if the value is a string.
     pub fn as_string(self) -> Option<Cow<'a, [u8]>> {
         let Node::Text([b'"', escaped @ .., _]) = self else { return None };
         Some(unescape(escaped))
     }
 
-    /// Returns the reply of JSON.TYPE.
+    /// Returns the type name that JSON.TYPE reports.
     pub fn type_name(self) -> &'static str {
         match (self.first_byte(), self) {
             (b'{', _) => "object",
@@ -63,7 +63,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Orders two scalars of the same type. Integers and floats count as one type.
+    /// Compares two scalars. Returns `None` if their types differ, except that an integer can be compared with a float.
     pub fn compare(self, other: Node<'_>) -> Option<Ordering> {
         match (self.first_byte(), other.first_byte()) {
             (b'"', b'"') => self.as_string().partial_cmp(&other.as_string()),
@@ -76,7 +76,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Appends a string with its quotes.
+/// Appends `string` to `out`, escaped and quoted.
 pub fn put_string(out: &mut Vec<u8>, string: &str) {
     serde_json::to_writer(out, string).expect("writing to a vector succeeds");
 }

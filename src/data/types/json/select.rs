@@ -1,4 +1,4 @@
-//! Evaluates paths, within a budget of work.
+//! Evaluates JSON paths. A work budget limits the cost of each client command.
 
 use super::Node;
 use super::path::{Filter, Operator, Step, Term};
@@ -7,34 +7,36 @@ use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// A command's paths may do this much work, plus `WORK_PER_BYTE` for each byte of the document. Visiting a value costs 1.
+/// A command's work budget is this many units, plus `WORK_PER_BYTE` for each byte of the document. Visiting a value costs one
+/// unit.
 const BASE_WORK: usize = 20_000_000;
 const WORK_PER_BYTE: usize = 16;
 /// A command may hold this many matches, plus one for each byte of the document.
 const BASE_MATCHES: usize = 1_000_000;
-/// Scanning this many bytes of text costs 1.
-const SCANNED_BYTES: usize = 16;
-/// Bounds the stack. Only nested filters that restart at the root can recurse deeper than twice the document's depth.
+/// Scanning this many bytes of text costs one unit of work.
+const BYTES_PER_UNIT: usize = 16;
+/// The maximum recursion depth, which bounds stack usage. Evaluation recurses at most twice as deep as the document is nested,
+/// unless the path has nested filters that restart at the root.
 const MAX_RECURSION: usize = 512;
 
 /// The server whose semantics apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// For all commands of clients.
+    /// For all client commands.
     Redis,
     /// For writes that are replicated from Valkey.
     Valkey,
 }
 
-/// The index of a member for each level below the root.
+/// The location of a value in a document: the index of the member to enter at each nesting level, starting at the root.
 pub type Address = SmallVec<[u32; 6]>;
 
-/// The budget is spent.
+/// Evaluating a path exceeded the limit on work, matches or recursion depth.
 #[derive(Debug, thiserror::Error)]
 #[error("the JSON path is too expensive; use fewer recursive descents, filters or regular expressions")]
 pub struct TooExpensive;
 
-type Done<T = ()> = Result<T, TooExpensive>;
+type Budgeted<T = ()> = Result<T, TooExpensive>;
 type Visit<'v, 'd> = &'v mut dyn FnMut(&Address, Node<'d>);
 
 /// Evaluates paths on one document.
@@ -45,7 +47,7 @@ pub struct Selector<'d> {
     matches_left: usize,
     recursion: usize,
     address: Address,
-    /// The regular expressions so far; `None` for an invalid one.
+    /// A cache of compiled regular expressions, keyed by their source text. `None` marks a pattern that failed to compile.
     patterns: BTreeMap<Vec<u8>, Option<Box<Pattern>>>,
 }
 
@@ -60,7 +62,7 @@ impl<'d> Selector<'d> {
         }
     }
 
-    /// Creates a selector for a write that a primary has accepted.
+    /// Creates a selector without limits on work or matches, for a write that a primary has already accepted.
     #[inline]
     pub fn unlimited(root: Node<'d>, dialect: Dialect) -> Selector<'d> {
         Selector {
@@ -76,13 +78,13 @@ impl<'d> Selector<'d> {
 
     /// Returns the matching values.
     #[inline]
-    pub fn values(&mut self, steps: &[Step<'_>]) -> Done<SmallVec<[Node<'d>; 2]>> {
+    pub fn values(&mut self, steps: &[Step<'_>]) -> Budgeted<SmallVec<[Node<'d>; 2]>> {
         self.values_from(self.root, steps)
     }
 
     /// Returns the addresses of the matching values.
     #[inline]
-    pub fn addresses(&mut self, steps: &[Step<'_>]) -> Done<SmallVec<[Address; 1]>> {
+    pub fn addresses(&mut self, steps: &[Step<'_>]) -> Budgeted<SmallVec<[Address; 1]>> {
         let mut addresses = SmallVec::<[Address; 1]>::new();
         self.walk(self.root, steps, &mut |address, _| addresses.push(Address::from_slice(address)))?;
         if self.dialect == Dialect::Valkey {
@@ -93,51 +95,51 @@ impl<'d> Selector<'d> {
     }
 
     #[inline]
-    fn values_from(&mut self, node: Node<'d>, steps: &[Step<'_>]) -> Done<SmallVec<[Node<'d>; 2]>> {
+    fn values_from(&mut self, node: Node<'d>, steps: &[Step<'_>]) -> Budgeted<SmallVec<[Node<'d>; 2]>> {
         let mut values = SmallVec::new();
         self.walk(node, steps, &mut |_, value| values.push(value))?;
         Ok(values)
     }
 
     #[inline]
-    fn charge(&mut self, work: usize) -> Done {
+    fn charge(&mut self, work: usize) -> Budgeted {
         self.budget = self.budget.checked_sub(work).ok_or(TooExpensive)?;
         Ok(())
     }
 
-    fn walk(&mut self, node: Node<'d>, steps: &[Step<'_>], visit: Visit<'_, 'd>) -> Done {
+    fn walk(&mut self, node: Node<'d>, steps: &[Step<'_>], visit: Visit<'_, 'd>) -> Budgeted {
         if let Some((step, rest)) = steps.split_first() {
             return self.step(node, step, rest, visit);
         }
         self.matches_left = self.matches_left.checked_sub(1).ok_or(TooExpensive)?;
         visit(&self.address, node);
-        // Commands read or rewrite the text of each match.
+        // Charge for the length of each match too, because the command will read or rewrite its text.
         self.charge(
-            1 + self.address.len() / 4 + if let Node::Text(text) = node { text.len() / SCANNED_BYTES } else { 0 },
+            1 + self.address.len() / 4 + if let Node::Text(text) = node { text.len() / BYTES_PER_UNIT } else { 0 },
         )
     }
 
-    /// Runs `work` with the address of the child `index`.
+    /// Runs `work` with the child's `index` temporarily appended to the current address.
     #[inline(always)]
-    fn in_child(&mut self, index: usize, work: impl FnOnce(&mut Self) -> Done) -> Done {
+    fn in_child(&mut self, index: usize, work: impl FnOnce(&mut Self) -> Budgeted) -> Budgeted {
         self.address.push(index as u32);
         work(self)?;
         self.address.pop();
         Ok(())
     }
 
-    fn step(&mut self, node: Node<'d>, step: &Step<'_>, rest: &[Step<'_>], visit: Visit<'_, 'd>) -> Done {
+    fn step(&mut self, node: Node<'d>, step: &Step<'_>, rest: &[Step<'_>], visit: Visit<'_, 'd>) -> Budgeted {
         let scanned = if matches!(node, Node::Text(_)) && node.is_container() { node.size() } else { 0 };
         self.recursion += 1;
         if self.recursion > MAX_RECURSION {
             return Err(TooExpensive);
         }
-        self.charge(1 + scanned / SCANNED_BYTES)?;
+        self.charge(1 + scanned / BYTES_PER_UNIT)?;
         let from_start = |index: i64| if index < 0 { index + node.count() as i64 } else { index };
         let mut descend = |it: &mut Self, index, child| it.in_child(index, |it| it.walk(child, rest, visit));
         match step {
             Step::Name(name) => {
-                self.charge(name.len() / SCANNED_BYTES)?;
+                self.charge(name.len() / BYTES_PER_UNIT)?;
                 node.find(name).map_or(Ok(()), |(index, child)| descend(self, index, child))?;
             }
             Step::Index(_) | Step::Slice(..) if !node.is_array() => {}
@@ -159,7 +161,7 @@ impl<'d> Selector<'d> {
             Step::All => {
                 node.members().enumerate().try_for_each(|(index, member)| descend(self, index, member.value))?
             }
-            // Valkey filters only the elements of arrays, and tests any other value itself.
+            // If the value is not an array, Valkey applies the filter to the value itself instead of to its members.
             Step::Filter(filter) if self.dialect == Dialect::Valkey && !node.is_array() => {
                 if self.test(node, filter)? {
                     self.walk(node, rest, visit)?;
@@ -184,14 +186,14 @@ impl<'d> Selector<'d> {
         Ok(())
     }
 
-    fn test(&mut self, node: Node<'d>, filter: &Filter<'_>) -> Done<bool> {
+    fn test(&mut self, node: Node<'d>, filter: &Filter<'_>) -> Budgeted<bool> {
         self.charge(1)?;
         match filter {
             Filter::Any(filters) => filters.iter().try_fold(false, |holds, it| Ok(holds || self.test(node, it)?)),
             Filter::All(filters) => filters.iter().try_fold(true, |holds, it| Ok(holds && self.test(node, it)?)),
             Filter::Exists(term) => Ok(!self.term(node, term)?.is_empty()),
             Filter::Compare(left, operator, right) => {
-                // In Redis, `!=` holds if no pair is equal, even if a side is missing.
+                // In Redis, `!=` holds if no left value equals any right value, even if one operand yields no values.
                 let is_negated = *operator == Operator::NotEqual && self.dialect == Dialect::Redis;
                 let (left, right) = (self.term(node, left)?, self.term(node, right)?);
                 for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right))) {
@@ -204,7 +206,7 @@ impl<'d> Selector<'d> {
         }
     }
 
-    fn term<'t>(&mut self, node: Node<'d>, term: &'t Term<'_>) -> Done<SmallVec<[Node<'t>; 2]>>
+    fn term<'t>(&mut self, node: Node<'d>, term: &'t Term<'_>) -> Budgeted<SmallVec<[Node<'t>; 2]>>
     where
         'd: 't,
     {
@@ -213,14 +215,14 @@ impl<'d> Selector<'d> {
             Term::Relative(steps) => self.values_from(node, steps)?,
             Term::Absolute(steps) => self.values_from(self.root, steps)?,
         };
-        // The values of a term are dropped after its comparison.
+        // The values of a term are dropped after its comparison, so refund them to the match limit.
         self.matches_left += values.len();
         Ok(SmallVec::from_slice(&values))
     }
 
-    fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Done<bool> {
+    fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Budgeted<bool> {
         let is_same_type = left.first_byte() == right.first_byte();
-        self.charge(1 + if is_same_type { (left.size() + right.size()) / SCANNED_BYTES } else { 0 })?;
+        self.charge(1 + if is_same_type { (left.size() + right.size()) / BYTES_PER_UNIT } else { 0 })?;
         let holds = match operator {
             Operator::Matches
                 if is_same_type && let Some((text, pattern)) = left.as_string().zip(right.as_string()) =>
@@ -239,10 +241,10 @@ impl<'d> Selector<'d> {
         Ok(left.compare(right).is_some_and(holds))
     }
 
-    /// Returns whether a regular expression occurs in `text`. An invalid one matches nothing.
-    fn search(&mut self, text: &[u8], pattern: &[u8]) -> Done<bool> {
+    /// Returns whether a regular expression matches anywhere in `text`. An invalid expression matches nothing.
+    fn search(&mut self, text: &[u8], pattern: &[u8]) -> Budgeted<bool> {
         if !self.patterns.contains_key(pattern) {
-            // A few bytes of a pattern can expand to a large Unicode class.
+            // Charge extra for each `\` and `[`, because a few bytes of a pattern can expand to a large Unicode class.
             self.charge(64 * pattern.len() + 4096 * pattern.iter().filter(|byte| b"\\[".contains(byte)).count())?;
             let (compiled, work) = Pattern::compile(&String::from_utf8_lossy(pattern));
             self.charge(work)?;

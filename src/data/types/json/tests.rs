@@ -29,7 +29,7 @@ fn document(text: &str) -> Json {
     Json::new(parse(text.as_bytes(), None).unwrap().node())
 }
 
-/// Converts a value through its accessors, so that offsets, sizes and name indexes are checked.
+/// Converts `node` to a serde_json value. It uses the node's accessors in order to check offsets, sizes and name indexes.
 fn model_of(node: Node<'_>) -> Value {
     assert_eq!((node.size(), node.count()), (node.to_text().len(), node.members().count()));
     let member = |(index, member): (usize, Member<'_>)| {
@@ -47,11 +47,11 @@ fn name_of(member: Member<'_>) -> String {
     String::from_utf8(scalar::unescape(member.name()).into()).unwrap()
 }
 
-/// Applies the same edit to both. `route` leads to the value, and `choice` selects the edit.
+/// Applies the same edit to `json` and `model`. `route` selects the value to edit, and `choice` selects the kind of edit.
 fn edit_both(json: &mut Json, mut model: &mut Value, route: &[usize], choice: usize, new: Value) {
     let (mut node, mut address, value) = (json.root(), Vec::new(), document(&new.to_string()));
-    for turn in route {
-        let Some(index) = turn.checked_rem(node.count()) else { break };
+    for step in route {
+        let Some(index) = step.checked_rem(node.count()) else { break };
         let member = node.member(index).unwrap();
         model = if node.is_array() { &mut model[index] } else { &mut model[name_of(member)] };
         node = member.value;
@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 1 } else { 48 }, ..Default::default() })]
 
     #[test]
-    fn edits_match_the_model_and_leave_copies_alone(
+    fn edits_match_model_and_do_not_affect_clones(
         mut model in values(),
         edits in prop::collection::vec((prop::collection::vec(0..999_usize, 0..3), 0..99_999_usize, values()), 0..12),
     ) {
@@ -154,7 +154,7 @@ fn nesting_and_work_are_bounded() {
 }
 
 #[test]
-fn memory_stays_close_to_the_text_under_edits() {
+fn memory_stays_close_to_text_size_under_edits() {
     let mut json = document("[]");
     let item = [Member::element(Node::Text(br#"{"sku":"0123456789ab","qty":1}"#))];
     for count in 0..3000 {

@@ -5,7 +5,7 @@ use wide::u8x16;
 
 const BLOCK: usize = 16;
 
-/// Loads the block that starts at `at`, padded with zeros.
+/// Loads `BLOCK` bytes starting at `at`. Bytes past the end of `text` read as zero.
 #[inline(always)]
 fn block_at(text: &[u8], at: usize) -> u8x16 {
     let rest = &text[at..];
@@ -16,7 +16,7 @@ fn block_at(text: &[u8], at: usize) -> u8x16 {
     })
 }
 
-/// Returns a bit for each occurrence of `byte`.
+/// Returns a bit mask of the positions in `block` that hold `byte`.
 #[inline(always)]
 fn mask(block: u8x16, byte: u8) -> u32 {
     block.cmp_eq(u8x16::splat(byte)).move_mask() as u32
@@ -41,7 +41,7 @@ fn string_end(text: &[u8], start: usize) -> usize {
     }
 }
 
-/// Returns the position after the container that starts at `at`, or `None` if `text` ends before it does.
+/// Returns the position after the container that starts at `at`, or `None` if `text` ends inside the container.
 pub fn container_end(text: &[u8], at: usize) -> Option<usize> {
     scan_container(text, at, |_| ())
 }
@@ -95,7 +95,7 @@ fn scan_container(text: &[u8], mut at: usize, mut visit: impl FnMut(u32)) -> Opt
     None
 }
 
-/// Returns the position after the value of a member, which starts at `start`.
+/// Returns the position after the value that starts at `start`.
 #[inline(always)]
 pub fn value_end(text: &[u8], start: usize) -> usize {
     match text[start] {
@@ -105,7 +105,7 @@ pub fn value_end(text: &[u8], start: usize) -> usize {
     }
 }
 
-/// Returns where the value begins in the member that starts at `start`.
+/// Returns the position of the value in the member that starts at `start`.
 #[inline(always)]
 pub fn label_end(text: &[u8], start: usize, is_object: bool) -> usize {
     if is_object { string_end(text, start) + 1 } else { start }
@@ -126,7 +126,7 @@ pub fn members(text: &[u8]) -> impl Iterator<Item = Member<'_>> {
     })
 }
 
-/// Returns `label`, followed by `text` with an edit at `address`.
+/// Returns `label` followed by a copy of `text` in which `edit` has been applied to the value at `address`.
 pub fn edited(label: &[u8], text: &[u8], address: &[u32], edit: &Edit<'_>) -> Vec<u8> {
     let Some(Node::Text(target)) = Node::Text(text).at(address) else { unreachable!("the address is valid") };
     let (before, rest) = text.split_at(target.as_ptr().addr() - text.as_ptr().addr());

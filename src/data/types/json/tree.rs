@@ -11,12 +11,12 @@ use std::hash::BuildHasher;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The largest container that is stored as text. Finding one of its members scans it.
+/// The maximum size in bytes of a container that is stored as text. Finding a member in text takes a linear scan.
 const MAX_FLAT: usize = 1024;
 /// An object with more members than this has a hash index.
 const MAX_UNINDEXED: usize = 32;
 
-/// Returns whether a value is stored as a tree.
+/// Returns whether `text` is an array or object that is large enough to be stored as a tree.
 pub fn is_large(text: &[u8]) -> bool {
     text.len() > MAX_FLAT && matches!(text[0], b'[' | b'{')
 }
@@ -25,14 +25,15 @@ pub fn is_large(text: &[u8]) -> bool {
 #[derive(Clone, Debug)]
 pub struct Tree {
     chunks: Vec<Chunk>,
-    /// The sums of the chunks' sizes and heap bytes.
+    /// The sum of `Chunk::size` over all chunks.
     chunk_sizes: usize,
+    /// The sum of `Chunk::heap_bytes` over all chunks.
     chunk_bytes: usize,
     is_object: bool,
     names: Option<Box<NameIndex>>,
 }
 
-/// The indexes of an object's members, hashed by name.
+/// A hash table that maps the name of an object's member to the member's index.
 #[derive(Clone, Debug, Default)]
 struct NameIndex {
     table: HashTable<u32>,
@@ -40,7 +41,7 @@ struct NameIndex {
 }
 
 impl Tree {
-    /// Converts the container at the start of `text`.
+    /// Builds a tree from the container at the start of `text`.
     pub(super) fn build(text: &[u8]) -> Arc<Tree> {
         let (is_object, mut packer, mut end) = (text[0] == b'{', Packer::new(), 0);
         while !matches!(text[end], b']' | b'}') {
@@ -76,7 +77,7 @@ impl Tree {
         (1 + self.chunk_sizes).max(2)
     }
 
-    /// Returns whether it has shrunk enough to become text again.
+    /// Returns whether the tree has shrunk enough to be stored as text again.
     pub(super) fn is_small(&self) -> bool {
         self.size() < MAX_FLAT / 2
     }
@@ -91,7 +92,7 @@ impl Tree {
         rounded_arc(size_of::<Tree>()) + rounded(self.chunks.capacity() * size_of::<Chunk>()) + self.chunk_bytes + names
     }
 
-    /// Returns the position of the chunk with the member `index`.
+    /// Returns the position in `chunks` of the chunk that contains the member at `index`.
     #[inline]
     fn chunk_of(&self, index: usize) -> usize {
         self.chunks.partition_point(|chunk| chunk.indexes().end <= index)
@@ -130,7 +131,7 @@ impl Tree {
         put(&self.brackets()[1..]);
     }
 
-    /// Applies any edit but the replacement of the tree itself.
+    /// Applies `edit` to the value at `address`. The edit must not replace this tree itself; the caller handles that case.
     pub(super) fn edit(&mut self, address: &[u32], edit: &Edit<'_>) {
         let Some((&index, rest)) = address.split_first() else {
             let (range, members) = match edit {
@@ -177,7 +178,8 @@ impl Tree {
     fn splice(&mut self, range: Range<usize>, members: &[Member<'_>]) {
         let (mut first, mut end) =
             (self.chunk_of(range.start), self.chunks.partition_point(|it| it.indexes().start < range.end));
-        // An insertion between two chunks fills them up. Other changes absorb small neighbours, so that those do not accumulate.
+        // An insertion between two chunks repacks both, to use their free space. Other changes repack an adjacent chunk only if
+        // it is small, so that small chunks do not accumulate.
         let limit = if first == end { CAPACITY } else { CAPACITY / 3 };
         first -= usize::from(first > 0 && self.chunks[first - 1].is_text_below(limit));
         end += usize::from(self.chunks.get(end).is_some_and(|chunk| chunk.is_text_below(limit)));
@@ -209,7 +211,7 @@ impl Tree {
         }
     }
 
-    /// Updates the name index before the members in `range` are replaced by `added` others.
+    /// Updates the name index before the members in `range` are replaced by `added` new members.
     fn unindex_names(&mut self, range: Range<usize>, added: usize) {
         // A sparse index is dropped, and `index_names` rebuilds it.
         let Some(mut names) = self.names.take().filter(|names| names.table.len() > names.table.capacity() / 8) else {
@@ -254,7 +256,7 @@ impl Tree {
         false
     }
 
-    /// Relocates the chunks that overlap a range of the text.
+    /// Relocates the chunks that overlap `range`, a byte range of the tree's text.
     pub(super) fn defrag(tree: &mut Arc<Tree>, mut range: Range<usize>, relocator: &mut Relocator) {
         let Some(tree) = relocator.arc(tree) else { return };
         relocator.vec(&mut tree.chunks);
@@ -278,7 +280,8 @@ impl Tree {
     }
 }
 
-/// A position in the text of an unchanging tree: the number of chunks written at each open level.
+/// A cursor for writing a tree's text incrementally. For each tree that it has entered, it holds the number of chunks written so
+/// far. The tree must not change while the cursor is in use.
 #[derive(Default)]
 pub struct Cursor(Vec<usize>);
 
@@ -291,7 +294,7 @@ impl Cursor {
             return true;
         };
         let tree =
-            outer.iter().fold(root, |tree, next| tree.chunks[next - 1].child().expect("the cursor is inside it"));
+            outer.iter().fold(root, |tree, next| tree.chunks[next - 1].child().expect("an entered chunk has a child"));
         let Some(chunk) = tree.chunks.get(*next) else {
             out.push(tree.brackets()[1]);
             self.0.pop();

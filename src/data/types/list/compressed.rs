@@ -3,8 +3,8 @@
 use super::super::listpack::Listpack;
 use crate::base::heap::{Defrag, Relocator};
 
-/// Minimum size to compress. Compression takes at least 35 us regardless of length.
-const SHORTEST: usize = 1024;
+/// Listpacks below this size are not worth compressing, because compression takes at least 35 us regardless of length.
+const MIN_BYTES: usize = 1024;
 
 /// An LZF-compressed listpack.
 #[derive(Debug)]
@@ -17,18 +17,18 @@ impl Compressed {
     /// Compresses `pack`. Returns `None` if it is too short or would shrink by less than an eighth.
     pub fn of(pack: &Listpack) -> Option<Compressed> {
         let bytes = pack.as_bytes();
-        if bytes.len() < SHORTEST {
+        if bytes.len() < MIN_BYTES {
             return None;
         }
-        let mut room = vec![0; bytes.len() - bytes.len() / 8];
-        let length = lzf_rust::compress(bytes, &mut room).ok()?;
-        Some(Compressed { bytes: room[..length].into(), size: bytes.len() as u32 })
+        let mut buffer = vec![0; bytes.len() - bytes.len() / 8];
+        let length = lzf_rust::compress(bytes, &mut buffer).ok()?;
+        Some(Compressed { bytes: buffer[..length].into(), size: bytes.len() as u32 })
     }
 
     /// Decompresses the listpack.
     pub fn unpack(&self) -> Listpack {
         let bytes = lzf_rust::decompress_into_vec(&self.bytes, self.size());
-        bytes.ok().and_then(Listpack::from_bytes).expect("it was compressed here")
+        bytes.ok().and_then(Listpack::from_bytes).expect("the bytes are a compressed valid listpack")
     }
 
     /// Returns the uncompressed size in bytes.
@@ -36,7 +36,7 @@ impl Compressed {
         self.size as usize
     }
 
-    /// The compressed bytes.
+    /// Returns the compressed bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }

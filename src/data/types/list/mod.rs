@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Redis 7.0 calls both forms a quicklist. `list-max-listpack-size` limits the node size, and thus the bytes that a push or pop
-//! moves. Element counts are stored outside the listpacks, so indexing does not read the listpacks that it skips. Nodes deeper
-//! than `list-compress-depth` are compressed. They are decompressed only temporarily, so elements are passed to closures instead
-//! of being returned by reference.
+//! moves. Element counts are stored outside the listpacks, so indexing does not read the listpacks that it skips. If
+//! `list-compress-depth` is nonzero, nodes at least that far from both ends are compressed. Compressed nodes are decompressed
+//! only temporarily, so elements are passed to closures instead of being returned by reference.
 //!
 //! Suggested reading order: `node`, `nodes`, `quicklist`, then this file, which wraps both forms.
 
@@ -30,18 +30,19 @@ use std::sync::Arc;
 /// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The left one, with index 0.
+    /// The left end, with index 0.
     Head,
-    /// The right one, with index -1.
+    /// The right end, with index -1.
     Tail,
 }
 
 /// Size and compression settings for nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// `list-max-listpack-size`: an element count, or a size class if negative.
+    /// `list-max-listpack-size`: the maximum number of elements per node. The values -1 to -5 instead select a size class, from 4
+    /// to 64 KiB.
     pub fill: i32,
-    /// Minimum size of an element that is stored in its own plain node.
+    /// An element of at least this many bytes is stored alone in a *plain* node, without a listpack.
     pub large: usize,
     /// `list-compress-depth`: the number of uncompressed nodes at each end. Zero disables compression.
     pub depth: usize,
@@ -63,7 +64,7 @@ impl Limits {
     /// Byte limits of the size classes -1 to -5. Source: Redis 7.0 `optimization_level`.
     const SIZES: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
     /// Byte limit of a node when `fill` is an element count. Source: Redis 7.0 `SIZE_SAFETY_LIMIT`.
-    const SAFE: usize = 8192;
+    const SIZE_SAFETY_LIMIT: usize = 8192;
     /// Estimated overhead per element in bytes. Source: Redis 7.0 `SIZE_ESTIMATE_OVERHEAD`.
     const OVERHEAD: usize = 8;
 
@@ -71,17 +72,17 @@ impl Limits {
         length >= self.large
     }
 
-    /// Returns whether a listpack may have that many bytes and elements.
+    /// Returns whether a listpack of size `bytes` with `count` elements is within the limits.
     fn allow(&self, bytes: usize, count: usize) -> bool {
         match usize::try_from(self.fill) {
-            Ok(fill) => bytes <= Self::SAFE && count <= fill.max(1),
+            Ok(fill) => bytes <= Self::SIZE_SAFETY_LIMIT && count <= fill.max(1),
             Err(_) => bytes <= Self::SIZES[(self.fill.unsigned_abs() as usize - 1).min(Self::SIZES.len() - 1)],
         }
     }
 
     /// Returns whether an element of `length` bytes fits in a listpack of size `bytes` with `count` elements. An empty listpack
-    /// accepts any element that is not large.
-    fn takes(&self, bytes: usize, count: usize, length: usize) -> bool {
+    /// accepts any element shorter than `self.large`.
+    fn can_add(&self, bytes: usize, count: usize, length: usize) -> bool {
         !self.is_large(length) && (count == 0 || self.allow(bytes + length + Self::OVERHEAD, count + 1))
     }
 }
@@ -99,7 +100,7 @@ impl PartialEq for List {
 }
 
 impl List {
-    /// Returns how many elements it has.
+    /// Returns the number of elements.
     pub fn len(&self) -> usize {
         match self {
             List::One(pack) => pack.len(),
@@ -107,7 +108,7 @@ impl List {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -115,7 +116,7 @@ impl List {
     /// Adds an element at `end`.
     pub fn push(&mut self, end: End, text: &[u8], limits: &Limits) {
         match self {
-            List::One(pack) if limits.takes(pack.as_bytes().len(), pack.len(), text.len()) => match end {
+            List::One(pack) if limits.can_add(pack.as_bytes().len(), pack.len(), text.len()) => match end {
                 End::Head => pack.push_front(text),
                 End::Tail => pack.push_back(text),
             },
@@ -148,8 +149,8 @@ impl List {
         match self {
             List::One(pack) => NodeRef::Packed(pack).get(index, read),
             List::Many(list) => {
-                let (at, inside) = list.locate(index)?;
-                list.nodes[at].view().get(inside, read)
+                let (at, offset) = list.locate(index)?;
+                list.nodes[at].view().get(offset, read)
             }
         }
     }
@@ -158,8 +159,8 @@ impl List {
     pub fn set(&mut self, index: i64, text: &[u8], limits: &Limits) -> bool {
         let Some(index) = self.position(index) else { return false };
         self.as_quicklist(|list| {
-            if let Some((at, inside)) = list.locate(index) {
-                list.set(at, inside, text, limits);
+            if let Some((at, offset)) = list.locate(index) {
+                list.set(at, offset, text, limits);
             }
         });
         true
@@ -168,7 +169,7 @@ impl List {
     /// Inserts `text` before `index`, or appends it if `index` is past the end.
     pub fn insert(&mut self, index: usize, text: &[u8], limits: &Limits) {
         self.as_quicklist(|list| match list.locate(index) {
-            Some((at, inside)) => list.insert(at, inside, text, limits),
+            Some((at, offset)) => list.insert(at, offset, text, limits),
             None => list.push(End::Tail, text, limits),
         });
     }
@@ -176,13 +177,13 @@ impl List {
     /// Deletes up to `count` elements starting at `start`. Returns the nodes that were removed whole, for lazy freeing.
     pub fn delete(&mut self, start: usize, count: usize) -> List {
         let count = count.min(self.len().saturating_sub(start));
-        let mut dead = Quicklist::default();
+        let mut removed = Quicklist::default();
         if count > 0 {
             self.as_quicklist(|list| {
-                list.delete(start, count, &mut |node| dead.put(dead.nodes.len(), node));
+                list.delete(start, count, &mut |node| removed.put(removed.nodes.len(), node));
             });
         }
-        List::Many(Box::new(dead))
+        List::Many(Box::new(removed))
     }
 
     /// Deletes up to `limit` elements equal to `text`, starting at `from`. Returns the number deleted.
@@ -190,7 +191,7 @@ impl List {
         self.as_quicklist(|list| list.delete_equal(from, text, limit))
     }
 
-    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
+    /// Calls `visit` on each element from the head or tail, skipping the first `skip` elements. Stops if `visit` returns `Break`.
     pub fn each_until(&self, from: End, skip: usize, mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>) {
         match self {
             List::One(pack) => _ = NodeRef::Packed(pack).each(from, skip, &mut visit),
@@ -198,14 +199,14 @@ impl List {
         }
     }
 
-    /// Calls `visit` on each element in `range`, whose indexes start at the `from` end.
+    /// Calls `visit` on each element in `range`. Index 0 is the head or the tail, as selected by `from`.
     pub fn each(&self, from: End, range: Range<usize>, mut visit: impl FnMut(Entry<'_>)) {
-        let mut left = range.len();
-        if left > 0 {
+        let mut remaining = range.len();
+        if remaining > 0 {
             self.each_until(from, range.start, |element| {
                 visit(element);
-                left -= 1;
-                if left > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                remaining -= 1;
+                if remaining > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
         }
     }
@@ -224,7 +225,7 @@ impl List {
         found
     }
 
-    /// Copies the elements in `range`, whose indexes start at the `from` end.
+    /// Copies the elements in `range`. Index 0 is the head or the tail, as selected by `from`.
     pub fn texts(&self, from: End, range: Range<usize>) -> Vec<Vec<u8>> {
         let mut texts = Vec::with_capacity(range.len());
         self.each(from, range, |element| texts.push(element.to_vec()));
@@ -253,7 +254,7 @@ impl List {
         }
     }
 
-    /// Returns how many nodes it has.
+    /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         match self {
             List::One(_) => 1,

@@ -40,7 +40,7 @@ pub enum NodeRef<'l> {
 }
 
 impl Node {
-    /// A node of one element.
+    /// Creates a node with one element.
     pub fn of(text: &[u8], limits: &Limits) -> Node {
         if limits.is_large(text.len()) {
             return Node::Plain(Arc::new(text.to_vec()));
@@ -65,7 +65,7 @@ impl Node {
         }
     }
 
-    /// Returns how many elements it has.
+    /// Returns the number of elements.
     pub fn count(&self) -> usize {
         match self {
             Node::Packed { count, .. } | Node::Compressed { count, .. } => *count as usize,
@@ -98,9 +98,9 @@ impl Node {
         true
     }
 
-    /// Returns whether the limits allow another element of `length`.
+    /// Returns whether the limits allow another element of `length` bytes.
     pub fn takes(&self, length: usize, limits: &Limits) -> bool {
-        !matches!(self, Node::Plain(_)) && limits.takes(self.view().size(), self.count(), length)
+        !matches!(self, Node::Plain(_)) && limits.can_add(self.view().size(), self.count(), length)
     }
 
     /// Returns whether the limits allow appending all elements of `other`.
@@ -109,7 +109,7 @@ impl Node {
         !plain && limits.allow(self.view().size() + other.view().size(), self.count() + other.count())
     }
 
-    /// Returns whether `text` is one of its elements.
+    /// Returns whether the node contains an element equal to `text`.
     pub fn has(&self, text: &[u8]) -> bool {
         let found = |pack: &Listpack| pack.first().is_some_and(|first| pack.find(first, text, 0).is_some());
         match self {
@@ -140,7 +140,7 @@ impl Node {
         let Node::Packed { count, pack } = self else { return false };
         let Some(place) = pack.seek(at as i64) else { return false };
         let without = pack.as_bytes().len().saturating_sub(pack.get(place).text_len());
-        if !limits.takes(without, *count as usize - 1, text.len()) {
+        if !limits.can_add(without, *count as usize - 1, text.len()) {
             return false;
         }
         Arc::make_mut(pack).replace(place, text);
@@ -236,7 +236,7 @@ impl NodeRef<'_> {
         }
     }
 
-    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
+    /// Calls `visit` on each element from the head or tail, skipping the first `skip` elements. Stops if `visit` returns `Break`.
     pub fn each(self, from: End, skip: usize, visit: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>) -> ControlFlow<()> {
         match self {
             NodeRef::Packed(pack) if from == End::Head => pack.iter().skip(skip).try_for_each(visit),

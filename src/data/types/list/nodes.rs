@@ -7,15 +7,16 @@ use super::node::Node;
 use crate::base::shared_vec::SharedVec;
 use std::ops::Range;
 
-/// Maximum number of nodes in a slice. Cloning this many is cheap relative to their contents.
-const FEW: usize = if cfg!(test) { 6 } else { 32 };
+/// Maximum number of nodes in a slice. Cloning the slice copies only a reference to each node's data, which is cheap relative to
+/// the size of that data.
+const MAX_SLICE_NODES: usize = if cfg!(test) { 6 } else { 32 };
 
 /// A sequence of nodes that is cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Nodes {
-    /// At most [`FEW`].
+    /// A slice of at most [`MAX_SLICE_NODES`] nodes.
     Few(Box<[Node]>),
-    /// More than `FEW / 2`.
+    /// A persistent vector of more than `MAX_SLICE_NODES / 2` nodes.
     Many(Box<SharedVec<Node>>),
 }
 
@@ -34,12 +35,12 @@ impl Nodes {
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether there are no nodes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The node at `at`.
+    /// Returns the node at index `at`.
     pub fn get(&self, at: usize) -> Option<&Node> {
         match self {
             Nodes::Few(nodes) => nodes.get(at),
@@ -72,7 +73,7 @@ impl Nodes {
     /// Inserts a node at index `at`, which may equal the length.
     pub fn insert(&mut self, at: usize, node: Node) {
         if let Nodes::Few(nodes) = self
-            && nodes.len() == FEW
+            && nodes.len() == MAX_SLICE_NODES
         {
             *self = Nodes::Many(Box::new(std::mem::take(nodes).into_iter().collect()));
         }
@@ -91,7 +92,7 @@ impl Nodes {
             Nodes::Few(few) => change(few, |nodes| nodes.remove(at)),
             Nodes::Many(nodes) => nodes.remove(at),
         };
-        self.settle();
+        self.convert_to_slice_if_short();
         node
     }
 
@@ -108,27 +109,27 @@ impl Nodes {
         if self.len() == 1 { self.pop() } else { None }
     }
 
-    /// Removes the nodes in `range`, which exist, and passes them to `removed`.
+    /// Removes the nodes in `range`, which must be in bounds, and passes them to `removed`.
     pub fn drain(&mut self, range: Range<usize>, removed: impl FnMut(Node)) {
         match self {
             Nodes::Few(few) => change(few, |nodes| nodes.drain(range).for_each(removed)),
             Nodes::Many(nodes) => range.rev().map(|at| nodes.remove(at)).for_each(removed),
         }
-        self.settle();
+        self.convert_to_slice_if_short();
     }
 
-    /// Keeps only the nodes for which `stays` returns true.
-    pub fn retain(&mut self, mut stays: impl FnMut(&Node) -> bool) {
+    /// Keeps only the nodes for which `keep` returns true.
+    pub fn retain(&mut self, mut keep: impl FnMut(&Node) -> bool) {
         match self {
-            Nodes::Few(few) => change(few, |nodes| nodes.retain(stays)),
-            Nodes::Many(nodes) => **nodes = nodes.range(0..nodes.len()).filter(|node| stays(node)).cloned().collect(),
+            Nodes::Few(few) => change(few, |nodes| nodes.retain(keep)),
+            Nodes::Many(nodes) => **nodes = nodes.range(0..nodes.len()).filter(|node| keep(node)).cloned().collect(),
         }
-        self.settle();
+        self.convert_to_slice_if_short();
     }
 
-    fn settle(&mut self) {
+    fn convert_to_slice_if_short(&mut self) {
         if let Nodes::Many(nodes) = self
-            && nodes.len() <= FEW / 2
+            && nodes.len() <= MAX_SLICE_NODES / 2
         {
             *self = Nodes::Few(nodes.range(0..nodes.len()).cloned().collect());
         }

@@ -1,10 +1,10 @@
-//! A list of more than one node.
+//! The general form of a list: a sequence of nodes.
 //!
-//! Invariants: no node is empty; `len` and `content` are the sums over all nodes; the first and the last node are not
+//! Invariants: no node is empty; `len` and `node_bytes` are the sums over all nodes; the first and the last node are not
 //! compressed.
 //!
-//! A node is compressed when it is created or pushed deeper than `list-compress-depth`. A compressed node is recompressed after a
-//! modification, unless it has become the head or tail.
+//! A node is compressed when an insertion leaves it at least `list-compress-depth` nodes away from both ends. A compressed node
+//! is recompressed after a modification, unless it has become the head or tail.
 
 use super::node::Node;
 use super::nodes::Nodes;
@@ -18,14 +18,14 @@ use std::ops::ControlFlow;
 pub struct Quicklist {
     /// The nodes, from head to tail.
     pub nodes: Nodes,
-    /// How many elements there are.
+    /// The total number of elements.
     pub len: usize,
     /// Heap usage of the nodes in bytes.
-    content: usize,
+    node_bytes: usize,
 }
 
 impl Quicklist {
-    /// A list of one node.
+    /// Creates a list with one node.
     pub fn new(node: Node) -> Quicklist {
         let mut list = Quicklist::default();
         list.put(0, node);
@@ -34,7 +34,7 @@ impl Quicklist {
 
     /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.nodes.len() * size_of::<Node>() + self.content
+        self.nodes.len() * size_of::<Node>() + self.node_bytes
     }
 
     /// Maps a list index to a node index and an offset within that node.
@@ -63,19 +63,19 @@ impl Quicklist {
         None
     }
 
-    /// Calls `visit` on each element until it breaks, starting at `from` and skipping the first `skip`.
+    /// Calls `visit` on each element from the head or tail, skipping the first `skip` elements. Stops if `visit` returns `Break`.
     pub fn each(&self, from: End, skip: usize, mut visit: impl FnMut(Entry<'_>) -> ControlFlow<()>) {
         let first = match from {
             End::Head => Some(skip),
             End::Tail => self.len.checked_sub(skip + 1),
         };
-        let Some((at, inside)) = first.and_then(|first| self.locate(first)) else { return };
-        let mut skip = if from == End::Head { inside } else { self.nodes[at].count() - 1 - inside };
-        let mut show = |node: &Node| node.view().each(from, std::mem::take(&mut skip), &mut visit);
-        // Ignore the result, which only says whether `visit` stopped early.
+        let Some((at, offset)) = first.and_then(|first| self.locate(first)) else { return };
+        let mut skip = if from == End::Head { offset } else { self.nodes[at].count() - 1 - offset };
+        let mut visit_node = |node: &Node| node.view().each(from, std::mem::take(&mut skip), &mut visit);
+        // Ignore the result, which only indicates whether `visit` stopped early.
         _ = match from {
-            End::Head => self.nodes.range(at..self.nodes.len()).try_for_each(&mut show),
-            End::Tail => self.nodes.range(0..at + 1).rev().try_for_each(&mut show),
+            End::Head => self.nodes.range(at..self.nodes.len()).try_for_each(&mut visit_node),
+            End::Tail => self.nodes.range(0..at + 1).rev().try_for_each(&mut visit_node),
         };
     }
 
@@ -104,38 +104,38 @@ impl Quicklist {
         let at = if end == End::Head { 0 } else { self.nodes.len().checked_sub(1)? };
         let node = self.nodes.get(at)?;
         let last = node.count() - 1;
-        let inside = if end == End::Head { 0 } else { last };
-        let result = node.view().get(inside, read)?;
+        let offset = if end == End::Head { 0 } else { last };
+        let result = node.view().get(offset, read)?;
         if last == 0 {
             self.take(at);
             self.unpack_ends();
         } else {
-            self.change(at, |node| node.delete(inside, 1));
+            self.change(at, |node| node.delete(offset, 1));
         }
         Some(result)
     }
 
-    /// Inserts `text` at offset `inside` of node `at`. The offset may equal the node's count.
-    pub fn insert(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
+    /// Inserts `text` at `offset` within node `at`. The offset may equal the node's element count.
+    pub fn insert(&mut self, at: usize, offset: usize, text: &[u8], limits: &Limits) {
         let count = self.nodes[at].count();
         let takes = |node: Option<&Node>| node.is_some_and(|node| node.takes(text.len(), limits));
         if takes(self.nodes.get(at)) {
-            self.change(at, |node| node.insert(inside, text));
-        } else if inside == 0 && at > 0 && takes(self.nodes.get(at - 1)) {
+            self.change(at, |node| node.insert(offset, text));
+        } else if offset == 0 && at > 0 && takes(self.nodes.get(at - 1)) {
             self.change(at - 1, |node| node.insert(node.count(), text));
-        } else if inside == count && takes(self.nodes.get(at + 1)) {
+        } else if offset == count && takes(self.nodes.get(at + 1)) {
             self.change(at + 1, |node| node.insert(0, text));
         } else {
-            self.insert_node(at, inside, text, limits);
+            self.insert_node(at, offset, text, limits);
         }
-        self.settle(at, limits);
+        self.compress_after_insert(at, limits);
     }
 
     /// Inserts `text` as a new node, splitting node `at` if necessary.
-    fn insert_node(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
-        let is_within = 0 < inside && inside < self.nodes[at].count();
-        let tail = if is_within { self.change(at, |node| node.split_off(inside)) } else { None };
-        let at = if inside == 0 { at } else { at + 1 };
+    fn insert_node(&mut self, at: usize, offset: usize, text: &[u8], limits: &Limits) {
+        let is_within = 0 < offset && offset < self.nodes[at].count();
+        let tail = if is_within { self.change(at, |node| node.split_off(offset)) } else { None };
+        let at = if offset == 0 { at } else { at + 1 };
         if let Some(tail) = tail {
             self.put(at, tail);
         }
@@ -143,41 +143,41 @@ impl Quicklist {
         self.merge_around(at, limits);
     }
 
-    /// Replaces the element at offset `inside` of node `at`.
-    pub fn set(&mut self, at: usize, inside: usize, text: &[u8], limits: &Limits) {
-        if self.change(at, |node| node.replace(inside, text, limits)) {
+    /// Replaces the element at `offset` within node `at`.
+    pub fn set(&mut self, at: usize, offset: usize, text: &[u8], limits: &Limits) {
+        if self.change(at, |node| node.replace(offset, text, limits)) {
             return;
         }
         if self.nodes[at].count() == 1 {
             self.take(at);
             self.put(at, Node::of(text, limits));
-            return self.settle(at, limits);
+            return self.compress_after_insert(at, limits);
         }
-        self.change(at, |node| node.delete(inside, 1));
-        self.insert(at, inside, text, limits);
+        self.change(at, |node| node.delete(offset, 1));
+        self.insert(at, offset, text, limits);
     }
 
-    /// Deletes `count` elements starting at `start`, which must all exist. Nodes that are removed whole are passed to `dead`.
-    pub fn delete(&mut self, start: usize, mut count: usize, dead: &mut impl FnMut(Node)) {
-        let Some((mut at, mut inside)) = self.locate(start) else { return };
-        if inside > 0 {
-            let part = count.min(self.nodes[at].count() - inside);
-            self.change(at, |node| node.delete(inside, part));
+    /// Deletes `count` elements starting at `start`, which must all exist. Nodes that are removed whole are passed to `removed`.
+    pub fn delete(&mut self, start: usize, mut count: usize, removed: &mut impl FnMut(Node)) {
+        let Some((mut at, mut offset)) = self.locate(start) else { return };
+        if offset > 0 {
+            let part = count.min(self.nodes[at].count() - offset);
+            self.change(at, |node| node.delete(offset, part));
             count -= part;
-            (at, inside) = (at + 1, 0);
+            (at, offset) = (at + 1, 0);
         }
         let first = at;
         let mut whole = 0;
         while let Some(node) = self.nodes.get(at).filter(|node| node.count() <= count && count > 0) {
             count -= node.count();
             whole += node.count();
-            self.content -= node.heap_bytes();
+            self.node_bytes -= node.heap_bytes();
             at += 1;
         }
         self.len -= whole;
-        self.nodes.drain(first..at, dead);
+        self.nodes.drain(first..at, removed);
         if count > 0 {
-            self.change(first, |node| node.delete(inside, count));
+            self.change(first, |node| node.delete(offset, count));
         }
         self.unpack_ends();
     }
@@ -201,13 +201,14 @@ impl Quicklist {
         deleted
     }
 
-    /// Removes all empty nodes in one `retain` pass. A single `remove` costs about as much as a pass over a thousand nodes.
+    /// Removes all empty nodes in one `retain` pass instead of one by one, because a single `remove` costs about as much as a
+    /// pass over a thousand nodes.
     fn drop_empty(&mut self) {
-        let content = &mut self.content;
+        let node_bytes = &mut self.node_bytes;
         self.nodes.retain(|node| {
-            let stays = node.count() > 0;
-            *content -= if stays { 0 } else { node.heap_bytes() };
-            stays
+            let keep = node.count() > 0;
+            *node_bytes -= if keep { 0 } else { node.heap_bytes() };
+            keep
         });
         self.unpack_ends();
     }
@@ -221,22 +222,22 @@ impl Quicklist {
             // Freeing a node has a minimum cost, however few elements it has.
             freed += node.count().max(8);
             self.len -= node.count();
-            self.content -= node.heap_bytes();
+            self.node_bytes -= node.heap_bytes();
         }
         !self.nodes.is_empty()
     }
 
-    /// Adds a node.
+    /// Inserts a node at index `at`.
     pub fn put(&mut self, at: usize, node: Node) {
         self.len += node.count();
-        self.content += node.heap_bytes();
+        self.node_bytes += node.heap_bytes();
         self.nodes.insert(at, node);
     }
 
     fn take(&mut self, at: usize) {
         let node = self.nodes.remove(at);
         self.len -= node.count();
-        self.content -= node.heap_bytes();
+        self.node_bytes -= node.heap_bytes();
     }
 
     /// Modifies node `at` if it exists, decompressing it temporarily if necessary.
@@ -251,31 +252,31 @@ impl Quicklist {
         })
     }
 
-    /// Modifies node `at` if it exists, and updates `len` and `content`.
+    /// Modifies node `at` if it exists, and updates `len` and `node_bytes`.
     fn update<R: Default>(&mut self, at: usize, update: impl FnOnce(&mut Node) -> R) -> R {
         let Some(node) = self.nodes.get_mut(at) else { return R::default() };
         self.len -= node.count();
-        self.content -= node.heap_bytes();
+        self.node_bytes -= node.heap_bytes();
         let result = update(node);
         self.len += node.count();
-        self.content += node.heap_bytes();
+        self.node_bytes += node.heap_bytes();
         result
     }
 
     /// Compresses node `at` if it is beyond the compression depth.
     fn compress(&mut self, at: usize, limits: &Limits) {
-        let inside = limits.depth..self.nodes.len().saturating_sub(limits.depth);
-        if limits.depth > 0 && inside.contains(&at) && matches!(self.nodes[at], Node::Packed { .. }) {
+        let interior = limits.depth..self.nodes.len().saturating_sub(limits.depth);
+        if limits.depth > 0 && interior.contains(&at) && matches!(self.nodes[at], Node::Packed { .. }) {
             self.update(at, Node::compress);
         }
     }
 
     /// Compresses the nodes that an insertion near node `at` created or pushed beyond the compression depth.
-    fn settle(&mut self, at: usize, limits: &Limits) {
+    fn compress_after_insert(&mut self, at: usize, limits: &Limits) {
         if limits.depth > 0 {
             let last = self.nodes.len().saturating_sub(1);
-            let about = at.saturating_sub(1)..=at + 2;
-            about.chain([limits.depth, last.wrapping_sub(limits.depth)]).for_each(|at| self.compress(at, limits));
+            let nearby = at.saturating_sub(1)..=at + 2;
+            nearby.chain([limits.depth, last.wrapping_sub(limits.depth)]).for_each(|at| self.compress(at, limits));
         }
         self.unpack_ends();
     }

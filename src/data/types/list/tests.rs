@@ -35,8 +35,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Generates the initial pushes: usually none, sometimes enough to make the node vector a tree.
-fn beginning() -> impl Strategy<Value = Vec<(bool, Vec<u8>)>> {
+/// Generates the initial pushes: usually none, sometimes enough for the persistent vector of nodes to grow into a tree.
+fn initial_pushes() -> impl Strategy<Value = Vec<(bool, Vec<u8>)>> {
     prop_oneof![9 => Just(Vec::new()), 1 => prop::collection::vec((any::<bool>(), text()), 200..500)]
 }
 
@@ -48,7 +48,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: if cfg!(miri) { 4 } else { 300 }, ..ProptestConfig::default() })]
 
     #[test]
-    fn matches_vec_deque(first in beginning(), steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
+    fn matches_vec_deque(first in initial_pushes(), steps in prop::collection::vec(step(), 1..150), fill in select(vec![-2, 1, 2, 5]), large in select(vec![100, LARGE]), depth in 0..3usize) {
         let limits = Limits { fill, large, depth };
         let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
         for (head, text) in first {
@@ -79,8 +79,8 @@ proptest! {
                 Step::Delete(at, count) => {
                     let at = at % (model.len() + 1);
                     let count = count.min(model.len() - at);
-                    let mut dead = list.delete(at, count);
-                    while dead.release(1) {}
+                    let mut removed = list.delete(at, count);
+                    while removed.release(1) {}
                     model.drain(at..at + count);
                 }
                 Step::Remove(head, text, limit) => {
@@ -97,8 +97,8 @@ proptest! {
             prop_assert_eq!(list.len(), model.len());
             prop_assert_eq!(list.to_vec(), Vec::from(model.clone()));
             if let List::Many(many) = &list {
-                let fresh: usize = many.nodes.iter().map(Node::heap_bytes).sum();
-                prop_assert_eq!(many.heap_bytes(), fresh + many.nodes.len() * size_of::<Node>());
+                let recomputed: usize = many.nodes.iter().map(Node::heap_bytes).sum();
+                prop_assert_eq!(many.heap_bytes(), recomputed + many.nodes.len() * size_of::<Node>());
                 for (at, node) in many.nodes.iter().enumerate() {
                     let mut count = 0;
                     _ = node.view().each(End::Tail, 0, &mut |_| { count += 1; ControlFlow::Continue(()) });
@@ -152,22 +152,22 @@ fn nodes_round_trip() {
 }
 
 #[test]
-fn a_large_list_is_freed_in_pieces() {
+fn large_list_is_freed_incrementally() {
     let mut list = List::default();
     for number in 0..20_000 {
         list.push(End::Tail, number.to_string().as_bytes(), &Limits { fill: -2, large: LARGE, depth: 0 });
     }
     assert!(list.node_count() > 5);
-    let mut pieces = 1;
+    let mut calls = 1;
     while list.release(1000) {
-        pieces += 1;
+        calls += 1;
     }
-    assert!(pieces > 3 && list.is_empty(), "{pieces}");
+    assert!(calls > 3 && list.is_empty(), "{calls}");
 }
 
 #[test]
 fn nodes_deeper_than_the_limit_are_compressed() {
-    let grown = |depth| {
+    let build_list = |depth| {
         let mut list = List::default();
         for number in 0..2000 {
             let end = if number % 2 == 0 { End::Head } else { End::Tail };
@@ -179,7 +179,7 @@ fn nodes_deeper_than_the_limit_are_compressed() {
         }
         list
     };
-    let (plain, mut list) = (grown(0), grown(2));
+    let (plain, mut list) = (build_list(0), build_list(2));
     let compressed = |list: &List| list.nodes().filter(|node| matches!(node, NodeRef::Compressed(_))).count();
     assert_eq!((compressed(&plain), compressed(&list)), (0, plain.node_count() - 4));
     assert!(list == plain && list.heap_bytes() < plain.heap_bytes() / 2);

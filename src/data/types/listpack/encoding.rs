@@ -59,7 +59,7 @@ impl<'t> Encoded<'t> {
         length + back_length_len(length)
     }
 
-    /// Writes the entry to `out`, which must have exactly its size.
+    /// Writes the entry to `out`, which must be exactly `self.size()` bytes long.
     #[inline]
     pub fn write(&self, out: &mut [u8]) {
         let (head, out) = out.split_at_mut(self.head_len);
@@ -107,7 +107,7 @@ pub const fn entry_length(bytes: &[u8]) -> usize {
     }
 }
 
-/// Like `entry_length`, for untrusted bytes.
+/// Like `entry_length`, for untrusted bytes. Returns `None` if the encoding is invalid or the entry is truncated.
 pub fn checked_length(bytes: &[u8]) -> Option<usize> {
     let needed = match bytes.first()? {
         0xE0..0xF0 => 2,
@@ -118,7 +118,8 @@ pub fn checked_length(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= needed).then(|| entry_length(bytes)).filter(|&length| length < bytes.len())
 }
 
-/// Encodes the back length that follows an entry, most significant bits first.
+/// Encodes the back length that follows an entry, most significant bits first. Returns a buffer and the number of bytes used in
+/// it.
 pub fn back_length(length: usize) -> ([u8; 5], usize) {
     let size = back_length_len(length);
     let mut bytes = [0; 5];
@@ -142,7 +143,7 @@ pub const fn back_length_len(length: usize) -> usize {
 }
 
 /// Converts the back lengths at the offsets `narrow` to Redis 7.0's form. For lengths of exactly 2^14 - 1, 2^21 - 1 and 2^28 - 1,
-/// Redis 8.8 and Valkey 9.1 omit its leading zero byte.
+/// Redis 8.8 and Valkey 9.1 omit the leading zero byte that Redis 7.0 writes.
 #[cold]
 pub fn widen_back_lengths(listpack: &[u8], narrow: &[usize]) -> Option<Vec<u8>> {
     let mut out = u32::try_from(listpack.len() + narrow.len()).ok()?.to_le_bytes().to_vec();

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //! total bytes: u32 | entry count: u16, 65535 = unknown | entry ... | 0xFF
-//! entry: encoding, value | back length: the size of both, 7 bits per byte, read backwards
+//! entry: encoding, value | back length: the size of the encoding and value, 7 bits per byte, read backwards
 //!
 //! 0xxxxxxx               integer 0..=127          11110000 u32      string up to 4 GiB
 //! 10llllll               string up to 63 bytes    11110001 i16      11110010 i24
 //! 110xxxxx xxxxxxxx      integer of 13 bits       11110011 i32      11110100 i64
-//! 1110llll llllllll      string up to 4095 bytes  11111111          the end
+//! 1110llll llllllll      string up to 4095 bytes  11111111          terminator
 //! ```
 //!
 //! A string in canonical integer form is stored as an integer, which is smaller and yields the same text. Invariant: the bytes
@@ -30,8 +30,8 @@ const END: u8 = 0xFF;
 /// The encoding of an empty listpack.
 const EMPTY: [u8; HEADER + 1] = [HEADER as u8 + 1, 0, 0, 0, 0, 0, END];
 const COUNT_UNKNOWN: u16 = u16::MAX;
-/// The largest a listpack is allowed to grow. Source: Redis 7.0 `LISTPACK_MAX_SAFETY_SIZE`.
-const LARGEST: usize = 1 << 30;
+/// The maximum size of a listpack in bytes. Source: Redis 7.0 `LISTPACK_MAX_SAFETY_SIZE`.
+const MAX_BYTES: usize = 1 << 30;
 
 /// A packed sequence of strings and integers. It does not allocate until the first insertion.
 #[derive(Clone, Default)]
@@ -54,16 +54,16 @@ pub enum Entry<'l> {
 
 /// An entry with its physical layout.
 pub struct RawEntry<'l> {
-    /// Its value.
+    /// The decoded value.
     pub value: Entry<'l>,
-    /// Its byte range in the listpack.
+    /// The entry's byte range in the listpack.
     pub entry: std::ops::Range<usize>,
-    /// The size of the back length at the end of that range.
+    /// The size in bytes of the back length, which is the last part of `entry`.
     pub back: usize,
 }
 
 impl<'l> Entry<'l> {
-    /// The value as text; an integer is written to `buffer`.
+    /// Returns the value as text. An integer is formatted into `buffer`.
     #[inline]
     pub fn text<'t>(self, buffer: &'t mut itoa::Buffer) -> &'t [u8]
     where
@@ -83,7 +83,7 @@ impl<'l> Entry<'l> {
         }
     }
 
-    /// The value as an integer, if its text is one.
+    /// Returns the value as an integer, or `None` if it is a string that does not parse as an integer.
     #[inline]
     pub fn as_int(self) -> Option<i64> {
         match self {
@@ -92,7 +92,7 @@ impl<'l> Entry<'l> {
         }
     }
 
-    /// The value's text, copied.
+    /// Returns a copy of the value as text.
     pub fn to_vec(self) -> Vec<u8> {
         self.text(&mut itoa::Buffer::new()).to_vec()
     }
@@ -135,8 +135,8 @@ impl Listpack {
     /// Fully validates untrusted bytes as a listpack.
     pub fn from_bytes(bytes: Vec<u8>) -> Option<Listpack> {
         let end = bytes.len().checked_sub(1).filter(|&end| end >= HEADER && bytes[end] == END)?;
-        let told = u32::from_le_bytes(bytes[..4].try_into().ok()?);
-        if told as usize != bytes.len() {
+        let declared = u32::from_le_bytes(bytes[..4].try_into().ok()?);
+        if declared as usize != bytes.len() {
             return None;
         }
         let (mut at, mut count, mut narrow) = (HEADER, 0, Vec::new());
@@ -156,16 +156,17 @@ impl Listpack {
         }
         let bytes = if narrow.is_empty() { bytes } else { widen_back_lengths(&bytes, &narrow)? };
         let listpack = Listpack { bytes: Block::of(bytes) };
-        let told = listpack.told_count();
-        (told == COUNT_UNKNOWN || usize::from(told) == count).then_some(listpack)
+        let declared = listpack.header_count();
+        (declared == COUNT_UNKNOWN || usize::from(declared) == count).then_some(listpack)
     }
 
-    /// Its bytes, as Redis stores and sends them.
+    /// Returns the encoded bytes, in Redis's format.
     pub fn as_bytes(&self) -> &[u8] {
         if self.bytes.is_empty() { &EMPTY } else { &self.bytes[..self.end() + 1] }
     }
 
-    /// Returns the whole buffer, including spare capacity, without reading it.
+    /// Returns the whole buffer, including spare capacity. Unlike `as_bytes`, this does not read the buffer, so it is suitable
+    /// for prefetching.
     pub fn room(&self) -> &[u8] {
         &self.bytes
     }
@@ -182,23 +183,23 @@ impl Listpack {
         }
     }
 
-    /// Returns how many entries it has. O(1) up to 65534.
+    /// Returns the number of entries. O(1), unless the count has ever exceeded 65534 and the header records it as unknown.
     #[inline]
     pub fn len(&self) -> usize {
-        match self.told_count() {
+        match self.header_count() {
             COUNT_UNKNOWN => self.iter().count(),
             count => usize::from(count),
         }
     }
 
-    /// Returns whether it is empty.
+    /// Returns whether the listpack is empty.
     pub fn is_empty(&self) -> bool {
         self.end() == HEADER
     }
 
-    /// Returns whether adding `bytes` keeps it within the maximum size.
+    /// Returns whether the listpack can grow by `bytes` without exceeding the maximum size.
     pub fn may_add(&self, bytes: usize) -> bool {
-        self.end() + 1 + bytes <= LARGEST
+        self.end() + 1 + bytes <= MAX_BYTES
     }
 
     /// Adds `text` at the end.
@@ -206,7 +207,7 @@ impl Listpack {
         self.splice(self.end(), 0, &Encoded::text(text), 1);
     }
 
-    /// Adds the text of `value` at the end.
+    /// Adds the integer `value` at the end.
     pub fn push_back_int(&mut self, value: i64) {
         self.splice(self.end(), 0, &Encoded::int(value), 1);
     }
@@ -250,7 +251,7 @@ impl Listpack {
             at = self.after(at);
             deleted += 1;
         }
-        self.make_room(place.0, at - place.0, 0, -(deleted as isize));
+        self.make_gap(place.0, at - place.0, 0, -(deleted as isize));
         self.existing(place.0)
     }
 
@@ -264,7 +265,7 @@ impl Listpack {
     /// Adds the entries of `other` at the end.
     pub fn append(&mut self, other: &Listpack) {
         let entries = &other.as_bytes()[HEADER..other.end()];
-        self.make_room(self.end(), 0, entries.len(), other.len() as isize).copy_from_slice(entries);
+        self.make_gap(self.end(), 0, entries.len(), other.len() as isize).copy_from_slice(entries);
     }
 
     /// Returns the position of the first entry.
@@ -308,7 +309,7 @@ impl Listpack {
         Some(Place(at))
     }
 
-    /// The entry at `place`.
+    /// Returns the entry at `place`.
     #[inline]
     pub fn get(&self, place: Place) -> Entry<'_> {
         self.decode(place.0).0
@@ -361,40 +362,40 @@ impl Listpack {
 
     /// Returns a listpack of every other entry, starting at index `first`.
     pub fn every_other(&self, first: usize) -> Listpack {
-        Listpack::of_encoded(self.encoded().skip(first).step_by(2))
+        Listpack::from_encoded(self.encoded().skip(first).step_by(2))
     }
 
     /// Returns a listpack that alternates the entries of `self` and `other`.
     pub fn interleave(&self, other: &Listpack) -> Listpack {
-        Listpack::of_encoded(self.encoded().zip(other.encoded()).flat_map(<[_; 2]>::from))
+        Listpack::from_encoded(self.encoded().zip(other.encoded()).flat_map(<[_; 2]>::from))
     }
 
-    /// Returns the bytes of each entry.
+    /// Iterates over the encoded bytes of each entry.
     fn encoded(&self) -> impl Iterator<Item = &[u8]> + Clone {
         let mut rest = &self.as_bytes()[HEADER..self.end()];
         std::iter::from_fn(move || if rest.is_empty() { None } else { rest.split_off(..entry_size(rest)) })
     }
 
-    fn of_encoded<'e>(entries: impl Iterator<Item = &'e [u8]> + Clone) -> Listpack {
+    fn from_encoded<'e>(entries: impl Iterator<Item = &'e [u8]> + Clone) -> Listpack {
         let (count, size) = entries.clone().fold((0, 0), |(count, size), entry| (count + 1, size + entry.len()));
         let mut listpack = Listpack::new();
-        let room = listpack.make_room(HEADER, 0, size, count);
+        let gap = listpack.make_gap(HEADER, 0, size, count);
         entries.fold(0, |at, entry| {
-            room[at..at + entry.len()].copy_from_slice(entry);
+            gap[at..at + entry.len()].copy_from_slice(entry);
             at + entry.len()
         });
         listpack
     }
 
     #[inline]
-    fn told_count(&self) -> u16 {
+    fn header_count(&self) -> u16 {
         self.bytes.get(4..6).map_or(0, |count| u16::from_le_bytes([count[0], count[1]]))
     }
 
     /// Returns the offset of the terminator.
     #[inline]
     fn end(&self) -> usize {
-        self.bytes.first_chunk().map_or(HEADER, |told| u32::from_le_bytes(*told) as usize - 1)
+        self.bytes.first_chunk().map_or(HEADER, |declared| u32::from_le_bytes(*declared) as usize - 1)
     }
 
     #[inline]
@@ -450,13 +451,13 @@ impl Listpack {
 
     /// Replaces `removed` bytes at `at` with `added`, and adjusts the entry count by `count`.
     fn splice(&mut self, at: usize, removed: usize, added: &Encoded<'_>, count: isize) {
-        added.write(self.make_room(at, removed, added.size(), count));
+        added.write(self.make_gap(at, removed, added.size(), count));
     }
 
     /// Replaces `removed` bytes at `at` with a gap of `size` bytes, updates the header and returns the gap. All edits go through
     /// here.
     #[inline(always)]
-    fn make_room(&mut self, at: usize, removed: usize, size: usize, count: isize) -> &mut [u8] {
+    fn make_gap(&mut self, at: usize, removed: usize, size: usize, count: isize) -> &mut [u8] {
         let old = self.end() + 1;
         let new = old - removed + size;
         if self.bytes.is_empty() {
@@ -467,10 +468,10 @@ impl Listpack {
             self.bytes.splice(old, at, removed, size);
             self.bytes[..4].copy_from_slice(&(new as u32).to_le_bytes());
         }
-        let told = self.told_count();
-        if told != COUNT_UNKNOWN {
-            let told = u16::try_from(told as isize + count).unwrap_or(COUNT_UNKNOWN);
-            self.bytes[4..6].copy_from_slice(&told.to_le_bytes());
+        let declared = self.header_count();
+        if declared != COUNT_UNKNOWN {
+            let declared = u16::try_from(declared as isize + count).unwrap_or(COUNT_UNKNOWN);
+            self.bytes[4..6].copy_from_slice(&declared.to_le_bytes());
         }
         &mut self.bytes[at..at + size]
     }

@@ -3,7 +3,7 @@
 use super::*;
 use proptest::prelude::*;
 
-fn of(texts: &[&[u8]]) -> Listpack {
+fn listpack_of(texts: &[&[u8]]) -> Listpack {
     let mut listpack = Listpack::new();
     texts.iter().for_each(|text| listpack.push_back(text));
     listpack
@@ -16,12 +16,12 @@ fn texts(listpack: &Listpack) -> Vec<Vec<u8>> {
 #[test]
 fn encoding_matches_redis() {
     // The DUMP payload of the hash `a 1 bb -5 c 5000` in Redis 7.0.15, without the RDB framing.
-    let bytes = of(&[b"a", b"1", b"bb", b"-5", b"c", b"5000"]).as_bytes().to_vec();
+    let bytes = listpack_of(&[b"a", b"1", b"bb", b"-5", b"c", b"5000"]).as_bytes().to_vec();
     assert_eq!(bytes, b"\x1a\0\0\0\x06\0\x81a\x02\x01\x01\x82bb\x03\xdf\xfb\x02\x81c\x02\xf1\x88\x13\x03\xff");
 }
 
 #[test]
-fn each_integer_takes_the_smallest_encoding_that_holds_it() {
+fn integers_use_smallest_encoding() {
     for (value, first, size) in [
         (0, 0, 2),
         (127, 127, 2),
@@ -39,7 +39,7 @@ fn each_integer_takes_the_smallest_encoding_that_holds_it() {
         (i64::MIN, 0xF4, 10),
         (i64::MAX, 0xF4, 10),
     ] {
-        let listpack = of(&[value.to_string().as_bytes()]);
+        let listpack = listpack_of(&[value.to_string().as_bytes()]);
         assert_eq!((listpack.bytes[HEADER], listpack.as_bytes().len() - HEADER - 1), (first, size), "{value}");
         assert!(matches!(listpack.iter().next(), Some(Entry::Int(read)) if read == value), "{value}");
     }
@@ -50,7 +50,7 @@ fn strings_round_trip() {
     // Boundary cases of the string encodings and the back length.
     for length in [0, 1, 63, 64, 125, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_145, 2_097_146, 2_097_147] {
         let text = vec![b'x'; length];
-        let listpack = of(&[b"before", &text, b"after"]);
+        let listpack = listpack_of(&[b"before", &text, b"after"]);
         assert_eq!(texts(&listpack)[1], text, "{length}");
         assert_eq!(listpack.iter().rev().nth(1).map(Entry::to_vec), Some(text), "{length}");
         assert!(Listpack::from_bytes(listpack.as_bytes().to_vec()).is_some(), "{length}");
@@ -69,7 +69,7 @@ fn len_survives_header_count_overflow() {
 
 #[test]
 fn find_skips_entries() {
-    let listpack = of(&[b"a", b"v", b"v", b"a", b"10", b"v"]);
+    let listpack = listpack_of(&[b"a", b"v", b"v", b"a", b"10", b"v"]);
     let first = listpack.first().unwrap();
     let index = |text: &[u8], skip| {
         let found = listpack.find(first, text, skip)?;
@@ -80,9 +80,9 @@ fn find_skips_entries() {
 }
 
 #[test]
-fn one_wrong_byte_is_refused_or_harmless() {
+fn single_byte_corruption_is_rejected_or_harmless() {
     let text = [b'x'; 200];
-    let good = of(&[b"a", b"1", b"-5", &text, b"70000", b"5000000000", b"", b"100000"]).as_bytes().to_vec();
+    let good = listpack_of(&[b"a", b"1", b"-5", &text, b"70000", b"5000000000", b"", b"100000"]).as_bytes().to_vec();
     for at in 0..good.len() {
         for byte in 0..=255 {
             let mut bytes = good.clone();

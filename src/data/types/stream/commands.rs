@@ -5,19 +5,21 @@ use crate::data::codec::batch::command;
 use crate::resp::{Proto, Reply};
 use std::ops::{Bound, ControlFlow};
 
-/// How much of a stream has been written.
+/// The position at which writing a stream resumes.
 #[derive(Default)]
 pub struct StreamCursor {
-    /// The current group, once the entries are done.
+    /// The name of the group being written. `None` until all entries and producers have been written.
     group: Option<Vec<u8>>,
-    /// The next entry, or the group's next pending entry. `None` at the start of either.
+    /// The ID of the next stream entry to write or, if `group` is set, of that group's next pending entry. `None` means start
+    /// from the first entry.
     next: Option<Id>,
-    /// The last producer written. Producers come between the entries and the groups.
+    /// The name of the last `XADD IDMP` producer written. Producers are written after the entries and before the groups.
     producer: Option<Vec<u8>>,
 }
 
 impl StreamCursor {
-    /// Continues until `out` has `end` bytes, or the stream is complete.
+    /// Appends commands to `out`, and pauses once `out` has at least `end` bytes. Returns `Break` if it paused, or `Continue` if
+    /// the whole stream has been written.
     pub fn write(&mut self, out: &mut Vec<u8>, key: &[u8], stream: &Stream, end: usize) -> ControlFlow<()> {
         if self.group.is_none() {
             if self.producer.is_none() {

@@ -7,7 +7,7 @@ use std::ops::Bound;
 /// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// The consumer that owns it.
+    /// The consumer that owns the entry.
     pub consumer: ConsumerNumber,
     /// The last delivery time, in Unix ms.
     pub delivered: u64,
@@ -16,7 +16,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// Increments a delivery count. It saturates at the maximum, which XNACK FATAL sets.
+    /// Returns the delivery count `count` plus one, saturating at `i64::MAX`. XNACK FATAL sets a count to that maximum.
     pub fn once_more(count: u64) -> u64 {
         count.saturating_add(1).min(i64::MAX as u64)
     }
@@ -29,25 +29,26 @@ pub struct ConsumerNumber(pub u32);
 /// A consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
-    /// Its name.
+    /// The consumer's name.
     pub name: Vec<u8>,
-    /// The time of its last attempted interaction, in Unix ms.
+    /// The time of the consumer's last attempted interaction, in Unix ms.
     pub seen: u64,
-    /// When it last received a new or claimed pending entry, Unix ms.
+    /// When the consumer last acquired a pending entry by reading or claiming it, in Unix ms.
     pub active: Option<u64>,
-    /// The IDs of its pending entries.
+    /// The IDs of the consumer's pending entries.
     pub pending: BTreeSet<Id>,
 }
 
-/// A group.
+/// A consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     /// The last delivered ID.
     pub last_id: Id,
-    /// How many entries of the stream's history it has read, if that is known.
+    /// The read counter: the position of `last_id` among all entries ever added to the stream. `None` if it is unknown.
     pub entries_read: Option<u64>,
     pending: BTreeMap<Id, Pending>,
-    /// The pending entries by delivery time. Only groups that are read with CLAIM pay for this index.
+    /// The pending entries by delivery time. This index is built on first use, so only groups that are read with the CLAIM option
+    /// have it.
     by_delivery: Option<BTreeSet<(u64, Id)>>,
     consumers: BTreeMap<ConsumerNumber, Consumer>,
     by_name: BTreeMap<Vec<u8>, ConsumerNumber>,
@@ -58,9 +59,9 @@ pub struct Group {
 const PENDING_BYTES: usize = 120;
 /// Approximate bytes per entry in the delivery time index.
 const INDEX_BYTES: usize = 40;
-/// Bytes of a consumer without its name.
+/// Approximate bytes per consumer, excluding its name.
 const CONSUMER_BYTES: usize = 256;
-/// Bytes of the maps' root nodes, counted once the group has consumers.
+/// Approximate bytes of the root nodes of a group's B-trees. `heap_bytes` includes them only if the group has consumers.
 const MAP_BYTES: usize = 1400;
 
 impl Group {
@@ -84,7 +85,7 @@ impl Group {
         size_of::<Group>() + maps + self.pending.len() * entry + self.consumers.len() * CONSUMER_BYTES
     }
 
-    /// All pending entries, in order.
+    /// Returns all pending entries, ordered by ID.
     pub fn pending(&self) -> &BTreeMap<Id, Pending> {
         &self.pending
     }
@@ -100,14 +101,14 @@ impl Group {
         self.by_name.values().map(|number| &self.consumers[number])
     }
 
-    /// Returns the consumer after `name`, or the first one for `None`.
+    /// Returns the consumer that follows `name` in name order, or the first consumer if `name` is `None`.
     pub fn consumer_after(&self, name: Option<&[u8]>) -> Option<&Consumer> {
         let after = name.map_or(Bound::Unbounded, Bound::Excluded);
         let mut next = self.by_name.range::<[u8], _>((after, Bound::Unbounded));
         next.next().map(|(_, number)| &self.consumers[number])
     }
 
-    /// The number of the consumer with this name.
+    /// Returns the number that identifies the consumer with this name.
     pub fn find(&self, name: &[u8]) -> Option<ConsumerNumber> {
         self.by_name.get(name).copied()
     }

@@ -1,4 +1,5 @@
-//! A stream's consumer groups by name. Every write needs their total size, so it is maintained incrementally.
+//! A stream's consumer groups by name. Every write to the stream needs the total memory usage of the groups, so that total is
+//! maintained incrementally.
 
 use super::Group;
 use crate::base::heap::{Defrag, Relocator, rounded};
@@ -7,7 +8,7 @@ use std::ops::Deref;
 
 /// Defragmentation must relocate all of a stream's groups in one step, so it skips them if their total size exceeds this.
 const MAX_RELOCATED: usize = 256 * 1024;
-/// The unused part of the map's first node, which has room for 11 groups.
+/// The overhead of the `BTreeMap` in bytes. Its first node has space for 11 groups, so up to 10 positions are unused.
 const MAP_BYTES: usize = rounded(10 * size_of::<(Vec<u8>, Group)>());
 
 /// A stream's consumer groups. For reading, this type dereferences to a map from name to group.
@@ -22,7 +23,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Approximate bytes on the heap.
+    /// Returns the approximate heap usage in bytes.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
         if self.by_name.is_empty() { 0 } else { MAP_BYTES + self.other_bytes + self.bytes_of(&self.edited) }
@@ -48,7 +49,7 @@ impl Groups {
         self.by_name.remove(name)
     }
 
-    /// Changes every group.
+    /// Calls `change` on every group, and updates the total size.
     pub fn for_each_mut(&mut self, mut change: impl FnMut(&[u8], &mut Group)) {
         for (name, group) in &mut self.by_name {
             let before = group.heap_bytes();
@@ -104,7 +105,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn the_total_is_the_sum_of_the_groups(steps: Vec<(u8, u8)>) {
+        fn heap_bytes_equals_sum_of_group_sizes(steps: Vec<(u8, u8)>) {
             let mut groups = Groups::default();
             for (step, number) in steps {
                 let name = vec![b'g'; usize::from(number % 4)];

@@ -6,7 +6,7 @@ use std::fmt;
 /// An entry ID, ordered by timestamp and then by sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {
-    /// Milliseconds.
+    /// The timestamp in milliseconds.
     pub ms: u64,
     /// The sequence number within the millisecond.
     pub seq: u64,
@@ -18,7 +18,7 @@ impl Id {
     /// The largest ID.
     pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
 
-    /// The id after it.
+    /// Returns the next higher ID, or `None` for `Id::MAX`.
     pub fn next(self) -> Option<Id> {
         match (self.ms, self.seq) {
             (u64::MAX, u64::MAX) => None,
@@ -27,7 +27,7 @@ impl Id {
         }
     }
 
-    /// The id before it.
+    /// Returns the next lower ID, or `None` for `Id::ZERO`.
     pub fn previous(self) -> Option<Id> {
         match (self.ms, self.seq) {
             (0, 0) => None,
@@ -50,7 +50,7 @@ impl Id {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
-    /// The reverse of [`to_bytes`](Id::to_bytes).
+    /// Decodes the output of [`to_bytes`](Id::to_bytes).
     pub fn from_bytes(bytes: [u8; 16]) -> Id {
         let number = u128::from_be_bytes(bytes);
         Id { ms: (number >> 64) as u64, seq: number as u64 }

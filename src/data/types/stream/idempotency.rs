@@ -1,7 +1,7 @@
 //! Duplicate detection for `XADD IDMP`: the idempotent IDs (IIDs) that each producer has sent recently.
 //!
-//! An IID's age is measured from the timestamp in its entry's ID. Lookups ignore expired IIDs, which XADD and active expiry free.
-//! The maps are copy-on-write, so a snapshot's copy takes constant time.
+//! An IID's age is measured from the timestamp in its entry's ID. Lookups ignore expired IIDs until XADD or active expiry frees
+//! them. The maps are copy-on-write, so cloning them for a snapshot takes constant time.
 
 use super::{Id, Stream};
 use crate::base::shared_map::SharedMap;
@@ -16,7 +16,7 @@ const PRODUCER_BYTES: usize = 384;
 
 type Name = Arc<[u8]>;
 
-/// The IIDs of one producer. Never empty while it is in a stream.
+/// The IIDs of one producer. A producer is removed from its stream when it has no IIDs left.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Producer {
     by_iid: SharedMap<Name, Id>,
@@ -29,7 +29,7 @@ impl Producer {
         self.by_iid.len()
     }
 
-    /// Returns the IIDs and their entries, the oldest first.
+    /// Returns each IID with the ID of its stream entry, oldest first.
     pub fn iids(&self) -> impl Iterator<Item = (&[u8], Id)> {
         self.by_age.range(..).map(|((id, iid), ())| (&**iid, *id))
     }
@@ -48,14 +48,14 @@ pub struct Idempotency {
     by_age: SharedMap<(Id, Name), ()>,
     iids: usize,
     name_bytes: usize,
-    /// IIDs ever recorded.
+    /// The number of IIDs ever recorded.
     pub added: u64,
-    /// Duplicates ever detected.
+    /// The number of duplicates ever detected.
     pub duplicates: u64,
 }
 
 impl Stream {
-    /// Returns the Unix time in milliseconds at which its oldest IID expires.
+    /// Returns the Unix time in milliseconds at which the stream's oldest IID expires.
     pub fn next_iid_expiry(&self) -> Option<u64> {
         let state = self.idempotency.as_ref()?;
         state.by_age.first().map(|((id, _), ())| state.expiry_of(*id))
@@ -68,8 +68,8 @@ impl Idempotency {
         Box::new(Idempotency { limits, ..Idempotency::default() })
     }
 
-    /// Returns the IID that IDMPAUTO derives from fields and values, in any order. It equals Redis 8.8's, so that a retry is
-    /// still detected after a switch between the servers.
+    /// Returns the IID that IDMPAUTO derives from fields and values. The order of the pairs does not affect it. Redis 8.8 derives
+    /// the same IID, so a retry is still detected after a switch between Redis and coreslot.
     pub fn iid_of(pairs: &[&[u8]]) -> [u8; 16] {
         let (mut low, mut high, mut xor) = (0_u64, 0_u64, 0_u128);
         for pair in pairs.chunks_exact(2) {
@@ -85,28 +85,28 @@ impl Idempotency {
         (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
     }
 
-    /// Returns its limits.
+    /// Returns the limits on the age of an IID and on the number of IIDs per producer.
     pub fn limits(&self) -> IdempotencyLimits {
         self.limits
     }
 
-    /// Approximate bytes on the heap.
+    /// Returns the approximate heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         size_of::<Self>() + self.producers.len() * PRODUCER_BYTES + self.iids * IID_BYTES + self.name_bytes
     }
 
-    /// Returns the number of producers, including expired ones.
+    /// Returns the number of producers, including producers whose IIDs have all expired.
     pub fn producer_count(&self) -> usize {
         self.producers.len()
     }
 
-    /// Returns the producer after the one with this name, or the first.
+    /// Returns the producer that follows `name` in name order, or the first producer if `name` is `None`.
     pub fn producer_after(&self, name: Option<&[u8]>) -> Option<(&[u8], &Producer)> {
         let after = name.map_or(Bound::Unbounded, |name| Bound::Excluded(Name::from(name)));
         self.producers.range((after, Bound::Unbounded)).next().map(|(name, producer)| (&**name, producer))
     }
 
-    /// Returns the numbers of unexpired producers and IIDs.
+    /// Returns the number of producers that have an unexpired IID, and the number of unexpired IIDs.
     pub fn tracked(&self, now: u64) -> (usize, usize) {
         let (mut producers, mut iids) = (self.producers.len(), self.iids);
         let overdue = self.by_age.range(..).take_while(|((id, _), ())| self.is_expired(*id, now));
@@ -118,12 +118,12 @@ impl Idempotency {
         (producers, iids)
     }
 
-    /// Returns the entry that was added with this IID, unless the IID has expired.
+    /// Returns the ID of the entry that was added with this IID, unless the IID has expired.
     pub fn find(&self, producer: &[u8], iid: &[u8], now: u64) -> Option<Id> {
         self.producers.get(producer)?.by_iid.get(iid).copied().filter(|id| !self.is_expired(*id, now))
     }
 
-    /// Records or replaces an IID. A producer that exceeds the size limit loses its oldest one.
+    /// Records or replaces an IID. If the producer then has more than `max_size` IIDs, its oldest IID is removed.
     pub fn record(&mut self, producer: &[u8], iid: &[u8], id: Id) {
         self.added = self.added.saturating_add(1);
         self.edit(producer.into(), |state, producer| {
@@ -158,7 +158,7 @@ impl Idempotency {
         id.ms.saturating_add(self.limits.seconds * 1000)
     }
 
-    /// Changes a producer, creating or removing it as needed.
+    /// Applies `change` to a producer. Creates the producer if it is missing, and removes it if it has no IIDs afterwards.
     fn edit(&mut self, name: Name, change: impl FnOnce(&mut Self, &mut Producer)) {
         let mut producer = self.producers.remove(&name).unwrap_or_default();
         if let Some((id, _)) = producer.oldest() {

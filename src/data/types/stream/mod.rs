@@ -2,7 +2,7 @@
 //!
 //! Nodes are stored in a persistent map, so cloning a stream for a snapshot is O(1) apart from its groups. A node's key is the ID
 //! of its original first entry. Entries are only appended, and empty nodes are removed. Invariants: `length` is the number of
-//! live entries in all nodes, and `first_id` is the ID of the first one.
+//! live entries in all nodes, and `first_id` is the ID of the first live entry.
 
 pub(crate) mod commands;
 mod group;
@@ -54,33 +54,33 @@ pub struct Stream {
     first_id: Id,
     /// The last ID assigned to an entry.
     pub last_id: Id,
-    /// The greatest id of a deleted entry.
+    /// The greatest ID of a deleted entry.
     pub max_deleted_id: Id,
     /// The number of entries ever added.
     pub entries_added: u64,
     /// The groups by name.
     pub groups: Groups,
-    /// Present once XCFGSET or an idempotent ID has been used.
+    /// The duplicate detection state for `XADD IDMP`. `None` until XCFGSET or an idempotent ID has been used.
     pub idempotency: Option<Box<Idempotency>>,
-    /// Bytes of the nodes.
+    /// The total heap usage of the nodes in bytes.
     node_bytes: usize,
 }
 
 /// Overhead of a node in bytes, excluding its listpack.
 const NODE_BYTES: usize = size_of::<(Id, Node)>() + 24;
-/// Bytes of the root of the map of nodes.
+/// The approximate size in bytes of the root of the `Stream::nodes` map.
 const ROOT_BYTES: usize = 128;
 
 /// Maximum bytes preallocated for a new node.
-const MOST_ROOM: usize = 4096;
+const MAX_PREALLOCATION: usize = 4096;
 
 impl Stream {
-    /// Returns how many entries it has.
+    /// Returns the number of entries.
     pub fn len(&self) -> u64 {
         self.length
     }
 
-    /// Returns whether it has no entries. Unlike other collections, an empty stream can exist as a key.
+    /// Returns whether the stream has no entries. Unlike other collections, an empty stream can exist as a key.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
@@ -118,30 +118,31 @@ impl Stream {
         Stream { idempotency: Some(idempotency), ..Stream::default() }
     }
 
-    /// The id of its first entry; zero if it has none.
+    /// Returns the ID of the first entry, or `Id::ZERO` if the stream is empty.
     pub fn first_id(&self) -> Id {
         self.first_id
     }
 
-    /// The id of its last entry.
+    /// Returns the ID of the last entry that has not been deleted.
     pub fn last_entry_id(&self) -> Option<Id> {
         let (key, node) = self.nodes.last()?;
         node.entries_backwards(*key).next().map(|view| view.id)
     }
 
-    /// Returns how many nodes it has.
+    /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Returns the node after `key`, or the first one for `None`, with its key.
+    /// Returns the first node whose key is greater than `key`, together with that node's key. If `key` is `None`, returns the
+    /// stream's first node.
     pub fn node_after(&self, key: Option<Id>) -> Option<(Id, &Node)> {
         let after = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.nodes.range((after, Bound::Unbounded)).next().map(|(key, node)| (*key, &**node))
     }
 
-    /// Builds a stream from validated RDB nodes. Returns `None` if a node is empty or out of order, or if `length` does not
-    /// match.
+    /// Builds a stream from validated RDB nodes. Returns `None` if a node is empty or out of order, or if `length` does not match
+    /// the number of live entries.
     pub fn from_nodes(nodes: Vec<(Id, Node)>, length: u64) -> Option<Stream> {
         let mut stream = Stream::default();
         for (key, node) in nodes {
@@ -153,7 +154,7 @@ impl Stream {
             stream.node_bytes += node.heap_bytes() + NODE_BYTES;
             stream.nodes.insert(key, Arc::new(node));
         }
-        stream.find_first();
+        stream.update_first_id();
         (stream.length == length).then_some(stream)
     }
 
@@ -177,7 +178,7 @@ impl Stream {
             None => {
                 let mut node = Node::new(pairs);
                 // Preallocate the size of the previous node, to avoid repeated reallocation.
-                node.set_room(self.close_last_node().min(MOST_ROOM));
+                node.set_room(self.close_last_node().min(MAX_PREALLOCATION));
                 node.push(id, id, pairs);
                 self.node_bytes += node.heap_bytes() + NODE_BYTES;
                 self.nodes.insert(id, Arc::new(node));
@@ -202,12 +203,12 @@ impl Stream {
         node.listpack().as_bytes().len()
     }
 
-    /// Calls `visit` on each entry in `start..=end`, forwards or backwards, until it breaks.
+    /// Calls `visit` on each entry in `start..=end`, forwards or backwards. Stops when `visit` returns `Break`.
     pub fn each(&self, start: Id, end: Id, backwards: bool, mut visit: impl FnMut(View<'_>) -> ControlFlow<()>) {
         if start > end {
             return;
         }
-        // Ignore the result, which only says whether `visit` stopped early.
+        // Ignore the result, which only indicates whether `visit` stopped early.
         _ = if backwards {
             let views = self.nodes.range(..=end).rev().flat_map(|(key, node)| node.entries_backwards(*key));
             views.skip_while(|view| view.id > end).take_while(|view| view.id >= start).try_for_each(&mut visit)
@@ -217,7 +218,7 @@ impl Stream {
         };
     }
 
-    /// Returns the nodes that may have entries from `start` on. The entries of a node are at or after its key.
+    /// Returns the nodes that may contain IDs at or after `start`. A node's key is a lower bound on the IDs in that node.
     fn nodes_from(&self, start: Id) -> impl Iterator<Item = (&Id, &Arc<Node>)> {
         // Most reads start in the last node, so check that one first and avoid searching the map.
         let last = self.nodes.last().filter(|(key, _)| *key <= start || self.nodes.len() == 1);
@@ -226,7 +227,7 @@ impl Stream {
         last.map(|(key, node)| (key, node)).into_iter().chain(others.into_iter().flatten())
     }
 
-    /// Returns whether there is an entry with this id.
+    /// Returns whether there is an entry with this ID.
     pub fn has(&self, id: Id) -> bool {
         let mut found = false;
         self.each(id, id, false, |_| {
@@ -252,18 +253,18 @@ impl Stream {
         self.length -= 1;
         self.max_deleted_id = self.max_deleted_id.max(id);
         if id == self.first_id {
-            self.find_first();
+            self.update_first_id();
         }
         true
     }
 
-    fn find_first(&mut self) {
+    fn update_first_id(&mut self) {
         let first = self.nodes.first().and_then(|(key, node)| node.entries(*key).next());
         self.first_id = first.map_or(Id::ZERO, |view| view.id);
     }
 
     /// Trims the oldest entries and returns the number removed. With `whole_nodes`, only entire nodes are removed. A nonzero
-    /// `limit` caps the number of entries. Unlike deletion, trimming leaves no gaps and does not update `max_deleted_id`.
+    /// `limit` caps the number of entries removed. Unlike deletion, trimming leaves no gaps and does not update `max_deleted_id`.
     pub fn trim(&mut self, keep: Keep, whole_nodes: bool, limit: u64) -> u64 {
         let mut deleted = 0;
         while let Some((key, first)) = self.nodes.first() {
@@ -298,15 +299,15 @@ impl Stream {
             break;
         }
         if deleted > 0 {
-            self.find_first();
+            self.update_first_id();
         }
         deleted
     }
 
     /// Returns whether an entry at or after `start` is known to have been deleted.
     fn has_gaps_from(&self, start: Id) -> bool {
-        let gone = self.max_deleted_id;
-        self.length > 0 && gone != Id::ZERO && start <= gone
+        let max_deleted = self.max_deleted_id;
+        self.length > 0 && max_deleted != Id::ZERO && start <= max_deleted
     }
 
     /// Returns the position of `id` among all entries ever added, if it can be determined.
@@ -339,13 +340,13 @@ impl Stream {
 
     /// Returns whether the stream starts after the group's last delivered ID. Unread entries may then have been removed, so the
     /// group's read counter is unreliable.
-    fn begins_behind(&self, group: &Group) -> bool {
+    fn starts_after_last_delivered(&self, group: &Group) -> bool {
         self.length > 0 && group.last_id < self.first_id
     }
 
     /// Returns the number of entries that a group has yet to read, if it can be determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        if self.length == 0 || self.begins_behind(group) && self.max_deleted_id < self.first_id {
+        if self.length == 0 || self.starts_after_last_delivered(group) && self.max_deleted_id < self.first_id {
             return Some(self.length as i64);
         }
         let read = match group.entries_read {
@@ -355,10 +356,10 @@ impl Stream {
         read.map(|read| self.entries_added.wrapping_sub(read) as i64)
     }
 
-    /// Returns the value of the group's read counter after it reads its next entry, `id`.
+    /// Returns the value of the group's read counter after the group reads its next entry, `id`.
     pub fn entries_read(&self, group: &Group, id: Id) -> Option<u64> {
         match group.entries_read {
-            Some(read) if !self.has_gaps_from(group.last_id) && !self.begins_behind(group) => {
+            Some(read) if !self.has_gaps_from(group.last_id) && !self.starts_after_last_delivered(group) => {
                 Some(read.saturating_add(1))
             }
             read if self.entries_added == 0 => read,

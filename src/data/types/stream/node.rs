@@ -1,20 +1,20 @@
-//! A stream node: a few dozen entries in one listpack, in Redis's in-memory and RDB format (`t_stream.c`). The head is what Redis
-//! calls the master entry.
+//! A stream node: a few dozen entries in one listpack, in Redis's in-memory and RDB format (`t_stream.c`). The listpack starts
+//! with a *head*, which Redis calls the master entry.
 //!
 //! ```text
-//! head   count, deleted, number of fields, field names ..., 0
+//! head   live entry count, deleted entry count, number of fields, field names ..., 0
 //! entry  flags, ms and seq as deltas from the node's ID, [number of fields, name, value ...] or only the values if the
-//!        names match the head's (SAME), number of listpack elements in this entry
+//!        names match the head's (SAME_FIELDS), number of listpack elements in this entry
 //! ```
 
 use super::Id;
 use crate::base::heap::{Defrag, Relocator};
 use crate::data::types::listpack::{Entry, Listpack, Place};
 
-/// The entry is deleted.
+/// Entry flag: the entry is deleted.
 const DELETED: i64 = 1;
-/// The entry has the field names of the head.
-const SAME: i64 = 2;
+/// Entry flag: the entry has the same field names as the head, so it stores only its values.
+const SAME_FIELDS: i64 = 2;
 
 /// The entries of a node.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,13 +24,13 @@ pub struct Node(Listpack);
 #[derive(Clone, Copy)]
 pub struct View<'n> {
     node: &'n Node,
-    /// Its id.
+    /// The entry's ID.
     pub id: Id,
     flags: Place,
     deleted: bool,
     same: bool,
     first: Option<Place>,
-    /// How many fields it has.
+    /// The number of fields.
     pub fields: usize,
 }
 
@@ -92,7 +92,7 @@ impl Node {
     pub fn push(&mut self, key: Id, id: Id, pairs: &[&[u8]]) {
         let same = self.has_names(pairs);
         let fields = pairs.len() as i64 / 2;
-        self.0.push_back_int(if same { SAME } else { 0 });
+        self.0.push_back_int(if same { SAME_FIELDS } else { 0 });
         self.0.push_back_int(id.ms.wrapping_sub(key.ms) as i64);
         self.0.push_back_int(id.seq.wrapping_sub(key.seq) as i64);
         if same {
@@ -125,7 +125,8 @@ impl Node {
         self.walk(key).filter(|view| !view.deleted)
     }
 
-    /// Iterates over the live entries in reverse. Each entry ends with its element count, and the head ends with 0.
+    /// Iterates over the live entries in reverse. The element count at the end of each entry locates the entry's start. The 0 at
+    /// the end of the head stops the iteration.
     pub fn entries_backwards(&self, key: Id) -> impl Iterator<Item = View<'_>> {
         let (pack, names) = (&self.0, self.number_at(2).max(0) as usize);
         let mut end = pack.last();
@@ -138,7 +139,7 @@ impl Node {
         views.filter(|view| !view.deleted)
     }
 
-    /// Returns whether all its entries, deleted ones too, come before `id`.
+    /// Returns whether all entries, including deleted ones, have IDs below `id`. `key` is the node's ID.
     pub fn ends_before(&self, key: Id, id: Id) -> bool {
         self.walk(key).all(|view| view.id < id)
     }
@@ -151,8 +152,8 @@ impl Node {
     /// Marks an entry as deleted. Returns whether it existed.
     pub fn delete(&mut self, key: Id, id: Id) -> bool {
         let Some(view) = self.entries(key).find(|view| view.id == id) else { return false };
-        let (flags, marks) = (view.flags, if view.same { SAME | DELETED } else { DELETED });
-        self.0.replace_int(flags, marks);
+        let (flags, flag_bits) = (view.flags, if view.same { SAME_FIELDS | DELETED } else { DELETED });
+        self.0.replace_int(flags, flag_bits);
         let (count, deleted) = (self.live() as i64 - 1, self.number_at(1) + 1);
         self.set_number(0, count);
         self.set_number(1, deleted);
@@ -170,7 +171,7 @@ impl Node {
         if self.0.get(end).as_int() != Some(0) {
             return false;
         }
-        let (mut seen, mut gone, mut last) = (0, 0, None);
+        let (mut live_seen, mut deleted_seen, mut last) = (0, 0, None);
         let mut walk = self.walk(key);
         for view in walk.by_ref() {
             let is_later = last.is_none_or(|last| view.id > last);
@@ -178,9 +179,9 @@ impl Node {
                 return false;
             }
             last = Some(view.id);
-            if view.deleted { gone += 1 } else { seen += 1 }
+            if view.deleted { deleted_seen += 1 } else { live_seen += 1 }
         }
-        walk.place.is_none() && (seen, gone) == (count, deleted)
+        walk.place.is_none() && (live_seen, deleted_seen) == (count, deleted)
     }
 }
 
@@ -194,18 +195,19 @@ struct Walk<'n> {
 impl<'n> Iterator for Walk<'n> {
     type Item = View<'n>;
 
-    /// Returns the next entry. At a malformed entry, returns `None` and leaves `place` set.
+    /// Returns the next entry. At a malformed entry, returns `None` and leaves `place` set, so that `is_valid` can distinguish
+    /// this from the end of the node.
     fn next(&mut self) -> Option<View<'n>> {
         let pack = &self.node.0;
         let flags = self.place?;
-        let marks = pack.get(flags).as_int()?;
+        let flag_bits = pack.get(flags).as_int()?;
         let ms = pack.next(flags)?;
         let seq = pack.next(ms)?;
         let id = Id {
             ms: self.key.ms.wrapping_add(pack.get(ms).as_int()? as u64),
             seq: self.key.seq.wrapping_add(pack.get(seq).as_int()? as u64),
         };
-        let same = marks & SAME != 0;
+        let same = flag_bits & SAME_FIELDS != 0;
         let mut at = pack.next(seq)?;
         let (fields, elements) = if same {
             (self.names, self.names + 3)
@@ -222,7 +224,7 @@ impl<'n> Iterator for Walk<'n> {
             return None;
         }
         self.place = pack.next(at);
-        Some(View { node: self.node, id, flags, deleted: marks & DELETED != 0, same, first: Some(first), fields })
+        Some(View { node: self.node, id, flags, deleted: flag_bits & DELETED != 0, same, first: Some(first), fields })
     }
 }
 

@@ -6,25 +6,26 @@ use crate::data::types::json::{Member, Node, text};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The size limit of a chunk with several members. With the counters of its `Arc`, it fills an allocation of 2 KiB.
+/// The size limit of a chunk with several members. Together with the reference counts of its `Arc`, a full chunk fills an
+/// allocation of 2 KiB.
 pub const CAPACITY: usize = 2032;
-/// Bytes of an offset.
+/// The size in bytes of each member offset in `Chunk::bytes`.
 const OFFSET: usize = 2;
 
 /// Consecutive members of a container.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    /// The index of its first member in the container.
+    /// The index, within the container, of the chunk's first member.
     first: u32,
     count: u32,
     /// The members' text with commas in between, then the offset of each member but the first.
     bytes: Arc<[u8]>,
-    /// The value of its only member, if that is a tree. `bytes` is then the label.
+    /// A nested tree. If set, it is the value of the chunk's only member, and `bytes` holds just that member's label.
     child: Option<Arc<Tree>>,
 }
 
 impl Chunk {
-    /// Returns the indexes of its members in the container.
+    /// Returns the indexes, within the container, of the chunk's members.
     #[inline]
     pub fn indexes(&self) -> Range<usize> {
         self.first as usize..(self.first + self.count) as usize
@@ -42,13 +43,13 @@ impl Chunk {
         self.child.as_mut()
     }
 
-    /// Returns its text, without that of a child.
+    /// Returns the text stored in the chunk itself. If the chunk holds a nested tree, this is only the label.
     #[inline]
     pub fn text(&self) -> &[u8] {
         &self.bytes[..self.bytes.len() - OFFSET * (self.count as usize - 1)]
     }
 
-    /// Returns the length of its whole text, plus one for the separator that follows.
+    /// Returns the length of the chunk's text, including any nested tree, plus one for the separator that follows.
     pub fn size(&self) -> usize {
         self.text().len() + self.child().map_or(0, |child| child.size()) + 1
     }
@@ -57,12 +58,13 @@ impl Chunk {
         rounded_arc(self.bytes.len()) + self.child().map_or(0, |child| child.heap_bytes())
     }
 
-    /// Returns whether it holds only text, and less than `bytes` of it.
+    /// Returns whether the chunk has no nested tree and is smaller than `bytes`.
     pub fn is_text_below(&self, bytes: usize) -> bool {
         self.child.is_none() && self.bytes.len() < bytes
     }
 
-    /// Returns where in the text the member with this index starts, or would start if it follows the last one.
+    /// Returns the offset of the member at `index` in the chunk's text. For the index after the last member, returns the length
+    /// of the text plus one, as if a comma followed.
     #[inline]
     fn offset(&self, index: usize) -> usize {
         let length = self.text().len();
@@ -93,13 +95,13 @@ impl Chunk {
         Arc::get_mut(&mut self.bytes).filter(|_| fits).map(|bytes| bytes[range].copy_from_slice(text)).is_some()
     }
 
-    /// Relocates its text.
+    /// Relocates the chunk's own bytes, but not a nested tree.
     pub fn defrag(&mut self, relocator: &mut Relocator) {
         relocator.arc_slice(&mut self.bytes);
     }
 }
 
-/// Builds chunks from members. The caller numbers them with [`Chunk::set_first`].
+/// Builds chunks from members. The caller must then set the index of each chunk's first member with [`Chunk::set_first`].
 pub struct Packer {
     chunks: Vec<Chunk>,
     /// The text and the offsets of the chunk that is being filled.
@@ -128,7 +130,7 @@ impl Packer {
         self.chunks.push(Chunk { first: 0, count: 1, bytes: label.into(), child: Some(tree) });
     }
 
-    /// Copies those members of a chunk of text whose indexes are in `range`.
+    /// Copies the members of `chunk` whose indexes are in `range`. None of them may be a nested tree.
     pub fn push_from(&mut self, chunk: &Chunk, range: Range<usize>) {
         let (first, end) = (range.start.max(chunk.indexes().start), range.end.min(chunk.indexes().end));
         if first >= end {
