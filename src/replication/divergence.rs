@@ -1,8 +1,9 @@
 //! Tracks whether a replica is missing writes from its primary, and schedules the full resynchronization that repairs it.
 //!
 //! A diverged replica keeps applying the stream, but acknowledges and advertises only the offset up to which its data is
-//! complete. WAIT, `ack-policy` and elections therefore treat it as a lagging replica and need no rule of their own. That
-//! offset is never below one that was already acknowledged, which the proof in `cluster/failover/eligibility.rs` relies on.
+//! complete. WAIT, `ack-policy` and elections therefore treat it as a lagging replica and need no rule of their own. The reported
+//! offset never drops below an offset that the replica has already acknowledged. The proof in `cluster/failover/eligibility.rs`
+//! relies on this property.
 
 use super::{LinkId, Replication};
 
@@ -19,7 +20,7 @@ pub enum Cause {
     Skipped,
     /// A command failed. A resynchronization should repair that.
     Failed,
-    /// The data came from a diverged replica, which disconnects this one once it is repaired.
+    /// The data came from a diverged replica, which will disconnect this node after its own resynchronization.
     Inherited,
     /// The primary has data that this node cannot load. A resynchronization would delete the old data and then fail.
     Unloadable,
@@ -96,7 +97,8 @@ impl Divergence {
         self.gap.is_some_and(|gap| gap.resync_requested || gap.cause == Cause::Inherited)
     }
 
-    /// Uses up an automatic attempt if one is due. Returns whether the caller must reconnect.
+    /// Requests an automatic resynchronization if one is due, and counts the attempt. Returns true if it did, in which case the
+    /// caller must reconnect to the primary.
     pub(super) fn start_resync_if_due(&mut self, now: u64) -> bool {
         let (Some(gap), Some(delay)) = (&mut self.gap, RESYNC_DELAYS.get(self.attempts)) else { return false };
         let is_due = gap.cause == Cause::Failed && !gap.resync_requested && now >= gap.since + delay;
@@ -116,7 +118,8 @@ impl Replication {
         }
     }
 
-    /// Records that the data comes from an incomplete snapshot. `skipped` keys of it were dropped by this node.
+    /// Records that the data comes from an incomplete snapshot. `skipped` is the number of keys that this node dropped while
+    /// loading the snapshot.
     pub fn snapshot_incomplete(&mut self, cause: Cause, skipped: u64) {
         if self.is_replica() {
             self.divergence.record(cause, skipped, 0, self.now);
@@ -128,7 +131,8 @@ impl Replication {
         self.divergence.gap.map(|gap| gap.cause)
     }
 
-    /// An operator is closing `link`. If it is a diverged replica's link to its primary, the next sync is a full one.
+    /// Makes the next sync a full sync if this replica has diverged and `link` is its connection to the primary. Called when an
+    /// operator closes `link`.
     pub fn resync_if_diverged(&mut self, link: LinkId) {
         if let (Some(gap), Some(upstream)) = (&mut self.divergence.gap, &self.upstream) {
             gap.resync_requested |= upstream.is_link(link);

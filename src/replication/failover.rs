@@ -1,7 +1,7 @@
 //! FAILOVER: a primary swaps roles with one of its replicas without losing writes.
 //!
-//! 1. The primary pauses writes and waits for the replica to acknowledge the whole stream. A timeout aborts the failover,
-//!    unless it is forced.
+//! 1. The primary pauses writes and waits for the replica to acknowledge the whole stream. A timeout aborts the failover, unless
+//!    FORCE was given.
 //! 2. It becomes a replica of the target and sends `PSYNC .. FAILOVER`, which promotes the target.
 //! 3. If the target refuses, this node becomes the primary again.
 
@@ -13,7 +13,7 @@ pub(super) struct Failover {
     /// The replica to promote, or `None` for the first that catches up.
     target: Option<(String, u16)>,
     deadline: Option<u64>,
-    /// Whether to hand over at the deadline even if the target lags.
+    /// Whether to promote the target at the deadline even if it has not caught up.
     force: bool,
     /// Whether this node has started to replicate the target.
     handing_over: bool,
@@ -54,8 +54,8 @@ impl Failover {
         self.target.as_ref().is_none_or(|(host, port)| replica.is_at(host, *port))
     }
 
-    /// Returns the address to hand over to, once a target has acknowledged `end` or a forced failover has timed out. An error is
-    /// the reason to abort.
+    /// Returns the address of the replica to promote, once writes are paused and that replica has acknowledged offset `end`, or
+    /// once a forced failover has timed out. Returns an error with the reason if the failover must be aborted.
     fn poll(
         &mut self,
         replicas: &[Replica],
@@ -77,8 +77,8 @@ impl Failover {
             (None, Some(target)) if timed_out => target.clone(),
             _ => return Ok(None),
         };
-        let why = if ready.is_some() { "is synced" } else { "time out exceeded" };
-        log::info!("Failover target {host}:{port} {why}, failing over.");
+        let reason = if ready.is_some() { "is synced" } else { "time out exceeded" };
+        log::info!("Failover target {host}:{port} {reason}, failing over.");
         self.target = Some((host, port));
         self.handing_over = true;
         Ok(self.target.clone())
@@ -156,11 +156,12 @@ impl Replication {
         }
     }
 
-    /// Hands over or aborts if either is due. `held` is whether all data cores have paused writes.
-    pub fn advance_failover(&mut self, held: bool) {
+    /// Starts the role swap if the target has caught up, and handles the failover's timeout. `writes_paused` is whether all data
+    /// cores have paused writes.
+    pub fn advance_failover(&mut self, writes_paused: bool) {
         let end = self.offset();
         let Some(failover) = &mut self.failover else { return };
-        match failover.poll(self.replicas.as_slice(), end, held, self.now) {
+        match failover.poll(self.replicas.as_slice(), end, writes_paused, self.now) {
             Ok(None) => {}
             Ok(Some(target)) => self.actions.push(Action::Copy(Some(target))),
             Err(reason) => self.cancel_failover(reason),

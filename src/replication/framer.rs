@@ -1,19 +1,19 @@
 //! Splits a command stream into *frames*: sequences of complete commands and transactions.
 //!
-//! This is the only step of applying a stream that must see its commands in order, so it records nothing per command. It runs on the
-//! thread that reads the stream.
+//! Framing runs on the thread that reads the stream. It is the only step of applying a stream that must scan all commands
+//! sequentially, so it is kept cheap and stores nothing per command.
 
 use crate::base::ids::Db;
 use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use bytes::Bytes;
 
-/// The most memory that the input buffer keeps after a frame, in bytes.
+/// The maximum capacity that the input buffer retains after a frame is removed from it, in bytes.
 const MAX_RETAINED: usize = 64 * 1024;
 
-/// A part of the stream.
+/// A part of the stream that consists of complete commands and transactions.
 #[derive(Debug, Default)]
 pub struct Frame {
-    /// Its bytes.
+    /// The commands, in RESP.
     pub bytes: Bytes,
     /// The database that is selected at its start.
     pub db: Db,
@@ -65,10 +65,11 @@ pub struct Framer {
     context: Context,
     /// The database that is selected at the start of the input.
     db: Db,
-    /// The end of the last complete command.
+    /// The offset in `bytes` after the last complete command.
     parsed: usize,
-    /// The end of the last complete command or transaction, and the database that is selected there.
-    whole: (usize, Db),
+    /// The offset in `bytes` after the last complete command that leaves no transaction open, and the database that is selected
+    /// there.
+    frame_end: (usize, Db),
     size: (usize, usize),
     has_failed: bool,
 }
@@ -76,7 +77,7 @@ pub struct Framer {
 impl Framer {
     /// Starts a stream with database `db` selected.
     pub fn new(db: Db) -> Framer {
-        Framer { context: Context::new(db), db, whole: (0, db), ..Framer::default() }
+        Framer { context: Context::new(db), db, frame_end: (0, db), ..Framer::default() }
     }
 
     /// Returns the buffer to which input is appended.
@@ -92,11 +93,11 @@ impl Framer {
         }
         let error = self.parse().err();
         self.has_failed = error.is_some();
-        let length = Some(std::mem::take(&mut self.whole.0)).filter(|length| *length > 0 || self.has_failed)?;
+        let length = Some(std::mem::take(&mut self.frame_end.0)).filter(|length| *length > 0 || self.has_failed)?;
         self.parsed -= length;
         Some(Frame {
             bytes: self.take_front(length).into(),
-            db: std::mem::replace(&mut self.db, self.whole.1),
+            db: std::mem::replace(&mut self.db, self.frame_end.1),
             size: std::mem::take(&mut self.size),
             wants_ack: std::mem::take(&mut self.context.wants_ack),
             error,
@@ -116,18 +117,19 @@ impl Framer {
                 Parsed::Empty { consumed } => self.parsed += consumed,
                 Parsed::Incomplete { .. } => return Ok(()),
                 Parsed::Inline { args, .. } => {
-                    let words: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
-                    return Err(format!("an inline command: {}", words.join(" ")));
+                    let arg_texts: Vec<_> = args.iter().map(|arg| String::from_utf8_lossy(arg)).collect();
+                    return Err(format!("an inline command: {}", arg_texts.join(" ")));
                 }
                 Parsed::Error(error) => return Err(error.to_string()),
             }
             if !self.context.in_transaction {
-                self.whole = (self.parsed, self.context.db);
+                self.frame_end = (self.parsed, self.context.db);
             }
         }
     }
 
-    /// Removes and returns the first `count` bytes. A small prefix is copied; a large one takes over the buffer.
+    /// Removes and returns the first `count` bytes. They are copied if both `count` and the buffer are small. Otherwise the
+    /// buffer itself is returned, and the remaining input moves to a new buffer.
     fn take_front(&mut self, count: usize) -> Vec<u8> {
         if count <= MAX_RETAINED / 2 && self.bytes.capacity() <= MAX_RETAINED {
             return self.bytes.drain(..count).collect();

@@ -1,7 +1,8 @@
 //! Both sides of replication: the stream that this node sends to its replicas, and the link to its own primary.
 //!
-//! Owned by the bus core. Sans-I/O: the inputs are link events, results from the data cores and the time (monotonic
-//! milliseconds), and the outputs are [`Action`]s. [`Replication`] coordinates components that own their state.
+//! The bus core owns this state machine, which does no I/O. The inputs are link events, results from the data cores and the time
+//! (monotonic milliseconds), and the outputs are [`Action`]s. [`Replication`] coordinates the components, each of which owns its
+//! state.
 //!
 //! Start with [`commit`] (orders the writes of all cores), [`replication_ids`] and [`stream`] (the backlog). Then read
 //! [`primary`] (replicas, snapshots and WAIT, with [`offset_timeline`]), [`upstream`] (the replica side) and [`report`]
@@ -13,12 +14,12 @@
 //! ```
 //!
 //! Invariants:
-//! - A primary's stream is what its cores logged. A replica's is an exact copy of the applied part of its primary's, so its
-//!   offset describes its data, unless a write failed ([`divergence`]).
+//! - A primary's stream is what its cores logged. A replica's stream is an exact copy of its primary's stream, up to the last
+//!   applied command. The replica's offset therefore matches its data, unless a write failed to apply ([`divergence`]).
 //! - A data core logs writes, for replicas or the AOF, exactly when its [`NodeState`] requires it. Work that depends on a new
 //!   state waits until every core has confirmed it.
-//! - A replica's pending output is bounded by `client-output-buffer-limit`, and the windows in flight to the cores by
-//!   [`limits::PIECES_UNDER_WAY`].
+//! - A replica's pending output is bounded by `client-output-buffer-limit`. The number of windows in flight to the data cores is
+//!   bounded by [`limits::PIECES_UNDER_WAY`].
 
 pub mod apply_queue;
 pub mod commit;
@@ -58,7 +59,7 @@ use upstream::Upstream;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// An effect for the owner to perform. Actions must be performed in order.
+/// A side effect that the caller of [`Replication::take_actions`] must perform. Actions must be performed in order.
 #[derive(Debug)]
 pub enum Action {
     /// Send this state to every data core. Call [`Replication::stood`] once all have confirmed it.
@@ -77,25 +78,27 @@ pub enum Action {
     Send(LinkId, Bytes),
     /// Start sending the replication stream, after the pending output.
     Follow(LinkId),
-    /// Spool the stream for a replica whose full sync has started.
+    /// Start spooling the replication stream to disk, as needed, for a replica whose full sync has begun.
     SpoolStream(LinkId),
-    /// Read this range of the spool file, then call [`Replication::kept_read`].
+    /// Read from the snapshot's spool file at this offset and with this length, then call [`Replication::kept_read`].
     ReadKept(LinkId, u64, usize),
-    /// Append to the spool file, for replicas that need the snapshot's length first. Then call [`Replication::kept`].
+    /// Append these bytes to the snapshot's spool file, which serves replicas that need the snapshot's length in advance. Then
+    /// call [`Replication::kept`].
     Keep(Bytes),
-    /// Delete the spool file.
+    /// Delete the snapshot's spool file.
     ForgetKept,
     /// Close the link.
     Close(LinkId),
     /// Drain the link's input and close it, then call [`Replication::closed`].
     HearOut(LinkId),
-    /// Pause or resume reading from the link.
+    /// Pause (`true`) or resume (`false`) reading from the link.
     Pause(LinkId, bool),
-    /// Pass the link's input to [`Replication::frame_received`] from now on, starting on this database with these bytes.
+    /// From here on, split the link's input into frames and pass them to [`Replication::frame_received`]. The last two fields are
+    /// the selected database and the stream bytes that were already received.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
-    /// Change the link's framing.
+    /// Replace the router and the read delay that the link's reader uses.
     Reframe(LinkId, Framing),
-    /// Run this on any data core, then call [`Replication::routed`].
+    /// Run this task on any data core, then call [`Replication::routed`].
     Route(RouteTask),
     /// Apply [`Options::stall_timeout`] to the link.
     SetStallTimeout(LinkId, Option<u64>),
@@ -114,19 +117,20 @@ pub enum Action {
     EndLoad,
     /// Discard the partial snapshot.
     AbortLoad,
-    /// Restart the AOF: it no longer matches the data, and no snapshot will replace it.
+    /// Restart the AOF, which no longer matches the data: the keys were flushed for a snapshot that will not be loaded.
     RestartLog,
     /// Delete all keys, including on disk, like FLUSHALL.
     FlushAll,
     /// Apply this window on the data cores, then call [`Replication::applied`] with its number.
     Apply(u64, Window),
-    /// Pause or resume client writes.
+    /// Pause (`true`) or resume (`false`) client writes.
     HoldWrites(bool),
     /// Become a replica of the node at this address, or a primary if it is `None`.
     Copy(Option<(String, u16)>),
-    /// Reply to the WAIT with this ticket: the number of replicas that acknowledged.
+    /// Reply to the WAIT with this ticket. The second field is the number of replicas that acknowledged.
     Waited(u64, usize),
-    /// Reply to the WAITAOF with this ticket: whether the writes are fsynced locally, and on how many replicas.
+    /// Reply to the WAITAOF with this ticket. The other fields are whether the client's writes are fsynced locally, and how many
+    /// replicas have fsynced them.
     WaitedForDisks(u64, bool, usize),
     /// Fsync the AOF up to this offset, then call [`Replication::stream_on_disk`].
     SyncLog(u64),
@@ -134,27 +138,28 @@ pub enum Action {
     AtCut(u64),
 }
 
-/// Coordinates a node's commit log, replicas, blocked clients and upstream.
+/// Coordinates a node's commit log, its replicas, the clients blocked in WAIT or WAITAOF, and the link to its primary.
 pub struct Replication {
     /// The current configuration.
     options: Options,
     history: ReplicationIds,
-    /// The commit log. On a primary, data cores append to it concurrently, so the offset can change whenever it is unlocked.
+    /// The commit log. On a primary, data cores append to it concurrently, so the offset can change whenever the log is unlocked.
     log: SharedLog,
-    /// Whether the cores' logging mode is changing, so that the log must be drained once they confirm.
+    /// Whether the commit log must be drained once the data cores confirm the latest state. Set when the cores stop logging, or
+    /// change their role while they are logging.
     needs_drain: bool,
     replicas: Replicas,
     file_cut: FileCut,
     /// Whether new snapshots for replicas are deferred.
     snapshots_held: bool,
-    /// Whether a slot migration needs the log.
+    /// Whether a slot migration needs the data cores to log their writes.
     logs_for_slots: bool,
     waiters: Waiters,
-    /// Whether this replica adds `HEIR 1` to its ACKs, which tells the primary that their offset would count in an election.
+    /// Whether this replica adds `HEIR 1` to its ACKs, to report to the primary that it is eligible for failover.
     pub is_heir: bool,
     upstream: Option<Upstream>,
     is_stream_from_valkey: bool,
-    /// The primary to report during the initial load.
+    /// The primary that INFO and ROLE report during the initial load.
     startup_upstream: Option<Upstream>,
     failover: Option<Failover>,
     divergence: Divergence,
@@ -162,8 +167,8 @@ pub struct Replication {
     /// The state last sent to the data cores.
     node_state: NodeState,
     states_unconfirmed: usize,
-    links: u64,
-    /// The persistence state for the data cores.
+    last_link_id: u64,
+    /// The persistence state, which is sent to the data cores as part of `node_state`.
     disk: Disk,
     /// When this replica stopped serving its data to load a snapshot.
     loading_since: Option<u64>,
@@ -174,16 +179,16 @@ pub struct Replication {
     actions: Vec<Action>,
     header: fn(&SnapshotFacts, bool) -> Vec<u8>,
     router: Arc<Router>,
-    /// Whether dispatching is suspended while slots move between data cores.
+    /// Whether applying the primary's stream is suspended because slots are moving between data cores.
     halted: bool,
-    /// Whether the data is being saved and reloaded, which would lose commands applied meanwhile.
+    /// Whether the data is being saved and reloaded. The primary's commands wait meanwhile, because the reload would undo them.
     reloading: bool,
-    /// Whether CLIENT PAUSE suspends dispatching.
+    /// Whether applying the primary's stream is suspended by CLIENT PAUSE.
     clients_paused: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
-/// Checks a command from a replica. Returns `None` if it produces no reply.
+/// Checks a command from a replica. Returns an error if the command would produce a reply, which the link cannot carry.
 pub type JudgeReplicaCommand = Box<dyn Fn(&[&[u8]]) -> Option<ReplicaCommandError>>;
 
 /// The synchronization counters of INFO stats.
@@ -206,7 +211,7 @@ pub struct SnapshotFacts {
     pub id: String,
     /// The replication offset.
     pub offset: u64,
-    /// Whether the data is missing writes from before that offset.
+    /// Whether the data is missing writes from before `offset`.
     pub diverged: bool,
 }
 
@@ -249,7 +254,7 @@ impl Replication {
             standby: pacing::Standby::default(),
             node_state: NodeState::of_start(),
             states_unconfirmed: 0,
-            links: 0,
+            last_link_id: 0,
             loading_since: None,
             disk: NodeState::of_start().disk,
             ticked_at: 0,
@@ -314,17 +319,17 @@ impl Replication {
         self.upstream.is_some()
     }
 
-    /// Returns whether the primary that last answered PSYNC is Valkey, or relays its stream.
+    /// Returns whether the primary that last answered PSYNC is a Valkey server or relays a Valkey server's stream.
     pub fn is_stream_from_valkey(&self) -> bool {
         self.is_stream_from_valkey
     }
 
-    /// Returns whether the data is being replaced by that of a primary.
+    /// Returns whether the data is being replaced by the primary's snapshot.
     pub fn is_loading(&self) -> bool {
         self.upstream.as_ref().is_some_and(|upstream| upstream.is_loading() || upstream.is_loading_beside())
     }
 
-    /// Returns whether the state last sent to the data cores has online replicas.
+    /// Returns whether the state last sent to the data cores describes this node as a primary with an online replica.
     pub fn is_followed(&self) -> bool {
         self.node_state.followed
     }
@@ -346,11 +351,12 @@ impl Replication {
 
     /// Allocates an ID for a new connection.
     pub fn new_link(&mut self) -> LinkId {
-        self.links += 1;
-        LinkId(self.links)
+        self.last_link_id += 1;
+        LinkId(self.last_link_id)
     }
 
-    /// Returns whether the log needs the order of the primary's stream, because several cores apply it.
+    /// Returns whether writes are logged and there are several data cores. If so, the commit log must restore the original order
+    /// of the stream commands that those cores apply in parallel.
     pub fn logs_stream(&self) -> bool {
         self.node_state.log && self.router.cores() > 1
     }
@@ -380,7 +386,7 @@ impl Replication {
         self.log().set_backlog(self.options.backlog_size, reserved);
     }
 
-    /// Updates the persistence state for the data cores.
+    /// Sets the persistence state, and sends any change to the data cores.
     pub fn set_disk(&mut self, disk: Disk) {
         self.disk = disk;
         if let Some(upstream) = self.upstream.as_mut().filter(|_| !self.disk.logs) {

@@ -1,7 +1,8 @@
 //! Maps times to replication offsets, so that WAIT does not wait for later writes by other clients.
 //!
-//! Each data core timestamps its batches. Every write that was replied to by a given time is in a batch created by that time.
-//! Batches too old to be tracked count as earlier than any queried time, which can only make a client wait longer.
+//! Each data core timestamps its batches. If a client received the reply to a write by time T, the write is in a batch that was
+//! created by time T. Batches that have been evicted from the timeline are treated as older than any queried time. This can make
+//! a client wait longer than necessary, but never ends its wait too early.
 
 use crate::base::limits;
 use std::collections::VecDeque;
@@ -24,18 +25,18 @@ impl OffsetTimeline {
         OffsetTimeline { known: VecDeque::new(), before: offset }
     }
 
-    /// Records a batch that was created at `made` and ends at offset `end`.
-    pub fn record(&mut self, made: u64, end: u64) {
-        // Batches of different cores can arrive out of time order. Merge entries with later times into this one, which covers
-        // their offsets.
-        let mut made = made;
+    /// Records a batch that was created at `created_ns` and ends at offset `end`.
+    pub fn record(&mut self, created_ns: u64, end: u64) {
+        // Batches of different cores can arrive out of time order. To keep the times ascending, merge entries with later times
+        // into the new entry, whose end offset includes their batches.
+        let mut created_ns = created_ns;
         while let Some((last, _)) = self.known.back()
-            && made < last + RESOLUTION
+            && created_ns < last + RESOLUTION
         {
-            made = made.min(*last);
+            created_ns = created_ns.min(*last);
             self.known.pop_back();
         }
-        self.known.push_back((made, end));
+        self.known.push_back((created_ns, end));
         if self.known.len() > limits::TIMELINE {
             self.before = self.known.pop_front().map_or(self.before, |(_, end)| end);
         }
@@ -43,8 +44,8 @@ impl OffsetTimeline {
 
     /// Returns the end offset of the batches created up to `time`.
     pub fn offset_at(&self, time: u64) -> u64 {
-        let made = self.known.partition_point(|(made, _)| *made <= time);
-        made.checked_sub(1).map_or(self.before, |last| self.known[last].1)
+        let count = self.known.partition_point(|(created_ns, _)| *created_ns <= time);
+        count.checked_sub(1).map_or(self.before, |last| self.known[last].1)
     }
 }
 
@@ -56,30 +57,30 @@ mod tests {
 
     #[test]
     fn offset_excludes_later_batches() {
-        let mut moments = OffsetTimeline::from(5);
-        moments.record(10 * MS, 100);
-        moments.record(20 * MS, 200);
-        assert_eq!(moments.offset_at(9 * MS), 5);
-        assert_eq!(moments.offset_at(10 * MS), 100);
-        assert_eq!(moments.offset_at(19 * MS), 100);
-        assert_eq!(moments.offset_at(u64::MAX), 200);
+        let mut timeline = OffsetTimeline::from(5);
+        timeline.record(10 * MS, 100);
+        timeline.record(20 * MS, 200);
+        assert_eq!(timeline.offset_at(9 * MS), 5);
+        assert_eq!(timeline.offset_at(10 * MS), 100);
+        assert_eq!(timeline.offset_at(19 * MS), 100);
+        assert_eq!(timeline.offset_at(u64::MAX), 200);
     }
 
     #[test]
     fn delayed_batch_uses_creation_time() {
-        let mut moments = OffsetTimeline::default();
-        moments.record(10 * MS, 100);
-        moments.record(30 * MS, 200);
-        moments.record(20 * MS, 300);
-        assert_eq!(moments.offset_at(15 * MS), 100);
-        assert_eq!(moments.offset_at(20 * MS), 300, "the offset includes all preceding batches");
+        let mut timeline = OffsetTimeline::default();
+        timeline.record(10 * MS, 100);
+        timeline.record(30 * MS, 200);
+        timeline.record(20 * MS, 300);
+        assert_eq!(timeline.offset_at(15 * MS), 100);
+        assert_eq!(timeline.offset_at(20 * MS), 300, "the offset includes all preceding batches");
     }
 
     #[test]
     fn evicted_entries_overestimate_offset() {
-        let mut moments = OffsetTimeline::default();
-        (1..=2 * limits::TIMELINE as u64).for_each(|number| moments.record(number * 2 * MS, number));
-        assert_eq!(moments.known.len(), limits::TIMELINE);
-        assert_eq!(moments.offset_at(2 * MS), limits::TIMELINE as u64);
+        let mut timeline = OffsetTimeline::default();
+        (1..=2 * limits::TIMELINE as u64).for_each(|number| timeline.record(number * 2 * MS, number));
+        assert_eq!(timeline.known.len(), limits::TIMELINE);
+        assert_eq!(timeline.offset_at(2 * MS), limits::TIMELINE as u64);
     }
 }

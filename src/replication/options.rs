@@ -57,11 +57,12 @@ pub struct Options {
     pub max_lag: u64,
     /// `client-output-buffer-limit replica`.
     pub output_limit: OutputLimit,
-    /// Set if `ack-policy` waits for replicas. A replica replaces a stalled connection after this many milliseconds instead of
-    /// waiting for TCP's backoff, and a primary retains the stream for its partial resynchronization.
+    /// The time in milliseconds after which a replica replaces a stalled connection instead of waiting for TCP's backoff. Set
+    /// only if `ack-policy` waits for replicas. While it is set, a primary retains the unacknowledged part of the stream, so that
+    /// a reconnecting replica can resynchronize partially.
     pub stall_timeout: Option<u64>,
     /// The pause between reads of a fast stream: twice `batch-wait-us`.
     pub read_delay: std::time::Duration,
-    /// The read delay of a [standby](super::pacing).
+    /// The pause that a [standby](super::pacing) replica uses instead of `read_delay`.
     pub standby_delay: std::time::Duration,
 }

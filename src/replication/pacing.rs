@@ -1,23 +1,24 @@
 //! Batches reads of a fast replication stream.
 //!
-//! A primary sends once per commit, and waking the replica's threads for each send costs more than executing its commands. So a
-//! replica that is caught up with a fast stream waits briefly before the next read. The data stays in the socket meanwhile, and a
-//! promotion drains it.
+//! A primary sends once per commit, and waking the replica's threads for each send costs more than executing the commands in it.
+//! So a replica that is caught up with a fast stream waits briefly before the next read. The data stays in the socket meanwhile,
+//! and is not lost on a promotion, which drains the socket first.
 //!
-//! By default only a *standby* does this: a replica that no client reads from or waits for, and that has no replicas.
+//! By default, only a *standby* delays its reads. A replica is a standby if no client reads from it or waits for its
+//! acknowledgements, and it has no replicas of its own.
 
 use std::time::Duration;
 
 /// The delay between the reads of a standby.
 pub const STANDBY_DELAY: Duration = Duration::from_millis(1);
 
-/// How long after its last use a replica counts as a standby again.
+/// How long after its last use a replica becomes a standby again.
 const STANDBY_AFTER_MS: u64 = 3_600_000;
 
 const PERIOD_MS: u64 = 100;
 
-/// The number of commands per period at which a stream counts as fast.
-const FAST: usize = 100;
+/// A stream is considered fast if it carries at least this many commands per `PERIOD_MS`.
+const FAST_RATE: usize = 100;
 
 /// How long a request for an acknowledgement (WAIT, WAITAOF, `ack-policy`) disables batching.
 const AFTER_GETACK_MS: u64 = 10_000;
@@ -58,7 +59,7 @@ impl Pacing {
             (self.period_end, self.commands) = (now + PERIOD_MS, 0);
         }
         self.commands += commands;
-        if self.commands >= FAST {
+        if self.commands >= FAST_RATE {
             self.fast_until = self.period_end + PERIOD_MS;
         }
         if wants_ack {
@@ -84,8 +85,10 @@ mod tests {
     fn only_a_fast_stream_without_getack_is_batched() {
         let mut pacing = Pacing::default();
         let mut batches = |now, count, wants_ack| pacing.record(count, wants_ack, now);
-        assert!(!batches(0, FAST - 1, false) && !batches(100, FAST - 1, false));
+        assert!(!batches(0, FAST_RATE - 1, false) && !batches(100, FAST_RATE - 1, false));
         assert!(batches(100, 1, false) && batches(200, 1, false) && !batches(300, 1, false));
-        assert!(!batches(400, FAST, true) && !batches(10_300, FAST, false) && batches(10_400, FAST, false));
+        assert!(
+            !batches(400, FAST_RATE, true) && !batches(10_300, FAST_RATE, false) && batches(10_400, FAST_RATE, false)
+        );
     }
 }

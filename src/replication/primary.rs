@@ -5,8 +5,8 @@
 //!       -> otherwise: Waiting -> cut: +FULLRESYNC, Receiving -> end of snapshot: AwaitingAck -> first ACK: Online
 //! ```
 //!
-//! Replicas that wait at the same time share a snapshot. A replica without `capa eof` needs the length first, so its snapshot
-//! is spooled to a file.
+//! Replicas that wait at the same time share a snapshot. A replica without `capa eof` needs the snapshot's length in advance, so
+//! its snapshot is spooled to a file.
 //!
 //! `Replicas` and `Waiters` own the state. This file passes events to them and applies the effects on the rest of the node.
 
@@ -32,7 +32,7 @@ use snapshot::Part;
 pub(super) use wait::Waiters;
 pub use wait::{DiskWait, OwnDisk};
 
-/// The progress of the cut for a snapshot that is saved to a file.
+/// The progress of the cut for a snapshot that is saved to a file. The variants hold the snapshot's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileCut {
     None,
@@ -96,7 +96,8 @@ impl Replication {
         lost.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
     }
 
-    /// Advances transfers from the spool file, and releases what the replicas no longer need.
+    /// Advances transfers from the spool file, and releases the snapshot and stream data that no replica needs any longer.
+    /// Disconnects replicas whose offset is no longer in the stream, and snapshot-only clients whose transfer is complete.
     pub(super) fn feed_replicas(&mut self) {
         for link in self.replicas.outside_stream(&self.log) {
             self.close_replica(link, "its offset is outside the replication stream");
@@ -109,7 +110,8 @@ impl Replication {
         self.replicas.release_unused_snapshot(&mut self.actions);
         self.update_backlog();
         if came_online {
-            // Tell the data cores now: a client that sees the replica online expects it to count toward `min-replicas-to-write`.
+            // Update the data cores immediately: a client that sees the replica online expects it to count toward
+            // `min-replicas-to-write`.
             self.publish_state();
         }
     }
@@ -178,7 +180,7 @@ impl Replication {
         self.feed_replicas();
     }
 
-    /// Restarts `repl-backlog-ttl`.
+    /// Restarts the `repl-backlog-ttl` timer.
     pub fn keep_backlog(&mut self) {
         self.replicas.restart_backlog_ttl(self.now);
     }
@@ -211,7 +213,7 @@ impl Replication {
         self.replicas.iter().filter(|replica| replica.is_online() && replica.acked() < end).count()
     }
 
-    /// Returns whether every replica has acknowledged the whole stream, including those that are still synchronizing.
+    /// Returns whether all replicas, including any that are still synchronizing, have acknowledged the whole stream.
     pub fn is_all_there(&self) -> bool {
         let end = self.offset();
         self.replicas.iter().all(|replica| replica.info().snapshot_only || replica.acked() == end)
@@ -241,7 +243,8 @@ impl Replication {
             }
             return;
         };
-        // Loaded data bypasses the stream, so a snapshot taken during a load would stay incomplete.
+        // Wait for a local load to finish. Loaded keys are not written to the stream, so a replica would never receive the keys
+        // that are loaded after the cut.
         let held = self.snapshots_held || self.disk.loading;
         if self.has_snapshot() || held || request.is_delayed || !self.has_backlog() || !self.hold_for_cut() {
             return;
@@ -297,23 +300,24 @@ impl Replication {
         if self.snapshot_number() != Some(number) {
             return;
         }
-        let facts = self.position(self.upstream.as_ref().map_or(-1, |upstream| upstream.db().0.into()));
+        let position = self.position(self.upstream.as_ref().map_or(-1, |upstream| upstream.db().0.into()));
         if self.upstream.is_none() {
             self.log().forget_db();
         }
-        let header = (self.header)(&facts, number & snapshot_kind::FOR_VALKEY != 0);
-        self.replicas.begin_full_syncs(&facts, header, &self.options, self.now, &self.log, &mut self.actions);
+        let header = (self.header)(&position, number & snapshot_kind::FOR_VALKEY != 0);
+        self.replicas.begin_full_syncs(&position, header, &self.options, self.now, &self.log, &mut self.actions);
         self.replicas.request_first_parts(self.router.cores(), &mut self.actions);
         self.release_cut_hold();
     }
 
-    /// Handles a part of a snapshot from a data core. `sum` is its checksum, if the snapshot has one.
+    /// Handles a part of a snapshot from a data core. `sum` is the checksum of `bytes`, if checksums are enabled. `last` marks
+    /// the core's final part.
     pub fn snapshot_part(&mut self, number: u64, core: CoreId, bytes: Vec<u8>, sum: u64, last: bool) {
         if self.snapshot_number() != Some(number) {
             return;
         }
         if self.replicas.add_part(Part { core, bytes, sum, last }, self.now, &mut self.actions) {
-            // Tell the data cores now: a client that sees the replicas online expects them to count toward
+            // Update the data cores immediately: a client that sees the replicas online expects them to count toward
             // `min-replicas-to-write`.
             self.publish_state();
         }
@@ -331,14 +335,14 @@ impl Replication {
         self.replicas.snapshot_number()
     }
 
-    /// Disconnects the recipients of a snapshot that a flush has invalidated.
+    /// Disconnects the recipients of a snapshot that a data core has aborted.
     pub fn snapshot_lost(&mut self, number: u64) {
         self.close_recipients(number, "its snapshot was invalidated", |replica| {
             matches!(replica.state(), State::Receiving | State::Spooling)
         });
     }
 
-    /// Disconnects the recipients that keep a snapshot from making progress.
+    /// Disconnects the replicas that have stopped reading a stalled snapshot. If there are none, disconnects all its recipients.
     pub fn snapshot_stalled(&mut self, number: u64) {
         let is_blocked = |replica: &Replica| replica.state() == State::Receiving && replica.in_flight() > 0;
         let has_blocked = self.replicas.iter().any(is_blocked);
@@ -369,16 +373,23 @@ impl Replication {
 
 // WAIT and WAITAOF.
 impl Replication {
-    /// WAIT: emits [`Action::Waited`] once `wanted` replicas have acknowledged the stream as of `answered`, the time of the
-    /// client's last reply, or after `timeout` ms unless that is 0.
-    pub fn wait(&mut self, ticket: u64, wanted: usize, timeout: u64, answered: u64) {
-        self.wait_for_disks(ticket, wanted, None, timeout, answered);
+    /// Implements WAIT. Emits [`Action::Waited`] once `wanted` replicas have acknowledged all writes up to `last_reply_ns`, the
+    /// time of the client's last reply, or after `timeout` ms. A timeout of 0 waits indefinitely.
+    pub fn wait(&mut self, ticket: u64, wanted: usize, timeout: u64, last_reply_ns: u64) {
+        self.wait_for_disks(ticket, wanted, None, timeout, last_reply_ns);
     }
 
-    /// Like [`wait`](Self::wait), but implements WAITAOF if `disk` is set: only fsynced offsets count.
-    pub fn wait_for_disks(&mut self, ticket: u64, wanted: usize, disk: Option<OwnDisk>, timeout: u64, answered: u64) {
+    /// Like [`wait`](Self::wait), but implements WAITAOF if `disk` is set: the replicas must have fsynced the writes.
+    pub fn wait_for_disks(
+        &mut self,
+        ticket: u64,
+        wanted: usize,
+        disk: Option<OwnDisk>,
+        timeout: u64,
+        last_reply_ns: u64,
+    ) {
         let deadline = (timeout > 0).then(|| self.now + timeout);
-        let offset = self.log().offset_at(answered);
+        let offset = self.log().offset_at(last_reply_ns);
         self.waiters.add(ticket, offset, wanted, disk, deadline);
         self.poll_waiters();
         if self.waiters.contains(ticket) {
@@ -393,10 +404,10 @@ impl Replication {
         }
     }
 
-    /// Returns how many replicas have acknowledged `offset` as applied, and how many as fsynced. If `heirs_only` is set, only
-    /// replicas whose offset would count in an election are included.
-    pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
-        self.replicas.count_acks(offset, heirs_only)
+    /// Returns how many replicas have acknowledged `offset` as applied, and how many as fsynced. If `eligible_only` is set, a
+    /// replica is included only if its last ACK reported it as eligible for failover.
+    pub fn count_acks(&self, offset: u64, eligible_only: bool) -> (usize, usize) {
+        self.replicas.count_acks(offset, eligible_only)
     }
 
     /// Records that a blocked client's writes are fsynced locally.
@@ -405,7 +416,7 @@ impl Replication {
         self.poll_waiters();
     }
 
-    /// Returns the clients that wait for a local fsync.
+    /// Returns the tickets of the clients that wait for a local fsync.
     pub fn waits_for_own_disk(&self) -> Vec<u64> {
         self.waiters.awaiting_local_fsync()
     }
@@ -416,7 +427,7 @@ impl Replication {
         self.poll_waiters();
     }
 
-    /// Counts the blocked clients.
+    /// Counts the clients blocked in WAIT or WAITAOF.
     pub fn waiting_clients(&self) -> usize {
         self.waiters.count()
     }
@@ -431,7 +442,8 @@ impl Replication {
     }
 }
 
-/// Registers `link` with the commit log if it can resume history `id` at the 1-based offset `next`. Returns whether it can.
+/// Registers `link` with the commit log if the replica can resume from replication ID `id` at the 1-based offset `next`. Returns
+/// false if the replica needs a full sync instead.
 fn try_partial_resync(link: LinkId, id: &[u8], next: i64, history: &ReplicationIds, log: &SharedLog) -> bool {
     if !history.covers(id, next) {
         let id_text = String::from_utf8_lossy(id);

@@ -9,7 +9,7 @@ const NONE: &str = "0000000000000000000000000000000000000000";
 /// The current and previous replication IDs.
 #[derive(Clone, Debug)]
 pub struct ReplicationIds {
-    /// The current ID (`master_replid`). A replica uses that of its primary.
+    /// The current ID (`master_replid`). A replica uses its primary's ID.
     pub id: String,
     /// The previous ID (`master_replid2`), valid up to `second_offset`.
     pub former: String,

@@ -78,8 +78,8 @@ impl Replication {
         if let Some(down) = upstream.down_for(self.now) {
             field("master_link_down_since_seconds", &(down / 1000));
         }
-        // A diverged replica reports the highest value, because Sentinel prefers the lowest. A priority of 0 is kept: it means
-        // that Sentinel must never promote the replica.
+        // A diverged replica reports the highest priority value, so that Sentinel, which prefers low values, picks it last. A
+        // priority of 0 is kept: it means that Sentinel must never promote the replica.
         let is_last_resort = self.divergence.is_diverged() && self.options.priority != 0;
         field("slave_priority", if is_last_resort { &i32::MAX } else { &self.options.priority });
         field("slave_read_only", &u8::from(self.options.read_only));

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 
-/// The minimum cost of an argument toward a window's size. Short arguments take longer than their size suggests.
+/// The minimum number of bytes that each argument adds to a window's size. Commands with short arguments take longer to execute
+/// than their length suggests.
 const ARGUMENT_BYTES: usize = limits::APPLY_WINDOW / 512;
 
 /// The size limit of a window that locks all shards, as a multiple of the per-core limit.
@@ -29,7 +30,7 @@ pub enum Target {
     All,
     /// One core that has locked all shards.
     Several,
-    /// Like `Several`, but in a separate window.
+    /// Like `Several`, but the command or its transaction gets a window of its own.
     Alone,
 }
 
@@ -40,7 +41,7 @@ pub type TargetOf = Box<dyn Fn(&[&[u8]]) -> Target + Send + Sync>;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     byte: usize,
-    /// The database that is selected there.
+    /// The database that is selected at this position.
     pub db: Db,
 }
 
@@ -54,7 +55,7 @@ impl Cursor {
 /// The commands of a window for one core.
 #[derive(Debug, Default)]
 pub struct Part {
-    /// The positions of their arguments in the frame.
+    /// The positions of the commands' arguments in the frame.
     pub spans: Vec<Span>,
     /// For each command: its database, its argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
@@ -63,15 +64,15 @@ pub struct Part {
 /// Consecutive commands of a frame that the data cores apply as one step.
 #[derive(Debug, Default)]
 pub struct Window {
-    /// The bytes of its frame.
+    /// The whole frame that contains this window.
     pub frame: Bytes,
     /// The part of the frame that this window covers.
     pub stream: Bytes,
     /// The commands for each core that has any. There is a single part if `together` is set.
     pub parts: Vec<(CoreId, Part)>,
-    /// Whether it needs all shards.
+    /// Whether the window runs on one core with all shards locked.
     pub together: bool,
-    /// Whether the primary wants an acknowledgement after it.
+    /// Whether the primary wants an acknowledgement once this window is applied.
     pub wants_ack: bool,
     /// Its end position in the frame.
     pub end: Cursor,
@@ -80,11 +81,13 @@ pub struct Window {
 /// A command or a transaction.
 struct Unit {
     target: Target,
-    /// An estimate of its work, in bytes.
+    /// The estimated cost of executing it, expressed in bytes.
     cost: usize,
-    /// Its end position in the frame, followed by its end indexes in the frame's command and argument lists.
+    /// Its end position in the frame.
     end: Cursor,
+    /// The index after its last command in the frame's command list.
     commands: usize,
+    /// The index after its last argument in the frame's argument list.
     spans: usize,
 }
 
@@ -132,7 +135,7 @@ impl Router {
         }
     }
 
-    /// Returns the commands of a frame from `start` on, their units, and the end of the frame.
+    /// Parses a frame from `start` on. Returns its commands, their grouping into `Unit`s, and the frame's end position.
     fn parse(&self, frame: &Frame, start: Cursor) -> (Part, Vec<Unit>, Cursor) {
         let mut all = Part { commands: Vec::with_capacity(frame.size.0), spans: Vec::with_capacity(frame.size.1) };
         let (mut units, mut args) = (Vec::with_capacity(frame.size.0), SmallVec::<[&[u8]; 16]>::new());
@@ -143,7 +146,7 @@ impl Router {
             let (Parsed::Command { consumed } | Parsed::Empty { consumed }) =
                 parse::parse(input, &mut state, &Limits::primary(), &mut all.spans)
             else {
-                unreachable!("a frame has whole commands")
+                unreachable!("a frame contains only complete commands")
             };
             let spans = &mut all.spans[first..];
             if !spans.is_empty() && context.take(input, spans) {
@@ -165,7 +168,8 @@ impl Router {
         (all, units, Cursor { byte: at, db: context.db })
     }
 
-    /// Returns how many of `units` form the next window. A core executes its part without interruption, which limits its size.
+    /// Returns how many of `units` form the next window. The size of a window is limited because each core executes its part
+    /// without interruption.
     fn window_length(&self, units: &[Unit]) -> usize {
         let together = match units.first().map(|unit| unit.target) {
             Some(Target::Alone) => return 1,
@@ -188,10 +192,11 @@ impl Router {
     }
 }
 
-/// Splits `units` into per-core parts. `first` holds their first command and argument indexes in `all`, and is advanced.
+/// Splits `units` into per-core parts. `first` holds the indexes in `all` of the first unit's first command and first argument.
+/// It is advanced past the last unit.
 fn split(all: &Part, first: &mut (usize, usize), units: &[Unit], cores: usize) -> Vec<(CoreId, Part)> {
     let Some(last) = units.last() else { return Vec::new() };
-    // Slightly more than an even share, so that most parts never grow.
+    // Reserve slightly more than an even share for each core, so that most parts need no reallocation.
     let share = |count: usize| count.min(count * 5 / 4 / cores + 16);
     let (commands, spans) = (share(last.commands - first.0), share(last.spans - first.1));
     let mut parts: Vec<Option<Part>> = (0..cores).map(|_| None).collect();
@@ -218,7 +223,8 @@ fn joint_target(one: Target, other: Target) -> Target {
     }
 }
 
-/// Retargets short runs between two cross-core units, so that they can share a window with those units.
+/// Changes the target to `Several` for each short run of units between two cross-core units, so that the run and both cross-core
+/// units can share one window.
 fn join_short_runs(units: &mut [Unit]) {
     // The start and the cost of the run since the last cross-core unit.
     let mut run: Option<(usize, usize)> = None;

@@ -1,24 +1,28 @@
 //! Merges the logs of several cores into the order in which clients sent the commands. Wherever a crash or a failover truncates
-//! the log, it contains a prefix of each client's commands.
+//! the log, the remaining log contains a prefix of each client's commands.
 //!
 //! ```text
 //! pipeline:  SET a  SET b  SET c       core 0 logs: a (7, 1)  c (7, 3)  x (8)       out: a b c x
 //!            one round, with stamp 7   core 1 logs: b (7, 2)
 //! ```
 //!
-//! **The rule.** Commands are released in [`Place`] order, with ties in arrival order. A *round* is a sequence of commands sent
-//! to several cores at once. While any [`Share`] of a round is missing, nothing at or after the round's stamp is released.
+//! **The rule.** Each command has a [`Place`], which consists of a *stamp* (a node-wide sequence number) and an index. Commands
+//! are released to the log in order of their places, with ties in arrival order. A *round* is a sequence of commands sent to
+//! several cores at once. Each core's part is a [`Share`]. While any share of a round is missing, nothing at or after the round's
+//! stamp is released.
 //!
-//! **Why it holds.** Batches arrive in causal order, and a cause never has a later place than its effect. Sorting therefore
-//! preserves the order of commands on one key, and of commands that a client sent after receiving a reply. A client's concurrent
-//! in-flight commands are either on one core or in one round, whose commands are numbered in the order they were read.
+//! **Why it holds.** Batches arrive in causal order, and a command never has a later place than a command that depends on it.
+//! Sorting therefore preserves the order of commands on one key, and of commands that a client sent after receiving a reply. A
+//! client's concurrent in-flight commands are either on one core or in one round, whose commands are numbered in the order they
+//! were read.
 //!
-//! A command can miss its place if another core had locked its shard, or if it is a script that runs for several turns. It then
-//! gets a later place, and its round is *tangled*: everything from the round's stamp to that place is released as one
-//! transaction, so truncation cannot split it.
+//! A command can execute too late for its place if another core had locked its shard, or if it is a script that runs for several
+//! turns. It then gets a later place, and its round is *tangled*: everything from the round's stamp to that place is released as
+//! one transaction, so truncation cannot split it.
 //!
-//! **Limits.** The sequencer stops waiting for a round, and releases its shares as they arrive, after
-//! [`limits::SEQUENCER_WAIT_MS`], above [`limits::SEQUENCER_BYTES`], and when the node changes its role or closes its log.
+//! **Limits.** The sequencer stops waiting for a round after [`limits::SEQUENCER_WAIT_MS`], when it buffers more than
+//! [`limits::SEQUENCER_BYTES`], or when the node changes its role or closes its log. It then releases the round's shares as they
+//! arrive.
 
 pub mod assembly;
 pub mod batch;
@@ -48,17 +52,18 @@ pub enum Piece {
     },
     /// The result of the [`ExportFilter`](assembly::ExportFilter) for the preceding commands.
     Exported(Db, Option<Vec<u8>>),
-    /// The point in time of the snapshot with this number.
+    /// The cut (point in time) of the snapshot with this number.
     Cut(u64),
     /// The end of a primary's batch, with its creation time in monotonic nanoseconds.
     BatchEnd(u64),
 }
 
-/// Decides the order of runs of commands. An [`Assembly`] then sorts the commands of each stamp.
+/// Orders *runs*: consecutive commands of a batch that have the same stamp. An [`Assembly`] then sorts the individual commands
+/// within each stamp.
 #[derive(Default)]
 pub struct Sequencer {
     /// Unreleased batches, in arrival order.
-    batches: VecDeque<Held>,
+    batches: VecDeque<PendingBatch>,
     /// The number of released batches.
     released: u64,
     /// The total size of `batches`.
@@ -70,14 +75,14 @@ pub struct Sequencer {
     begun: Vec<Vec<Share>>,
     /// The first and last stamps of tangled rounds that are complete.
     tangles: Vec<(u64, u64)>,
-    /// The time in ms.
+    /// The time of the last tick, in milliseconds.
     now: u64,
     output: Assembly,
 }
 
-struct Held {
+struct PendingBatch {
     content: Arc<Content>,
-    /// The number of its unreleased runs.
+    /// The number of runs in the batch that are not released yet.
     waiting: usize,
     since: u64,
 }
@@ -89,9 +94,9 @@ struct Round {
     missing: u32,
     /// Commands at or after this stamp wait for the round. `None` if the wait was abandoned.
     holds_from: Option<u64>,
-    /// Its stamp, once a share has reported it.
+    /// The round's stamp, or `None` until the start of one of its shares has arrived.
     stamp: Option<u64>,
-    /// The highest stamp of the commands that missed their places.
+    /// If the round is tangled, the highest stamp of the commands that executed late.
     tangled_to: Option<u64>,
 }
 
@@ -110,7 +115,8 @@ impl Round {
         self.holds_from = self.holds_from.and(self.stamp);
     }
 
-    /// Records the place of commands that a core logged while its share was open.
+    /// Marks the round as tangled if `place` is outside the round. Called for the commands that a core logs between the start and
+    /// the end of its share.
     fn note_place(&mut self, place: Place) {
         if Some(place.stamp) != self.stamp || place == Place::behind(place.stamp) {
             self.tangled_to = self.tangled_to.max(Some(place.stamp));
@@ -129,7 +135,7 @@ impl Sequencer {
         self.batches.is_empty()
     }
 
-    /// Holds back commands at or after `stamp` until the round that is being sent is complete.
+    /// Holds back commands at or after `stamp` until all shares of `share`'s round have arrived.
     pub fn expect(&mut self, share: Share, stamp: u64) {
         self.rounds.insert(share, Round::new(share, stamp));
     }
@@ -163,11 +169,11 @@ impl Sequencer {
             }
         }
         self.bytes += content.bytes.len();
-        self.batches.push_back(Held { content, waiting, since: self.now });
+        self.batches.push_back(PendingBatch { content, waiting, since: self.now });
         if self.bytes > limits::SEQUENCER_BYTES { self.give_up() } else { self.release() }
     }
 
-    /// Returns what has been released since the last call.
+    /// Returns the commands that have been released since the last call.
     pub fn pop(&mut self) -> Option<Assembly> {
         (!self.output.groups.is_empty() || !self.output.completed.is_empty()).then(|| std::mem::take(&mut self.output))
     }
@@ -177,8 +183,9 @@ impl Sequencer {
         // If the process was suspended, the data cores did not run either, so restart the timeouts.
         let stopped = now.saturating_sub(std::mem::replace(&mut self.now, now)) > limits::STOP_NS / 1_000_000;
         if stopped {
-            self.batches.iter_mut().for_each(|held| held.since = now);
-        } else if self.batches.front().is_some_and(|held| now.saturating_sub(held.since) > limits::SEQUENCER_WAIT_MS) {
+            self.batches.iter_mut().for_each(|batch| batch.since = now);
+        } else if self.batches.front().is_some_and(|batch| now.saturating_sub(batch.since) > limits::SEQUENCER_WAIT_MS)
+        {
             log::warn!(
                 "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
                  commands of that pipeline first.",
@@ -198,7 +205,8 @@ impl Sequencer {
         if let Some(place) = self.begun[core].iter().position(|begun| *begun == share) {
             self.begun[core].swap_remove(place);
         }
-        // A rejected share ends without having begun, so its round may be unknown. Nothing waits for that round yet.
+        // A core that rejects a share logs only the share's end, so the round may not be registered yet. In that case, the stamp
+        // `u64::MAX` registers it without holding back any commands.
         let round = self.rounds.entry(share).or_insert_with(|| Round::new(share, u64::MAX));
         round.missing -= 1;
         if round.missing == 0 {
@@ -222,14 +230,14 @@ impl Sequencer {
             self.release_before(last + 1, true);
         }
         self.release_before(self.tangles.first().map_or(limit, |(first, _)| limit.min(*first)), false);
-        while let Some(held) = self.batches.pop_front_if(|held| held.waiting == 0) {
+        while let Some(batch) = self.batches.pop_front_if(|batch| batch.waiting == 0) {
             self.released += 1;
-            self.bytes -= held.content.bytes.len();
-            self.output.completed.push(held.content);
+            self.bytes -= batch.content.bytes.len();
+            self.output.completed.push(batch.content);
         }
     }
 
-    /// Releases the runs before this stamp, separately or as one transaction.
+    /// Releases the runs with stamps below `stamp`. If `in_transaction` is set, they are wrapped in one transaction.
     fn release_before(&mut self, stamp: u64, in_transaction: bool) {
         while let Some(first) = self.runs.first_entry().filter(|first| *first.key() < stamp) {
             let runs = first.remove();

@@ -1,7 +1,7 @@
 //! The replication stream: its length is the replication offset, and its tail is retained as the backlog.
 //!
-//! It shares large buffers with the AOF and the replicas' writers instead of copying them. Small ones are packed into blocks,
-//! because their overhead would exceed their size.
+//! The stream shares large buffers with the AOF and the replicas' writers instead of copying them. Small buffers are copied into
+//! blocks, because tracking each one separately would take more memory than its contents.
 //!
 //! Offsets count from 0, so `end` is also the offset of the next byte. PSYNC counts from 1.
 
@@ -20,7 +20,7 @@ pub const MAX_CHUNKS: usize = 1024;
 pub struct Stream {
     /// Buffers, each with the offset of its first byte. The first may begin before `start`.
     chunks: VecDeque<(u64, Bytes)>,
-    /// The last bytes, which follow the chunks.
+    /// The newest bytes of the stream, which follow `chunks`. Small appends accumulate here.
     block: Vec<u8>,
     start: u64,
     end: u64,
@@ -97,7 +97,7 @@ impl Stream {
         self.end - self.block.len() as u64
     }
 
-    /// Frees all but the last `size` bytes and those from offset `needed` on.
+    /// Frees the oldest data. Keeps the last `size` bytes, and everything from offset `needed` on.
     pub fn trim(&mut self, size: u64, needed: u64) {
         self.start = self.end.saturating_sub(size).min(needed).max(self.start);
         while let Some((offset, chunk)) = self.chunks.front_mut() {
@@ -125,10 +125,10 @@ impl Stream {
         self.active && (self.start..=self.end).contains(&offset)
     }
 
-    /// Appends up to `most` bytes to `out`, starting at `offset`. Returns the byte count.
-    pub fn read(&self, offset: u64, most: usize, out: &mut VecDeque<Bytes>) -> usize {
+    /// Appends up to `max_bytes` bytes to `out`, starting at `offset`. Returns the byte count.
+    pub fn read(&self, offset: u64, max_bytes: usize, out: &mut VecDeque<Bytes>) -> usize {
         debug_assert!(self.has(offset));
-        let (mut at, end) = (offset, self.end.min(offset.saturating_add(most as u64)));
+        let (mut at, end) = (offset, self.end.min(offset.saturating_add(max_bytes as u64)));
         let first = self.chunks.partition_point(|(start, chunk)| start + chunk.len() as u64 <= offset);
         for (start, chunk) in self.chunks.range(first..).take(MAX_CHUNKS).take_while(|(start, _)| *start < end) {
             let to = chunk.len().min((end - start) as usize);
@@ -148,9 +148,9 @@ impl Stream {
 mod tests {
     use super::*;
 
-    fn read(stream: &Stream, offset: u64, most: usize) -> Vec<u8> {
+    fn read(stream: &Stream, offset: u64, max_bytes: usize) -> Vec<u8> {
         let mut out = VecDeque::new();
-        let count = stream.read(offset, most, &mut out);
+        let count = stream.read(offset, max_bytes, &mut out);
         let bytes: Vec<u8> = out.into_iter().flatten().collect();
         assert_eq!(bytes.len(), count);
         bytes

@@ -69,7 +69,7 @@ fn submit_write(replication: &mut Replication, made_ns: u64) {
     submit(replication, LogBatch { made_ns, bytes: SET.to_vec(), parts, ..LogBatch::default() });
 }
 
-/// Returns the stream that a replica has not been sent yet, as its writer would.
+/// Returns a replica's unsent stream data and marks it as sent, as the replica's writer thread would.
 fn pull(replication: &Replication, link: LinkId) -> Vec<u8> {
     let (mut log, mut chunks) = (replication.log(), VecDeque::new());
     log.pull(link, usize::MAX, &mut chunks);
@@ -150,24 +150,24 @@ fn clients_pause_until_cores_confirm_state() {
         });
         node_states.collect::<Vec<_>>()
     };
-    let stood = |replication: &mut Replication| {
+    let confirm_state = |replication: &mut Replication| {
         replication.stood();
         emitted(replication)
     };
     replication.follow(Some(("a".to_owned(), 1)));
     assert_eq!(emitted(&mut replication), [(true, false, PausedClients::Nobody)]);
-    assert_eq!(stood(&mut replication), []);
+    assert_eq!(confirm_state(&mut replication), []);
     replication.follow(None);
     assert_eq!(emitted(&mut replication), [(false, false, PausedClients::Writers)]);
-    assert_eq!(stood(&mut replication), [(false, false, PausedClients::Nobody)]);
+    assert_eq!(confirm_state(&mut replication), [(false, false, PausedClients::Nobody)]);
     assert!(!replication.is_settled());
-    assert_eq!(stood(&mut replication), []);
+    assert_eq!(confirm_state(&mut replication), []);
     replication.set_disk(Disk { loading: true, ..Disk::default() });
     assert_eq!(emitted(&mut replication), [(false, true, PausedClients::Nobody)]);
     replication.set_disk(Disk::default());
     assert_eq!(emitted(&mut replication), [(false, false, PausedClients::Everybody)]);
-    assert_eq!(stood(&mut replication), []);
-    assert_eq!(stood(&mut replication), [(false, false, PausedClients::Nobody)]);
+    assert_eq!(confirm_state(&mut replication), []);
+    assert_eq!(confirm_state(&mut replication), [(false, false, PausedClients::Nobody)]);
 }
 
 // ---- Multi-node tests.
@@ -178,29 +178,36 @@ struct World {
     /// The peer of each endpoint, or `None` before PSYNC.
     links: HashMap<(usize, LinkId), Option<(usize, LinkId)>>,
     framers: HashMap<(usize, LinkId), Framer>,
-    held: Vec<bool>,
-    kept: Vec<Vec<u8>>,
-    loads: Result<Db, String>,
+    writes_paused: Vec<bool>,
+    spool_files: Vec<Vec<u8>>,
+    load_result: Result<Db, String>,
     now: u64,
 }
 
 impl World {
     fn new(nodes: usize) -> World {
         let nodes: Vec<Replication> = (0..nodes).map(|number| node(number as u64)).collect();
-        let (held, kept) = (vec![false; nodes.len()], vec![Vec::new(); nodes.len()]);
-        let mut world =
-            World { nodes, links: HashMap::new(), framers: HashMap::new(), held, kept, loads: Ok(Db(0)), now: 0 };
-        world.pass(0);
+        let (writes_paused, spool_files) = (vec![false; nodes.len()], vec![Vec::new(); nodes.len()]);
+        let mut world = World {
+            nodes,
+            links: HashMap::new(),
+            framers: HashMap::new(),
+            writes_paused,
+            spool_files,
+            load_result: Ok(Db(0)),
+            now: 0,
+        };
+        world.advance(0);
         world
     }
 
     /// Advances the time and performs the resulting actions.
-    fn pass(&mut self, milliseconds: u64) {
+    fn advance(&mut self, milliseconds: u64) {
         for _ in 0..=milliseconds / 100 {
             for node in 0..self.nodes.len() {
                 self.nodes[node].tick(self.now);
-                let held = self.held[node];
-                self.nodes[node].advance_failover(held);
+                let writes_paused = self.writes_paused[node];
+                self.nodes[node].advance_failover(writes_paused);
             }
             self.settle();
             self.now += 100;
@@ -246,11 +253,11 @@ impl World {
             Action::AtCut(_) => replication.resume_log(),
             Action::Keep(bytes) => {
                 replication.kept(bytes.len());
-                self.kept[node].extend(bytes);
+                self.spool_files[node].extend(bytes);
             }
-            Action::ForgetKept => self.kept[node].clear(),
+            Action::ForgetKept => self.spool_files[node].clear(),
             Action::ReadKept(link, from, count) => {
-                replication.kept_read(link, self.kept[node][from as usize..][..count].to_vec().into())
+                replication.kept_read(link, self.spool_files[node][from as usize..][..count].to_vec().into())
             }
             Action::HearOut(link) => {
                 self.perform(node, Action::Close(link));
@@ -266,14 +273,14 @@ impl World {
                 submit_cut(replication, number);
                 replication.snapshot_part(number, CoreId(0), b"keys".to_vec(), 0, true);
             }
-            Action::EndLoad => replication.loaded(self.loads.clone().map(|db| upstream::LoadedSnapshot {
+            Action::EndLoad => replication.loaded(self.load_result.clone().map(|db| upstream::LoadedSnapshot {
                 db,
                 skipped: 0,
                 diverged: false,
             })),
             Action::Apply(number, _) => replication.applied(number),
             Action::CountKeys => replication.counted(0),
-            Action::HoldWrites(hold) => self.held[node] = hold,
+            Action::HoldWrites(hold) => self.writes_paused[node] = hold,
             Action::Copy(primary) => replication.follow(primary),
             _ => {}
         }
@@ -324,7 +331,7 @@ impl World {
 
     fn follow(&mut self, node: usize, primary: usize) {
         self.nodes[node].follow(Some(("host".into(), primary as u16)));
-        self.pass(7000);
+        self.advance(7000);
         assert!(self.nodes[node].upstream().unwrap().is_up());
     }
 
@@ -351,14 +358,14 @@ fn chained_replicas_resume_after_disconnect() {
     world.follow(1, 0);
     world.follow(2, 1);
     world.write(0);
-    world.pass(2000);
+    world.advance(2000);
     let offset = world.nodes[0].offset();
     assert!(offset > 0 && world.nodes.iter().all(|node| node.offset() == offset));
     let link = world.nodes[0].replicas()[0].link;
     world.perform(0, Action::Close(link));
     world.nodes[0].closed(link, "a test");
     world.write(0);
-    world.pass(3000);
+    world.advance(3000);
     assert!(world.nodes.iter().all(|node| node.offset() == world.nodes[0].offset()));
     assert_eq!((world.syncs(0), world.syncs(1)[0]), ([1, 1, 1], 1));
 }
@@ -374,12 +381,12 @@ fn failover_swaps_roles_without_full_sync() {
     world.nodes[0].fail_over(Some(("host".into(), 1)), None, false).unwrap();
     assert!(world.nodes[0].fail_over(None, None, false).is_err());
     world.settle();
-    assert!(world.held[0], "writes are paused during the failover");
-    world.pass(3000);
-    assert!(!world.held[0] && !world.nodes[0].is_failing_over());
+    assert!(world.writes_paused[0], "writes are paused during the failover");
+    world.advance(3000);
+    assert!(!world.writes_paused[0] && !world.nodes[0].is_failing_over());
     assert!(world.nodes[0].is_replica() && !world.nodes[1].is_replica());
     world.write(1);
-    world.pass(3000);
+    world.advance(3000);
     assert_eq!(world.nodes[0].offset(), world.nodes[1].offset());
     assert_eq!((world.syncs(1)[0], world.syncs(1)[1]), (0, 1));
 }
@@ -391,10 +398,10 @@ fn failover_aborts_on_timeout_or_request() {
     world.nodes[0].fail_over(None, Some(1000), false).unwrap();
     world.settle();
     // The data cores never confirm the write pause.
-    world.held[0] = false;
-    world.pass(400);
+    world.writes_paused[0] = false;
+    world.advance(400);
     assert!(world.nodes[0].is_failing_over());
-    world.pass(1000);
+    world.advance(1000);
     assert!(!world.nodes[0].is_failing_over() && !world.nodes[0].is_replica());
     world.nodes[0].fail_over(None, None, false).unwrap();
     world.nodes[0].abort_failover().unwrap();
@@ -406,35 +413,35 @@ fn restart_from_snapshot_allows_partial_resync() {
     let mut world = World::new(2);
     world.follow(1, 0);
     world.write(0);
-    world.pass(2000);
-    let facts = |node: &mut Replication| {
+    world.advance(2000);
+    let saved_position = |node: &mut Replication| {
         node.cut_for_file(1 << 63);
         node.take_actions();
         submit_cut(node, 1 << 63);
         let emitted = node.take_actions().into_iter().find_map(|action| match action {
-            Action::FileCut(_, facts) => Some(facts),
+            Action::FileCut(_, position) => Some(position),
             _ => None,
         });
         node.resume_log();
-        emitted.flatten().expect("a stream")
+        emitted.flatten().expect("the snapshot has a stream position")
     };
     // After the primary restarts, its replica resumes and deletes the keys that expired meanwhile.
-    let position = facts(&mut world.nodes[0]);
+    let position = saved_position(&mut world.nodes[0]);
     assert_eq!((&position.id, position.offset), (&world.nodes[1].history.id, world.nodes[1].offset()));
     world.nodes[0] = node(7);
     world.nodes[0].resume(position, false, &[(Db(2), b"dead".to_vec())]);
-    let links: Vec<(usize, LinkId)> = world.links.drain().map(|(end, _)| end).collect();
+    let links: Vec<(usize, LinkId)> = world.links.drain().map(|(endpoint, _)| endpoint).collect();
     links.into_iter().filter(|(node, _)| *node == 1).for_each(|(_, link)| world.nodes[1].closed(link, "a test"));
-    world.pass(3000);
+    world.advance(3000);
     assert_eq!(world.nodes[1].offset(), world.nodes[0].offset());
     assert_eq!(world.syncs(0), [0, 1, 0]);
     // A restarted replica also resumes.
-    let position = facts(&mut world.nodes[1]);
+    let position = saved_position(&mut world.nodes[1]);
     (world.nodes[1], world.framers) = (node(8), HashMap::new());
     world.links.clear();
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.nodes[1].resume(position, true, &[]);
-    world.pass(3000);
+    world.advance(3000);
     assert_eq!((world.syncs(0), world.nodes[1].offset()), ([0, 2, 0], world.nodes[0].offset()));
 }
 
@@ -454,7 +461,7 @@ fn finish_handshake(replica: &mut Replication, psync: &str) -> LinkId {
             }
         }
     }
-    let link = link.expect("a link");
+    let link = link.expect("the replica has connected");
     for line in ["+PONG\r\n", "+OK\r\n+OK coreslot\r\n", psync] {
         replica.received(link, line.as_bytes().to_vec());
     }
@@ -469,10 +476,10 @@ fn windows(replica: &mut Replication) -> Vec<u64> {
 
 #[test]
 fn promotion_waits_for_received_commands() {
-    for breaks in [true, false] {
+    for link_breaks in [true, false] {
         let mut replica = node(1);
         let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
-        assert!(replica.upstream().expect("a primary").is_up());
+        assert!(replica.upstream().expect("the replica has a primary").is_up());
         let (command, framer) = (SET, &mut Framer::default());
         let count = 2 * limits::PIECES_UNDER_WAY as u64;
         (0..count).for_each(|_| frame(&mut replica, link, framer, command));
@@ -480,15 +487,20 @@ fn promotion_waits_for_received_commands() {
         frame(&mut replica, link, framer, &command[..9]);
         let mut in_flight = windows(&mut replica);
         assert_eq!(in_flight.len(), limits::PIECES_UNDER_WAY);
-        if breaks {
+        if link_breaks {
             replica.closed(link, "a test");
             in_flight.extend(windows(&mut replica));
         }
         replica.follow(None);
         let mut rest = count;
-        if !breaks {
+        if !link_breaks {
             // The input buffered in the socket is still read.
-            assert!(replica.take_actions().iter().any(|action| matches!(action, Action::HearOut(end) if *end == link)));
+            assert!(
+                replica
+                    .take_actions()
+                    .iter()
+                    .any(|action| matches!(action, Action::HearOut(drained) if *drained == link))
+            );
             frame(&mut replica, link, framer, &command[9..]);
             in_flight.extend(windows(&mut replica));
             rest += 1;
@@ -499,7 +511,7 @@ fn promotion_waits_for_received_commands() {
             replica.applied(window);
             in_flight.extend(windows(&mut replica));
             done += 1;
-            if !breaks && in_flight.is_empty() {
+            if !link_breaks && in_flight.is_empty() {
                 assert!(replica.is_leaving(), "the role change waits until the link is drained");
                 replica.closed(link, "drained");
             }
@@ -537,12 +549,12 @@ fn replica_without_snapshot_requests_full_sync() {
     let mut world = World::new(2);
     world.nodes[1].follow(Some(("host".into(), 0)));
     world.nodes[1].start_anew();
-    world.pass(7000);
+    world.advance(7000);
     assert_eq!(world.syncs(0), [1, 0, 0], "no partial resync was requested");
     // A former primary requests its own position, which the new primary may share.
     world.nodes[1].follow(None);
     world.nodes[1].follow(Some(("host".into(), 0)));
-    world.pass(7000);
+    world.advance(7000);
     assert_eq!(world.syncs(0)[0] + world.syncs(0)[1], 2);
 }
 
@@ -551,23 +563,23 @@ fn wait_covers_only_writes_before_last_reply() {
     let mut world = World::new(2);
     world.follow(1, 0);
     let write = |world: &mut World, made_ns: u64| submit_write(&mut world.nodes[0], made_ns);
-    let waited = |node: &mut Replication| {
+    let wait_reply = |node: &mut Replication| {
         let mut actions = node.take_actions().into_iter();
         actions.find_map(|action| if let Action::Waited(_, count) = action { Some(count) } else { None })
     };
     write(&mut world, 1_000_000_000);
     world.settle();
-    world.pass(2000);
+    world.advance(2000);
     // This write stays in flight.
     write(&mut world, 2_000_000_000);
     let primary = &mut world.nodes[0];
     primary.take_actions();
     primary.wait(1, 1, 0, 1_500_000_000);
-    assert_eq!(waited(primary), Some(1));
+    assert_eq!(wait_reply(primary), Some(1));
     primary.wait(2, 1, 0, 0);
-    assert_eq!(waited(primary), Some(1), "a client without a reply has written nothing");
+    assert_eq!(wait_reply(primary), Some(1), "a client without a reply has written nothing");
     primary.wait(3, 1, 0, 2_500_000_000);
-    assert_eq!(waited(primary), None);
+    assert_eq!(wait_reply(primary), None);
 }
 
 #[test]

@@ -5,8 +5,9 @@
 //!                                 -> +FULLRESYNC: AwaitingSnapshot -> Receiving -> Loading -> Up
 //! ```
 //!
-//! Every complete command received on a link is applied before this node reconnects or becomes a primary, because the primary
-//! may have acknowledged it to a client. For the same reason, a promotion first drains a link that is up.
+//! Every complete command received on a link is applied before this node reconnects or becomes a primary, because the primary may
+//! have acknowledged it to a client. For the same reason, a promotion first reads the remaining input from the link, if the link
+//! is up. Only switching to another primary, discarding the data or a protocol error drops queued commands.
 //!
 //! [`Upstream`] owns the state, with its `Handshake`, `Transfer`, `Applier` and `DiskAck`. This file passes events to it and
 //! applies the effects on the rest of the node.
@@ -36,15 +37,15 @@ use std::sync::Arc;
 pub struct LoadedSnapshot {
     /// The database that is selected when the stream continues.
     pub db: Db,
-    /// Keys dropped by `rdb-skip-unsupported-keys`.
+    /// The number of keys dropped by `rdb-skip-unsupported-keys`.
     pub skipped: u64,
-    /// Whether a diverged replica wrote it.
+    /// Whether a diverged replica wrote the snapshot.
     pub diverged: bool,
 }
 
 // Startup and role changes.
 impl Replication {
-    /// Returns this node's primary, unless it has none or is being promoted.
+    /// Returns this node's primary, or `None` if this node is a primary or is being promoted.
     pub fn upstream(&self) -> Option<&Upstream> {
         self.upstream.as_ref().filter(|upstream| !upstream.is_promoting())
     }
@@ -54,7 +55,7 @@ impl Replication {
         self.upstream.as_ref().is_none_or(Upstream::is_consistent)
     }
 
-    /// Returns whether the data was flushed for a snapshot that is not loaded yet. That state must not be saved.
+    /// Returns whether the data was flushed for a snapshot that is not loaded yet. The empty data set must not be saved.
     pub fn is_emptied(&self) -> bool {
         self.upstream.as_ref().is_some_and(Upstream::is_flushed)
     }
@@ -123,7 +124,8 @@ impl Replication {
     }
 
     fn flush_all(&mut self) {
-        // Prevent partial resyncs from the former history: cores that still have the replica role omit the flush from the stream.
+        // Prevent partial resyncs with the former replication ID. A replica that resumed could keep the deleted keys, because
+        // cores that still have the replica role omit the flush from the stream.
         self.history.forget_former();
         self.actions.push(Action::FlushAll);
     }
@@ -136,7 +138,8 @@ impl Replication {
     }
 
     /// Restores the stream position of the data loaded at startup, which allows partial resynchronizations. `expired` lists the
-    /// keys that the load skipped as expired, and that this node's replicas still have.
+    /// keys that were not loaded because they had expired. A primary appends a DEL for each to the stream, because its replicas
+    /// still have them.
     pub fn resume(&mut self, position: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
         if replica && !expired.is_empty() {
             // The load started in the primary role, so it skipped expired keys. Do not resume: the new primary's stream may
@@ -173,7 +176,7 @@ impl Replication {
     /// Starts a primary's new replication history far above `offset`, the last offset in its AOF. Replicas of the old history can
     /// be ahead of `offset`, and must never appear more up to date than nodes of the new history.
     pub fn continue_after(&mut self, offset: u64) {
-        /// More bytes than an AOF can lose in a power failure.
+        /// The distance to skip. It exceeds the number of bytes that an AOF can lose in a power failure.
         const GAP: u64 = 1 << 36;
         debug_assert!(!self.is_replica() && !self.has_backlog());
         self.log().restart(offset + GAP);
@@ -201,7 +204,7 @@ impl Replication {
             self.history.second_offset,
             self.history.id
         );
-        // Replicas learn the new ID through a partial resynchronization.
+        // Disconnect the replicas, so that they reconnect and receive the new ID in the reply to PSYNC.
         self.disconnect_replicas("the replication ID changed");
         self.keep_backlog();
         self.publish_state();
@@ -250,15 +253,15 @@ impl Replication {
         }
     }
 
-    /// Sets the node that must answer on the connection that is being opened.
+    /// Sets the node ID that the primary must have. The handshake verifies it on the connection that is being opened.
     pub fn expect_primary(&mut self, id: NodeId) {
         if let Some(upstream) = &mut self.upstream {
             upstream.expect_primary(id);
         }
     }
 
-    /// Advances the verification of the primary's identity over the cluster bus. `last_ping` is the number of the latest ping,
-    /// and `answered` that of the latest ping that the primary has answered.
+    /// Advances the verification of the primary's identity over the cluster bus. `last_ping` is the sequence number of the latest
+    /// ping sent. `answered` is the sequence number of the latest ping that the primary has answered.
     pub fn verify_primary(&mut self, last_ping: u64, answered: u64) {
         if self.upstream.as_mut().is_some_and(|upstream| upstream.verify_over_bus(last_ping, answered)) {
             self.send_psync();
@@ -341,7 +344,7 @@ impl Replication {
         }
     }
 
-    /// Stops serving the old data, because the primary's snapshot is completely spooled.
+    /// Records that the primary's snapshot is completely spooled to disk, and stops serving the old data.
     pub fn snapshot_kept(&mut self) {
         if self.upstream.as_mut().is_some_and(Upstream::spool_complete) {
             self.publish_state();
@@ -349,7 +352,8 @@ impl Replication {
         }
     }
 
-    /// Flushes the old data once every core is in the loading state. Any earlier, clients would see keys as missing.
+    /// Flushes the old data once every core is in the loading state. If it were flushed earlier, clients would see keys as
+    /// missing.
     pub(super) fn flush_for_spooled_snapshot(&mut self) {
         if self.is_settled() && self.upstream.as_mut().is_some_and(Upstream::take_flush_request) {
             self.flush_old_data();
@@ -450,7 +454,8 @@ impl Replication {
         if self.standby.is_on() { self.options.standby_delay } else { self.options.read_delay }
     }
 
-    /// Records whether a client or a downstream replica needs this replica to be up to date, which determines its read delay.
+    /// Records whether a client or a downstream replica needs this replica to be up to date. An unused replica becomes a standby,
+    /// and reads the stream with `Options::standby_delay`.
     pub fn record_use(&mut self, is_used: bool) {
         if self.standby.update(is_used, self.now) {
             self.reframe();
@@ -471,7 +476,7 @@ impl Replication {
         }
     }
 
-    /// Continues after a data core has routed a frame.
+    /// Continues applying the stream after a data core has routed a frame.
     pub fn routed(&mut self) {
         self.dispatch();
         self.finish_promotion();
@@ -488,7 +493,7 @@ impl Replication {
         self.upstream.as_ref().is_some_and(|upstream| upstream.applier().has_in_flight())
     }
 
-    /// Dispatches every window that can run now.
+    /// Sends the data cores every window of the primary's stream that can run now.
     fn dispatch(&mut self) {
         while !self.halted
             && !self.reloading
@@ -521,12 +526,12 @@ impl Replication {
         }
     }
 
-    /// Suspends dispatching until [`end_halt`](Self::end_halt), so that slots can move between data cores.
+    /// Stops applying the primary's stream until [`end_halt`](Self::end_halt), so that slots can move between data cores.
     pub fn halt(&mut self) {
         self.halted = true;
     }
 
-    /// Continues with the data cores and slot owners of `router`.
+    /// Resumes applying the primary's stream after `halt`. `router` has the new assignment of slots to data cores.
     pub fn end_halt(&mut self, router: Router) {
         (self.halted, self.router) = (false, Arc::new(router));
         self.reframe();
@@ -534,25 +539,27 @@ impl Replication {
         self.finish_promotion();
     }
 
-    /// Suspends dispatching while the data is reloaded from disk.
+    /// Sets whether the data is being reloaded from disk. The primary's stream is not applied during a reload.
     pub fn hold_stream(&mut self, reloading: bool) {
         self.reloading = reloading;
         self.dispatch();
         self.finish_promotion();
     }
 
-    /// Suspends dispatching during CLIENT PAUSE.
+    /// Sets whether CLIENT PAUSE is in effect. The primary's writes are not applied during a pause, unless this node is being
+    /// promoted.
     pub fn set_clients_paused(&mut self, paused: bool) {
         self.clients_paused = paused;
         self.dispatch();
     }
 
-    /// Suspends dispatching for a snapshot. Returns whether it can be cut now, which requires that no window is in flight.
+    /// Stops applying the primary's stream until a snapshot's cut is made. Returns whether the cut can be made now, which
+    /// requires that no window is in flight.
     pub(super) fn hold_for_cut(&mut self) -> bool {
         self.upstream.as_mut().is_none_or(|upstream| upstream.applier_mut().hold())
     }
 
-    /// Resumes dispatching after a cut was made or cancelled.
+    /// Resumes applying the primary's stream after a cut was made or cancelled.
     pub(super) fn release_cut_hold(&mut self) {
         if self.upstream.as_mut().is_some_and(|upstream| upstream.applier_mut().release()) {
             self.dispatch();
@@ -560,7 +567,7 @@ impl Replication {
         }
     }
 
-    /// Reports the offsets to the primary, and requests an fsync if the AOF is enabled.
+    /// Reports the applied and fsynced offsets to the primary, and requests an fsync if the AOF is enabled.
     fn acknowledge(&mut self) {
         self.send_ack();
         let offset = self.offset();

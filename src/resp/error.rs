@@ -71,7 +71,7 @@ pub enum Error {
          back, or CLUSTER FORGET it."
     )]
     ReplicaUnconfirmed(Box<str>),
-    /// The named node may still claim this newly imported slot, so migrating it again could lose it.
+    /// A newly imported slot cannot migrate again yet: the named node may still claim it, so the slot could be lost.
     #[error("ERR Hash slot {0} has just come from node {1}, which has not confirmed that yet. Try again.")]
     SlotUnreleased(u16, Box<str>),
     /// Any other message, including its error code.
@@ -90,32 +90,32 @@ impl Error {
 
     /// Creates the error for an unknown command. `args` excludes the name.
     pub fn unknown_command(name: &[u8], args: &[&[u8]]) -> Error {
-        let mut shown = Vec::new();
+        let mut echoed = Vec::new();
         for arg in args {
-            if shown.len() >= SHOWN {
+            if echoed.len() >= MAX_ECHOED {
                 break;
             }
-            let room = SHOWN - shown.len();
-            shown.push(b'\'');
-            shown.extend_from_slice(up_to(arg, room));
-            shown.extend_from_slice(b"' ");
+            let room = MAX_ECHOED - echoed.len();
+            echoed.push(b'\'');
+            echoed.extend_from_slice(truncate(arg, room));
+            echoed.extend_from_slice(b"' ");
         }
-        let name = up_to(name, SHOWN);
-        Error::Bytes([b"ERR unknown command '", name, b"', with args beginning with: ", &shown].concat())
+        let name = truncate(name, MAX_ECHOED);
+        Error::Bytes([b"ERR unknown command '", name, b"', with args beginning with: ", &echoed].concat())
     }
 
     /// Creates the error for an unknown subcommand of `container`.
     pub fn unknown_subcommand(container: &[u8], name: &[u8]) -> Error {
-        let (container, name) = (container.to_ascii_uppercase(), up_to(name, SHOWN));
+        let (container, name) = (container.to_ascii_uppercase(), truncate(name, MAX_ECHOED));
         Error::Bytes([b"ERR unknown subcommand '", name, b"'. Try ", &container, b" HELP."].concat())
     }
 }
 
 /// The approximate limit on the bytes of client input that an error message echoes.
-const SHOWN: usize = 128;
+const MAX_ECHOED: usize = 128;
 
 /// Truncates to `length` bytes or at the first NUL, because Redis formats arguments as C strings.
-fn up_to(bytes: &[u8], length: usize) -> &[u8] {
+fn truncate(bytes: &[u8], length: usize) -> &[u8] {
     let bytes = &bytes[..bytes.len().min(length)];
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }

@@ -20,7 +20,7 @@ impl Default for Framer {
 }
 
 impl Framer {
-    /// Returns the length of the first reply in `bytes` and resets the framer, or `None` if more input is needed.
+    /// Returns the length of the first reply in `bytes` and resets the framer. Returns `None` if more input is needed.
     ///
     /// # Errors
     /// `bytes` does not start with a valid reply.
@@ -65,7 +65,7 @@ pub fn content(reply: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Returns the value of an integer.
+/// Returns the value of an integer reply.
 pub fn integer(reply: &[u8]) -> Option<i64> {
     split_line(reply)
         .filter(|(kind, ..)| *kind == b':')

@@ -2,14 +2,14 @@
 
 /// Splits a line into arguments. Returns `None` if a quote is unterminated or closes in the middle of an argument.
 ///
-/// Between double quotes `\xHH` is a byte, `\n \r \t \b \a` are control characters, and a backslash
-/// before anything else stands for that byte. Between single quotes only `\'` is special. The lines
-/// of redis.conf have the same grammar. Source: Redis `sdssplitargs`.
+/// Between double quotes `\xHH` is a byte, `\n \r \t \b \a` are control characters, and a backslash before any other byte yields
+/// that byte. Between single quotes only `\'` is special. The lines of redis.conf have the same grammar. Source: Redis
+/// `sdssplitargs`.
 pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut args = Vec::new();
     let mut rest = skip_blanks(line);
     while !rest.is_empty() {
-        let (arg, after) = word(rest)?;
+        let (arg, after) = next_arg(rest)?;
         args.push(arg);
         rest = skip_blanks(after);
     }
@@ -18,27 +18,27 @@ pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// Returns the first argument of `rest` and the remaining input. `rest` must not start with whitespace. A quote may open inside
 /// an argument (`a"b c"` is one argument), but must close at its end.
-fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let mut word = Vec::new();
+fn next_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let mut arg = Vec::new();
     let after = loop {
         match rest {
             [] | [b' ' | b'\n' | b'\r' | b'\t', ..] => break rest,
-            [b'"', quoted @ ..] => break double_quoted(quoted, &mut word)?,
-            [b'\'', quoted @ ..] => break single_quoted(quoted, &mut word)?,
+            [b'"', quoted @ ..] => break double_quoted(quoted, &mut arg)?,
+            [b'\'', quoted @ ..] => break single_quoted(quoted, &mut arg)?,
             [byte, after @ ..] => {
-                word.push(*byte);
+                arg.push(*byte);
                 rest = after;
             }
         }
     };
-    Some((word, after))
+    Some((arg, after))
 }
 
 /// Unquotes up to the closing `"` and returns what follows it.
-fn double_quoted<'l>(mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
+fn double_quoted<'l>(mut rest: &'l [u8], arg: &mut Vec<u8>) -> Option<&'l [u8]> {
     loop {
         let (byte, after) = match rest {
-            [b'"', after @ ..] => return ends_word(after),
+            [b'"', after @ ..] => return check_after_quote(after),
             [b'\\', b'x', high, low, after @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex(*high) << 4 | hex(*low), after)
             }
@@ -46,27 +46,27 @@ fn double_quoted<'l>(mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]>
             [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
-        word.push(byte);
+        arg.push(byte);
         rest = after;
     }
 }
 
 /// Unquotes up to the closing `'` and returns what follows it.
-fn single_quoted<'l>(mut rest: &'l [u8], word: &mut Vec<u8>) -> Option<&'l [u8]> {
+fn single_quoted<'l>(mut rest: &'l [u8], arg: &mut Vec<u8>) -> Option<&'l [u8]> {
     loop {
         let (byte, after) = match rest {
-            [b'\'', after @ ..] => return ends_word(after),
+            [b'\'', after @ ..] => return check_after_quote(after),
             [b'\\', b'\'', after @ ..] => (b'\'', after),
             [byte, after @ ..] => (*byte, after),
             [] => return None,
         };
-        word.push(byte);
+        arg.push(byte);
         rest = after;
     }
 }
 
-/// A closing quote must be followed by whitespace or the end of the line.
-fn ends_word(after: &[u8]) -> Option<&[u8]> {
+/// Checks the input after a closing quote. Returns `after` if it is empty or starts with whitespace, and `None` otherwise.
+fn check_after_quote(after: &[u8]) -> Option<&[u8]> {
     after.first().is_none_or(is_blank).then_some(after)
 }
 
@@ -105,14 +105,14 @@ mod tests {
         split_args(line.as_bytes())
     }
 
-    fn words(words: &[&str]) -> Option<Vec<Vec<u8>>> {
-        Some(words.iter().map(|word| word.as_bytes().to_vec()).collect())
+    fn expected(args: &[&str]) -> Option<Vec<Vec<u8>>> {
+        Some(args.iter().map(|arg| arg.as_bytes().to_vec()).collect())
     }
 
     #[test]
     fn whitespace_separates_arguments() {
-        assert_eq!(split(" \t set  a\tb \x0b\x0c"), words(&["set", "a", "b"]));
-        assert_eq!(split(""), words(&[]));
+        assert_eq!(split(" \t set  a\tb \x0b\x0c"), expected(&["set", "a", "b"]));
+        assert_eq!(split(""), expected(&[]));
     }
 
     #[test]
@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn single_quotes_escape_only_quotes() {
-        assert_eq!(split(r"'a\'b\n' c"), words(&["a'b\\n", "c"]));
+        assert_eq!(split(r"'a\'b\n' c"), expected(&["a'b\\n", "c"]));
     }
 
     #[test]
     fn quote_may_open_inside_argument() {
-        assert_eq!(split(r#"a"b c" """#), words(&["ab c", ""]));
+        assert_eq!(split(r#"a"b c" """#), expected(&["ab c", ""]));
     }
 
     #[test]

@@ -8,8 +8,8 @@
 //! - A command that is complete in the input needs no allocation: its arguments are appended as [`Span`]s to a list that the
 //!   caller reuses for all connections of its core.
 //! - Memory usage is proportional to the bytes received, never to declared lengths.
-//! - Commands and errors do not depend on how the input is fragmented. (Redis accepts an overlong line if it arrives in one
-//!   read; here the first [`MAX_INLINE`] bytes decide.)
+//! - Commands and errors do not depend on how the input is fragmented. (Redis accepts an overlong line if it arrives in one read.
+//!   This parser always rejects a line longer than [`MAX_INLINE`] bytes.)
 //! - As in Redis, the two bytes after an argument are skipped unchecked, and a line ends at CR plus any one byte.
 
 use super::{Error, inline};
@@ -19,16 +19,17 @@ use crate::base::simulation::Threshold;
 /// The maximum argument count for an unauthenticated client. Source: Redis 7.0 `processMultibulkBuffer`.
 const UNAUTHENTICATED_ARGS: i64 = 10;
 
-/// The maximum argument length for an unauthenticated client. Source: as above.
+/// The maximum argument length for an unauthenticated client. Source: Redis 7.0 `processMultibulkBuffer`.
 const UNAUTHENTICATED_BULK: u64 = 16 * 1024;
 
-/// The maximum argument count of a command. Source: as above (`INT_MAX`; 1024 * 1024 before 7.0).
-const ANNOUNCED_ARGS: i64 = i32::MAX as i64;
+/// The maximum argument count of a command. Source: Redis 7.0 `processMultibulkBuffer` (`INT_MAX`; 1024 * 1024 before 7.0).
+const MAX_ARG_COUNT: i64 = i32::MAX as i64;
 
 /// The extra buffer space that [`Parsed::Incomplete`] requests while the input is still short.
 const READ_AHEAD: usize = 16 * 1024;
 
-/// The buffer may grow to this multiple of the bytes received, so a 1 MB value is not moved while it arrives.
+/// The input buffer may grow to this multiple of the bytes received. The factor is large enough to reserve space for a 1 MB value
+/// in one step, so that the value is not copied repeatedly while it arrives.
 const MAX_GROWTH: usize = 128;
 
 /// The location of an argument in the `input` passed to [`parse`].
@@ -62,11 +63,11 @@ pub struct Limits {
 impl Limits {
     /// Returns the limits for a client. `max_bulk` is `proto-max-bulk-len`.
     ///
-    /// Unauthenticated clients have much lower limits. The caller must execute AUTH and HELLO before parsing further, or it may
-    /// reject pipelined commands that are valid after authentication.
+    /// Unauthenticated clients have much lower limits. The caller must execute AUTH and HELLO before parsing further, or the
+    /// parser may reject pipelined commands that are valid after authentication.
     pub fn new(max_bulk: u64, authenticated: bool) -> Self {
         if authenticated {
-            Limits { args: ANNOUNCED_ARGS, bulk: max_bulk, max_bulk }
+            Limits { args: MAX_ARG_COUNT, bulk: max_bulk, max_bulk }
         } else {
             Limits { args: UNAUTHENTICATED_ARGS, bulk: max_bulk.min(UNAUTHENTICATED_BULK), max_bulk }
         }
@@ -88,7 +89,7 @@ pub struct ParseState {
 }
 
 impl ParseState {
-    /// Returns whether a multibulk command is partially received. An incomplete count line does not qualify.
+    /// Returns whether a multibulk command is partially received. Returns false until its `*<count>` line is complete.
     pub fn is_partial(&self) -> bool {
         self.partial.is_some()
     }
@@ -303,7 +304,7 @@ fn count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cur
 fn long_count_line(input: &[u8], searched: &mut usize, limits: &Limits) -> Result<Cursor, Stop> {
     let (line, at) = line(input, 0, searched, ProtocolError::TooBigMultibulkCount)?;
     let count = decimal(&line[1..])
-        .filter(|count| *count <= ANNOUNCED_ARGS)
+        .filter(|count| *count <= MAX_ARG_COUNT)
         .ok_or(Stop::Bad(ProtocolError::InvalidMultibulkLength))?;
     if count > limits.args {
         return Err(Stop::Bad(ProtocolError::UnauthenticatedMultibulkLength));
@@ -439,7 +440,8 @@ fn inline_command(input: &[u8], state: &mut ParseState) -> Parsed {
     }
 }
 
-/// Returns the buffer size to reserve when `len` of `end` bytes have arrived. A declared length alone cannot make it large.
+/// Returns the buffer size to reserve when `len` bytes of an expected `end` bytes have arrived. The bytes received bound the
+/// result, so a client cannot force a large allocation just by declaring a large length.
 pub fn worth_reserving(end: usize, len: usize) -> usize {
     end.min((MAX_GROWTH * len).max(len + READ_AHEAD))
 }
@@ -453,8 +455,8 @@ fn decimal(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Returns the first argument after the command name, if the lengths up to it have one or two digits. The input is not validated,
-/// so the result is only a hint.
+/// Returns the first argument after the command name. Returns `None` if the argument count, the name's length or the argument's
+/// length has more than two digits. The input is not validated, so the result is only a hint.
 #[inline]
 pub fn peek_argument(input: &[u8]) -> Option<&[u8]> {
     fn read_length(input: &[u8]) -> Option<(usize, &[u8])> {

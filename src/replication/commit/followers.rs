@@ -1,6 +1,7 @@
 //! Tracks how much of the stream has been written to each replica's socket.
 //!
-//! Replies wait for these writes. A replica whose socket is full is *lagging*, and delays no replies until it catches up.
+//! Replies to clients wait for these socket writes. A replica whose socket is full is *lagging*, and delays no replies until it
+//! catches up.
 
 use super::Sink;
 use crate::base::simulation::RarePath;
@@ -8,9 +9,10 @@ use crate::replication::LinkId;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A replica within this many bytes of the end of the stream counts as caught up.
+/// A replica within this many bytes of the end of the stream is considered caught up.
 const SMALL_GAP: u64 = 1 << 20;
 
+/// One replica's progress through the stream.
 pub(super) struct Follower {
     link: LinkId,
     /// The offset up to which its writer has read the stream.
@@ -19,18 +21,19 @@ pub(super) struct Follower {
     sent: u64,
     /// The offset up to which the stream is spooled to disk. Only meaningful if greater than `taken`.
     pub spooled: u64,
-    /// Its writer, once the stream may be sent.
+    /// The replica's writer, or `None` until the replica is ready to receive the stream.
     sink: Option<Arc<dyn Sink>>,
     /// Whether the writer has run out of data, so that `Sink::drive` must be called when more arrives.
     pub is_idle: bool,
     is_lagging: bool,
-    /// Whether it has loaded its snapshot, and whether it has caught up since.
+    /// Whether the replica has loaded its snapshot.
     is_loaded: bool,
-    was_current: bool,
+    /// Whether the replica has caught up with the stream at least once since it loaded its snapshot.
+    has_caught_up: bool,
 }
 
 impl Follower {
-    /// Starts sending the stream, which ends at `end`.
+    /// Starts sending the stream through `sink`. `end` is the stream's current end offset.
     pub fn attach(&mut self, sink: Arc<dyn Sink>, end: u64) {
         self.sink = Some(sink);
         self.update_lag(end);
@@ -44,17 +47,17 @@ impl Follower {
 
     fn update_lag(&mut self, end: u64) {
         self.is_lagging &= end - self.sent > SMALL_GAP || self.sent < self.spooled;
-        self.was_current |= self.is_loaded && !self.is_lagging;
+        self.has_caught_up |= self.is_loaded && !self.is_lagging;
     }
 
     pub fn mark_loaded(&mut self) {
-        (self.is_loaded, self.was_current) = (true, self.was_current || !self.is_lagging);
+        (self.is_loaded, self.has_caught_up) = (true, self.has_caught_up || !self.is_lagging);
     }
 
     /// Returns the range of unsent offsets that are already spooled or read by the writer, or `None` once the
     /// replica no longer needs a spool.
     pub fn spool_range(&self) -> Option<Range<u64>> {
-        (!self.was_current || self.sent < self.spooled).then(|| self.sent..self.taken.max(self.spooled))
+        (!self.has_caught_up || self.sent < self.spooled).then(|| self.sent..self.taken.max(self.spooled))
     }
 
     pub fn block(&mut self) {
@@ -71,8 +74,8 @@ impl Follower {
         end - self.sent
     }
 
-    /// Returns the highest offset that it can have received.
-    fn reach(&self, end: u64) -> u64 {
+    /// Returns an upper bound on the offset that the replica has received. `end` is the stream's current end offset.
+    fn max_received(&self, end: u64) -> u64 {
         if self.sent < end { self.taken.min(end - 1) } else { end }
     }
 }
@@ -81,9 +84,10 @@ impl Follower {
 #[derive(Default)]
 pub(super) struct Followers {
     all: Vec<Follower>,
-    /// The offset at which an online replica last disconnected.
+    /// The offset at which the stream was interrupted when an online replica last disconnected.
     disconnected_at: Option<u64>,
-    /// Whether the bus core has yet to report a write after `disconnected_at`. The write's reply waits for the report.
+    /// Whether replies to writes after `disconnected_at` must wait. The disconnected replica misses those writes, and the bus
+    /// core must first report the new offset to the cluster.
     is_unreported: bool,
 }
 
@@ -99,14 +103,14 @@ impl Followers {
             is_lagging: true,
             spooled: 0,
             is_loaded: false,
-            was_current: false,
+            has_caught_up: false,
         });
     }
 
     pub fn remove(&mut self, link: LinkId, was_online: bool, end: u64) {
         let follower = self.all.extract_if(.., |follower| follower.link == link).next();
         if was_online {
-            self.disconnected_at = Some(follower.map_or(end, |follower| follower.reach(end)));
+            self.disconnected_at = Some(follower.map_or(end, |follower| follower.max_received(end)));
             self.is_unreported = true;
         }
     }
@@ -139,7 +143,7 @@ impl Followers {
         self.all.iter().filter(|follower| !follower.is_lagging).map(|follower| follower.sent).min().unwrap_or(u64::MAX)
     }
 
-    /// Returns the offset up to which writes may be acknowledged.
+    /// Returns the offset up to which writes may be acknowledged to clients.
     pub fn committed(&self) -> u64 {
         self.sent().min(self.disconnected_at.filter(|_| self.is_unreported).unwrap_or(u64::MAX))
     }
@@ -155,10 +159,15 @@ impl Followers {
     /// Returns the highest offset at which a full or closed socket has interrupted an online replica's stream.
     pub fn interrupted_at(&self, end: u64, is_online: impl Fn(LinkId) -> bool) -> Option<u64> {
         let lagging = self.all.iter().filter(|follower| follower.is_lagging && is_online(follower.link));
-        lagging.map(|follower| follower.reach(end)).chain(self.disconnected_at).filter(|offset| *offset < end).max()
+        lagging
+            .map(|follower| follower.max_received(end))
+            .chain(self.disconnected_at)
+            .filter(|offset| *offset < end)
+            .max()
     }
 
-    /// Returns the idle writers that have pending data, each with its byte count. The caller must drive them.
+    /// Returns the idle writers that have pending data, each with its byte count. If `all_are_due` is set, returns all idle
+    /// writers. The caller must call `Sink::drive` on each.
     pub fn take_due(&mut self, end: u64, all_are_due: bool) -> impl Iterator<Item = (Arc<dyn Sink>, usize)> {
         let due = self.all.iter_mut().filter(move |it| it.is_idle && (all_are_due || it.taken < end));
         due.filter_map(move |follower| {

@@ -9,7 +9,7 @@ use disk::DiskSink;
 
 const LINK: LinkId = LinkId(1);
 
-/// Records the appends.
+/// A mock sink that records the bytes appended to the AOF.
 #[derive(Default)]
 pub(in crate::replication) struct TestSink(Mutex<Vec<u8>>);
 
@@ -24,7 +24,7 @@ impl DiskSink for TestSink {
 }
 
 /// Returns the arguments and annotations of a stream, without its SELECT 0.
-fn words(bytes: &[u8]) -> String {
+fn stream_text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     Vec::from_iter(text.lines().filter(|line| !line.starts_with(['*', '$']))).join(" ").replace("SELECT 0 ", "")
 }
@@ -39,7 +39,8 @@ fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
     (log, sink)
 }
 
-/// Returns a batch of commands without arguments. If `round` is set, the batch is that round's only share.
+/// Returns a batch of commands without arguments. If `round` is set, the batch contains that entire round. The name `cut` inserts
+/// a snapshot cut instead of a command.
 fn batch(names: &[&str], round: Option<u64>) -> Prepared {
     let mut batch = LogBatch { core: CoreId(0), number: 1, ..LogBatch::default() };
     let share = round.map(|round| Share { sender: 0, round, of: 1 });
@@ -66,7 +67,7 @@ fn send(log: &mut CommitLog) -> String {
     let mut out = VecDeque::new();
     log.pull(LINK, usize::MAX, &mut out);
     log.mark_sent(LINK);
-    words(&Vec::from_iter(out.into_iter().flatten()))
+    stream_text(&Vec::from_iter(out.into_iter().flatten()))
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn commit_waits_for_aof_and_socket() {
     log.disk().mark_written(2);
     assert_eq!((log.take_progress().committed, log.announced_offset(false) < log.stream().end()), (Some(1), true));
     assert_eq!((send(&mut log).as_str(), log.take_progress().committed), ("b", Some(2)));
-    assert_eq!((words(&lock(&aof.0)).as_str(), log.announced_offset(false)), ("a b", log.stream().end()));
+    assert_eq!((stream_text(&lock(&aof.0)).as_str(), log.announced_offset(false)), ("a b", log.stream().end()));
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn log_stops_at_cut_until_resumed() {
     let new = Arc::new(TestSink::default());
     log.disk().begin_file(Some(new.clone()));
     log.resume();
-    assert_eq!([old, new].map(|file| words(&lock(&file.0))), ["a", "b c"]);
+    assert_eq!([old, new].map(|file| stream_text(&lock(&file.0))), ["a", "b c"]);
 }
 
 #[test]
@@ -175,7 +176,7 @@ fn aof_records_offsets_until_closed() {
     log.submit(batch(&["a"], None));
     log.disk().close();
     log.submit(batch(&["b"], None));
-    assert_eq!(words(&lock(&aof.0)), "#OFFSET:0 a #OFFSET:34");
+    assert_eq!(stream_text(&lock(&aof.0)), "#OFFSET:0 a #OFFSET:34");
     send(&mut log);
     log.disk().mark_written(2);
     assert_eq!(log.take_progress().committed, Some(1));

@@ -12,7 +12,7 @@ impl OffsetAges {
             Some((last, _)) if *last == offset => return,
             Some((last, _)) if *last > offset => self.0.clear(),
             _ if self.0.len() >= MAX_SAMPLES => {
-                // Thin out the samples: drop one if it follows the previous sample by at most 3% of that sample's age.
+                // Drop a sample if the interval since its predecessor is at most 3% of the predecessor's age.
                 self.0.dedup_by(|(_, time), (_, earlier)| *time - *earlier <= (now - *earlier) / 32);
             }
             _ => {}
@@ -20,7 +20,7 @@ impl OffsetAges {
         self.0.push((offset, now));
     }
 
-    /// Returns the age of the first byte after `offset`.
+    /// Returns how many milliseconds ago the stream grew beyond `offset`, or 0 if it has not.
     pub fn age(&self, offset: u64, now: u64) -> u64 {
         let first = self.0.partition_point(|(reached, _)| *reached <= offset);
         self.0.get(first).map_or(0, |(_, time)| now.saturating_sub(*time))

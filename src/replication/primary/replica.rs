@@ -19,13 +19,13 @@ pub(super) enum State {
     Receiving,
     /// Waiting for the snapshot to be spooled, because its length must be sent first.
     Spooling,
-    /// Receiving the spool file, of which this many bytes have been requested.
+    /// Receiving the spool file. Holds the file offset up to which reads have been requested.
     Sending(u64),
     /// The whole snapshot is sent or queued. The stream starts after the first acknowledgement.
     AwaitingAck,
     /// Receiving the stream.
     Online,
-    /// It requested only a snapshot, which is sent or queued.
+    /// The client requested only a snapshot, and the whole snapshot is sent or queued.
     Done,
 }
 
@@ -193,16 +193,16 @@ impl Replica {
     /// Replies +FULLRESYNC. If `end_mark` is given and the replica supports it, also starts a diskless transfer.
     pub(super) fn begin_full_sync(
         &mut self,
-        facts: &SnapshotFacts,
+        position: &SnapshotFacts,
         end_mark: Option<&str>,
         header: &[u8],
         now: u64,
         actions: &mut Vec<Action>,
     ) {
-        self.snapshot_offset = Some(facts.offset);
+        self.snapshot_offset = Some(position.offset);
         let mut bytes = Vec::new();
         if !self.info.is_old {
-            bytes.extend_from_slice(format!("+FULLRESYNC {} {}\r\n", facts.id, facts.offset).as_bytes());
+            bytes.extend_from_slice(format!("+FULLRESYNC {} {}\r\n", position.id, position.offset).as_bytes());
         }
         if let Some(mark) = end_mark.filter(|_| self.info.knows_end_mark) {
             RarePath::DisklessFullSync.reached();
@@ -233,7 +233,8 @@ impl Replica {
         }
     }
 
-    /// Requests as much of the spool file as its output buffer allows. Returns whether the replica came online.
+    /// Requests reads from the spool file, which has `length` bytes, until the replica's output buffer is full. Returns whether
+    /// the replica came online.
     pub(super) fn request_spooled(
         &mut self,
         length: u64,
@@ -261,7 +262,7 @@ impl Replica {
         self.is_online()
     }
 
-    /// Sends bytes read from the spool file. They have counted as in flight since they were requested.
+    /// Sends bytes read from the spool file. `request_spooled` has already added them to `in_flight`.
     pub(super) fn send_spooled(&mut self, bytes: Bytes, actions: &mut Vec<Action>) {
         self.unread -= bytes.len();
         actions.push(Action::Send(self.link, bytes));
@@ -325,7 +326,7 @@ impl Replica {
         }
     }
 
-    /// Returns the phase in which it exceeded `timeout`, if it has.
+    /// If the replica has timed out, returns the name of its sync phase for the log message.
     pub(super) fn timed_out(&self, timeout: u64, now: u64) -> Option<&'static str> {
         match self.state {
             State::Receiving | State::Sending(_) if self.in_flight > 0 && now > self.progressed_at + timeout => {
@@ -338,10 +339,10 @@ impl Replica {
         }
     }
 
-    /// Updates the soft limit's timer. Returns whether it exceeds `client-output-buffer-limit`.
+    /// Updates the soft limit's timer. Returns whether the replica exceeds `client-output-buffer-limit`.
     pub(super) fn check_output_limit(&mut self, options: &Options, now: u64, log: &SharedLog) -> bool {
         let limit = options.output_limit;
-        // Flow control bounds the chunks of a snapshot, so only the stream counts.
+        // The limit applies only to the stream, because flow control already bounds the queued snapshot data.
         let (unsent, spooled) = {
             let log = lock(log);
             (log.unsent(self.link).unwrap_or(0), log.spooled(self.link))
@@ -400,7 +401,7 @@ pub(super) struct Ack {
     pub on_disk: Option<u64>,
     /// Whether the replica sent `HEIR 1`: it was eligible for failover when it acknowledged this offset. See
     /// `cluster/failover/eligibility.rs`.
-    pub is_heir: bool,
+    pub is_eligible: bool,
 }
 
 impl Ack {
@@ -414,6 +415,6 @@ impl Ack {
             [option, offset, ..] if option.eq_ignore_ascii_case(b"FACK") => number(offset),
             _ => None,
         };
-        Some(Ack { offset: number(offset)?, on_disk, is_heir: matches!(rest, [.., b"HEIR", b"1"]) })
+        Some(Ack { offset: number(offset)?, on_disk, is_eligible: matches!(rest, [.., b"HEIR", b"1"]) })
     }
 }

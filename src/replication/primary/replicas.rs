@@ -19,7 +19,7 @@ pub(in crate::replication) struct Replicas {
     snapshot: Option<Snapshot>,
     snapshots_started: u64,
     reservation: Reservation,
-    /// The start of `repl-backlog-ttl`.
+    /// When the `repl-backlog-ttl` timer was last restarted.
     idle_since: u64,
     pinged_at: u64,
     ages: OffsetAges,
@@ -59,9 +59,9 @@ impl Replicas {
         self.iter().filter(|replica| matches(replica)).map(|replica| replica.link).collect()
     }
 
-    /// Adds a replica and resets the acknowledgements of older connections from its address, so that it is not counted twice.
-    /// Returns those older connections that have stalled, for the caller to close. One that keeps sending acknowledgements
-    /// belongs to another replica behind the same NAT.
+    /// Adds a replica and resets the acknowledgements of older connections from its address, so that a replica that reconnects is
+    /// not counted twice. Returns the older connections that have stalled, for the caller to close. The others stay open, because
+    /// a connection that keeps sending acknowledgements belongs to another replica behind the same NAT.
     pub fn add(&mut self, new: Replica, now: u64) -> Vec<LinkId> {
         let mut stalled = Vec::new();
         for old in &mut self.list {
@@ -91,7 +91,8 @@ impl Replicas {
         true
     }
 
-    /// Returns the offset from which the stream is retained for reconnecting replicas, within their output buffer limit.
+    /// Returns the offset from which the stream is retained for reconnecting replicas. Ignores replicas that are further behind
+    /// than the hard output buffer limit.
     pub fn reserved_offset(&self, options: &Options, now: u64, log: &SharedLog) -> Option<u64> {
         options.stall_timeout?;
         let (limit, end) = (options.output_limit.hard, lock(log).stream().end());
@@ -183,7 +184,7 @@ impl Replicas {
         let snapshot = Snapshot::new(self.snapshots_started | request.kind, end_mark, cores, options.checksum);
         let target = if request.diskless { "replicas sockets" } else { "disk" };
         log::info!("Starting BGSAVE for SYNC with target: {target}");
-        // Log monitors match Redis's wording, so it is used although nothing forks.
+        // Use Redis's wording although coreslot does not fork, because log monitoring tools search for it.
         log::info!(
             "Background RDB transfer started by pid {} (the server itself: coreslot does not fork)",
             std::process::id()
@@ -192,10 +193,10 @@ impl Replicas {
         self.snapshot = Some(snapshot);
     }
 
-    /// Attaches the waiting replicas to the snapshot. The commit log must be stopped at its cut.
+    /// Attaches the waiting replicas to the snapshot. The commit log must be stopped at the snapshot's cut.
     pub fn begin_full_syncs(
         &mut self,
-        facts: &SnapshotFacts,
+        position: &SnapshotFacts,
         header: Vec<u8>,
         options: &Options,
         now: u64,
@@ -205,9 +206,9 @@ impl Replicas {
         let Some(snapshot) = &mut self.snapshot else { return };
         let (kind, mut spools) = (snapshot.number() & snapshot_kind::ALL, false);
         for replica in self.list.iter_mut().filter(|replica| replica.waits_for_snapshot(kind)) {
-            let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, facts.offset);
-            debug_assert!(has_stream, "the log has stopped at the cut");
-            replica.begin_full_sync(facts, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
+            let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, position.offset);
+            debug_assert!(has_stream, "the commit log must be stopped at the cut");
+            replica.begin_full_sync(position, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
             // A SYNC client never acknowledges, so spooling for it would never stop.
             actions.extend(
                 (replica.needs_stream() && !replica.info().is_old).then_some(Action::SpoolStream(replica.link)),
@@ -268,9 +269,10 @@ impl Replicas {
         if options.min_replicas == 0 { 0 } else { self.iter().filter(is_good).count() }
     }
 
-    /// Counts the replicas whose last acknowledgement reports `offset` as applied, and as fsynced.
-    pub fn count_acks(&self, offset: u64, heirs_only: bool) -> (usize, usize) {
-        let acks = self.iter().filter_map(Replica::last_ack).filter(|ack| ack.is_heir || !heirs_only);
+    /// Returns how many replicas have applied the stream up to `offset`, and how many have fsynced it, according to their last
+    /// ACKs.
+    pub fn count_acks(&self, offset: u64, eligible_only: bool) -> (usize, usize) {
+        let acks = self.iter().filter_map(Replica::last_ack).filter(|ack| ack.is_eligible || !eligible_only);
         let on_disk = acks.clone().filter(|ack| ack.on_disk >= Some(offset)).count();
         (acks.filter(|ack| ack.offset >= offset).count(), on_disk)
     }

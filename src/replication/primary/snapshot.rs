@@ -11,11 +11,11 @@ use bytes::Bytes;
 /// A snapshot that is being produced or transferred.
 pub(super) struct Snapshot {
     number: u64,
-    /// Whether the commit log has reached its cut.
+    /// Whether the commit log has reached the snapshot's cut.
     is_cut: bool,
     /// The delimiter of a diskless transfer.
     end_mark: String,
-    /// Cores that have not produced their last part.
+    /// The number of cores that have not produced their last part.
     unfinished_cores: usize,
     /// Each entry lets a core produce one more part once the output has drained.
     credits: Vec<CoreId>,
@@ -63,19 +63,20 @@ impl Snapshot {
         self.spooled
     }
 
-    /// Returns whether it has been cut, and cores are still producing it.
+    /// Returns whether the commit log has reached the cut, and some cores are still producing parts.
     pub fn is_in_progress(&self) -> bool {
         self.is_cut && self.unfinished_cores > 0
     }
 
-    /// Returns whether it has been cut, and no replica needs it any longer.
+    /// Returns whether the commit log has reached the cut, and no replica needs the snapshot any longer.
     pub fn is_unused(&self, replicas: &[Replica]) -> bool {
         let is_recipient =
             |replica: &Replica| matches!(replica.state(), State::Receiving | State::Spooling | State::Sending(_));
         self.is_cut && !replicas.iter().any(is_recipient)
     }
 
-    /// Records the cut and the header, which is also spooled if `spools` is set.
+    /// Records that the commit log has reached the cut, and starts the checksum with the RDB `header`. If `spools` is set, also
+    /// writes the header to the spool file.
     pub fn cut(&mut self, header: Vec<u8>, spools: bool, actions: &mut Vec<Action>) {
         self.is_cut = true;
         self.sum = self.sum.map(|_| checksum(&header));
@@ -139,7 +140,8 @@ impl Snapshot {
         self.unwritten -= count;
     }
 
-    /// Requests a new part for each one that the slowest replica and the spool file have taken.
+    /// Spends the credits to request more parts from the data cores. Withholds one credit for each chunk that is still queued for
+    /// the slowest destination, which is either a replica or the spool file.
     pub fn request_parts(&mut self, replicas: &[Replica], actions: &mut Vec<Action>) {
         let receivers = replicas.iter().filter(|replica| replica.state() == State::Receiving);
         let queued = receivers.map(Replica::in_flight).fold(self.unwritten, usize::max);

@@ -8,20 +8,20 @@ use crate::replication::Action;
 pub struct DiskWait {
     /// Whether the client's writes must be fsynced locally.
     pub own: bool,
-    /// The number of replicas that must fsync them.
+    /// The number of replicas that must fsync the client's writes.
     pub replicas: usize,
     /// The timeout in ms, or 0 for none.
     pub timeout: u64,
-    /// The time of the client's last reply.
+    /// The time of the client's last reply, in monotonic nanoseconds.
     pub answered: u64,
 }
 
-/// The local condition of a WAITAOF.
+/// The state of a WAITAOF's requirement for an fsync of the local AOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnDisk {
     /// Whether the client's writes must be fsynced locally.
     pub wanted: bool,
-    /// Whether they have been.
+    /// Whether the client's writes have been fsynced locally.
     pub has_it: bool,
 }
 
@@ -29,7 +29,7 @@ struct Waiter {
     ticket: u64,
     offset: u64,
     min_replicas: usize,
-    /// Set for WAITAOF.
+    /// The local fsync requirement of a WAITAOF, or `None` for WAIT.
     disk: Option<OwnDisk>,
     deadline: Option<u64>,
 }
@@ -87,7 +87,7 @@ impl Waiters {
         }
     }
 
-    /// Replies to the clients that are satisfied or have timed out, and removes them.
+    /// Replies to the clients whose conditions are met or whose timeout has expired, and removes them.
     pub fn poll(&mut self, replicas: &[Replica], now: u64, actions: &mut Vec<Action>) {
         self.list.retain(|waiter| {
             let count = replicas.iter().filter(|replica| waiter.is_acked_by(replica)).count();

@@ -5,7 +5,7 @@ use crate::replication::apply_queue::{ApplyQueue, QueuedFrame, RouteTask};
 use crate::replication::framer::Framer;
 use std::sync::Arc;
 
-/// Creates a router for which a key's first digit is its core.
+/// Creates a router that selects the core by the first digit of the key.
 fn router(cores: u8) -> Arc<Router> {
     let target = move |args: &[&[u8]]| match args {
         [b"PUBLISH"] => Target::All,
@@ -17,7 +17,7 @@ fn router(cores: u8) -> Arc<Router> {
 }
 
 fn encode(lines: &[&str]) -> Vec<u8> {
-    let bulks = |line: &str| line.split(' ').map(|word| format!("${}\r\n{word}\r\n", word.len())).collect::<Vec<_>>();
+    let bulks = |line: &str| line.split(' ').map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect::<Vec<_>>();
     lines
         .iter()
         .map(|line| bulks(line))
@@ -48,7 +48,8 @@ fn windows(lines: &[&str], step: usize) -> Vec<Window> {
     windows
 }
 
-/// Shows the parts as `command@db`. `!` marks a window that locks all shards, `?` a request for an acknowledgement.
+/// Formats a window's commands as `command@db`, with `|` between cores. `!` marks a window that locks all shards, and `?` marks a
+/// request for an acknowledgement.
 fn show(window: &Window) -> String {
     let part = |(_, part): &(CoreId, Part)| {
         let mut args = part.spans.iter().map(|span| String::from_utf8_lossy(span.of(&window.frame)));

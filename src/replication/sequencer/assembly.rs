@@ -15,10 +15,10 @@ use std::sync::Arc;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// Selects the commands that a slot migration forwards. Returns `None` if one of them makes the migration impossible.
+/// Selects the commands that a slot migration forwards. Returns `None` if any input command makes the migration impossible.
 pub type ExportFilter = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// The runs with one stamp.
+/// The runs of commands that have the same stamp.
 pub(super) struct Group {
     pub runs: Vec<(Arc<Content>, Run)>,
     /// Whether the runs are wrapped in a transaction, because a command of their round ran out of order (a *tangled* round).
@@ -29,12 +29,12 @@ pub(super) struct Group {
 #[derive(Default)]
 pub struct Assembly {
     pub(super) groups: Vec<Group>,
-    /// The batches that this assembly completes.
+    /// The batches that are fully released once this assembly is in the log.
     pub(super) completed: Vec<Arc<Content>>,
 }
 
 impl Assembly {
-    /// Returns the number of batches that this assembly completes.
+    /// Returns the number of batches that are fully released once this assembly is in the log.
     pub fn batches(&self) -> u64 {
         self.completed.len() as u64
     }
@@ -42,7 +42,8 @@ impl Assembly {
     /// Returns the commands in their final order.
     pub fn run(&self, filter: Option<&ExportFilter>) -> VecDeque<Piece> {
         let runs = self.groups.iter().flat_map(|group| &group.runs);
-        let copied = runs.clone().map(|(content, run)| if content.shares { run.small } else { run.size }).sum();
+        let copied =
+            runs.clone().map(|(content, run)| if content.shares_buffer { run.small_bytes } else { run.size }).sum();
         let largest_buffer = runs.map(|(content, _)| content.bytes.len()).fold(copied, usize::max);
         let (open, pieces) = (BytesMut::with_capacity(copied), VecDeque::new());
         let mut out = Output { pieces, filter, open, key: (Db(0), Audience::All, false), transaction: None };
@@ -76,7 +77,7 @@ impl Assembly {
     }
 }
 
-/// The database, the audience and `of_replica` of commands.
+/// The `db`, `to` and `of_replica` fields of a `Piece::Commands`. Commands can be merged into one piece only if their keys match.
 type Key = (Db, Audience, bool);
 
 struct Output<'a> {
@@ -90,7 +91,7 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Adds the part of a batch whose bytes begin at `start`.
+    /// Adds one part of a batch. `start` is the part's offset in `content.bytes`.
     #[inline]
     fn add(&mut self, content: &Content, start: usize, part: LogPart, in_transaction: bool) {
         match part {
@@ -108,7 +109,8 @@ impl Output<'_> {
         }
     }
 
-    /// Adds commands without their own MULTI and EXEC, because transactions do not nest.
+    /// Adds commands to the enclosing transaction, and opens it if necessary. Strips any MULTI and EXEC among the commands,
+    /// because transactions do not nest.
     fn add_to_transaction(&mut self, key: Key, content: &Content, Range { mut start, end }: Range<usize>) {
         let ((db, _, of_replica), bytes) = (key, &content.bytes);
         if self.transaction.is_some_and(|open| open.2 != of_replica) {
@@ -139,7 +141,7 @@ impl Output<'_> {
 
     #[inline]
     fn append(&mut self, key: Key, content: &Content, range: Range<usize>) {
-        if !content.shares || range.len() < Threshold::SharedFrom.get() {
+        if !content.shares_buffer || range.len() < Threshold::SharedFrom.get() {
             return self.copy(key, &content.bytes[range]);
         }
         self.close();

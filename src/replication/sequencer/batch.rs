@@ -15,8 +15,8 @@ pub struct Prepared {
     pub(in crate::replication) after: Vec<LogMark>,
     pub(super) content: Content,
     pub(super) steps: SmallVec<[Step; 4]>,
-    /// Whether the batch has no share of a round, no snapshot cut and no AOF-only commands, and is at most `LARGE_BUFFER` bytes,
-    /// so that the backlog can keep it whole.
+    /// Whether the backlog can keep the batch's buffer whole. This requires that the batch is at most `LARGE_BUFFER` bytes, and
+    /// contains no part of a round, no snapshot cut and no AOF-only commands.
     is_plain: bool,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Content {
     pub parts: Vec<LogPart>,
     /// Whether large commands are referenced instead of copied. A reference keeps all of `bytes` alive, so this is set only if
     /// large commands make up most of the buffer.
-    pub shares: bool,
+    pub shares_buffer: bool,
     pub of_replica: bool,
     pub made_ns: u64,
 }
@@ -37,21 +37,23 @@ pub(super) enum Step {
     Run(Run),
 }
 
-/// Consecutive parts of a batch with the same stamp. Either all belong to that stamp's round, or all come after it.
+/// Consecutive parts of a batch with the same stamp. The parts either all belong to the round with that stamp, or are all ordered
+/// after that round.
 pub(super) struct Run {
-    /// The index of their batch, in order of arrival at the sequencer.
+    /// The index of the run's batch, in order of arrival at the sequencer.
     pub batch: u64,
-    /// The place of the first part.
+    /// The position of the first part in the node-wide order.
     pub place: Place,
     pub parts: Range<usize>,
-    /// The position of their first byte.
+    /// The offset of the run's first byte in `Content::bytes`.
     pub start: usize,
-    /// The total size of the parts in bytes. `small` is the size of those that are small enough to always be copied.
+    /// The total size of the parts in bytes.
     pub size: usize,
-    pub small: usize,
+    /// The total size of the parts that are small enough to always be copied.
+    pub small_bytes: usize,
 }
 
-fn class(place: Place) -> (u64, bool) {
+fn run_key(place: Place) -> (u64, bool) {
     (place.stamp, place == Place::behind(place.stamp))
 }
 
@@ -70,26 +72,32 @@ impl Prepared {
                 LogPart::End(share) => steps.push(Step::End(share)),
                 LogPart::Commands { .. } | LogPart::Cut(_) => {
                     let size = if let LogPart::Commands { end, .. } = part { end - start } else { 0 };
-                    let small = if size < Threshold::SharedFrom.get() { size } else { 0 };
+                    let small_bytes = if size < Threshold::SharedFrom.get() { size } else { 0 };
                     match steps.last_mut() {
-                        Some(Step::Run(run)) if class(run.place) == class(place) => {
-                            (run.parts.end, run.size, run.small) = (index + 1, run.size + size, run.small + small);
+                        Some(Step::Run(run)) if run_key(run.place) == run_key(place) => {
+                            (run.parts.end, run.size, run.small_bytes) =
+                                (index + 1, run.size + size, run.small_bytes + small_bytes);
                         }
-                        _ => {
-                            steps.push(Step::Run(Run { batch: 0, place, parts: index..index + 1, start, size, small }))
-                        }
+                        _ => steps.push(Step::Run(Run {
+                            batch: 0,
+                            place,
+                            parts: index..index + 1,
+                            start,
+                            size,
+                            small_bytes,
+                        })),
                     }
-                    (start, all_small) = (start + size, all_small + small);
+                    (start, all_small) = (start + size, all_small + small_bytes);
                 }
             }
         }
-        let shares = all_small <= bytes.len() / 4;
-        let may_be_kept = bytes.len() >= Threshold::SharedFrom.get() && (is_plain || shares);
+        let shares_buffer = all_small <= bytes.len() / 4;
+        let may_be_kept = bytes.len() >= Threshold::SharedFrom.get() && (is_plain || shares_buffer);
         if may_be_kept && bytes.capacity() > bytes.len() + bytes.len() / 4 {
             // Release the spare capacity, because the backlog would keep the whole allocation alive.
             bytes.shrink_to_fit();
         }
-        let content = Content { bytes: bytes.into(), parts, shares, of_replica, made_ns };
+        let content = Content { bytes: bytes.into(), parts, shares_buffer, of_replica, made_ns };
         Prepared { mark: LogMark { core, number }, after, content, steps, is_plain }
     }
 
@@ -98,13 +106,13 @@ impl Prepared {
         self.mark.core
     }
 
-    /// Returns whether it can bypass an idle sequencer.
+    /// Returns whether the batch can bypass an idle sequencer.
     pub(super) fn is_plain(&self) -> bool {
         self.is_plain
     }
 
-    /// Passes the commands of a plain batch to `place`, in as few pieces as possible.
-    pub(in crate::replication) fn for_each_piece(&self, mut place: impl FnMut(Piece)) {
+    /// Passes the batch's commands to `emit`, in as few `Piece`s as possible. Only for a batch that bypasses the sequencer.
+    pub(in crate::replication) fn for_each_piece(&self, mut emit: impl FnMut(Piece)) {
         let Content { bytes, parts, of_replica, made_ns, .. } = &self.content;
         let mut commands = (parts.iter())
             .filter_map(|part| if let LogPart::Commands { db, to, end } = *part { Some((db, to, end)) } else { None })
@@ -113,11 +121,11 @@ impl Prepared {
         while let Some((db, to, end)) = commands.next() {
             if commands.peek().is_none_or(|next| (next.0, next.1) != (db, to)) {
                 let bytes = bytes.slice(std::mem::replace(&mut start, end)..end);
-                place(Piece::Commands { db, to, of_replica: *of_replica, bytes });
+                emit(Piece::Commands { db, to, of_replica: *of_replica, bytes });
             }
         }
         if !of_replica {
-            place(Piece::BatchEnd(*made_ns));
+            emit(Piece::BatchEnd(*made_ns));
         }
     }
 }

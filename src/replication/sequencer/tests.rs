@@ -23,18 +23,18 @@ fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, 
 
 /// Returns the released commands, with `#core` marking the end of a core's batch.
 fn popped(sequencer: &mut Sequencer) -> String {
-    let mut words = Vec::new();
+    let mut tokens = Vec::new();
     for piece in sequencer.pop().into_iter().flat_map(|assembly| assembly.run(None)) {
         match piece {
             Piece::Commands { bytes, .. } => {
                 let text = String::from_utf8(bytes.into()).unwrap();
-                words.extend(text.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned));
+                tokens.extend(text.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned));
             }
-            Piece::BatchEnd(core) => words.push(format!("#{core}")),
+            Piece::BatchEnd(core) => tokens.push(format!("#{core}")),
             other => panic!("{other:?}"),
         }
     }
-    words.join(" ")
+    tokens.join(" ")
 }
 
 #[test]

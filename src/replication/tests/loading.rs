@@ -1,4 +1,4 @@
-//! A replica that loads a snapshot, and replicas of a node that loads its data while it serves (DEBUG LOADAOF).
+//! Tests a replica's loading of a snapshot, and full syncs from a running primary that is reloading its data (DEBUG LOADAOF).
 
 use super::*;
 

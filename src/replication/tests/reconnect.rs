@@ -1,8 +1,8 @@
-//! A replica that replaces a stalled connection.
+//! Tests a replica that replaces a stalled connection.
 
 use super::*;
 
-/// Connects the same replica each time, continuing from a one-digit `offset`.
+/// Connects a replica that resumes from `offset`, which must have one digit. Every call uses the same replica address.
 fn connect(replication: &mut Replication, offset: u64) -> LinkId {
     let info = ReplicaInfo { port: 7001, psync2: true, ..ReplicaInfo::default() };
     let (link, id) = (replication.new_link(), replication.history.id.clone());

@@ -34,12 +34,13 @@ pub(super) struct Applier {
     held: bool,
     /// Whether reading from the primary is paused because the queue is full.
     read_paused: bool,
-    /// The stream received while the snapshot is loading, and its size.
+    /// The stream data received while the snapshot is loading, and its total size in bytes.
     early: (Vec<Bytes>, usize),
 }
 
 impl Applier {
-    /// Returns the applier for a new primary. It keeps the windows in flight, which count toward the offset in PSYNC.
+    /// Returns the applier for a new primary. It keeps the windows in flight, because the offset in the next PSYNC must include
+    /// them.
     pub fn for_new_primary(self) -> Applier {
         Applier { db: self.db, in_flight: self.in_flight, last_window: self.last_window, ..Applier::default() }
     }
@@ -93,7 +94,7 @@ impl Applier {
         self.in_flight.is_empty()
     }
 
-    /// Ends the hold. Returns whether there was one.
+    /// Resumes dispatching after `hold`. Returns whether it was suspended.
     pub fn release(&mut self) -> bool {
         std::mem::take(&mut self.held)
     }
@@ -137,7 +138,8 @@ impl Applier {
         }
     }
 
-    /// Appends the leading applied windows to the stream. Returns whether one of them requested an acknowledgement.
+    /// Appends applied windows to this node's stream, stopping at the first unapplied window. Returns whether any appended window
+    /// requested an acknowledgement.
     pub fn commit(&mut self, log: &SharedLog) -> bool {
         let mut wants_ack = false;
         while let Some(window) = self.in_flight.pop_front_if(|window| window.applied) {
@@ -177,7 +179,8 @@ impl Applier {
         }
     }
 
-    /// Panics unless the windows in flight are bounded and ordered, and one that spans cores is alone.
+    /// Panics unless the windows in flight are within their limit and in order. A multi-core window must be the only one in
+    /// flight.
     pub fn check_invariants(&self) {
         let windows = &self.in_flight;
         assert!(windows.len() <= Threshold::PiecesUnderWay.get());

@@ -31,7 +31,7 @@ impl DiskAck {
         starts
     }
 
-    /// Records a completed fsync, unless it is stale.
+    /// Records that the fsync up to `offset` has completed. Ignores a stale result that does not match the fsync in flight.
     pub fn complete(&mut self, offset: u64) -> AfterFsync {
         if self.in_flight != Some(offset) {
             return AfterFsync::Ignore;

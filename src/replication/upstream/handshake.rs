@@ -27,14 +27,14 @@ enum Request {
 /// The verification of the primary's node ID.
 #[derive(Clone, Copy, Debug, Default)]
 enum Identity {
-    /// Verified, or not in a cluster.
+    /// The ID is verified, or needs no verification because this node is not in a cluster.
     #[default]
     Accepted,
     /// CLUSTER MYID must return this ID.
     Expected(NodeId),
     /// CLUSTER MYID is unavailable.
     Unknown,
-    /// The primary must answer a bus ping with a higher number than this.
+    /// The primary must answer a cluster bus ping whose sequence number is higher than this value.
     Pinged(u64),
 }
 
@@ -66,7 +66,7 @@ impl Handshake {
         send(&[b"PING"]);
     }
 
-    /// Handles a line of a reply. An error is the reason to close the connection.
+    /// Handles a line of a reply. Returns an error with the reason if the connection must be closed.
     pub fn handle_reply(&mut self, line: &str, options: &Options, send: impl FnMut(&[&[u8]])) -> Result<Step, String> {
         let request = self.pending.pop_front().ok_or("unexpected reply from the primary")?;
         match (request, line.strip_prefix('-')) {
@@ -79,7 +79,9 @@ impl Handshake {
             (Request::Psync, _) => return Ok(Step::HandlePsyncReply { is_valkey: self.is_valkey }),
             // Ignore a rejected `version` option: only Valkey supports it, and only Valkey's snapshots depend on it.
             (Request::Capabilities, Some(error)) if error.ends_with(": version") => {}
-            // coreslot adds its name, unless it relays Valkey. Versions that never add it have no JSON commands.
+            // A plain `+OK` identifies a Valkey stream: coreslot replies `+OK coreslot` unless it relays Valkey's stream. Older
+            // coreslot versions also reply `+OK`. That is harmless, because the distinction affects only JSON commands, which
+            // those versions lack.
             (Request::Capabilities, None) => self.is_valkey = line == "+OK",
             (_, Some(error)) => log::info!("(Non critical) Master does not understand REPLCONF ({request:?}): {error}"),
             (_, None) => {}
@@ -147,7 +149,7 @@ impl Handshake {
         false
     }
 
-    /// Requests the stream after `position`, a replication ID and offset, or a full resynchronization if there is none.
+    /// Requests the stream after `position` (a replication ID and offset), or a full resynchronization if `position` is `None`.
     pub fn send_psync(&mut self, position: Option<(&str, u64)>, failover: bool, mut send: impl FnMut(&[&[u8]])) {
         let (id, next) = position.map_or(("?", -1), |(id, offset)| (id, offset as i64 + 1));
         if position.is_some() {

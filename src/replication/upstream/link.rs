@@ -33,11 +33,11 @@ enum State {
 /// How the snapshot replaces the old data. See [`Load`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LoadMode {
-    /// The old data is served while the snapshot is written to a file, and flushed before that is loaded.
+    /// The old data is served while the snapshot is written to a file, and flushed before the file is loaded.
     Spooled,
     /// The old data is flushed at once.
     Direct,
-    /// The old data remains until the load completes. It is served meanwhile if the snapshot has the same replication ID.
+    /// The old data remains until the load completes. It is served meanwhile (`serves`) if the replication ID is unchanged.
     Swap { serves: bool },
 }
 
@@ -46,7 +46,7 @@ pub(super) enum LoadMode {
 enum Spool {
     /// The file is incomplete or absent.
     Incomplete,
-    /// The old data is flushed once every core has stopped serving it.
+    /// The file is complete. The old data will be flushed once every core has stopped serving it.
     AwaitingFlush,
     Flushed,
 }
@@ -56,9 +56,9 @@ pub(super) enum Event {
     /// More input is needed.
     Pending,
     SendPsync,
-    /// The reply, and whether the stream comes from Valkey.
+    /// The reply to PSYNC, and whether the stream comes from Valkey.
     PsyncReply(String, bool),
-    /// The snapshot's preamble was read.
+    /// The snapshot's preamble (`$<length>` or `$EOF:<mark>`) was read.
     BeginLoad(LoadMode),
     /// The buffered input after the preamble.
     SnapshotData(Bytes),
@@ -257,7 +257,7 @@ impl Upstream {
         }
     }
 
-    /// Starts a promotion. A link that is up is drained first.
+    /// Starts a promotion. If the link is up, its remaining input is read and applied first.
     pub(super) fn promote(&mut self, actions: &mut Vec<Action>) {
         if !self.is_up() {
             self.abort(actions);
@@ -306,7 +306,7 @@ impl Upstream {
         actions.push(Action::Connect(link, self.host.clone(), self.port));
     }
 
-    /// Handles the loss of the connection. Returns whether the state was reset, which is deferred while a snapshot loads.
+    /// Handles the loss of the connection. Resets the state and returns true, unless a complete snapshot is still loading.
     pub(super) fn disconnected(&mut self, reason: &str, now: u64, actions: &mut Vec<Action>) -> bool {
         self.link = None;
         if matches!(self.state, State::Loading) && self.target.is_some() {
@@ -388,7 +388,7 @@ impl Upstream {
         matches!(self.state, State::Handshake) && self.handshake.verify_over_bus(last_ping, answered)
     }
 
-    /// Sends PSYNC. It resumes from `position` only if the data is consistent.
+    /// Sends PSYNC. Requests a partial resynchronization from `position` only if the data is consistent.
     pub(super) fn send_psync(&mut self, position: Option<(&str, u64)>, failover: bool, actions: &mut Vec<Action>) {
         let position = position.filter(|_| self.consistent);
         self.handshake.send_psync(position, failover, |args| send_command(self.link, args, actions));
@@ -407,8 +407,8 @@ impl Upstream {
         None
     }
 
-    /// Processes buffered lines until the caller must act. `own_id` is this node's replication ID. An error is the reason to
-    /// close the connection.
+    /// Processes buffered lines until the caller must act. `own_id` is this node's replication ID. Returns an error with the
+    /// reason if the connection must be closed.
     pub(super) fn next_event(
         &mut self,
         options: &Options,
@@ -477,7 +477,7 @@ impl Upstream {
         is_loading
     }
 
-    /// Returns true, once, if a spooled snapshot needs the old data flushed.
+    /// Returns whether the old data must be flushed for a spooled snapshot, and clears that request.
     pub(super) fn take_flush_request(&mut self) -> bool {
         let is_requested = self.spool == Spool::AwaitingFlush;
         if is_requested {
@@ -537,7 +537,7 @@ impl Upstream {
 
 // Streaming.
 impl Upstream {
-    /// Marks the link as up and switches it to frames, starting with the buffered input.
+    /// Marks the link as up and starts splitting its input into frames, beginning with the input that is already buffered.
     pub(super) fn start_streaming(&mut self, framing: Framing, actions: &mut Vec<Action>) {
         self.state = State::Up;
         self.was_up = true;
@@ -565,7 +565,7 @@ impl Upstream {
         self.applier.push(frame);
     }
 
-    /// Dispatches the next window of a live or closed stream, and returns whether it did. Fails on a protocol error.
+    /// Dispatches the next window, even if the link has closed, and returns whether it did. Fails on a protocol error.
     pub(super) fn dispatch_next(
         &mut self,
         router: &Arc<Router>,
@@ -575,7 +575,7 @@ impl Upstream {
         if !matches!(self.state, State::Up | State::Idle) {
             return Ok(false);
         }
-        // A promotion must neither wait for CLIENT PAUSE to end nor lose the commands received during it.
+        // A promotion must neither wait for CLIENT PAUSE to end nor lose the commands received during the pause.
         self.applier.dispatch_next(router, clients_paused && !self.promoting, actions).inspect_err(|_| {
             self.consistent = false;
             self.applier.clear_queue();
@@ -589,7 +589,7 @@ impl Upstream {
     }
 
     /// Sends REPLCONF ACK if the link is up. A diverged replica reports only the offset up to which its data is complete.
-    pub(super) fn send_ack(&self, offset: u64, divergence: &Divergence, is_heir: bool, actions: &mut Vec<Action>) {
+    pub(super) fn send_ack(&self, offset: u64, divergence: &Divergence, is_eligible: bool, actions: &mut Vec<Action>) {
         if !self.is_up() {
             return;
         }
@@ -597,7 +597,7 @@ impl Upstream {
         let (offset, on_disk) = (complete(offset), self.disk_ack.offset().map(complete));
         let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         args.extend(on_disk.iter().flat_map(|on_disk| [b"FACK", on_disk.as_bytes()]));
-        if is_heir {
+        if is_eligible {
             args.extend([&b"HEIR"[..], b"1"]);
         }
         send_command(self.link, &args, actions);

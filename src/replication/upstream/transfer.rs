@@ -12,9 +12,9 @@ pub(super) struct Transfer {
 }
 
 enum End {
-    /// The number of bytes remaining.
+    /// The snapshot ends after this many more bytes.
     After(u64),
-    /// `tail` withholds the most recent bytes, because they may be the mark.
+    /// The snapshot ends at `mark`. The most recent bytes are held back in `tail`, because they may be the mark.
     Mark { mark: Vec<u8>, tail: Vec<u8> },
 }
 

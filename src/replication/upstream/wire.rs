@@ -2,7 +2,7 @@
 
 use crate::replication::{Action, LinkId};
 
-/// The most bytes that are buffered for an incomplete line of the handshake.
+/// The maximum number of bytes that are buffered for an incomplete line of the handshake.
 const MAX_LINE: usize = 1024;
 
 /// Takes the next complete line. Empty lines are keepalives, and are skipped.
