@@ -10,7 +10,7 @@ use std::path::Path;
 /// # Errors
 /// If the directory cannot be opened or fsynced.
 pub fn sync(path: &Path) -> io::Result<()> {
-    // The parent of a bare file name is an empty path, which stands for the current directory.
+    // The parent of a bare file name is an empty path, which means the current directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     match File::open(path)?.sync_all() {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EBADF)) => Ok(()),
@@ -27,7 +27,7 @@ pub fn sync_file(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync)
 }
 
-/// Turns the error for a missing file into `None`. Any other error does not prove that the file is missing.
+/// Converts the error for a missing file into `Ok(None)`. Other errors are returned, because the file may exist.
 pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
@@ -35,7 +35,7 @@ pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Like [`Path::is_file`], but fails if that cannot be determined.
+/// Like [`Path::is_file`], but returns I/O errors instead of treating them as a missing file.
 pub(crate) fn is_file(path: &Path) -> Result<bool, String> {
     let found = if_exists(path.metadata()).map_err(|error| format!("Cannot access {}: {error}", path.display()))?;
     Ok(found.is_some_and(|found| found.is_file()))

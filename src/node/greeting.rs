@@ -18,8 +18,10 @@ pub fn log(config: &Config, users: &Users, cores: usize, cpus: usize) {
         std::process::id()
     );
     config.warnings().iter().for_each(|warning| log::warn!("{warning}"));
-    log::info!("{}", node_state(config, users));
-    for warning in unread_log(config).into_iter().chain(config.memory_warning()).chain(config.capacity_warning()) {
+    log::info!("{}", settings_summary(config, users));
+    for warning in
+        unused_aof_warning(config).into_iter().chain(config.memory_warning()).chain(config.capacity_warning())
+    {
         log::warn!("{warning}");
     }
     if cores > cpus {
@@ -34,11 +36,12 @@ pub fn tell_starter(config: &Config) {
     }
 }
 
-/// Returns a warning if an AOF exists while `appendonly` is off: it becomes stale, and could be loaded later.
-fn unread_log(config: &Config) -> Option<String> {
+/// Returns a warning if an AOF exists while `appendonly` is off. The AOF becomes stale, and a later restart with `appendonly yes`
+/// would load it.
+fn unused_aof_warning(config: &Config) -> Option<String> {
     let folder = config.path(key!("appenddirname")).filter(|_| !config.flag(key!("appendonly")))?;
     let manifest = folder.join(format!("{}.manifest", String::from_utf8_lossy(config.text(key!("appendfilename")))));
-    let changed = |path: PathBuf| path.metadata().and_then(|facts| facts.modified()).ok();
+    let changed = |path: PathBuf| path.metadata().and_then(|metadata| metadata.modified()).ok();
     changed(manifest)?;
     let last = std::fs::read_dir(&folder).ok()?.flatten().filter_map(|file| changed(file.path())).max();
     let advice = match last > config.path(key!("dbfilename")).and_then(changed) {
@@ -50,7 +53,7 @@ fn unread_log(config: &Config) -> Option<String> {
     Some(format!("appendonly is off: the append-only file in {} is not read. {advice}", folder.display()))
 }
 
-fn node_state(config: &Config, users: &Users) -> String {
+fn settings_summary(config: &Config, users: &Users) -> String {
     let memory = match config.settings().maxmemory {
         0 => "no limit (maxmemory 0)".to_owned(),
         bytes => format!("{} MiB (maxmemory)", bytes >> 20),
@@ -73,22 +76,24 @@ fn node_state(config: &Config, users: &Users) -> String {
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> String {
+    fn summarize(text: &str) -> String {
         let mut config = Config::default();
         config.load_text(text.as_bytes()).unwrap();
-        node_state(&config, &config.initial_users().unwrap())
+        settings_summary(&config, &config.initial_users().unwrap())
     }
 
     #[test]
     fn summary_covers_memory_persistence_and_passwords() {
         assert_eq!(
-            of(""),
+            summarize(""),
             "Memory: no limit (maxmemory 0); persistence: snapshots; clients: local only (protected-mode, no password)"
         );
         assert_eq!(
-            of("maxmemory 1gb\nsave \"\"\nappendonly yes\nrequirepass x"),
+            summarize("maxmemory 1gb\nsave \"\"\nappendonly yes\nrequirepass x"),
             "Memory: 1024 MiB (maxmemory); persistence: append-only file; clients: password required"
         );
-        assert!(of("protected-mode no\nsave \"\"").ends_with("persistence: none; clients: any host, no password"));
+        assert!(
+            summarize("protected-mode no\nsave \"\"").ends_with("persistence: none; clients: any host, no password")
+        );
     }
 }

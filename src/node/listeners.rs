@@ -1,8 +1,9 @@
 //! The node's listening sockets: binding, assignment to cores, and reconfiguration.
 //!
-//! The bus core binds and owns them, and the data cores accept on duplicates. Core 0 accepts on the canonical port and the Unix
-//! socket, and distributes those connections round-robin. With core ports, each core also accepts on its own port. `port 0`
-//! disables plaintext, so it also closes the plaintext core ports.
+//! The bus core binds and owns the sockets, and the data cores accept on duplicates of their descriptors. Core 0 accepts on the
+//! shared ports (such as `port` and `tls-port`) and the Unix socket, and distributes those connections round-robin. If *core
+//! ports* are configured (`core-port-base`), each core also accepts on its own port. `port 0` disables plaintext, so it also
+//! closes the plaintext core ports.
 //!
 //! CONFIG SET of `port`, `tls-port` or `bind` first shuts down the old listeners, because the new ones may need the same
 //! addresses. If binding fails, the old ones resume. In either case, every core is sent its current listeners.
@@ -19,8 +20,8 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long startup waits for an address that is in use. The kernel closes the sockets held by a killed process's rings tens of
-/// milliseconds after it exits, and a restart may be faster.
+/// How long startup waits for an address that is in use. After a process is killed, its io_uring instances keep its sockets open
+/// for tens of milliseconds, so a quick restart can find the address still bound.
 pub const PREDECESSOR: Duration = Duration::from_secs(1);
 
 /// The listeners of one data core.
@@ -35,7 +36,7 @@ pub struct Listeners {
 
 struct Listener {
     socket: TcpListener,
-    /// The core that accepts on it.
+    /// The data core that accepts connections on this socket.
     core: usize,
     kind: ListenerKind,
 }
@@ -44,7 +45,7 @@ impl Listeners {
     /// Binds all configured client listeners.
     ///
     /// # Errors
-    /// Names the address that cannot be bound.
+    /// If an address cannot be bound. The error names the address.
     pub fn open(config: &Config, cores: usize) -> Result<Listeners, StartError> {
         let tcp = bind_all(config, cores, PREDECESSOR)?;
         let mut unix = Vec::new();
@@ -60,7 +61,7 @@ impl Listeners {
                 ListenerKind { is_shared: true, tls: false, is_proxied },
             ));
         }
-        // This is an error only at startup. At runtime, `bind ""` is allowed.
+        // Having no listener is an error only at startup. At runtime, `bind ""` is allowed.
         if unix.is_empty() && !tcp.iter().any(|listener| listener.kind.is_shared) {
             return Err("Configured to not listen anywhere, exiting.".into());
         }
@@ -86,7 +87,7 @@ impl Listeners {
     /// Binds the ports of additional data cores, up to a total of `cores`.
     ///
     /// # Errors
-    /// Names the address that cannot be bound.
+    /// If an address cannot be bound. The error names the address.
     pub fn add_cores(&mut self, config: &Config, cores: usize) -> Result<(), StartError> {
         self.tcp.extend(bind_core_ports(config, self.cores..cores, Duration::ZERO)?);
         self.cores = self.cores.max(cores);
@@ -96,9 +97,9 @@ impl Listeners {
     /// Applies a change of `port`, `tls-port` or `bind`. On error, the old listeners resume.
     ///
     /// # Errors
-    /// Names the address that cannot be bound.
+    /// If an address cannot be bound. The error names the address.
     pub fn reopen(&mut self, config: &Config) -> Result<(), StartError> {
-        self.shut();
+        self.shut_down_tcp();
         match bind_all(config, self.cores, Duration::ZERO) {
             Ok(tcp) => self.tcp = tcp,
             Err(error) => {
@@ -114,14 +115,14 @@ impl Listeners {
     /// Stops listening, including on the data cores' duplicates, and removes the Unix socket files. A client disconnected by one
     /// core must not be able to reconnect through another that has not stopped yet.
     pub fn close(&mut self) {
-        self.shut();
+        self.shut_down_tcp();
         self.tcp.clear();
         for (_, path, _) in self.unix.drain(..) {
             let _ = std::fs::remove_file(path);
         }
     }
 
-    fn shut(&self) {
+    fn shut_down_tcp(&self) {
         for listener in &self.tcp {
             // Ignore the error from a socket that is already shut down.
             let _ = socket2::SockRef::from(&listener.socket).shutdown(Shutdown::Both);
@@ -135,7 +136,7 @@ pub const HTTP_BACKLOG: i32 = 511;
 /// Binds the HTTP listeners, if `http-port` is set.
 ///
 /// # Errors
-/// Names the address that cannot be bound.
+/// If an address cannot be bound. The error names the address.
 pub fn bind_http(config: &Config, retry_timeout: Duration) -> Result<Vec<TcpListener>, StartError> {
     let port = config.number(key!("http-port"));
     let addresses = config.addresses(key!("http-bind")).iter().filter(|_| port != 0);
@@ -203,9 +204,9 @@ fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError
 fn bind(address: &str, port: u16, backlog: i32, retry_timeout: Duration) -> Result<Option<TcpListener>, StartError> {
     const PAUSE: Duration = Duration::from_millis(5);
     let (name, optional) = address.strip_prefix('-').map_or((address, false), |name| (name, true));
-    let end = Instant::now() + retry_timeout;
+    let deadline = Instant::now() + retry_timeout;
     let mut bound = try_bind(name, port, backlog);
-    while matches!(&bound, Err(error) if error.kind() == io::ErrorKind::AddrInUse) && Instant::now() < end {
+    while matches!(&bound, Err(error) if error.kind() == io::ErrorKind::AddrInUse) && Instant::now() < deadline {
         std::thread::sleep(PAUSE);
         bound = try_bind(name, port, backlog);
     }
@@ -248,7 +249,7 @@ fn try_bind(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
 /// Binds the cluster bus listeners, which never change at runtime. Accepted connections inherit their socket options.
 ///
 /// # Errors
-/// Names the address that cannot be bound.
+/// If an address cannot be bound. The error names the address.
 pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartError> {
     const BACKLOG: i32 = 511;
     let mut listeners = Vec::new();
@@ -267,7 +268,7 @@ pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartErr
     Ok(listeners)
 }
 
-/// Resolves `unixsocketgroup`.
+/// Resolves `unixsocketgroup` to a group ID. Returns `None` if it is not set.
 fn group_id(group: &[u8]) -> Result<Option<u32>, StartError> {
     if group.is_empty() {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! The threads of a [load](crate::data::load).
+//! The threads that read and [load](crate::data::load) an RDB snapshot.
 
 mod blocks;
 mod pool;
@@ -12,28 +12,29 @@ use std::fs::File;
 use std::time::{Duration, Instant};
 
 /// The minimum interval between progress reports, which are limited because each one wakes the bus core.
-const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// The size of a read under `key-load-delay`.
-const SLOW_PIECE: usize = 1 << 10;
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// The read size in bytes when `key-load-delay` is set.
+const DELAYED_READ_BYTES: usize = 1 << 10;
 
-/// Loads a file from its current position, and also returns the size of its RDB data. Stops if `progress` fails.
+/// Loads an RDB snapshot from the file's current position. Returns the data and the snapshot's size in bytes. Periodically calls
+/// `progress` with the number of bytes parsed, and aborts if it returns an error.
 pub(super) fn load_file(
     file: &File,
     plan: &Plan,
     settings: &Settings,
     mut progress: impl FnMut(u64) -> Result<(), String>,
 ) -> Result<(Loaded, u64), String> {
-    let size = if settings.key_load_delay == 0 { Threshold::LoadPiece.get() } else { SLOW_PIECE };
+    let size = if settings.key_load_delay == 0 { Threshold::LoadPiece.get() } else { DELAYED_READ_BYTES };
     let mut blocks = Blocks::start(file, size, plan.cores).map_err(|error| error.to_string())?;
     let (mut pool, mut reported) = (Pool::start(plan, settings)?, Instant::now());
     loop {
         let block = blocks.read().map_err(|error| error.to_string())?;
-        let (is_over, end) = (pool.push(&block)?, pool.position());
-        if is_over || reported.elapsed() > REPORT_EVERY {
+        let (is_complete, end) = (pool.push(&block)?, pool.position());
+        if is_complete || reported.elapsed() > REPORT_INTERVAL {
             reported = Instant::now();
             progress(end)?;
         }
-        if is_over || block.is_empty() {
+        if is_complete || block.is_empty() {
             return pool.finish().map(|loaded| (loaded, end));
         }
     }

@@ -1,13 +1,14 @@
 //! Loads a primary's snapshot into new stores on background threads.
 //!
 //! ```text
-//! with a spool:    bytes -> file, verified -> Kept: the old data may go -> new stores -> rename the file
-//! and no old data: bytes -> file and new stores at once -> Kept -> rename the file
-//! without a spool: bytes -> new stores
+//! spooled:             bytes -> verified file -> Event::Kept -> old data deleted -> new stores -> rename the file
+//! spooled, empty node: bytes -> file and new stores in parallel -> Event::Kept -> rename the file
+//! not spooled:         bytes -> new stores
 //! ```
 //!
-//! The bytes reach the thread through a bounded channel. It wakes the bus core when there is room again, and for each event.
-//! Dropping the handle ends the threads, which delete what they have written and built.
+//! The bytes reach the loader thread through a bounded channel. The thread wakes the bus core when the channel has capacity
+//! again, and for each event. When the `SnapshotLoader` is dropped, the threads delete the temporary file, free the new stores
+//! and exit.
 
 use super::bulk_file::{BulkFile, Policy};
 use super::folder;
@@ -76,7 +77,7 @@ impl SnapshotLoader {
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
         let wanted = Arc::new(());
-        let kept = spool.map(|spool| Kept::create(spool, Arc::downgrade(&wanted))).transpose()?;
+        let spool_file = spool.map(|spool| SpoolFile::create(spool, Arc::downgrade(&wanted))).transpose()?;
         unpinned::spawn("loader", move || {
             let (mut progress, mut received) = (ProgressLog::start(), 0);
             let mut incoming = incoming.iter().enumerate().map(|(count, bytes)| {
@@ -93,8 +94,8 @@ impl SnapshotLoader {
                 let _ = outgoing.send(event);
                 waker.ring();
             };
-            let result = match kept {
-                Some(kept) => kept.load(&mut incoming, &plan, &settings, &notify),
+            let result = match spool_file {
+                Some(spool_file) => spool_file.load(&mut incoming, &plan, &settings, &notify),
                 None => load(incoming, &plan, &settings).map(|loaded| (loaded, false)),
             };
             notify(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
@@ -109,7 +110,7 @@ impl SnapshotLoader {
         })
     }
 
-    /// Loads these bytes.
+    /// Queues the next bytes of the snapshot for the loader thread.
     pub fn push(&mut self, bytes: impl Into<Bytes>) {
         self.waiting.push_back(bytes.into());
         self.hand_over();
@@ -129,7 +130,7 @@ impl SnapshotLoader {
         }
     }
 
-    /// Deletes the temporary file at shutdown, when the loader thread may not get to do so.
+    /// Deletes the temporary file. Called at shutdown, because the process may exit before the loader thread deletes it.
     pub fn remove_file(&self) {
         if let Some(path) = &self.unfinished {
             let _ = fs::remove_file(path);
@@ -177,21 +178,22 @@ fn load(blocks: impl Iterator<Item = Bytes>, plan: &Plan, settings: &Settings) -
 }
 
 /// A spooled snapshot. The file is deleted on drop, unless it was renamed.
-struct Kept {
+struct SpoolFile {
     file: Arc<File>,
     spool: Spool,
     /// Cannot be upgraded once the load is cancelled.
     wanted: Weak<()>,
 }
 
-impl Kept {
-    fn create(spool: Spool, wanted: Weak<()>) -> io::Result<Kept> {
+impl SpoolFile {
+    fn create(spool: Spool, wanted: Weak<()>) -> io::Result<SpoolFile> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&spool.unfinished)?;
-        Ok(Kept { file: file.into(), spool, wanted })
+        Ok(SpoolFile { file: file.into(), spool, wanted })
     }
 
-    /// Stores the snapshot and loads it. In `incoming`, the first empty block marks the end of the snapshot, and the second
-    /// signals that the old data has been deleted. Also returns whether the file has replaced the node's RDB file.
+    /// Writes the snapshot to the file and loads it. Returns the data, and whether the file has replaced the node's RDB file. In
+    /// `incoming`, the first empty block marks the end of the snapshot, and the second signals that the old data is being
+    /// deleted.
     fn load(
         mut self,
         incoming: &mut impl Iterator<Item = Bytes>,
@@ -259,7 +261,7 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for SpoolFile {
     fn drop(&mut self) {
         // This fails harmlessly if the file was renamed.
         let _ = fs::remove_file(&self.spool.unfinished);

@@ -4,14 +4,14 @@
 //! PID:ROLE DAY MONTH YEAR TIME MARK text        1234:M 22 Nov 2026 16:16:54.123 * Ready
 //! ```
 //!
-//! Any thread may log without blocking. Records go into a bounded queue, and are dropped if it is full; the thread reports the
-//! number dropped with its next record. The bus core owns [`LogDrain`], and writes queued records before sending any output that
-//! results from the logged events. A record at level notice or above wakes the bus core, and a data core that logged one holds
-//! its replies until it is written ([`log_barrier`]). The file is reopened for each batch, so it can be rotated at any time.
-//! Crash reports and [`last_words`] bypass the queue.
+//! Any thread may log without blocking. Records go into a bounded queue, and are dropped if it is full. A thread reports how many
+//! records it dropped with its next record. The bus core owns [`LogDrain`], and writes queued records before sending any output
+//! that results from the logged events. A record at level notice or above wakes the bus core. If a data core logged the record,
+//! that core delays its replies until the record is written ([`log_barrier`]). The log file is reopened for each batch, so it can
+//! be rotated at any time. Crash reports and [`last_words`] bypass the queue.
 //!
-//! Redis has four levels. `debug` is the crate's trace, `verbose` is debug, `notice` is info, and `warning` is warn or error.
-//! Records from other crates are logged only at warn or above.
+//! Redis's four levels map to the `log` crate's levels: `debug` is trace, `verbose` is debug, `notice` is info, and `warning` is
+//! warn or error. Records from other crates are logged only at warn or above.
 
 mod crash;
 mod line;
@@ -37,10 +37,10 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The queue capacity: enough for a burst from all cores within one turn of the bus core.
-const QUEUE: usize = 4096;
+const QUEUE_CAPACITY: usize = 4096;
 /// The number of cluster and replication records kept for [`recent`].
-const RECENT: usize = 40;
-/// The modules that log those records.
+const MAX_RECENT: usize = 40;
+/// The modules whose records are kept for `recent`.
 const CLUSTER_MODULES: [&str; 3] =
     ["coreslot::cluster", "coreslot::node::controller::slot_migration", "coreslot::replication"];
 
@@ -52,7 +52,7 @@ thread_local! {
 /// The log output, for callers that must write immediately and cannot wait for the drain.
 static SINK: OnceLock<Arc<Mutex<Sink>>> = OnceLock::new();
 
-/// Wakes the bus core, once there is one.
+/// Wakes the bus core. Unset until `wake_by` is called.
 static BUS_WAKER: OnceLock<Waker> = OnceLock::new();
 
 /// Installs the global logger, and handlers that log panics and fatal signals.
@@ -60,7 +60,7 @@ static BUS_WAKER: OnceLock<Waker> = OnceLock::new();
 /// # Errors
 /// If a logger is already installed.
 pub fn init(config: &Config) -> Result<LogDrain, SetLoggerError> {
-    let (logger, drain) = queue(QUEUE);
+    let (logger, drain) = queue(QUEUE_CAPACITY);
     log::set_boxed_logger(Box::new(logger))?;
     drain.configure(config);
     match Syslog::open(config) {
@@ -98,12 +98,12 @@ fn report_crash(text: &str) {
 fn write_now(sink: Option<MutexGuard<'_, Sink>>, text: &str) {
     // Continuation lines are indented, so that they cannot be mistaken for records.
     let text = &text.lines().map(escape::line).collect::<Vec<_>>().join("\n  ");
-    let seen = sink.is_some_and(|mut sink| {
+    let went_to_stdout = sink.is_some_and(|mut sink| {
         sink.drain();
         let line = sink.record(Timestamp::now(), '#', text);
         sink.write(line.as_bytes()).is_ok() && sink.file.is_none()
     });
-    if !seen {
+    if !went_to_stdout {
         let _ = writeln!(io::stderr(), "{text}");
     }
 }
@@ -135,9 +135,9 @@ struct Entry {
     time: Timestamp,
     mark: char,
     text: String,
-    /// Whether it is a cluster or replication record at level notice or above.
+    /// Whether to keep the record for `recent`. True for cluster and replication records at level notice or above.
     is_kept: bool,
-    /// How many records its thread dropped before it.
+    /// The number of records that the logging thread dropped just before this one.
     dropped: u64,
 }
 
@@ -177,7 +177,7 @@ pub struct LogDrain {
     sink: Arc<Mutex<Sink>>,
 }
 
-/// The log's destination and line format. Logging a record never locks it.
+/// The log's destination and line format. Threads queue their records without taking the sink's lock.
 struct Sink {
     receiver: Receiver<Entry>,
     /// `crash-log-enabled`.
@@ -197,7 +197,7 @@ impl LogDrain {
         queue(1).1
     }
 
-    /// Writes what is queued; to standard error if the log cannot be written.
+    /// Writes the queued records to the log, or to standard error if the log cannot be written.
     pub fn drain(&self) {
         self.sink().drain();
     }
@@ -236,7 +236,7 @@ impl Drop for LogDrain {
 impl Sink {
     fn drain(&mut self) {
         let mut text = String::new();
-        for entry in self.receiver.try_iter().take(QUEUE) {
+        for entry in self.receiver.try_iter().take(QUEUE_CAPACITY) {
             if entry.dropped > 0 {
                 let dropped = format!("{} log records were dropped: the log's queue was full", entry.dropped);
                 text.push_str(&self.record(entry.time, '#', &dropped));
@@ -244,7 +244,7 @@ impl Sink {
             text.push_str(&self.record(entry.time, entry.mark, &entry.text));
             if entry.is_kept {
                 self.recent.push_back((entry.time.as_millisecond(), entry.text));
-                if self.recent.len() > RECENT {
+                if self.recent.len() > MAX_RECENT {
                     self.recent.pop_front();
                 }
             }

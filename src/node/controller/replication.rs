@@ -56,7 +56,8 @@ pub fn create(
     Replication::new(options(config), log, random, header, router, check)
 }
 
-/// Classifies a command that a replica sent on its replication connection.
+/// Checks a command that a replica sent on its replication connection, which cannot carry replies. Returns `None` if the command
+/// produces no reply.
 fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaCommandError> {
     let Some(command) = registry.find(args) else {
         return Some(ReplicaCommandError { name: "unknown", error: Some("ERR unknown command") });
@@ -116,10 +117,10 @@ impl Controller {
         if let Some((last_ping, answered)) = self.cluster().and_then(|cluster| cluster.primary_pings()) {
             self.replication.verify_primary(last_ping, answered);
         }
-        let held = self.pause.is_drained();
+        let writes_drained = self.pause.is_drained();
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
-            replication.advance_failover(held);
+            replication.advance_failover(writes_drained);
         });
         if !self.role.has_begun() {
             self.replication.foretell(role::initial_primary(&self.config, self.cluster()));
@@ -131,7 +132,7 @@ impl Controller {
         self.log_drain.set_role(if self.replication.is_replica() { 'S' } else { 'M' });
     }
 
-    /// Assumes the initial role and replication offset, after loading and before serving clients.
+    /// Sets the node's initial role and replication offset. Runs after loading, before any client is served.
     pub(crate) fn begin_replication(&mut self, outgoing: &mut Outgoing) {
         let (primary, is_replica) = (role::initial_primary(&self.config, self.cluster()), self.starts_as_replica());
         let resumption = self.loading.resumption().take();
@@ -147,14 +148,15 @@ impl Controller {
         self.config.replica_of().is_some() || self.is_cluster_replica()
     }
 
-    /// Replicates `primary`, or becomes a primary. Answers `requester` when the change is complete.
+    /// Makes this node a replica of `primary`, or a primary if the argument is `None`. Answers `requester` when the change is
+    /// complete.
     pub(super) fn set_primary(&mut self, primary: Primary, requester: Option<Requester>, outgoing: &mut Outgoing) {
         self.config.set_primary(primary.clone());
         if let Some(requester) = requester {
             self.role.await_change(requester, primary.is_none() && self.replication.is_replica(), outgoing);
         }
-        // During startup, leave this to `begin_replication`: local data must be loaded first, so that a partial resync can use
-        // it.
+        // During startup, `begin_replication` applies the change instead. The local data must be loaded first, so that a partial
+        // resync is possible.
         if self.role.has_begun() {
             self.with_replication(outgoing, |replication| replication.follow(primary));
         }
@@ -197,15 +199,15 @@ impl Controller {
                 if number & FOR_SLOTS == 0 {
                     self.cores.count_keys(Then::SnapshotKeys(number), outgoing);
                 }
-                let order = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
-                outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(order))));
+                let op = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
+                outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(op))));
             }
             Action::FileCut(number, facts) => self.rdb.set_position(number, facts),
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
-                // Accept only the expected primary. If this node was promoted but has not saved that yet, it has no primary.
-                // It then expects its own ID, which no peer can match.
+                // Make the handshake verify the primary's node ID. A node that was promoted but has not persisted the promotion
+                // yet has no primary. It expects its own ID instead, so that every peer is rejected.
                 if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
                     self.replication.expect_primary(id);
                 }
@@ -264,7 +266,7 @@ impl Controller {
         }
     }
 
-    /// Starts the save or export whose snapshot point the commit log has reached, then resumes the log.
+    /// Handles the commit log reaching the cut of snapshot `number`: starts the save or slot export, then resumes the log.
     fn pass_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
         if self.migrations.slots_of_snapshot(number).is_some() {
             // Discard the changes collected so far: the snapshot contains them.
@@ -285,7 +287,7 @@ impl Controller {
     }
 
     fn submit_spool_task(&mut self, task: spool::Task) {
-        self.spool.get_or_insert_with(|| Spool::start(self.config.dir(), &self.waker)).give(task, &self.waker);
+        self.spool.get_or_insert_with(|| Spool::start(self.config.dir(), &self.waker)).submit(task, &self.waker);
     }
 
     /// Passes the spool's results to replication. A read error disconnects the replica, which would otherwise keep waiting.
@@ -442,7 +444,8 @@ impl Controller {
         self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
     }
 
-    /// Installs the loaded snapshot, unless a reload is about to restore the old data.
+    /// Installs the snapshot received from the primary. Postpones this while DEBUG RELOAD or DEBUG LOADAOF is loading, because
+    /// that load would overwrite the snapshot with the old data.
     pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
         if !(self.loading.is_reloading() && self.loading.is_loading()) {
             self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing);
@@ -479,7 +482,8 @@ impl Controller {
         }
     }
 
-    /// Routes the AOF writer's answer to sync tickets.
+    /// Passes the AOF writer's answer to the requesters of `tickets` (fsync requests). `is_synced` is whether their writes are on
+    /// disk.
     pub(crate) fn on_aof_synced(&mut self, tickets: &[u64], is_synced: bool, outgoing: &mut Outgoing) {
         for ticket in tickets.iter().filter(|ticket| **ticket != UNANSWERED) {
             if *ticket == OWN_STREAM {
@@ -495,7 +499,8 @@ impl Controller {
         }
     }
 
-    /// Takes the confirmation requests whose batches are sequenced, and starts the lease renewal and the fsync that they need.
+    /// Queues the confirmation requests whose writes the commit log has sequenced. Starts a lease renewal and an fsync if the
+    /// requests need them.
     fn take_confirmations(&mut self, outgoing: &mut Outgoing) {
         let requests = self.replication.log().take_requests();
         if requests.is_empty() {
@@ -507,7 +512,8 @@ impl Controller {
         }
         self.annotate_aof();
         for (mut request, offset) in requests {
-            // Also fsync locally: after the whole shard loses power, the replicas have no offsets and resync from this node.
+            // If the policy requires an fsync on replicas, fsync locally too. After this node and its replicas all lose power,
+            // the replicas have no replication offsets, so they replace their data with this node's.
             request.policy.disk |=
                 request.policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
             needs_sync |= request.policy.disk;
@@ -531,7 +537,7 @@ impl Controller {
     }
 }
 
-/// Returns how to spool the stream during a full sync, unless that is disabled.
+/// Returns the options for spooling the replication stream to disk during a full sync, or `None` if spooling is disabled.
 fn spool_options(config: &Config) -> Option<SpoolOptions> {
     let (disk, limit) = (config.number(key!("repl-sync-spool-size")), config.settings().output_limit_replica);
     let limits = [limit.soft, limit.hard].into_iter().filter(|limit| *limit > 0);
@@ -539,8 +545,7 @@ fn spool_options(config: &Config) -> Option<SpoolOptions> {
     (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
 }
 
-/// Returns `repl-backlog-size`. Its minimum is one backlog block, so if it is at that minimum and a simulation overrides the
-/// block size, returns the overridden size.
+/// Returns `repl-backlog-size`. The minimum value means one backlog block, even if a simulation overrides the block size.
 fn backlog_size(config: &Config) -> u64 {
     let size = config.number(key!("repl-backlog-size"));
     if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }

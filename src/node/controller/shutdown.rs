@@ -69,7 +69,7 @@ impl Controller {
         self.run_shutdown(step, outgoing);
     }
 
-    /// Performs `step` and those that follow from it.
+    /// Performs `step`, and any further steps that can run immediately.
     pub(super) fn run_shutdown(&mut self, step: ShutdownStep, outgoing: &mut Outgoing) {
         let timeout = self.config.number::<u64>(key!("shutdown-timeout")) * 1000;
         match step {
@@ -103,7 +103,7 @@ impl Controller {
             ShutdownStep::Save => self.begin_final_save(outgoing),
             ShutdownStep::CloseAof => {
                 self.rdb.cancel_exit();
-                self.shutdown.enter(Stage::Log);
+                self.shutdown.enter(Stage::ClosingAof);
                 self.cores.ask_all(&Query::Barrier, Then::CloseAof, outgoing);
             }
             ShutdownStep::Exit => self.exit_now(),

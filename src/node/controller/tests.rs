@@ -1,4 +1,4 @@
-//! Tests of the subsystems, without a `Controller`.
+//! Tests each of the controller's subsystems in isolation, without a `Controller`.
 
 use super::apply_errors::{ApplyErrors, Verdict};
 use super::fan_out::{BarrierStatus, FanOut};
@@ -102,7 +102,7 @@ fn only_a_shutdown_without_a_save_stops_waiting_for_writes() {
     assert_eq!(shutdown.poll(false, true, 499), ShutdownStep::Wait);
     assert_eq!(shutdown.poll(false, true, 500), ShutdownStep::SaveAndExit);
     assert!(shutdown.prepare_abort().is_ok());
-    shutdown.enter(Stage::Log);
+    shutdown.enter(Stage::ClosingAof);
     assert!(shutdown.prepare_abort().is_err());
 }
 

@@ -3,8 +3,9 @@
 use crate::data::plane::holds::board::{ActiveHold, Cause};
 use crate::node::config::{Config, key};
 
-/// The age at which a hold is first logged, and the interval of reminders.
+/// The age at which a hold is first logged.
 const FIRST_MS: u64 = 2000;
+/// The interval at which a hold is logged again while it remains active.
 const REPEAT_MS: u64 = 60_000;
 
 /// Returns whether a hold has reached `stuck-hold-threshold`. Holds that an operator requested never count as stuck.
@@ -20,10 +21,10 @@ pub fn describe(hold: &ActiveHold, is_stuck: bool) -> String {
 }
 
 struct Logged {
-    /// The hold at the last tick.
+    /// The hold's state at the last tick.
     hold: ActiveHold,
     was_stuck: bool,
-    /// The age at which it is logged again.
+    /// The age at which the hold is logged again.
     next_ms: u64,
 }
 

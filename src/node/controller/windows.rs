@@ -17,25 +17,26 @@ use std::sync::{Arc, Weak};
 /// Set in the numbers of windows that come from the AOF.
 pub(crate) const FROM_DISK: u64 = 1 << 63;
 
-/// The number of windows in a group. The bus core is woken once per completed group.
+/// The maximum number of consecutive windows in a *group*. The bus core is woken once per completed group instead of once per
+/// window.
 const GROUP: usize = 4;
 
 /// The windows of one stream that data cores are executing.
 #[derive(Default)]
 pub struct InFlightWindows {
     /// For each window, the number of cores that have not finished it.
-    missing: HashMap<u64, usize>,
-    /// The group of the last window, and how many more may join it.
+    pending_cores: HashMap<u64, usize>,
+    /// The group of the last window sent, and how many more windows may join that group.
     group: (Weak<()>, usize),
 }
 
 impl InFlightWindows {
     pub fn count(&self) -> usize {
-        self.missing.len()
+        self.pending_cores.len()
     }
 
     pub fn contains(&self, window: u64) -> bool {
-        self.missing.contains_key(&window)
+        self.pending_cores.contains_key(&window)
     }
 
     /// Sends a window's messages. An urgent window closes its group, so that later windows do not delay its completion.
@@ -54,20 +55,20 @@ impl InFlightWindows {
                 batch.group = Some(group.clone());
             }
         }
-        self.missing.extend((!messages.is_empty()).then_some((window, messages.len())));
+        self.pending_cores.extend((!messages.is_empty()).then_some((window, messages.len())));
         outgoing.messages.extend(messages);
     }
 
-    /// Records that one core has finished `window`. Returns whether it was the last.
+    /// Records that one core has finished `window`. Returns whether all of the window's cores have finished.
     pub fn complete(&mut self, window: u64) -> bool {
         debug_assert!(self.contains(window));
-        let Some(missing) = self.missing.get_mut(&window) else { return false };
-        *missing -= 1;
-        *missing == 0 && self.missing.remove(&window).is_some()
+        let Some(pending_cores) = self.pending_cores.get_mut(&window) else { return false };
+        *pending_cores -= 1;
+        *pending_cores == 0 && self.pending_cores.remove(&window).is_some()
     }
 }
 
-/// Returns the router of replicated and loaded commands, for these slot owners.
+/// Returns a router that assigns replicated and loaded commands to cores according to `owners`.
 pub(crate) fn router(registry: &'static Registry, owners: OwnerMap) -> Router {
     Router::new(owners.cores().count(), Box::new(move |args| target(registry, &owners, args)))
 }
@@ -80,7 +81,7 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
         return Target::Several;
     }
     if command.spec.group() == "pubsub" {
-        // Run it on every core, because any core may have subscribers, even for a shard channel.
+        // Run the command on every core, because any core may have subscribers, even for a shard channel.
         return Target::All;
     }
     let fits = command.spec.arity_fits(args.len());
@@ -97,7 +98,7 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     }
 }
 
-/// Returns one message per core that a window concerns.
+/// Splits a window into one message for each core that executes a part of it.
 pub(crate) fn spread(number: u64, window: Window, from_valkey: bool) -> Vec<(ThreadId, Message)> {
     let message = |(core, Part { spans, commands }): (CoreId, Part)| {
         let batch = Box::new(ApplyBatch {

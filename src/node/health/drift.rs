@@ -2,15 +2,15 @@
 
 use super::Severity::Warning;
 use super::report::{Node, Report};
-use super::{Finding, cli, list, shell_word};
+use super::{Finding, cli, list, shell_quote};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A replica's `maxmemory` may be as low as this fraction of its primary's, because the setting can be a percentage of RAM, which
-/// varies a little between identical machines.
+/// The lowest tolerated ratio of a replica's `maxmemory` to its primary's. The setting can be a percentage of RAM, and the amount
+/// of RAM varies slightly between identical machines.
 const MAXMEMORY_TOLERANCE: f64 = 0.95;
 
-/// Nodes by value, with the most common value first.
+/// Nodes grouped by a value that they report, with the largest group first.
 type Groups<'a, T> = Vec<(T, Vec<&'a Node>)>;
 
 pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
@@ -23,14 +23,14 @@ pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
     findings.extend(nodes.iter().filter_map(|replica| maxmemory(nodes, replica)));
     findings.extend(users.into_iter().filter_map(|name| user(nodes, &versions, name)));
     findings.extend(minority(&versions).map(|others| {
-        let entry = shell_word(&versions[0].1[0].address);
+        let entry = shell_quote(&versions[0].1[0].address);
         let fix = format!("upgrade the older nodes one at a time, or: coreslot cluster replace {entry} OLD NEW");
         Finding::new(Warning, "versions", &others, format!("versions differ: {}", describe(&versions)), fix)
     }));
     findings
 }
 
-/// Groups the nodes for which `value` is known.
+/// Groups the nodes by `value`. Skips nodes whose value is unknown.
 fn group<'a, T: PartialEq>(nodes: &[&'a Node], value: impl Fn(&Report) -> Option<T>) -> Groups<'a, T> {
     let mut groups: Groups<'a, T> = Vec::new();
     for (value, node) in nodes.iter().filter_map(|node| Some((value(node.report()?)?, *node))) {
@@ -48,7 +48,7 @@ fn minority<'a, T>(groups: &Groups<'a, T>) -> Option<Vec<&'a Node>> {
     (groups.len() > 1).then(|| groups[1..].iter().flat_map(|(_, members)| members).copied().collect())
 }
 
-/// Returns the nodes that lack something that others have.
+/// Returns the nodes for which `has` is false, or `None` if all nodes agree.
 fn lacking<'a>(nodes: &[&'a Node], has: impl Fn(&Report) -> Option<bool>) -> Option<Vec<&'a Node>> {
     let groups = Some(group(nodes, has)).filter(|groups| groups.len() > 1)?;
     groups.into_iter().find(|(has, _)| !has).map(|(_, members)| members)
@@ -59,7 +59,7 @@ fn describe(groups: &Groups<'_, String>) -> String {
 }
 
 fn setting(nodes: &[&Node], name: &str) -> Option<Finding> {
-    let groups = group(nodes, |report| report.settings.get(name).map(|value| shell_word(value)));
+    let groups = group(nodes, |report| report.settings.get(name).map(|value| shell_quote(value)));
     let (others, usual) = (minority(&groups)?, &groups[0].0);
     let fix = match name {
         "cluster-databases" => format!("restart the nodes with one value, such as: --{name} {usual}"),
@@ -97,7 +97,7 @@ fn user(nodes: &[&Node], versions: &Groups<'_, String>, name: &str) -> Option<Fi
         let commands = |report: &Report| Some(find(report)?.commands);
         ("has different command permissions", versions.iter().find_map(|(_, same)| minority(&group(same, commands)))?)
     };
-    let name = shell_word(name);
+    let name = shell_quote(name);
     let command = cli(others[0], &format!("acl setuser {name} reset RULES..."));
     let fix = format!("copy its rules from ACL LIST on another node: {command}");
     Some(Finding::new(Warning, "users", &others, format!("user {name} {state} on {}", list(&others)), fix))

@@ -2,13 +2,13 @@
 
 use super::Severity::{Critical, Warning};
 use super::report::{Contact, Node, Report};
-use super::{Finding, cli, list, shell_word};
+use super::{Finding, cli, list, shell_quote};
 
 const MIB: f64 = 1024.0 * 1024.0;
 /// The fraction of a memory limit at which usage is reported as too high.
 const LOW_HEADROOM: f64 = 0.9;
-/// The fraction of `maxmemory` at which a node counts as full. Client buffers count towards the limit, so a node that rejects
-/// writes can be just below it between commands.
+/// The fraction of `maxmemory` at which a node is considered full. Memory usage includes client buffers, so a node that rejects
+/// writes can be just below the limit between commands.
 const FULL: f64 = 0.99;
 /// The tolerated replica lag. Replicas acknowledge once per second, so even a healthy one appears up to a second behind.
 const MAX_LAG_SECONDS: f64 = 5.0;
@@ -76,7 +76,7 @@ fn resident_memory(node: &Node, Report { info, .. }: &Report) -> Option<Finding>
     let share = info.number("used_memory_rss") / limit;
     (share >= LOW_HEADROOM).then(|| {
         let problem = format!("{node} occupies {:.0}% of its machine's or container's memory", 100.0 * share);
-        let fix = format!("add memory, or a shard: coreslot cluster add {} NEW --shard", shell_word(&node.address));
+        let fix = format!("add memory, or a shard: coreslot cluster add {} NEW --shard", shell_quote(&node.address));
         Finding::new(Warning, "memory", &[node], problem, fix)
     })
 }
@@ -99,7 +99,7 @@ fn persistence(node: &Node, report: &Report) -> Vec<Finding> {
 fn open_slots(node: &Node, report: &Report) -> Option<Finding> {
     (!report.open_slots.is_empty()).then(|| {
         let problem = format!("{node} has migrating or importing slots: {}", list(&report.open_slots));
-        let fix = format!("unless a resharding is running: redis-cli --cluster fix {}", shell_word(&node.address));
+        let fix = format!("unless a resharding is running: redis-cli --cluster fix {}", shell_quote(&node.address));
         Finding::new(Warning, "open-slots", &[node], problem, fix)
     })
 }

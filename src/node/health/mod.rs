@@ -1,7 +1,7 @@
 //! The health rules that `coreslot cluster check`, `coreslot top` and the status page share.
 //!
-//! [`assess`] is a pure function of what the nodes report. A rule whose input is missing finds nothing, so the status page,
-//! which has only its own node's report, gets a subset of the findings. Only [`survey`] does I/O.
+//! [`assess`] is a pure function of the nodes' reports. A rule is skipped if its input is missing. The status page has only its
+//! own node's report, so it shows a subset of the findings. Only [`survey`] does I/O.
 
 mod drift;
 mod local;
@@ -39,20 +39,20 @@ pub const RULES: [&str; 19] = [
     "versions",
 ];
 
-/// The most items that a message enumerates.
+/// The maximum number of items listed in a message.
 const MAX_LISTED: usize = 4;
 
-/// How urgent a finding is. The more urgent sorts first.
+/// The urgency of a finding. `Critical` sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Commands fail, or data is not being stored.
     Critical,
-    /// The cluster serves, but a failure or a failover would do harm.
+    /// The cluster serves requests, but a node failure or a failover could cause problems.
     Warning,
 }
 
 impl Severity {
-    /// Returns its name in reports.
+    /// Returns the severity's name in text and JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Severity::Critical => "critical",
@@ -61,10 +61,10 @@ impl Severity {
     }
 }
 
-/// A problem and its remedy. The texts can contain anything that a node sent; `Display` escapes them.
+/// A problem and its remedy. The strings can contain arbitrary text received from a node, which `Display` escapes.
 #[derive(Clone, Debug)]
 pub struct Finding {
-    /// How urgent it is.
+    /// The urgency of the problem.
     pub severity: Severity,
     /// One of [`RULES`].
     pub rule: &'static str,
@@ -92,7 +92,7 @@ impl fmt::Display for Finding {
 /// Applies all rules to a cluster or a standalone node. The most urgent finding comes first.
 pub fn assess(nodes: &[Node]) -> Vec<Finding> {
     let nodes = Vec::from_iter(nodes.iter().filter(|node| !node.is("handshake")));
-    let entry = nodes.iter().find(|node| node.is("myself")).map(|node| shell_word(&node.address));
+    let entry = nodes.iter().find(|node| node.is("myself")).map(|node| shell_quote(&node.address));
     let mut findings = entry.map(|entry| topology::assess(&nodes, &entry)).unwrap_or_default();
     findings.extend(nodes.iter().flat_map(|node| local::assess(node)));
     findings.extend(drift::assess(&nodes));
@@ -140,14 +140,14 @@ pub fn to_json(nodes: &[Node], findings: &[Finding]) -> Value {
     })
 }
 
-/// Enumerates the first few items.
+/// Joins the first `MAX_LISTED` items with commas, and appends how many were omitted.
 fn list(items: &[impl fmt::Display]) -> String {
     let listed = Vec::from_iter(items.iter().take(MAX_LISTED).map(ToString::to_string)).join(", ");
     if items.len() > MAX_LISTED { format!("{listed} and {} more", items.len() - MAX_LISTED) } else { listed }
 }
 
-/// Quotes text from a node, so that a fix is safe to paste into a shell.
-fn shell_word(text: &str) -> String {
+/// Quotes text received from a node, so that a suggested fix is safe to paste into a shell.
+fn shell_quote(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || ".:-_".contains(c));
     if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
@@ -155,5 +155,5 @@ fn shell_word(text: &str) -> String {
 /// Returns the shell command that executes `command` on a node.
 fn cli(node: &Node, command: &str) -> String {
     let (host, port) = node.host_and_port();
-    format!("redis-cli -h {} -p {} {command}", shell_word(host), shell_word(port))
+    format!("redis-cli -h {} -p {} {command}", shell_quote(host), shell_quote(port))
 }

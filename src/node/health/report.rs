@@ -32,22 +32,22 @@ const SHARED_SETTINGS: [&str; 20] = [
     "tls-replication",
 ];
 
-/// A line of CLUSTER NODES, and what that node reports itself. A standalone node has only an address and a contact.
+/// A node as listed by CLUSTER NODES, together with its own report. For a standalone node, only `address` and `contact` are set.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
-    /// Its node ID.
+    /// The node ID.
     pub id: String,
-    /// `host:port`, or the ID if the cluster has lost its address.
+    /// `host:port`, or the node ID if the address is unknown.
     pub address: String,
-    /// Its flags.
+    /// The node's flags in CLUSTER NODES, such as `myself` or `fail`.
     pub flags: Vec<String>,
-    /// The ID of its primary.
+    /// The ID of the node's primary, if the node is a replica.
     pub primary: Option<String>,
-    /// The slots that it owns.
+    /// The slots that the node owns.
     pub slots: SlotSet,
-    /// Its zone according to gossip.
+    /// The node's availability zone according to gossip.
     pub announced_zone: String,
-    /// The result of querying it.
+    /// The result of querying the node.
     pub contact: Contact,
 }
 
@@ -64,7 +64,8 @@ pub enum Contact {
 }
 
 impl Node {
-    /// Parses CLUSTER NODES as sent by the node at `source`. Shards are sorted by their first slot, primary first.
+    /// Parses the CLUSTER NODES reply of the node at `source`. The nodes are sorted by their shard's first slot, with each
+    /// primary before its replicas.
     pub fn parse_all(text: &str, source: &str) -> Vec<Node> {
         let mut nodes = Vec::from_iter(text.lines().filter_map(|line| Node::parse(line, source)));
         let first_slot = |node: &Node| Some((node.id.clone(), node.slots.iter().next()?.number()));
@@ -95,22 +96,23 @@ impl Node {
         })
     }
 
-    /// Returns whether it has a flag.
+    /// Returns whether the node has `flag` in CLUSTER NODES.
     pub fn is(&self, flag: &str) -> bool {
         self.flags.iter().any(|own| own == flag)
     }
 
-    /// Returns whether its peers cannot reach it.
+    /// Returns whether CLUSTER NODES flags the node as unreachable.
     pub(super) fn is_suspected(&self) -> bool {
         ["fail", "fail?", "noaddr"].iter().any(|flag| self.is(flag))
     }
 
-    /// Returns whether its peers cannot reach it and it has sent no report. Only then may a fix advise abandoning the node.
+    /// Returns whether the node is flagged as unreachable and has sent no report. A suggested fix may advise abandoning a node
+    /// only in this case.
     pub(super) fn is_down(&self) -> bool {
         self.is_suspected() && self.report().is_none()
     }
 
-    /// Returns its report, if it answered.
+    /// Returns the node's report, if it answered.
     pub fn report(&self) -> Option<&Report> {
         if let Contact::Answered(report) = &self.contact { Some(report) } else { None }
     }
@@ -120,7 +122,7 @@ impl Node {
         (host.trim_matches(['[', ']']), port)
     }
 
-    /// Returns where it runs. Without a report its machine is unknown.
+    /// Returns the node's zone and machine. The machine name is empty if the node has sent no report.
     pub fn place(&self) -> Place {
         let Some(Report { info, .. }) = self.report() else {
             return Place { zone: self.announced_zone.clone(), machine: String::new() };
@@ -139,7 +141,7 @@ impl fmt::Display for Node {
     }
 }
 
-/// Named values. A missing one reads as empty or zero.
+/// INFO fields by name. A missing field reads as an empty string or zero.
 #[derive(Clone, Debug, Default)]
 pub struct Fields(BTreeMap<String, String>);
 
@@ -149,17 +151,17 @@ impl Fields {
         self.0.extend(pairs.map(|(name, value)| (name.into(), value.into())));
     }
 
-    /// Returns a value.
+    /// Returns the value of field `name`.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Returns a numeric value.
+    /// Returns the value of field `name` as a number.
     pub fn number(&self, name: &str) -> f64 {
         self.text(name).parse().unwrap_or_default()
     }
 
-    /// Parses the numbered lines with a prefix, such as `db0:keys=1,expires=0` for `db`.
+    /// Parses each field whose name is `prefix` followed by a number. For example, `db` matches `db0:keys=1,expires=0`.
     pub fn series(&self, prefix: &str) -> impl Iterator<Item = Fields> {
         self.0.iter().filter_map(move |(name, line)| {
             name.strip_prefix(prefix)?.parse::<u32>().ok()?;
@@ -169,7 +171,7 @@ impl Fields {
         })
     }
 
-    /// Sums one value over a [`series`](Fields::series).
+    /// Sums the field `name` over a [`series`](Fields::series).
     pub fn sum(&self, prefix: &str, name: &str) -> f64 {
         self.series(prefix).fold(0.0, |sum, fields| sum + fields.number(name))
     }
@@ -178,13 +180,14 @@ impl Fields {
 /// What one node reports about itself.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// INFO and CLUSTER INFO.
+    /// The fields of INFO and CLUSTER INFO.
     pub info: Fields,
-    /// The commands that it refused.
+    /// The commands that the node answered with an error.
     pub refused: Vec<&'static str>,
     pub(super) id: Option<String>,
     pub(super) open_slots: Vec<u16>,
-    /// A digest of its view of slot ownership, so that memory does not grow with the square of the cluster's size.
+    /// A digest of the node's view of slot ownership. Keeping every node's full view would take memory quadratic in the number of
+    /// nodes.
     pub(super) owners: Option<u64>,
     pub(super) settings: BTreeMap<&'static str, String>,
     pub(super) has_masterauth: Option<bool>,
@@ -196,7 +199,7 @@ pub struct Report {
 pub(super) struct User {
     /// Flags, passwords, keys and channels.
     pub access: u64,
-    /// Commands and selectors. Each server version spells equal permissions in its own way.
+    /// Commands and selectors. Comparable only within a server version, because versions print the same permissions differently.
     pub commands: u64,
 }
 

@@ -8,13 +8,13 @@ use std::sync::Mutex;
 
 /// The maximum number of nodes queried concurrently.
 const WORKERS: usize = 64;
-/// The most connections that stay open between surveys.
+/// The maximum number of connections kept open between surveys.
 const MAX_IDLE: usize = 256;
 /// The maximum number of nodes that one survey tries in order to obtain the cluster's node list.
 const MAX_SOURCES: usize = 4;
 const TIMED_OUT: &str = "timed out";
 
-/// Opens an authenticated connection whose timeout bounds each command.
+/// A function that opens an authenticated connection to an address. The connection must have a timeout for each command.
 pub type Connect = Box<dyn Fn(&str) -> Result<SimpleClient, String> + Sync>;
 
 /// How much a survey collects.
@@ -35,7 +35,7 @@ pub struct Surveyor {
     idle: BTreeMap<String, SimpleClient>,
 }
 
-/// A successful query.
+/// The result of successfully querying one node.
 struct Visit {
     client: SimpleClient,
     report: Report,
@@ -82,7 +82,8 @@ impl Surveyor {
         Ok(nodes)
     }
 
-    /// Runs further commands on a node of the last survey, if its connection is still open. An error closes it.
+    /// Runs `query` on the connection to `node` that the last survey left open. Returns `None` if there is no connection or the
+    /// query fails. A failure closes the connection.
     pub fn query<T>(&mut self, node: &Node, query: impl FnOnce(&mut SimpleClient) -> io::Result<T>) -> Option<T> {
         let (address, mut client) =
             self.idle.remove_entry(if node.is("myself") { &self.source } else { &node.address })?;
@@ -108,7 +109,7 @@ impl Surveyor {
     }
 }
 
-/// Sets the node's contact, and returns the connection if it can be reused.
+/// Queries `node` and stores the result in `node.contact`. Returns the connection if it can be reused.
 fn visit_peer(connect: &Connect, node: &mut Node, client: Option<SimpleClient>, depth: Depth) -> Option<SimpleClient> {
     let is_other = |report: &Report| {
         report.info.text("cluster_enabled") != "1" || report.id.as_ref().is_some_and(|id| *id != node.id)
@@ -116,7 +117,8 @@ fn visit_peer(connect: &Connect, node: &mut Node, client: Option<SimpleClient>, 
     let (contact, client) = match visit(connect, &node.address, client, depth) {
         Ok(visit) if is_other(&visit.report) => (Contact::Failed("another node has this address".into()), None),
         Ok(visit) => (Contact::Answered(Box::new(visit.report)), Some(visit.client)),
-        // Strip the error's advice about connection options. It would mislead, because they worked for the first node.
+        // Remove the advice to check the connection options from the error. The same options worked for the first node, so the
+        // advice would mislead.
         Err(error) if error.starts_with(TIMED_OUT) => (Contact::Failed(TIMED_OUT.into()), None),
         Err(error) => (Contact::Failed(error), None),
     };

@@ -1,4 +1,5 @@
-//! Each test changes a healthy cluster in three zones. Nodes 0, 2 and 4 are primaries, each followed by its replica.
+//! Each test starts from a healthy cluster that spans three zones. Nodes 0, 2 and 4 are primaries, and nodes 1, 3 and 5 are their
+//! replicas.
 
 use super::report::{Contact, Node, Report};
 use super::{RULES, assess};
@@ -32,7 +33,8 @@ fn edit(node: &mut Node) -> &mut Report {
     report
 }
 
-/// Checks the rules that match, with `!` after critical ones, and a part of the findings' text.
+/// Asserts that exactly `rules` produce findings, and that the findings' text contains `part`. `rules` is a space-separated list
+/// in which `!` marks a critical finding.
 #[track_caller]
 fn expect(nodes: &[Node], rules: &str, part: &str) {
     let findings = assess(nodes);
@@ -104,7 +106,7 @@ fn the_fix_for_dead_nodes_depends_on_what_survives() {
 }
 
 #[test]
-fn recovery_is_not_advised_while_someone_reaches_the_nodes() {
+fn recovery_is_not_advised_for_partially_reachable_nodes() {
     let mut nodes = cluster();
     nodes[2].contact = Contact::Failed("timed out".into());
     nodes[4].flags.push("fail".into());
@@ -112,7 +114,7 @@ fn recovery_is_not_advised_while_someone_reaches_the_nodes() {
 }
 
 #[test]
-fn slots_need_one_settled_owner() {
+fn open_disputed_and_unassigned_slots_are_reported() {
     let mut nodes = cluster();
     edit(&mut nodes[0]).add_view(&VIEW.replace("1-99", "1-99 [5->-c] [100-<-c]"));
     expect(&nodes, "open-slots", "slots: 5, 100");
@@ -122,7 +124,7 @@ fn slots_need_one_settled_owner() {
 }
 
 #[test]
-fn machines_count_where_there_are_no_zones() {
+fn placement_uses_machines_without_zones() {
     let mut nodes = cluster();
     for (node, machine) in nodes.iter_mut().zip("mmnoon".chars()) {
         edit(node).add_info(&format!("availability_zone:\nmachine:{machine}"));
@@ -168,7 +170,7 @@ fn too_few_replicas_for_writes_are_critical() {
 }
 
 #[test]
-fn an_empty_replica_is_no_copy() {
+fn failover_to_an_empty_replica_is_not_advised() {
     let mut nodes = cluster();
     (nodes[4].flags, nodes[4].contact) = (vec!["fail".into()], Contact::None);
     edit(&mut nodes[5]).add_info("master_link_status:down");

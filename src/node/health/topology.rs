@@ -2,7 +2,7 @@
 
 use super::Severity::{Critical, Warning};
 use super::report::{Fields, Node};
-use super::{Finding, cli, list, shell_word};
+use super::{Finding, cli, list, shell_quote};
 use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, Risk, risks};
 use crate::slot::set::SlotSet;
@@ -23,7 +23,7 @@ pub(super) fn assess(nodes: &[&Node], entry: &str) -> Vec<Finding> {
     let cluster = Topology { nodes, shards: shards.collect(), entry };
     let mut findings = Vec::from_iter(cluster.quorum().into_iter().chain(cluster.unassigned()));
     findings.extend(cluster.shards.iter().filter_map(|shard| cluster.redundancy(shard)));
-    // The findings so far include every cause of an outage that has its own fix, so reuse that fix for the outage.
+    // If the cause of an outage has a specific fix, that cause is already in `findings`. Suggest the same fix for the outage.
     let outage =
         cluster.outage(findings.iter().find(|finding| finding.severity == Critical && finding.rule != "no-replica"));
     findings.extend(outage);
@@ -91,7 +91,7 @@ impl<'a> Topology<'a> {
         }
         if !primary.is_down() {
             return replica.is_none().then(|| {
-                let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_word(&primary.address));
+                let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_quote(&primary.address));
                 Finding::new(Warning, "no-replica", &[primary], format!("primary {primary} has no live replica"), fix)
             });
         }
@@ -128,12 +128,12 @@ impl<'a> Topology<'a> {
         let (primary, report) = (shard[0], shard[0].report()?);
         let online = report.info.series("slave").filter(|replica| replica.text("state") == "online").count();
         let needs_more =
-            |value: &String| value.split(' ').any(|word| word.parse().is_ok_and(|count: usize| count > online));
+            |value: &String| value.split(' ').any(|token| token.parse().is_ok_and(|count: usize| count > online));
         let name = ["min-replicas-to-write", "ack-policy"]
             .into_iter()
             .find(|it| report.settings.get(it).is_some_and(needs_more))?;
         let problem = format!("writes fail on {primary}: its {name} needs more than {online} replicas");
-        let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_word(&primary.address));
+        let fix = format!("{} NEW --replica-of {}", self.tool("add"), shell_quote(&primary.address));
         Some(Finding::new(Critical, "no-replica", &[primary], problem, fix))
     }
 
@@ -143,7 +143,7 @@ impl<'a> Topology<'a> {
             let fix = format!("check that its cluster bus port is reachable: {}", cli(node, "cluster links"));
             return Finding::new(Warning, "node-down", &[node], problem, fix);
         }
-        let old = shell_word(&node.address);
+        let old = shell_quote(&node.address);
         let fix = format!("restart it, or move to another machine: {} {old} NEW", self.tool("replace"));
         let is_needed = !node.slots.is_empty() || self.shards.iter().any(|shard| shard.len() == 1);
         let fix = if is_needed { fix } else { format!("restart it, or: {} {old}", self.tool("remove")) };
@@ -179,7 +179,7 @@ impl<'a> Topology<'a> {
             let primaries = Vec::from_iter(risk.shards.iter().map(|shard| self.shards[*shard][0]));
             let add = format!("start a node outside {}, then: {} NEW", risk.domain, self.tool("add"));
             let fix = if let Some(primary) = primaries.first() {
-                format!("{add} --replica-of {}", shell_word(&primary.address))
+                format!("{add} --replica-of {}", shell_quote(&primary.address))
             } else if let Some(replica) = self.better_primary(&places, risk) {
                 format!("move a primary out of {}: {}", risk.domain, cli(replica, "cluster failover"))
             } else {
@@ -190,8 +190,8 @@ impl<'a> Topology<'a> {
         risks(&places).iter().map(finding).collect()
     }
 
-    /// Finds a replica whose promotion would move a voting primary out of the zone or machine at risk, while leaving fewer than
-    /// half of the primaries in the replica's own zone or machine.
+    /// Finds a replica to promote in order to move a primary out of the zone or machine at risk. After the promotion, the
+    /// replica's own zone or machine must still have fewer than half of the primaries.
     fn better_primary(&self, places: &[Vec<Place>], risk: &Risk) -> Option<&'a Node> {
         let (kind, risky) = risk.domain.split_once(' ')?;
         let domain: fn(&Place) -> &str = if kind == "zone" { |place| &place.zone } else { |place| &place.machine };

@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::mpsc::RecvTimeoutError;
 
-/// How many slow commands the page shows.
+/// The number of slow log entries that the status page shows.
 const SLOW_COMMANDS: &str = "20";
 
 /// A content type and a body.
@@ -56,7 +56,7 @@ pub(super) fn page(
     request: &Request,
     connector: &Connector,
     peer: SocketAddr,
-    here: SocketAddr,
+    local_addr: SocketAddr,
 ) -> Result<Page, Refusal> {
     let user =
         request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
@@ -65,19 +65,20 @@ pub(super) fn page(
     let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz");
     let host = if is_monitoring { Host::default() } else { request.host.clone() };
     let scrape = || connector.scrape(peer, host.clone(), user.clone(), request.path == "/findings");
-    let connect = || connector.connect(peer, here, host.clone()).map(|client| Node { client }).map_err(unanswered);
+    let connect =
+        || connector.connect(peer, local_addr, host.clone()).map(|client| Node { client }).map_err(unavailable);
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
         "/metrics" | "/info" | "/findings" => match scrape() {
-            Ok(snapshot) => return Ok(show(snapshot, &request.path, here)),
-            Err(RecvTimeoutError::Timeout) => return Err(unanswered(io::ErrorKind::TimedOut.into())),
-            // Access was denied. Retry as a client, to get the reason and record it in ACL LOG.
+            Ok(snapshot) => return Ok(render_metrics(snapshot, &request.path, local_addr)),
+            Err(RecvTimeoutError::Timeout) => return Err(unavailable(io::ErrorKind::TimedOut.into())),
+            // Access was denied. Retry over a client connection, which returns the reason and records the denial in ACL LOG.
             Err(RecvTimeoutError::Disconnected) => {}
         },
         // Report a stuck node as live: killing it would lose the acknowledged writes that wait for the disk.
-        "/livez" => return connector.health().map(|_| (PLAIN, "ok\n".into())).map_err(unanswered),
-        "/healthz" | "/readyz" => match connector.health().map_err(unanswered)? {
+        "/livez" => return connector.health().map(|_| (PLAIN, "ok\n".into())).map_err(unavailable),
+        "/healthz" | "/readyz" => match connector.health().map_err(unavailable)? {
             Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
             Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
             Health { needs_login, .. } => return connect()?.health(needs_login),
@@ -103,14 +104,14 @@ pub(super) fn page(
     }
 }
 
-/// Formats a scrape for its route.
-fn show(snapshot: Metrics, path: &str, here: SocketAddr) -> Page {
+/// Renders the collected metrics in the format of the route `path`.
+fn render_metrics(snapshot: Metrics, path: &str, local_addr: SocketAddr) -> Page {
     let report = StatsReport::merged(snapshot.answers.into_values().collect());
     let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
     let cluster = String::from_utf8_lossy(&snapshot.cluster);
     match path {
         "/info" => (PLAIN, info),
-        "/findings" => ("application/json", findings::document(&info, &cluster, &snapshot.topology, here.ip())),
+        "/findings" => ("application/json", findings::document(&info, &cluster, &snapshot.topology, local_addr.ip())),
         _ => {
             let text = metrics::page(&info, &cluster, snapshot.with_slow_log.then_some(&report));
             ("text/plain; version=0.0.4; charset=utf-8", text)
@@ -118,7 +119,7 @@ fn show(snapshot: Metrics, path: &str, here: SocketAddr) -> Page {
     }
 }
 
-pub(super) fn unanswered(error: io::Error) -> Refusal {
+pub(super) fn unavailable(error: io::Error) -> Refusal {
     Refusal { status: Refusal::UNAVAILABLE, reason: format!("The node does not answer: {error}") }
 }
 
@@ -129,16 +130,16 @@ struct Node {
 
 impl Node {
     /// Executes a command, and converts an error reply to an HTTP error.
-    fn ask(&mut self, words: &[&str]) -> Result<Reply, Refusal> {
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        match self.client.ask(&words).map_err(unanswered)? {
+    fn ask(&mut self, args: &[&str]) -> Result<Reply, Refusal> {
+        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        match self.client.ask(&args).map_err(unavailable)? {
             Reply::Error(error) => Err(Refusal::of(&error)),
             reply => Ok(reply),
         }
     }
 
-    /// Checks that a data core answers. If a login is required, sends QUIT instead of PING: QUIT needs no authentication, so the
-    /// probe does not count as a NOAUTH error.
+    /// Checks that a data core responds. If a login is required, sends QUIT instead of PING. QUIT needs no authentication, so the
+    /// probe does not add a NOAUTH error to the statistics.
     fn health(&mut self, needs_login: bool) -> Result<Page, Refusal> {
         match self.ask(&[if needs_login { "QUIT" } else { "PING" }]) {
             Err(refusal) if refusal.status != Refusal::PASSWORD.status => Err(refusal),
@@ -146,8 +147,8 @@ impl Node {
         }
     }
 
-    /// Returns recent log records on failures and elections, one per line: Unix time in ms, and the text. There is no equivalent
-    /// command, so this requires permission to read the slow log.
+    /// Returns recent cluster and replication log records, one per line: the Unix time in ms, a tab, and the text. No command
+    /// exposes these records, so the permission to read the slow log controls access to them.
     fn events(&mut self) -> Result<String, Refusal> {
         self.ask(&["SLOWLOG", "LEN"])?;
         Ok(log::recent().into_iter().map(|(time, text)| format!("{time}\t{text}\n")).collect())
@@ -157,12 +158,12 @@ impl Node {
     fn slow_commands(&mut self) -> Result<String, Refusal> {
         let mut text = Vec::new();
         for entry in self.ask(&["SLOWLOG", "GET", SLOW_COMMANDS])?.list() {
-            let [id, time, took, words, client, name] = entry.list() else { continue };
-            let words: Vec<Vec<u8>> = words.list().iter().map(|word| quote(word.bytes())).collect();
-            let fields = [id.text(), time.text(), took.text(), escape::line(client.bytes()).into(), name.text()];
+            let [id, time, duration_us, args, client, name] = entry.list() else { continue };
+            let args: Vec<Vec<u8>> = args.list().iter().map(|arg| quote(arg.bytes())).collect();
+            let fields = [id.text(), time.text(), duration_us.text(), escape::line(client.bytes()).into(), name.text()];
             text.extend_from_slice(fields.join("\t").as_bytes());
             text.push(b'\t');
-            text.extend_from_slice(&words.join(&b' '));
+            text.extend_from_slice(&args.join(&b' '));
             text.push(b'\n');
         }
         Ok(String::from_utf8_lossy(&text).into_owned())

@@ -1,6 +1,6 @@
 //! All socket I/O of the HTTP endpoint, on one thread.
 //!
-//! Workers receive complete requests and return complete responses, so an idle or slow peer never occupies one. At the
+//! Workers receive complete requests and return complete responses, so an idle or slow peer never occupies a worker. At the
 //! connection limit, the oldest connection that is waiting for its peer is closed to admit a new one.
 
 use super::refusal::Refusal;
@@ -21,7 +21,8 @@ const WORKERS: usize = 8;
 /// The connection limit. It also bounds the job and response queues, because a connection has at most one request and stays
 /// open until its worker is done.
 const MAX_CONNECTIONS: usize = 128;
-/// Connections accepted per listener and iteration, so that a burst cannot evict a request before it is read.
+/// The maximum number of connections accepted per listener and loop iteration. The limit keeps a burst of new connections from
+/// evicting a connection before its request is read.
 const ACCEPT_BATCH: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long input is discarded after the response. Closing with unread input would reset the connection.
@@ -94,7 +95,7 @@ impl Job {
         let page = if Instant::now() < self.deadline {
             answer::page(&self.request, connector, self.peer, self.local)
         } else {
-            Err(answer::unanswered(ErrorKind::TimedOut.into()))
+            Err(answer::unavailable(ErrorKind::TimedOut.into()))
         };
         answer::response(page, self.request.head_only)
     }
@@ -129,7 +130,7 @@ impl EventLoop {
         (0..self.listeners.len()).try_for_each(|index| self.accept(index))
     }
 
-    /// Sleeps until the next event or deadline. Returns the ready connections in ascending order.
+    /// Sleeps until the next event or deadline. Returns the IDs of the ready connections in ascending order.
     fn wait(&mut self) -> io::Result<Vec<u64>> {
         let waiting = self.connections.iter().filter_map(|(id, each)| Some((*id, each, each.interest()?)));
         let mut fds: Vec<_> = waiting.clone().map(|(_, each, interest)| PollFd::new(&each.stream, interest)).collect();
@@ -159,7 +160,7 @@ impl EventLoop {
             };
             if self.connections.len() == MAX_CONNECTIONS {
                 let waiting = self.connections.iter().filter(|(_, each)| each.interest().is_some());
-                // Responses in flight are evicted last.
+                // Connections that are sending a response are evicted last.
                 let victim = waiting.min_by_key(|(_, each)| matches!(each.state, State::Writing { .. }));
                 let Some((&id, _)) = victim else { continue };
                 self.connections.remove(&id);
@@ -174,7 +175,7 @@ impl EventLoop {
 }
 
 impl Connection {
-    /// The event that it waits for; `None` while a worker has its request.
+    /// Returns the poll event that the connection waits for, or `None` while a worker is processing its request.
     fn interest(&self) -> Option<PollFlags> {
         match self.state {
             State::Reading(_) | State::Lingering => Some(PollFlags::IN),

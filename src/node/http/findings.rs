@@ -32,7 +32,8 @@ pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: 
     format!("{}\n", to_json(&nodes, &assess(&nodes)))
 }
 
-/// Returns the zones by node ID from an encoded CLUSTER SLOTS reply, in which a node is its port, ID and metadata.
+/// Extracts the zone of each node ID from a RESP-encoded CLUSTER SLOTS reply. In that reply, a node's ID follows its port and
+/// precedes its metadata.
 fn zones(slots: &str) -> HashMap<&str, &str> {
     let (mut zones, mut id) = (HashMap::new(), "");
     for field in Vec::from_iter(slots.lines()).windows(3) {

@@ -1,12 +1,13 @@
 //! Protection against DNS rebinding.
 //!
-//! A web page can point its own domain at 127.0.0.1 and then read this endpoint through the visitor's browser. Such a
-//! request comes from loopback but names that domain, so protected mode treats it as remote.
+//! A web page can point its own domain at 127.0.0.1 and then read this endpoint through the visitor's browser. The request comes
+//! from a loopback address, but its `Host` header has the page's domain. Protected mode therefore treats a request with an
+//! untrusted host name as remote.
 
 use crate::node::config::{Config, key};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// The host that a request names: lower case, without port or trailing dot. Empty if it names none.
+/// The host name of a request, in lower case and without a port or trailing dot. Empty if the request has no host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Host(String);
 

@@ -27,7 +27,7 @@ use Kind::{Counter, Gauge, Summary};
 /// A metric with all its samples, which the Prometheus text format requires to be grouped together.
 struct Metric {
     kind: Kind,
-    about: String,
+    help: String,
     /// Values by series. A series must not repeat, so the first value wins.
     samples: IndexMap<String, String>,
 }
@@ -39,19 +39,19 @@ struct Metrics(IndexMap<String, Metric>);
 type Labels<'l> = &'l [(&'l str, &'l str)];
 
 impl Metrics {
-    /// Adds a sample; `about` describes the metric and its unit.
-    fn add(&mut self, name: &str, kind: Kind, about: &str, labels: Labels<'_>, value: impl Display) {
-        self.add_part(name, "", kind, about, labels, value);
+    /// Adds a sample. `help` is the metric's HELP text.
+    fn add(&mut self, name: &str, kind: Kind, help: &str, labels: Labels<'_>, value: impl Display) {
+        self.add_part(name, "", kind, help, labels, value);
     }
 
     /// Like `add`, but appends the suffix `part` to the series name, as for a summary's `_sum` and `_count`.
-    fn add_part(&mut self, name: &str, part: &str, kind: Kind, about: &str, labels: Labels<'_>, value: impl Display) {
+    fn add_part(&mut self, name: &str, part: &str, kind: Kind, help: &str, labels: Labels<'_>, value: impl Display) {
         let name = if name.starts_with("coreslot_") { name.to_owned() } else { format!("redis_{name}") };
         let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escape(text))).collect();
         let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
         let series = format!("{name}{part}{labels}");
         let metric =
-            self.0.entry(name).or_insert_with(|| Metric { kind, about: about.to_owned(), samples: IndexMap::new() });
+            self.0.entry(name).or_insert_with(|| Metric { kind, help: help.to_owned(), samples: IndexMap::new() });
         metric.samples.entry(series).or_insert_with(|| value.to_string());
     }
 
@@ -71,13 +71,13 @@ impl Metrics {
 
     fn print(&self) -> String {
         let mut out = String::new();
-        for (name, Metric { kind, about, samples }) in &self.0 {
+        for (name, Metric { kind, help, samples }) in &self.0 {
             let kind = match kind {
                 Gauge => "gauge",
                 Counter => "counter",
                 Summary => "summary",
             };
-            let _ = write!(out, "# HELP {name} {about}\n# TYPE {name} {kind}\n");
+            let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
             samples.iter().for_each(|(series, value)| {
                 let _ = writeln!(out, "{series} {value}");
             });
@@ -86,7 +86,7 @@ impl Metrics {
     }
 }
 
-/// Makes a page of metrics out of the replies to INFO and CLUSTER INFO (empty outside of a cluster), and the slow logs.
+/// Renders the metrics page from the INFO reply, the CLUSTER INFO reply (empty on a standalone node) and the slow log statistics.
 pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -> String {
     let mut metrics = Metrics::default();
     metrics.add("up", Gauge, "1 if the node responds.", &[], 1);
@@ -100,8 +100,8 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
     for (field, value) in cluster.lines().filter_map(|line| line.trim_end().split_once(':')) {
         match field.strip_prefix("cluster_stats_messages_").and_then(|rest| rest.split_once('_')) {
             Some((kind, direction)) => {
-                let about = format!("Cluster bus messages of type {kind} {direction}.");
-                metrics.add(&field.replace('-', "_"), Gauge, &about, &[], value);
+                let help = format!("Cluster bus messages of type {kind} {direction}.");
+                metrics.add(&field.replace('-', "_"), Gauge, &help, &[], value);
             }
             None => add_field(&mut metrics, field, value, &get),
         }
@@ -110,9 +110,11 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
         let count = cores.iter().map(|core| core.slow_commands).sum::<usize>().min(Slow.max_len(&state.settings));
         metrics.add("slowlog_length", Gauge, "Entries in the slow log.", &[], count);
     }
-    if let Some((id, took)) = slow_logs.and_then(|report| report.cores.iter().filter_map(|core| core.last_slow).max()) {
+    if let Some((id, duration_us)) =
+        slow_logs.and_then(|report| report.cores.iter().filter_map(|core| core.last_slow).max())
+    {
         metrics.add("slowlog_last_id", Gauge, "ID of the latest slow log entry.", &[], id);
-        let seconds = took as f64 / 1e6;
+        let seconds = duration_us as f64 / 1e6;
         metrics.add(
             "last_slow_execution_duration_seconds",
             Gauge,
@@ -124,7 +126,8 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
     metrics.print()
 }
 
-/// Merges a LATENCY HISTOGRAM reply into `upper bound in microseconds:calls` lines, in ascending order.
+/// Merges the per-command histograms of a LATENCY HISTOGRAM reply. Returns one `bound:calls` line per bucket, in ascending order.
+/// `bound` is the bucket's upper bound in microseconds.
 pub(super) fn latency_buckets(histograms: &Reply) -> String {
     // Leave out the commands that the status page itself sends, which would dominate the p99 of a quiet node.
     const POLLING: [&str; 5] = ["auth", "cluster|nodes", "latency|histogram", "slowlog|get", "slowlog|len"];
@@ -181,8 +184,8 @@ fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
     for cause in &CAUSES {
         let age = parts(get(&format!("hold_{}", cause.name))).find(|(part, _)| *part == "age_ms");
         let seconds = age.and_then(|(_, age)| age.parse::<f64>().ok()).unwrap_or_default() / 1000.0;
-        let about = "Seconds for which each hold has been delaying commands; 0 if it is inactive.";
-        metrics.add("coreslot_hold_age_seconds", Gauge, about, &[("reason", cause.name)], seconds);
+        let help = "Seconds for which each hold has been delaying commands; 0 if it is inactive.";
+        metrics.add("coreslot_hold_age_seconds", Gauge, help, &[("reason", cause.name)], seconds);
     }
 }
 
@@ -208,11 +211,11 @@ fn add_field<'i>(metrics: &mut Metrics, field: &str, value: &str, get: &impl Fn(
     }
 }
 
-/// Adds how often a command was called, and how long it took.
+/// Adds a command's call counts and execution times.
 fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl Fn(&str) -> &'i str) {
     let get_part = |name: &str| parts(line).find(|(part, _)| *part == name).map_or("0", |(_, value)| value);
-    let (calls, took) = (get_part("calls"), get_part("usec"));
-    let seconds = took.parse::<f64>().unwrap_or_default() / 1e6;
+    let (calls, duration_us) = (get_part("calls"), get_part("usec"));
+    let seconds = duration_us.parse::<f64>().unwrap_or_default() / 1e6;
     let labels = [("cmd", command)];
     metrics.add("commands_total", Counter, "Calls of each command.", &labels, calls);
     metrics.add("commands_duration_seconds_total", Counter, "Seconds spent on each command.", &labels, seconds);
@@ -223,22 +226,22 @@ fn add_command<'i>(metrics: &mut Metrics, command: &str, line: &str, get: &impl 
     if percentiles.is_empty() {
         return;
     }
-    let (name, about) = ("latency_percentiles_usec", "Execution time percentiles per command, in microseconds.");
+    let (name, help) = ("latency_percentiles_usec", "Execution time percentiles per command, in microseconds.");
     for (percentile, value) in parts(percentiles) {
         let quantile = percentile.trim_start_matches('p').parse::<f64>().unwrap_or_default() / 100.0;
         let quantile = format!("{}", (quantile * 1e6).round() / 1e6);
-        metrics.add(name, Summary, about, &[labels[0], ("quantile", &quantile)], value);
+        metrics.add(name, Summary, help, &[labels[0], ("quantile", &quantile)], value);
     }
     // Add the same samples with percentages as labels, as redis_exporter does. Skip percentages of 1 or less, which would be
     // mistaken for the fractions above.
     for (percentile, value) in parts(percentiles) {
         let percent = percentile.trim_start_matches('p');
         if percent.parse::<f64>().is_ok_and(|percent| percent > 1.0) {
-            metrics.add(name, Summary, about, &[labels[0], ("quantile", percent)], value);
+            metrics.add(name, Summary, help, &[labels[0], ("quantile", percent)], value);
         }
     }
-    metrics.add_part(name, "_sum", Summary, about, &labels, took);
-    metrics.add_part(name, "_count", Summary, about, &labels, calls);
+    metrics.add_part(name, "_sum", Summary, help, &labels, duration_us);
+    metrics.add_part(name, "_count", Summary, help, &labels, calls);
 }
 
 /// Adds a replica's acknowledged offset and lag.
@@ -255,7 +258,7 @@ fn parts(line: &str) -> impl Iterator<Item = (&str, &str)> {
     line.split(',').filter_map(|part| part.split_once('='))
 }
 
-/// Returns what follows `prefix` in `field`, if that is a number.
+/// Returns the digits if `field` is `prefix` followed by a number, as in `db0`.
 fn numbered<'f>(field: &'f str, prefix: &str) -> Option<&'f str> {
     field.strip_prefix(prefix).filter(|rest| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit()))
 }

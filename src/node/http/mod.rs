@@ -32,12 +32,12 @@ use std::time::Duration;
 /// The timeout for a command, and for the peer to read the response.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The bus core's handle of the endpoint.
+/// The bus core's handle to the HTTP endpoint.
 pub struct HttpServer {
     listeners: Vec<TcpListener>,
     connector: Connector,
     requests: Receiver<WorkerRequest>,
-    /// Dropping it stops the event loop.
+    /// Dropping this socket stops the event loop.
     running: Option<UnixStream>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Health {
 
 /// A request for metrics.
 pub(crate) struct Scrape {
-    /// Name and password.
+    /// The user name and password, if the request has credentials.
     pub user: Option<(String, String)>,
     pub is_local: bool,
     pub host: Host,
@@ -93,7 +93,7 @@ impl HttpServer {
     /// Binds the configured addresses for [`serve`](HttpServer::serve). Workers signal their requests with `waker`.
     ///
     /// # Errors
-    /// Names the address that cannot be bound.
+    /// If an address cannot be bound. The error names the address.
     pub fn open(config: &Config, waker: Waker) -> Result<HttpServer, StartError> {
         let (sender, requests) = channel();
         let listeners = listeners::bind_http(config, listeners::PREDECESSOR)?;
@@ -114,7 +114,7 @@ impl HttpServer {
     /// Applies a change of `http-port` or `http-bind`.
     ///
     /// # Errors
-    /// Names the address that cannot be bound. The previous listeners then stay in use.
+    /// If an address cannot be bound. The error names the address, and the previous listeners stay in use.
     pub fn reopen(&mut self, config: &Config) -> Result<(), StartError> {
         self.running = None;
         for listener in &self.listeners {
@@ -142,14 +142,15 @@ impl Connector {
     }
 
     /// Opens a connection to the node for a request that came from `peer`.
-    fn connect(&self, peer: SocketAddr, here: SocketAddr, host: Host) -> io::Result<SimpleClient> {
+    fn connect(&self, peer: SocketAddr, local_addr: SocketAddr, host: Host) -> io::Result<SimpleClient> {
         let (ours, theirs) = UnixStream::pair()?;
-        let ends = Ends { addr: peer.to_string(), laddr: here.to_string(), local: is_local(peer), ..Ends::default() };
+        let ends =
+            Ends { addr: peer.to_string(), laddr: local_addr.to_string(), local: is_local(peer), ..Ends::default() };
         self.send(WorkerRequest::Connection(NewClient { fd: theirs.into(), ends }, host));
         Ok(SimpleClient::new(ours.into(), TIMEOUT))
     }
 
-    /// Requests metrics. `Disconnected` means that access is denied.
+    /// Requests metrics from the bus core. Fails with `Disconnected` if access is denied.
     fn scrape(
         &self,
         peer: SocketAddr,

@@ -7,14 +7,14 @@ use base64::prelude::BASE64_STANDARD;
 
 /// The maximum size of a request head, in bytes.
 pub(super) const MAX_HEAD_BYTES: usize = 8 * 1024;
-const LINES: usize = 64;
+const MAX_HEADERS: usize = 64;
 
 /// A parsed GET or HEAD request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Request {
     /// The path, without the query string.
     pub path: String,
-    /// From an absolute-form target, or else from the `Host` header.
+    /// The host from the request target if the target is an absolute URL, otherwise from the `Host` header.
     pub host: Host,
     /// Whether this is a HEAD request.
     pub head_only: bool,
@@ -24,7 +24,7 @@ pub(super) struct Request {
 
 /// Parses a request head. Returns `None` while it is incomplete.
 pub(super) fn parse(head: &[u8]) -> Result<Option<Request>, Refusal> {
-    let mut lines = [httparse::EMPTY_HEADER; LINES];
+    let mut lines = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut lines);
     match request.parse(head) {
         Ok(httparse::Status::Complete(_)) => {}
@@ -39,7 +39,7 @@ pub(super) fn parse(head: &[u8]) -> Result<Option<Request>, Refusal> {
     };
     let (host, path) = target(&request).ok_or_else(Refusal::bad_host)?;
     let user = request.headers.iter().find(|line| line.name.eq_ignore_ascii_case("authorization"));
-    let user = user.map(|line| basic(line.value).ok_or(Refusal::PASSWORD)).transpose()?;
+    let user = user.map(|line| parse_basic_auth(line.value).ok_or(Refusal::PASSWORD)).transpose()?;
     Ok(Some(Request { path, host, head_only, user }))
 }
 
@@ -61,8 +61,8 @@ fn target(request: &httparse::Request<'_, '_>) -> Option<(Host, String)> {
     }
 }
 
-/// Reads name and password of basic authentication. Source: RFC 7617.
-fn basic(value: &[u8]) -> Option<(String, String)> {
+/// Parses the user name and password from a Basic `Authorization` header. Source: RFC 7617.
+fn parse_basic_auth(value: &[u8]) -> Option<(String, String)> {
     let (scheme, encoded) = std::str::from_utf8(value).ok()?.trim().split_once(' ')?;
     let decoded = BASE64_STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let text = String::from_utf8(decoded).ok()?;

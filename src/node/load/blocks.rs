@@ -9,7 +9,7 @@ use std::io::{self, Seek};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// The blocks of a file. Each thread is at most two blocks ahead, and ends when this is dropped.
+/// A parallel file reader. Each thread reads at most two blocks ahead, and exits when this value is dropped.
 pub struct Blocks {
     readers: Vec<Receiver<io::Result<Bytes>>>,
     next: usize,

@@ -11,20 +11,20 @@ use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// A file that is sorted by slot has long runs of keys for one core. To keep the other workers busy, the splitter may run further
-/// ahead while one is idle, by the number of bytes read so far divided by this.
-const LOOKAHEAD: u64 = 32;
+/// While a worker is idle, the splitter may run ahead of the slowest worker by an extra `position / LOOKAHEAD_DIVISOR` bytes. A
+/// file that is sorted by slot has long runs of keys for one core, which would otherwise starve the other workers.
+const LOOKAHEAD_DIVISOR: u64 = 32;
 const THREAD_DIED: &str = "a loader thread died";
 
 struct Worker {
     batches: Sender<Batch>,
-    /// The stream positions of its unfinished batches.
+    /// The stream positions of the batches that the worker has not finished.
     pending: VecDeque<u64>,
-    /// Delivers the store once `batches` is closed.
+    /// Receives the worker's finished shard once `batches` is closed.
     shard: Receiver<ShardLoader>,
 }
 
-/// A load in progress. Dropping it ends the threads, which free what they have built.
+/// A load in progress. When it is dropped, the threads free their partial stores and exit.
 pub struct Pool {
     splitter: Splitter,
     workers: Vec<Worker>,
@@ -74,12 +74,12 @@ impl Pool {
         result.map_err(|error| error.to_string())
     }
 
-    /// Returns the number of bytes that were split.
+    /// Returns the number of bytes that the splitter has processed.
     pub fn position(&self) -> u64 {
         self.splitter.position()
     }
 
-    /// Waits for the stores.
+    /// Waits for the workers to finish, and returns the loaded data.
     pub fn finish(mut self) -> Result<Loaded, String> {
         self.wait_while(Pool::is_busy)?;
         let receivers = Vec::from_iter(self.workers.into_iter().map(|worker| worker.shard));
@@ -94,7 +94,7 @@ impl Pool {
     fn is_ahead(&self) -> bool {
         let has_idle = self.workers.iter().any(|worker| worker.pending.is_empty());
         let window = ((self.workers.len() + 2) * Threshold::LoadPiece.get()) as u64;
-        let window = window + if has_idle { self.position() / LOOKAHEAD } else { 0 };
+        let window = window + if has_idle { self.position() / LOOKAHEAD_DIVISOR } else { 0 };
         self.workers.iter().filter_map(|worker| worker.pending.front()).any(|oldest| self.position() - oldest > window)
     }
 

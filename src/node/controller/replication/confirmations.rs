@@ -1,8 +1,8 @@
-//! Confirms replies that wait for `ack-policy` or `read-policy` on the data cores.
+//! Decides when the data cores may send the replies that they hold back for `ack-policy` or `read-policy`.
 //!
-//! A request covers all log batches that were submitted before it. Once the commit log has sequenced those batches, the request
-//! waits for the replicas and the disk. The lease is checked last: if this node holds the lease now, no other node had replaced
-//! it as the primary when it executed the commands.
+//! A data core sends a confirmation request, which covers all log batches submitted before it. Once the commit log has sequenced
+//! those batches, the request waits for the replicas and the disk. The primary's lease is checked last: a lease that is still
+//! valid proves that this node was the primary when it executed the commands.
 
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
@@ -11,15 +11,17 @@ use crate::data::plane::message::{Notice, ThreadId};
 use crate::replication::commit::ConfirmRequest;
 use std::collections::VecDeque;
 
-/// The bit that marks an AOF fsync ticket as belonging to a confirmation. No client ID, which WAITAOF uses as its ticket, has it.
+/// The bit that marks an AOF fsync ticket as belonging to a confirmation. WAITAOF uses client IDs as tickets, and they never have
+/// this bit set.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
 #[derive(Default)]
 pub struct Confirmer {
-    /// One FIFO queue per policy.
+    /// The unanswered requests, in one FIFO queue per policy.
     sequenced: Vec<VecDeque<Confirmation>>,
-    /// The sequence number of the last fsync requested. `synced` is that of the last one completed.
+    /// The sequence number of the last fsync requested.
     syncs: u64,
+    /// The sequence number of the last fsync completed.
     synced: u64,
 }
 
@@ -28,8 +30,9 @@ struct Confirmation {
     ticket: u64,
     policy: AckPolicy,
     deadline: u64,
-    /// The replication offset and the fsync that cover the request.
+    /// The replication offset that the replicas must acknowledge.
     offset: u64,
+    /// The sequence number of the local fsync that covers the request's writes.
     sync: u64,
 }
 
@@ -62,7 +65,8 @@ impl Confirmer {
         self.synced = self.synced.max(sync);
     }
 
-    /// Answers the requests that are decided. `acks` counts the replicas that have an offset in memory and on disk.
+    /// Answers the requests that are satisfied or have timed out, or all requests if the lease is lost. `acks(offset)` returns
+    /// how many replicas have applied the stream up to `offset`, and how many have fsynced it.
     pub fn answer(
         &mut self,
         lease: LeaseState,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 pub(crate) struct Replacing {
     number: QueryId,
     pub snapshot: LoadedSnapshot,
-    /// Whether it was also saved as this node's RDB file.
+    /// Whether the snapshot was also saved as this node's RDB file.
     pub saved: bool,
     /// Whether replication still waits for this snapshot. An installation cannot be cancelled, so an abort only clears this flag.
     pub(super) is_wanted: bool,
@@ -51,7 +51,7 @@ impl FullSync {
         Ok(())
     }
 
-    /// Passes bytes to the loader, and stops reading from the primary when its queue fills up.
+    /// Passes bytes to the loader. Stops reading from the primary when the loader's queue fills up.
     pub fn push(&mut self, bytes: Bytes, outgoing: &mut Outgoing) {
         let Some(loader) = &mut self.loader else { return };
         let was_full = loader.is_full();
@@ -61,7 +61,7 @@ impl FullSync {
         }
     }
 
-    /// Resumes reading if the queue has capacity again, and returns the loader's next event.
+    /// Returns the loader's next event. Resumes reading from the primary if the loader's queue has capacity again.
     pub fn poll(&mut self, outgoing: &mut Outgoing) -> Option<Event> {
         let loader = self.loader.as_mut()?;
         let was_full = loader.is_full();
@@ -97,7 +97,7 @@ impl FullSync {
         self.replacing = Some(Replacing { number: cores.run_global(op, outgoing), snapshot, saved, is_wanted: true });
     }
 
-    /// Returns the installation that global operation `id` performed, if any.
+    /// Handles the completion of global operation `id`. If the operation was installing a snapshot, returns that snapshot.
     pub fn installed(&mut self, id: QueryId) -> Option<Replacing> {
         self.replacing.take_if(|replacing| replacing.number == id)
     }
@@ -107,7 +107,8 @@ impl FullSync {
     }
 }
 
-/// Returns the paths for a primary's snapshot. It replaces this node's RDB file, unless `rdb-del-sync-files` applies.
+/// Returns where to store a snapshot received from the primary. The snapshot replaces this node's RDB file, unless
+/// `rdb-del-sync-files` applies.
 pub fn spool(config: &Config, is_aof_off: bool, is_node_empty: bool) -> Spool {
     let is_temporary = config.flag(key!("rdb-del-sync-files")) && !has_save_points(config) && is_aof_off;
     let unfinished = config.dir().join(format!("temp-{}.{}.rdb", clock::unix_us(), std::process::id()));

@@ -1,4 +1,4 @@
-//! The node's role: the initial one, REPLICAOF, and the requests that wait for a role change.
+//! Manages the node's replication role: the role at startup, REPLICAOF, and the requests that wait for a role change.
 
 use crate::cluster::Cluster;
 use crate::cores::bus::driver::Outgoing;
@@ -30,7 +30,7 @@ impl Role {
         self.has_begun
     }
 
-    /// Assumes the initial role, at the replication offset of the loaded snapshot.
+    /// Sets the initial role, and resumes from the replication offset of the loaded snapshot if it has one.
     pub fn begin(
         &mut self,
         primary: Primary,
@@ -57,8 +57,8 @@ impl Role {
     }
 
     pub fn await_change(&mut self, requester: Requester, is_promotion: bool, outgoing: &mut Outgoing) {
-        // A promotion drains the primary's stream, so a requesting transaction must release its shard locks. For any other
-        // change, the transaction only has to let the new role take effect.
+        // The command may be part of a transaction. A promotion first applies the rest of the primary's stream, so the
+        // transaction must release its shard locks. For any other change, it only has to let the new role take effect.
         let notice = if is_promotion { Notice::ReleaseLocks(requester.id) } else { Notice::ChangesRole(requester.id) };
         outgoing.notify(requester.core, notice);
         self.reply_when_settled(requester);
@@ -90,7 +90,7 @@ pub fn current_primary(replication: &Replication) -> Primary {
     replication.upstream().map(|upstream| (upstream.host().to_owned(), upstream.port()))
 }
 
-/// Checks REPLICAOF. Returns `None` if this node already replicates that primary.
+/// Parses and validates REPLICAOF. Returns the requested primary, or `None` if this node already replicates it.
 pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replication) -> Result<Option<Primary>, Error> {
     if config.flag(key!("cluster-enabled")) {
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));

@@ -1,4 +1,5 @@
-//! A primary's snapshot in a temporary file, for replicas that need its length first. A thread does the I/O.
+//! Spools a primary's snapshot to a temporary file, for replicas that need its length in advance. A background thread does the
+//! I/O.
 
 use crate::cores::unpinned;
 use crate::cores::wake::Waker;
@@ -24,7 +25,7 @@ pub enum Event {
     Read(LinkId, io::Result<Bytes>),
 }
 
-/// The bus core's handle. Dropping it deletes the file.
+/// The bus core's handle to the spool thread. Dropping the handle deletes the file.
 pub struct Spool {
     tasks: Sender<Task>,
     results: Sender<Event>,
@@ -51,7 +52,7 @@ impl Spool {
         Spool { tasks, results, events }
     }
 
-    pub fn give(&self, task: Task, waker: &Waker) {
+    pub fn submit(&self, task: Task, waker: &Waker) {
         if let Err(SendError(task)) = self.tasks.send(task) {
             // The thread is not running, so handle the task as if the file could not be created.
             _ = self.results.send(run(task, &mut None));

@@ -116,7 +116,7 @@ impl DiskSink for File {
     }
 }
 
-/// Executes a stream on a replica, whose cores may take their parts in any order. Returns its commit log.
+/// Applies a replication stream to a replica, whose cores may execute their parts in any order. Returns the replica's commit log.
 pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
     let (mut log, cores, mut framer) = (CommitLog::default(), node.planes.len(), Framer::new(Db(0)));
     framer.input().extend_from_slice(stream);
@@ -140,7 +140,7 @@ pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
     log
 }
 
-/// Loads the parts of a snapshot into the replica.
+/// Loads the snapshot chunks that `primary` has produced into the replica `node`.
 fn load(node: &mut Node, primary: &mut Node) {
     let cores = node.planes.len();
     let plan = Plan {
@@ -170,8 +170,8 @@ fn logged_by_replica(cores: usize, sent: &[u8]) -> String {
     let mut replica = logging_replica(cores, 1);
     execute(&mut replica, sent);
     let logged = String::from_utf8(stream(&mut replica).0).unwrap();
-    let words: Vec<&str> = logged.split("\r\n").filter(|word| !word.starts_with(['*', '$'])).collect();
-    words.join(" ")
+    let args: Vec<&str> = logged.split("\r\n").filter(|line| !line.starts_with(['*', '$'])).collect();
+    args.join(" ")
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::replication::primary::{DiskWait, OwnDisk};
 use crate::resp::Error;
 use std::collections::HashMap;
 
-const NO_LOG: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+const AOF_DISABLED: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 
 #[derive(Default)]
 pub struct Waits {
@@ -25,7 +25,7 @@ impl Waits {
         let (ticket, for_disks) = (command.client.0, command.args[0].eq_ignore_ascii_case(b"waitaof"));
         let own = for_disks && number(3) > 0;
         if own && is_aof_off {
-            return Err(Error::new(NO_LOG));
+            return Err(Error::new(AOF_DISABLED));
         }
         self.clients.insert(ticket, requester);
         let wait = DiskWait { own, replicas: number(2) as usize, timeout: number(1), answered: command.answered_ns };
@@ -40,21 +40,28 @@ impl Waits {
         self.syncing.insert(ticket, wait);
     }
 
-    /// Passes the result of an AOF fsync on to replication. `has_it` is whether the writes of `ticket` are on disk.
-    pub fn on_synced(&mut self, ticket: u64, has_it: bool, replication: &mut Replication) {
+    /// Passes the result of an AOF fsync on to replication. `is_synced` is whether the writes of `ticket` are on disk.
+    pub fn on_synced(&mut self, ticket: u64, is_synced: bool, replication: &mut Replication) {
         if let Some(DiskWait { own, replicas, timeout, answered }) = self.syncing.remove(&ticket) {
-            replication.wait_for_disks(ticket, replicas, Some(OwnDisk { wanted: own, has_it }), timeout, answered);
-        } else if has_it {
+            replication.wait_for_disks(
+                ticket,
+                replicas,
+                Some(OwnDisk { wanted: own, has_it: is_synced }),
+                timeout,
+                answered,
+            );
+        } else if is_synced {
             replication.is_on_disk(ticket);
         }
     }
 
-    /// Fails the clients that wait for the local disk. Other clients keep waiting for replicas, and slot imports proceed.
+    /// Handles the AOF being disabled: fails the clients that wait for a local fsync. Other clients keep waiting for replicas,
+    /// and slot imports proceed.
     pub fn on_aof_off(&mut self, replication: &mut Replication, outgoing: &mut Outgoing) {
         let syncing: Vec<u64> = self.syncing.keys().copied().collect();
         syncing.into_iter().for_each(|ticket| self.on_synced(ticket, false, replication));
         for ticket in replication.waits_for_own_disk() {
-            self.end(ticket, self.contains(ticket).then(|| Error::new(NO_LOG)), replication, outgoing);
+            self.end(ticket, self.contains(ticket).then(|| Error::new(AOF_DISABLED)), replication, outgoing);
         }
     }
 

@@ -39,7 +39,7 @@ pub enum Stage {
     Writes(u64),
     Snapshot,
     /// Waiting for the AOF to close. The shutdown can no longer be aborted.
-    Log,
+    ClosingAof,
 }
 
 struct Attempt {
@@ -66,7 +66,7 @@ pub enum ShutdownStep {
     Cancel,
 }
 
-/// The shutdown in progress, if any, and a signal that has not started one yet.
+/// The shutdown in progress, if any, and any shutdown signal that has not been handled yet.
 #[derive(Default)]
 pub struct Shutdown {
     attempt: Option<Attempt>,
@@ -167,7 +167,8 @@ impl Shutdown {
         }
     }
 
-    /// Restarts the replicas' timeout and advances SHUTDOWN FAILOVER. Returns actions while the failover is in progress.
+    /// Advances SHUTDOWN FAILOVER, and resets the deadline for the replicas to catch up. Returns the cluster actions to perform,
+    /// or `None` if no failover is in progress.
     pub fn step_down(&mut self, cluster: Option<&mut Cluster>, timeout: u64, now: Now) -> Option<Vec<Action>> {
         let attempt = self.attempt.as_mut()?;
         attempt.deadline = now.mono_ms + timeout;
@@ -187,13 +188,14 @@ impl Shutdown {
         if is_emptied { ShutdownStep::Exit } else { ShutdownStep::PauseWrites }
     }
 
-    /// Returns whether to wait for the replicas.
+    /// Enters `Stage::Replicas`, and returns whether the shutdown must wait for the replicas to catch up.
     pub fn await_replicas(&mut self, timeout: u64, synced: bool) -> bool {
         self.enter(Stage::Replicas);
         !self.options().now && timeout > 0 && !synced
     }
 
-    /// Decides whether the node may exit with an AOF that awaits its first rewrite, or is outside `dir`.
+    /// Returns the step that follows draining the writes. Without FORCE, the shutdown is cancelled if the AOF awaits its first
+    /// rewrite (`is_incomplete`) or is outside `dir` (`is_misplaced`).
     pub fn check_aof(&mut self, is_incomplete: bool, is_misplaced: bool) -> ShutdownStep {
         match self.options().force {
             true if is_incomplete => log::warn!("Writing initial AOF. Exit anyway."),
@@ -226,7 +228,7 @@ impl Shutdown {
     pub fn prepare_abort(&mut self) -> Result<(), Error> {
         match (self.signal.take(), self.attempt.as_ref().map(|attempt| attempt.stage)) {
             (None, None) => Err(Error::new("ERR No shutdown in progress.")),
-            (_, Some(Stage::Log)) => {
+            (_, Some(Stage::ClosingAof)) => {
                 Err(Error::new("ERR It is too late to abort the shutdown: the files are being closed."))
             }
             _ => Ok(()),

@@ -32,7 +32,7 @@ const SMALL_LAG: usize = 64 * 1024;
 
 const _: () = assert!(SMALL_LAG < limits::EXPORT_WINDOW);
 
-/// The number of outstanding handshake replies when the INFO reply is next.
+/// The count in `Stage::Establishing` at which the next reply is the reply to INFO.
 const INFO_REPLY: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ pub enum ExportEvent {
     FailoverRequested,
 }
 
-/// An `Err` is the reason for which the controller must fail the export.
+/// The export's next event, if any. On `Err`, the controller must fail the export with the given reason.
 pub type ExportResult = Result<Option<ExportEvent>, String>;
 
 pub(crate) struct Export {
@@ -91,14 +91,15 @@ pub(crate) struct Export {
     number: u64,
     /// The target's `maxmemory`, or 0 if it is unlimited or unknown.
     target_limit: u64,
-    /// The number of cores that have not sent their last snapshot chunk. `owed` has one entry for each chunk that is yet to be
-    /// requested, naming the core to ask.
-    missing: usize,
-    owed: Vec<CoreId>,
+    /// The number of cores that have not sent their last snapshot chunk.
+    unfinished_cores: usize,
+    /// The snapshot chunks that are yet to be requested. Each entry is the core to ask for one chunk.
+    chunks_to_request: Vec<CoreId>,
     snapshot: VecDeque<Vec<u8>>,
     changes: VecDeque<Vec<u8>>,
     /// The database selected at the end of `changes`.
     selected: Option<Db>,
+    /// The total size of `snapshot` and `changes`.
     bytes: usize,
     /// Whether the log has reached the snapshot's cut.
     is_cut: bool,
@@ -120,8 +121,8 @@ impl Export {
             paused_ns: None,
             number: serial | FOR_SLOTS | snapshot_kind::NO_FUNCTIONS,
             target_limit: 0,
-            missing: 0,
-            owed: Vec::new(),
+            unfinished_cores: 0,
+            chunks_to_request: Vec::new(),
             snapshot: VecDeque::new(),
             changes: VecDeque::new(),
             selected: None,
@@ -202,7 +203,8 @@ impl Export {
         Ok(None)
     }
 
-    /// Consumes the reply to INFO once it is complete. An error, such as a missing permission, leaves the limit unknown.
+    /// Consumes the reply to INFO and sets `target_limit`, or returns `None` if the reply is incomplete. After an error reply,
+    /// such as NOPERM, the limit remains unknown.
     fn read_info(&mut self) -> Option<()> {
         let header = memchr::memchr(b'\n', &self.input)? + 1;
         let length = String::from_utf8_lossy(&self.input[..header])
@@ -266,7 +268,7 @@ impl Export {
                 return Ok(Some(ExportEvent::Connect(host, port)));
             }
             Stage::WaitingToSnapshot if may_snapshot => {
-                self.missing = cores.count();
+                self.unfinished_cores = cores.count();
                 self.enter(Stage::Snapshotting);
                 if self.target_limit > 0 {
                     let query = Query::Store(StoreQuery::SlotBytes(self.job.slots.clone()));
@@ -314,23 +316,24 @@ impl Export {
         match chunk.step.progress {
             _ if chunk.number != self.number || self.stage != Stage::Snapshotting => return Ok(None),
             Progress::Lost => return Err("the data was replaced".into()),
-            Progress::Complete => self.missing -= 1,
-            Progress::More => self.owed.push(chunk.core),
+            Progress::Complete => self.unfinished_cores -= 1,
+            Progress::More => self.chunks_to_request.push(chunk.core),
         }
         self.bytes += chunk.bytes.len();
         self.snapshot.push_back(chunk.bytes);
         Ok(self.transmit(outgoing))
     }
 
-    /// Starts the snapshot, whose cut the commit log has reached.
+    /// Starts requesting snapshot chunks from the cores. Called when the commit log reaches the cut.
     pub fn on_cut(&mut self, cores: usize, outgoing: &mut Outgoing) -> Option<ExportEvent> {
         self.is_cut = true;
-        self.owed =
+        self.chunks_to_request =
             (0..cores as u8).flat_map(|core| std::iter::repeat_n(CoreId(core), Threshold::PartsAhead.get())).collect();
         self.transmit(outgoing)
     }
 
-    /// Queues logged commands on the migrating slots, if they follow the cut.
+    /// Queues logged commands on the migrating slots for the target, or ignores them before the cut. A `None` in `changes` means
+    /// that a database was flushed or swapped, which fails the export.
     pub fn record(
         &mut self,
         changes: Vec<(Db, Option<Vec<u8>>)>,
@@ -370,9 +373,11 @@ impl Export {
             return None;
         }
         let queued = self.in_flight + self.snapshot.iter().map(Vec::len).sum::<usize>();
-        let count = self.owed.len().saturating_sub(queued / Threshold::SnapshotChunk.get());
-        self.owed.drain(..count).for_each(|core| outgoing.notify(core.into(), Notice::MakePart(self.number)));
-        if self.missing > 0 || !self.snapshot.is_empty() {
+        let count = self.chunks_to_request.len().saturating_sub(queued / Threshold::SnapshotChunk.get());
+        self.chunks_to_request
+            .drain(..count)
+            .for_each(|core| outgoing.notify(core.into(), Notice::MakePart(self.number)));
+        if self.unfinished_cores > 0 || !self.snapshot.is_empty() {
             return None;
         }
         self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
@@ -402,7 +407,7 @@ impl Export {
         Ok(None)
     }
 
-    /// Closes the connection, and releases the pause and the snapshot on the data cores.
+    /// Closes the connection, and makes the data cores resume writes and abort an unfinished snapshot.
     pub fn close(&mut self, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         outgoing.streams.extend(self.link.map(StreamCommand::Close));
         if let Some(since) = self.paused_ns {
@@ -418,13 +423,13 @@ impl Export {
 
     /// Checks the timeouts and sends a heartbeat.
     pub fn tick(&mut self, now: u64, timeout: u64, max_pause_ms: u64, outgoing: &mut Outgoing) -> ExportResult {
-        let is_silent = now > self.received_at + timeout && self.stage > Stage::Queued;
-        let is_late =
+        let timed_out = now > self.received_at + timeout && self.stage > Stage::Queued;
+        let pause_expired =
             self.paused_ns.is_some_and(|since| clock::monotonic_ns().saturating_sub(since) / 1_000_000 > max_pause_ms);
         if self.stage == Stage::Granted {
             return Ok(None);
         }
-        if is_silent || is_late {
+        if timed_out || pause_expired {
             return Err("the target does not answer in time".into());
         }
         if self.stage >= Stage::WaitingToSnapshot && now >= self.heartbeat_at + HEARTBEAT_MS {

@@ -4,8 +4,9 @@
 //! replicas and AOF. Invariant: while an import is in `Imports`, its slots are in the imports file, and are hidden on every core
 //! until just before this node claims them. The import is removed once this node owns the slots or has deleted their keys.
 //!
-//! The imports file is next to nodes.conf. Snapshots also list the importing slots that they contain. After a restart those
-//! keys are incomplete, and are deleted unless this node owns the slots by then.
+//! The *imports file*, stored next to nodes.conf, lists the slots that are being imported. Snapshots also list the importing
+//! slots that they contain. After a restart the listed slots may be incomplete, so their keys are deleted unless this node owns
+//! the slots by then.
 
 pub(super) mod state;
 
@@ -33,11 +34,11 @@ use std::{fs, io};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImportStep {
-    /// Earlier control plane actions are done.
+    /// The control plane actions that were queued before the import have completed.
     Begun,
     /// The imported commands are sequenced.
     Logged,
-    /// The keys are visible.
+    /// All cores have made the imported keys visible.
     Revealed,
 }
 
@@ -137,7 +138,8 @@ impl Imports {
         self.lost.delete(&slots, is_replica, cores, outgoing);
     }
 
-    /// Starts, feeds and cleans up the imports as far as possible, up to the next event.
+    /// Advances all imports: starts new ones, dispatches received commands, and cleans up after failures. Stops at the first
+    /// event that the controller must handle, and returns it.
     pub fn poll(
         &mut self,
         cluster: &Cluster,
@@ -153,7 +155,7 @@ impl Imports {
             if import.awaits_deletion(cluster) && !self.lost.overlaps(&import.job.slots) {
                 if import.stage() == Stage::CleaningUp {
                     let import = self.active.remove(index);
-                    // Update the file on the next tick, when the deletion has had time to reach the AOF.
+                    // Update the imports file on the next tick, when the deletion has had time to reach the AOF.
                     self.is_file_stale = true;
                     self.hide(Then::Nothing, cores, outgoing);
                     return Some(ImportEvent::Aborted(Box::new(import)));
@@ -196,7 +198,7 @@ impl Imports {
         stage == Some(Stage::PreparingClaim)
     }
 
-    /// Asks the sources to pause writes once nodes.conf is ready for a fast save.
+    /// Asks the sources to pause writes, once nodes.conf has been preallocated so that the claim can be saved quickly.
     pub fn request_pauses(&mut self, driver: Option<&ClusterDriver>, outgoing: &mut Outgoing) {
         let ready = self.active.iter_mut().filter(|import| import.stage() == Stage::PreparingClaim);
         for import in ready.filter(|_| !driver.is_some_and(|driver| driver.saver.is_preparing())) {

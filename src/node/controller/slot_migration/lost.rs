@@ -1,8 +1,9 @@
-//! Batches the deletion of slots that this node has lost, or whose import is starting or has failed.
+//! Deletes the keys of slots in batches. A slot is emptied when this node loses it, before it is imported, and after a failed
+//! import.
 //!
-//! Invariant: a slot's deletion reaches the cores before any topology in which this node owns or imports it.
+//! Invariant: the cores receive the request to empty a slot before any topology in which this node owns or imports that slot.
 //!
-//! Deletions are suspended during a load. They would not be logged, and the load could bring the keys back.
+//! Deletions are suspended during a load, because they would not be logged and the load could bring the keys back.
 
 use crate::contract::topology::Topology;
 use crate::cores::bus::driver::Outgoing;
@@ -45,7 +46,7 @@ impl LostSlots {
         self.waiting.iter().copied().collect()
     }
 
-    /// Sends all queued deletions at once if the `next` topology needs one of their slots.
+    /// Sends all queued deletions immediately if this node owns or imports one of their slots in the `next` topology.
     pub fn flush_for(&mut self, next: &Topology, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         if self.waiting.iter().any(|slot| next.is_mine(*slot) || next.importing_from(*slot).is_some()) {
             self.send(usize::MAX, is_replica, cores, outgoing);

@@ -54,11 +54,12 @@ pub struct SlotMigrations {
     /// The first export is running, and the others are queued.
     exports: VecDeque<Export>,
     pub imports: Imports,
-    /// Claimed imports that wait for nodes.conf to be saved.
+    /// Imports whose slots this node has claimed. They complete when nodes.conf has been saved.
     arrived: VecDeque<Job>,
     requests: Vec<Request>,
     /// Finished migrations, oldest first.
     history: VecDeque<Job>,
+    /// The serial number of the latest export.
     last: u64,
     was_replica: bool,
     stats: MigrationStats,
@@ -168,7 +169,7 @@ impl SlotMigrations {
         Ok(Job { task: self.requested(&slots, source), ..Job::new(name, false, slots, source, cluster.my_id()) })
     }
 
-    /// Drops the matching exports that are queued behind the current one, and returns their number.
+    /// Cancels the matching exports, except the running one. Returns how many were cancelled.
     fn cancel_queued_exports(&mut self, matches: impl Fn(&Job) -> bool) -> usize {
         let (before, current) = (self.exports.len(), self.exports.front().map(Export::number));
         self.exports.retain(|export| Some(export.number()) == current || !matches(&export.job));
@@ -177,7 +178,7 @@ impl SlotMigrations {
         count
     }
 
-    /// Finishes the oldest claimed import.
+    /// Records the oldest import in `arrived` as successful, and updates the imports file.
     pub fn complete_import(&mut self, config: &Config, aof: &AofState) {
         if let Some(job) = self.arrived.pop_front() {
             self.archive(job, Outcome::Success, config);
@@ -210,11 +211,15 @@ impl SlotMigrations {
         }
         job.enter(state);
         job.message = message.to_owned();
-        let way = if job.is_export { "from" } else { "to" };
+        let direction = if job.is_export { "from" } else { "to" };
         match state {
-            "success" => log::info!("Slots {} have moved {way} this node (migration {})", job.slots, job.name),
+            "success" => log::info!("Slots {} have moved {direction} this node (migration {})", job.slots, job.name),
             _ => {
-                log::warn!("Slots {} have not moved {way} this node (migration {}): {message}", job.slots, job.name)
+                log::warn!(
+                    "Slots {} have not moved {direction} this node (migration {}): {message}",
+                    job.slots,
+                    job.name
+                )
             }
         }
         self.history.push_back(job);
@@ -268,7 +273,7 @@ pub struct Job {
     acked: u64,
     state: &'static str,
     message: String,
-    /// Its id in CLUSTER MIGRATION, if that differs from `name`.
+    /// The task ID that CLUSTER MIGRATION reports, if it differs from `name`.
     task: Option<String>,
     paused_us: u64,
 }

@@ -1,7 +1,7 @@
 //! Delivers the reason for a failed import to its source.
 //!
-//! Closing a socket with unread input resets the connection, which can discard the reason. So the connection stays open for a
-//! while. It no longer belongs to an import, and its input is dropped.
+//! Closing a socket with unread input resets the connection, and the source might then never read the reason. The connection
+//! therefore stays open for `LINGER_MS`. During that time it belongs to no import, and its input is discarded.
 
 use crate::cores::bus::replica_links::StreamCommand;
 use crate::replication::LinkId;
@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 /// How long a source has to read the reason, in ms.
 const LINGER_MS: u64 = 2000;
 
-/// The maximum length of a reason in characters. Even at four bytes each, it fits the source's argument size limit.
+/// The maximum length of a reason in characters. Even at four bytes per character, the reason fits the source's argument size
+/// limit.
 const MAX_REASON_CHARS: usize = 250;
 
 const _: () = assert!(4 * MAX_REASON_CHARS + "-ERR ".len() <= super::MAX_ARG_BYTES as usize);
@@ -20,7 +21,8 @@ const _: () = assert!(4 * MAX_REASON_CHARS + "-ERR ".len() <= super::MAX_ARG_BYT
 pub(super) struct Rejections(VecDeque<(LinkId, u64)>);
 
 impl Rejections {
-    /// Sends `reason` as an error reply or, once the migration is established and the source expects commands, as a command.
+    /// Returns the stream commands that send `reason` as an error reply. Once the migration is established, the source expects
+    /// only commands, so the error is wrapped in a one-element array.
     pub(super) fn reject(&mut self, link: LinkId, reason: &str, is_established: bool, now: u64) -> [StreamCommand; 2] {
         let reason: String = reason.chars().filter(|char| !char.is_control()).take(MAX_REASON_CHARS).collect();
         let error = format!("-ERR {reason}");

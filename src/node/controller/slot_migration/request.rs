@@ -23,7 +23,7 @@ pub struct Request {
     link: LinkId,
     input: Vec<u8>,
     /// The number of replies still expected from the source. At 0, the source has accepted the request.
-    missing: usize,
+    pending_replies: usize,
     since: u64,
 }
 
@@ -32,20 +32,20 @@ impl Request {
         self.link
     }
 
-    pub fn is_late(&self, now: u64, timeout: u64) -> bool {
+    pub fn has_timed_out(&self, now: u64, timeout: u64) -> bool {
         now > self.since + timeout + LEASE_MS
     }
 
     /// Sends MIGRATESLOTS to the source.
     pub fn send(&mut self, auth: Option<Vec<u8>>, outgoing: &mut Outgoing) {
-        self.missing += usize::from(auth.is_some());
+        self.pending_replies += usize::from(auth.is_some());
         let ranges = self.job.range_args();
         let mut args: Vec<&[u8]> = vec![b"CLUSTER", b"MIGRATESLOTS", b"SLOTSRANGE"];
         args.extend(ranges.iter().map(String::as_bytes).chain([&b"NODE"[..], self.job.target.as_bytes()]));
         outgoing.send_stream(self.link, [auth.unwrap_or_default(), encode(&args)].concat());
     }
 
-    /// Reads the source's replies, and closes the connection after the last.
+    /// Reads the source's replies, and closes the connection once all have arrived.
     pub fn receive(&mut self, bytes: &[u8], outgoing: &mut Outgoing) -> Result<(), String> {
         self.input.extend_from_slice(bytes);
         while let Some(end) = memchr::memchr(b'\n', &self.input) {
@@ -53,12 +53,12 @@ impl Request {
             if line != b"+OK\r\n" {
                 return Err(format!("the source refuses: {}", String::from_utf8_lossy(&line).trim_end()));
             }
-            self.missing = self.missing.saturating_sub(1);
+            self.pending_replies = self.pending_replies.saturating_sub(1);
         }
         if self.input.len() > MAX_REPLY_BYTES {
             return Err("protocol error from the source".into());
         }
-        if self.missing == 0 {
+        if self.pending_replies == 0 {
             self.since = now().mono_ms;
             outgoing.streams.push(StreamCommand::Close(self.link));
         }
@@ -69,8 +69,8 @@ impl Request {
 impl SlotMigrations {
     /// Removes the request that an import fulfils, and returns its task id.
     pub(super) fn requested(&mut self, slots: &SlotSet, source: NodeId) -> Option<String> {
-        let is_it = |request: &Request| *request.job.slots == *slots && request.job.source == source;
-        let index = self.requests.iter().position(is_it)?;
+        let matches = |request: &Request| *request.job.slots == *slots && request.job.source == source;
+        let index = self.requests.iter().position(matches)?;
         Some(self.requests.remove(index).job.name)
     }
 
@@ -103,11 +103,11 @@ impl SlotMigrations {
         let job = Job::new(replication.new_name(), false, slots, source, cluster.my_id());
         let link = replication.new_link();
         reply.bulk(job.name.as_bytes());
-        self.requests.push(Request { job, link, input: Vec::new(), missing: 1, since: now().mono_ms });
+        self.requests.push(Request { job, link, input: Vec::new(), pending_replies: 1, since: now().mono_ms });
         Ok((link, host, port))
     }
 
-    /// Ends the matching requests, and returns their number.
+    /// Closes the matching requests and records them in the history with `outcome`. Returns how many matched.
     pub fn end_requests(
         &mut self,
         matches: impl Fn(&Request) -> bool,
@@ -135,7 +135,7 @@ impl Job {
             "cancelled" => "canceled",
             state => state,
         };
-        let is_over = ["completed", "canceled", "failed"].contains(&state);
+        let is_finished = ["completed", "canceled", "failed"].contains(&state);
         let slots = self.slots.to_string();
         let texts = [
             ("id", self.task()),
@@ -150,7 +150,7 @@ impl Job {
             ("retries", 0),
             ("create_time", self.created * 1000),
             ("start_time", self.created * 1000),
-            ("end_time", if is_over { self.updated * 1000 } else { 0 }),
+            ("end_time", if is_finished { self.updated * 1000 } else { 0 }),
             ("write_pause_ms", self.paused_us / 1000),
         ];
         reply.map(texts.len() + numbers.len());

@@ -33,7 +33,7 @@ const RECHECK_MS: u64 = 1000;
 const DEMOTED: &str = "this node is a replica now";
 
 impl Controller {
-    /// Executes an atomic slot migration subcommand, or passes any other to the control plane.
+    /// Executes a CLUSTER subcommand for atomic slot migration. Passes all other subcommands to the control plane.
     pub(crate) fn cluster_command(&mut self, call: ClusterCall, outgoing: &mut Outgoing) {
         let (args, migrations) = (borrowed(&call.command.args), &mut self.migrations);
         let done = match args.get(1).map(|name| name.to_ascii_lowercase()).as_deref() {
@@ -90,7 +90,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Cancels the matching exports, and returns their number.
+    /// Cancels the matching exports, and returns how many were cancelled.
     fn cancel_exports(&mut self, matches: impl Fn(&Job) -> bool, outgoing: &mut Outgoing) -> Result<usize, Error> {
         let queued = self.migrations.cancel_queued_exports(&matches);
         if !self.migrations.exports.front().is_some_and(|export| matches(&export.job)) {
@@ -98,7 +98,7 @@ impl Controller {
         }
         match self.cluster.as_mut().filter(|driver| driver.cluster.hands_over()) {
             Some(driver) => {
-                // The slots are granted, so the target may already own them. Refuse to cancel while it can still claim them.
+                // The target may already own the granted slots. Refuse to cancel as long as it can still claim them.
                 let busy =
                     format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
                 let actions = driver.cluster.take_back(now()).ok_or(refusal(busy))?;
@@ -131,7 +131,7 @@ impl Controller {
         self.take_exported(outgoing);
         self.with_export(outgoing, |export, _, outgoing| export.tick(now, timeout, max_pause_ms, outgoing));
         let failed = Outcome::Failed("the source did not start the migration");
-        self.migrations.end_requests(|request| request.is_late(now, timeout), failed, &self.config, outgoing);
+        self.migrations.end_requests(|request| request.has_timed_out(now, timeout), failed, &self.config, outgoing);
         self.advance_exports(outgoing);
     }
 
@@ -220,7 +220,7 @@ impl Controller {
         }
     }
 
-    /// Finishes the current export. A failure loses nothing: the keys are still here.
+    /// Finishes the current export. A failed export loses no data, because this node still has the keys.
     fn end_export(&mut self, outcome: Outcome<'_>, outgoing: &mut Outgoing) {
         if self.migrations.is_exporting_snapshot() {
             self.replication.hold_snapshots(false);
@@ -246,7 +246,8 @@ impl Controller {
         let framing = Framing { router, read_delay: Duration::ZERO };
         let first = vec![std::mem::take(&mut handoff.input).into()];
         outgoing.streams.push(StreamCommand::StartFraming(link, framing, Db(0), first));
-        // Begin only after the queued cluster actions, which may still delete these slots' keys if this node has just lost them.
+        // Begin only after the queued cluster actions have run. If this node has just lost these slots, one of those actions may
+        // still delete their keys.
         self.queue_actions(Vec::new(), Then::Import(number, ImportStep::Begun), outgoing);
         Ok(())
     }
@@ -267,14 +268,14 @@ impl Controller {
         }
     }
 
-    /// Fails the given imports, and advances all of them.
+    /// Fails the imports in `numbers`, then advances every import.
     pub(crate) fn fail_imports(&mut self, numbers: &[u64], reason: &str, outgoing: &mut Outgoing) {
         numbers.iter().for_each(|number| self.migrations.imports.fail(*number, reason, &mut self.cores, outgoing));
         self.advance_imports(outgoing);
     }
 
     /// Continues import `number` after `step` has completed. For `Revealed`, `sum` is the number of cores that may have lost
-    /// imported keys while those were hidden.
+    /// imported keys while the slots were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
         let (is_replica, imports) = (self.is_cluster_replica(), &mut self.migrations.imports);
         let Some(import) = imports.get(number) else { return };
@@ -297,8 +298,8 @@ impl Controller {
         }
     }
 
-    /// Makes imported data durable on the replicas and then in the AOF before the source deletes its copy, using the
-    /// mechanisms of WAIT and WAITAOF. `acks` replicas have it so far.
+    /// Waits for the imported data to reach the replicas and then the disk, like WAIT and WAITAOF. The data must be durable
+    /// before the source deletes its copy. `acks` is the number of replicas that have acknowledged it so far.
     pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
         let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
         if online < required {

@@ -1,15 +1,15 @@
-//! The fields that are exported as metrics, with their names and descriptions.
+//! The INFO and CLUSTER INFO fields that are exported as metrics, with the metrics' names and descriptions.
 
 use super::Kind;
 
-/// A metric whose value is one field.
+/// A metric that exports the value of one INFO or CLUSTER INFO field.
 pub(super) struct Field {
     /// The name of the field.
     pub source: &'static str,
     /// The name of the metric, without the prefix `redis_`.
     pub name: &'static str,
     pub kind: Kind,
-    /// What it measures, and in which unit.
+    /// The metric's HELP text, including its unit.
     pub help: &'static str,
 }
 

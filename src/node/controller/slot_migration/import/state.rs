@@ -23,19 +23,20 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Waiting for earlier control plane actions.
+    /// Waiting for the control plane actions that were queued before this import.
     Arriving,
     /// Deleting leftover keys of the slots.
     Preparing,
     WaitingForAck,
     ReceivingSnapshot,
-    /// Waiting for the replicas and the disk.
+    /// Waiting for the imported data to reach this node's replicas and disk.
     Syncing,
     /// Preallocating nodes.conf for claiming the slots, to keep the source's write pause short.
     PreparingClaim,
     WaitingForPaused,
     /// Making the keys visible.
     Revealing,
+    /// REQUEST-FAILOVER has been sent. Waiting for the source to grant the slots.
     Requested,
     /// The source has granted the slots. The claim waits until this node's replicas have learned this node's epoch.
     Granted,
@@ -54,12 +55,12 @@ pub(crate) struct Import {
     router: Option<Arc<Router>>,
     in_flight: InFlightWindows,
     /// Whether the deletion after a failure has started.
-    is_dropped: bool,
+    deletion_started: bool,
     is_cancelled: bool,
     /// Whether backpressure has stopped reading from the source.
     is_paused: bool,
     /// Whether the source has paused writes and sent its last changes.
-    has_all: bool,
+    has_all_changes: bool,
     received_at: u64,
     heartbeat_at: u64,
     requested_at: u64,
@@ -77,10 +78,10 @@ impl Import {
             queue: ApplyQueue::default(),
             router,
             in_flight: InFlightWindows::default(),
-            is_dropped: false,
+            deletion_started: false,
             is_cancelled: false,
             is_paused: false,
-            has_all: false,
+            has_all_changes: false,
             received_at: now().mono_ms,
             heartbeat_at: 0,
             requested_at: 0,
@@ -107,7 +108,7 @@ impl Import {
         outgoing.streams.extend(self.link.map(|link| StreamCommand::Send(link, bytes.into())));
     }
 
-    /// Returns the bytes that are received but not yet dispatched.
+    /// Returns the number of bytes received but not yet dispatched to the data cores.
     pub fn waiting(&self) -> usize {
         self.queue.waiting()
     }
@@ -154,17 +155,18 @@ impl Import {
         self.link.take()
     }
 
-    /// Returns the slots to empty after a failure, when no commands are in flight. They are returned only once.
+    /// Returns the slots to empty if the import has failed and none of its commands are in flight. Returns `Some` at most once.
     pub fn clean_up(&mut self) -> Option<Vec<Slot>> {
-        let is_due = self.stage == Stage::CleaningUp && !self.is_dropped && self.in_flight.count() == 0;
-        self.is_dropped |= is_due;
+        let is_due = self.stage == Stage::CleaningUp && !self.deletion_started && self.in_flight.count() == 0;
+        self.deletion_started |= is_due;
         is_due.then(|| self.job.slots.iter().collect())
     }
 
-    /// Returns whether the import only waits for its slots to be emptied.
+    /// Returns whether the import can proceed as soon as its slots are empty.
     pub fn awaits_deletion(&self, cluster: &Cluster) -> bool {
         // Do not start an import while this node is still joining the cluster: clients redirected to it would get CLUSTERDOWN.
-        self.stage == Stage::Preparing && !cluster.is_joining() || self.stage == Stage::CleaningUp && self.is_dropped
+        self.stage == Stage::Preparing && !cluster.is_joining()
+            || self.stage == Stage::CleaningUp && self.deletion_started
     }
 
     /// Returns the next window that can run. A control message waits until all earlier windows are done.
@@ -191,8 +193,8 @@ impl Import {
         }
     }
 
-    /// Handles a control message. All earlier commands have been applied. `is_strict` is whether the source has clients with an
-    /// `ack-policy`, whose writes must become as durable here as they are there.
+    /// Handles a CLUSTER SYNCSLOTS message, after all earlier commands have been applied. `is_strict` is whether the source has
+    /// clients with an `ack-policy`. If so, the final changes must be durable on this node before it takes over the slots.
     pub fn on_control(&mut self, args: &[&[u8]], is_strict: bool) -> Result<Option<ImportEvent>, String> {
         if args.len() != 3 || !args[0].eq_ignore_ascii_case(b"CLUSTER") || !args[1].eq_ignore_ascii_case(b"SYNCSLOTS") {
             let name = shown(args.first().copied().unwrap_or_default());
@@ -211,7 +213,7 @@ impl Import {
                 Ok(Some(ImportEvent::Sync(self.number)))
             }
             (Stage::WaitingForPaused, b"PAUSED") => {
-                (self.stage, self.has_all) = (Stage::Syncing, true);
+                (self.stage, self.has_all_changes) = (Stage::Syncing, true);
                 Ok(Some(if is_strict { ImportEvent::Sync(self.number) } else { ImportEvent::Durable(self.number) }))
             }
             (Stage::Requested, b"FAILOVER-GRANTED") => Ok(Some(ImportEvent::Granted(self.number))),
@@ -221,7 +223,7 @@ impl Import {
 
     /// Advances once the replicas and the disk have the imported data. Returns the new stage.
     pub fn on_durable(&mut self) -> Option<Stage> {
-        let next = if self.has_all { Stage::Revealing } else { Stage::PreparingClaim };
+        let next = if self.has_all_changes { Stage::Revealing } else { Stage::PreparingClaim };
         (self.stage == Stage::Syncing).then(|| self.enter(next)).map(|()| next)
     }
 
@@ -231,7 +233,8 @@ impl Import {
         self.send(syncslots(&[b"REQUEST-FAILOVER"]), outgoing);
     }
 
-    /// Claims the granted slots. Returns `None` if the claim should be retried when this node's replicas have confirmed.
+    /// Claims the granted slots, and returns the cluster actions to perform. Returns `None` if this node's replicas have not
+    /// confirmed its epoch yet, in which case the caller retries later.
     pub fn claim(&mut self, cluster: &mut Cluster, now: Now) -> Result<Option<Vec<Action>>, String> {
         self.stage = Stage::Granted;
         if now.mono_ms > self.requested_at + LEASE_MS {
