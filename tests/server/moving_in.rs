@@ -39,7 +39,7 @@ fn redis_cluster_migrates_and_returns_under_writes() {
         assert_eq!(replica.run(&format!("CLUSTER REPLICATE {id}")), "+OK\r\n");
         eventually("the replica is in sync", || replica.run("INFO replication").contains("master_link_status:up"));
     }
-    let counting = CounterWriter::start(&old[0]);
+    let writer = CounterWriter::start(&old[0]);
 
     move_in(&old[0], &new);
     for node in &old {
@@ -49,7 +49,7 @@ fn redis_cluster_migrates_and_returns_under_writes() {
     assert_eq!(text.matches("connected").count(), 4, "only the new nodes remain: {text}");
     move_in(&new[0], &old);
 
-    counting.finish(&old[0]);
+    writer.finish(&old[0]);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn move_in_accepts_redis_cli_tls_and_auth_options() {
     let options = ["--tls", "--user", "mover", "-a", "secret", "--linger", "0", "--cacert", &files.path("ca.crt")];
     let identity = ["--cert", &files.path("client.crt"), "--key", &files.path("client.key"), "--to"];
     let [from, to] = [&old, &new].map(|node| format!("localhost:{}", node.tls_port()));
-    let words = [&[from.as_str()][..], &options, &identity, &[&to]].concat();
-    run_script(&words.into_iter().map(str::to_owned).collect::<Vec<_>>());
+    let script_args = [&[from.as_str()][..], &options, &identity, &[&to]].concat();
+    run_script(&script_args.into_iter().map(str::to_owned).collect::<Vec<_>>());
     assert_eq!(new.connect().run("GET a").strings(), ["1"]);
 }

@@ -195,9 +195,9 @@ fn clusterscan_and_slot_stats_cover_all_keys() {
             at = 1 - at;
             continue;
         }
-        let mut words = reply.strings().into_iter();
-        cursor = words.next().expect("a cursor");
-        found.extend(words);
+        let mut elements = reply.strings().into_iter();
+        cursor = elements.next().expect("a cursor");
+        found.extend(elements);
         if cursor == "0" {
             break;
         }
@@ -215,8 +215,8 @@ fn clusterscan_and_slot_stats_cover_all_keys() {
     let stats = clients[owner].run(&format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}"));
     assert_eq!(stats.text(), format!("*1\r\n*2\r\n:{slot}\r\n*2\r\n$9\r\nkey-count\r\n:1\r\n"));
     clients[owner].run("MSET {foo}1 1 {foo}2 1 {foo}3 1 {foo}4 1");
-    let most = clients[owner].run("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 1");
-    assert_eq!(most.text(), format!("*1\r\n*2\r\n:{slot}\r\n*2\r\n$9\r\nkey-count\r\n:5\r\n"));
+    let largest = clients[owner].run("CLUSTER SLOT-STATS ORDERBY key-count LIMIT 1");
+    assert_eq!(largest.text(), format!("*1\r\n*2\r\n:{slot}\r\n*2\r\n$9\r\nkey-count\r\n:5\r\n"));
     for (line, error) in [
         ("CLUSTERSCAN x", "-ERR Invalid cursor"),
         ("CLUSTERSCAN 0-{06S}-0 SLOT 1", "-ERR Cursor slot mismatch with SLOT argument"),

@@ -31,9 +31,9 @@ fn folder_with(name: &str) -> TempDir {
 }
 
 /// Runs the commands recorded with the sample, and compares the replies with the recorded ones.
-fn check_answers(node: &Node, name: &str) {
-    let answers = fs::read_to_string(sample(&format!("{name}.txt"))).expect("the answers");
-    let lines: Vec<&str> = answers.lines().collect();
+fn check_replies(node: &Node, name: &str) {
+    let recording = fs::read_to_string(sample(&format!("{name}.txt"))).expect("the recorded replies");
+    let lines: Vec<&str> = recording.lines().collect();
     let mut client = node.connect();
     for pair in lines.chunks_exact(2) {
         let reply = client.run(pair[0]).text().replace("\r\n", " ");
@@ -46,7 +46,7 @@ fn loads(name: &str, args: &[&str]) -> (Node, TempDir) {
     let folder = folder_with(name);
     let dir = folder.path().to_str().expect("a UTF-8 path");
     let node = Node::start(&[&["--dir", dir, "--save", "", "--enable-debug-command", "yes"], args].concat());
-    check_answers(&node, name);
+    check_replies(&node, name);
     (node, folder)
 }
 
@@ -82,7 +82,7 @@ fn field_ttls_round_trip_in_redis_and_valkey_formats() {
                 }
                 assert_eq!(client.run(reload), "+OK\r\n", "{reload}");
                 assert_eq!(client.run("DEBUG DIGEST"), digest, "{reload}");
-                check_answers(&node, name);
+                check_replies(&node, name);
             }
         }
     }
@@ -128,7 +128,7 @@ fn aof_with_redis_8_or_valkey_9_base_loads() {
     for name in ["redis-8.0-types", "valkey-9.1-types"] {
         let folder = tempfile::tempdir().expect("a folder");
         let log = folder.path().join("appendonlydir");
-        fs::create_dir(&log).expect("its folder");
+        fs::create_dir(&log).expect("the AOF directory");
         let files = ["appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof"];
         let manifest = format!("file {} seq 1 type b\nfile {} seq 1 type i\n", files[0], files[1]);
         fs::write(log.join("appendonly.aof.manifest"), manifest).expect("the manifest");
@@ -137,7 +137,7 @@ fn aof_with_redis_8_or_valkey_9_base_loads() {
         let dir = folder.path().to_str().expect("a UTF-8 path");
         let node = Node::start(&["--dir", dir, "--appendonly", "yes", "--enable-debug-command", "yes"]);
         assert_eq!(node.connect().run("GETDEL later").strings(), ["1"]);
-        check_answers(&node, name);
+        check_replies(&node, name);
     }
 }
 
@@ -200,7 +200,7 @@ fn json_and_bloom_filters_of_the_modules_load() {
     for name in ["redis-8.8-json", "valkey-9.1-json", "redis-8.8-bloom"] {
         let (node, _folder) = loads(name, &["--data-cores", "2"]);
         assert_eq!(node.connect().run("DEBUG RELOAD"), "+OK\r\n");
-        check_answers(&node, name);
+        check_replies(&node, name);
     }
 }
 

@@ -1,5 +1,5 @@
 //! Interoperability with Redis 8 and Valkey 9: replication in both directions, mixed clusters and in-place replacement.
-//! `scripts/check/newer-servers` installs them.
+//! `scripts/check/newer-servers` installs both servers.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -10,7 +10,7 @@ const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 const CLUSTER: [&str; 6] =
     ["--cluster-enabled", "yes", "--cluster-node-timeout", "3000", "--repl-diskless-sync-delay", "0"];
 
-/// Keys of all types. `%` is the hash tag.
+/// Commands that create keys of all types. `fill` replaces `%` with a hash tag.
 const KEYS: [&str; 14] = [
     "SET {%}string 12.5",
     "SET {%}volatile 1 PXAT 4000000000000",
@@ -57,17 +57,17 @@ fn info(node: &Node, name: &str) -> String {
     value.unwrap_or_else(|| panic!("{name}: {info}")).trim().to_owned()
 }
 
-fn follows(replica: &Node, primary: &Node) -> bool {
+fn is_in_sync(replica: &Node, primary: &Node) -> bool {
     info(replica, "master_link_status") == "up"
         && info(replica, "slave_repl_offset") == info(primary, "master_repl_offset")
 }
 
-/// Checks a full sync, then streaming and a partial resync after each side closes the link.
+/// Checks a full sync. Then closes the link from each side in turn, and checks that a partial resync delivers all writes.
 fn replicates(primary: &Node, replica: &Node) {
     let mut client = primary.connect();
     fill(&mut client, "before");
     assert_eq!(replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n");
-    eventually("the replica is in sync", || follows(replica, primary));
+    eventually("the replica is in sync", || is_in_sync(replica, primary));
     assert_same(primary, replica);
     let full = info(primary, "sync_full");
     for (number, (node, kind)) in [(primary, "replica"), (replica, "master")].into_iter().enumerate() {
@@ -75,7 +75,7 @@ fn replicates(primary: &Node, replica: &Node) {
         assert_eq!(node.connect().run(&format!("CLIENT KILL TYPE {kind}")), ":1\r\n");
         fill(&mut client, &format!("later{number}"));
         eventually("a partial resync succeeds", || info(primary, "sync_partial_ok") == (number + 1).to_string());
-        eventually("the replica is in sync", || follows(replica, primary));
+        eventually("the replica is in sync", || is_in_sync(replica, primary));
     }
     assert_eq!(info(primary, "sync_full"), full);
     assert_same(primary, replica);
@@ -123,8 +123,8 @@ fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
         fill(&mut node.connect(), "a");
         eventually("a field has expired", || node.connect().run("HLEN {a}fields").int() == 2);
         let keys = NAMES.map(|name| format!("{{a}}{name}")).join(" ");
-        let migrate = |from: &Node, to: &Node, how: &str| {
-            let line = format!("MIGRATE 127.0.0.1 {}  0 5000{how} KEYS {keys}", to.port());
+        let migrate = |from: &Node, to: &Node, options: &str| {
+            let line = format!("MIGRATE 127.0.0.1 {}  0 5000{options} KEYS {keys}", to.port());
             assert_eq!(from.connect().run(&line), "+OK\r\n", "{server}");
         };
         migrate(&node, &copy, " COPY");
@@ -143,7 +143,7 @@ fn coreslot_starts_from_newer_cluster_node_directory() {
         Node::form_cluster(&nodes.iter().collect::<Vec<_>>(), 2);
         let primary = nodes[0].id();
         assert_eq!(nodes[2].connect().run(&format!("CLUSTER REPLICATE {primary}")), "+OK\r\n");
-        eventually("the replica is in sync", || follows(&nodes[2], &nodes[0]));
+        eventually("the replica is in sync", || is_in_sync(&nodes[2], &nodes[0]));
         fill(&mut nodes[0].connect(), "b"); // `b` is in slot 3300.
 
         // Retry, because the snapshot for the replica may still be finishing.
@@ -157,7 +157,7 @@ fn coreslot_starts_from_newer_cluster_node_directory() {
             let nodes = client.run("CLUSTER NODES");
             client.run("CLUSTER INFO").contains("cluster_state:ok") && !nodes.contains("disconnected")
         });
-        eventually("the replica is in sync", || follows(&nodes[2], &nodes[0]));
+        eventually("the replica is in sync", || is_in_sync(&nodes[2], &nodes[0]));
         assert_same(&nodes[2], &nodes[0]);
     }
 }
@@ -195,7 +195,7 @@ fn replica_follows_valkey_during_slot_migration() {
     Node::form_cluster(&[&other, &primary, &replica], 2);
     let [other_id, primary_id] = [&other, &primary].map(Node::id);
     assert_eq!(replica.connect().run(&format!("CLUSTER REPLICATE {primary_id}")), "+OK\r\n");
-    eventually("the replica is in sync", || follows(&replica, &primary));
+    eventually("the replica is in sync", || is_in_sync(&replica, &primary));
     fill(&mut other.connect(), SLOT_0);
     for state in [&format!("IMPORTING {other_id}"), "STABLE"] {
         assert_eq!(primary.connect().run(&format!("CLUSTER SETSLOT 1 {state}")), "+OK\r\n");

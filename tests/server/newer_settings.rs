@@ -1,4 +1,4 @@
-//! Directives and server commands of Valkey and Redis 8 have the effect that they describe.
+//! The directives and server commands that were added in Valkey and Redis 8.
 
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually};
@@ -154,7 +154,7 @@ fn the_hash_seed_determines_the_key_order() {
 }
 
 #[test]
-fn evicting_a_client_with_a_command_in_flight_spares_the_others() {
+fn evicting_a_client_with_a_command_in_flight_evicts_no_other_client() {
     let node = Node::start(&["--data-cores", "3", "--maxmemory-clients", "200000"]);
     let mut others = [(); 3].map(|()| node.connect());
     others.iter_mut().for_each(|other| assert_eq!(other.run("PING"), "+PONG\r\n"));

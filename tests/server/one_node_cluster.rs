@@ -30,9 +30,9 @@ fn crossslot_refuses_keys_of_several_slots() {
     for cores in ["1", "3"] {
         let node = Node::start_cluster(&["--data-cores", cores]);
         let mut client = node.connect();
-        let crossed = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+        let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
         for line in ["MSET a 1 b 2", "MGET a b", "DEL a b", "RENAME a b", "COPY a b", "WATCH a b", "MSETNX a 1 b 2"] {
-            assert_eq!(client.run(line), crossed, "{line}");
+            assert_eq!(client.run(line), crossslot, "{line}");
         }
         assert_eq!(client.run("MSET {user1}.1 x {user1}.2 y"), "+OK\r\n");
         assert_eq!(client.run("MGET {user1}.1 {user1}.2 {user1}.3"), "*3\r\n$1\r\nx\r\n$1\r\ny\r\n$-1\r\n");
@@ -101,7 +101,7 @@ fn slots_and_epoch_survive_a_crash() {
         line.split(' ')
             .enumerate()
             .filter(|(at, _)| [0, 2, 6, 8].contains(at))
-            .map(|(_, word)| word.to_owned())
+            .map(|(_, field)| field.to_owned())
             .collect::<Vec<_>>()
     };
     assert_eq!(persistent_fields(&before), persistent_fields(&after));

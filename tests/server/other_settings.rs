@@ -8,8 +8,8 @@ const SHORT_STRINGS: [&str; 2] = ["--proto-max-bulk-len", "1mb"];
 const LONG_STRINGS: [&str; 4] =
     ["SETRANGE a 2000000 x", "APPEND a y", "SETBIT b 20000000 1", "BITFIELD c SET u8 20000000 7"];
 
-fn with_aof<'a>(more: &[&'a str]) -> Vec<&'a str> {
-    [&AOF[..], more].concat()
+fn with_aof<'a>(extra: &[&'a str]) -> Vec<&'a str> {
+    [&AOF[..], extra].concat()
 }
 
 fn digest(node: &Node) -> String {

@@ -5,7 +5,7 @@ use crate::common::{Node, eventually};
 
 const ARGS: [&str; 8] =
     ["--data-cores", "3", "--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes", "--save", "1000 1"];
-const FOR_AN_HOUR: &str = "CLIENT PAUSE 3600000 WRITE";
+const LONG_PAUSE: &str = "CLIENT PAUSE 3600000 WRITE";
 
 fn offset(node: &Node, field: &str) -> u64 {
     let info = node.connect().run("INFO replication").text();
@@ -32,7 +32,7 @@ fn start_paused(pause: &str, write: &str) -> (Node, Node) {
 #[test]
 fn paused_replica_saves_reloads_and_resumes() {
     for write in ["SET a new", "MSET a new b 1 c 1 d 1 e 1"] {
-        let (_primary, replica) = start_paused(FOR_AN_HOUR, write);
+        let (_primary, replica) = start_paused(LONG_PAUSE, write);
         let mut client = replica.connect();
         for line in ["SAVE", "DEBUG RELOAD", "CONFIG SET appendonly yes"] {
             assert_eq!(client.run(line), "+OK\r\n", "{line}");
@@ -53,7 +53,7 @@ fn replication_resumes_after_pause_timeout() {
 #[test]
 fn paused_write_is_rerouted_after_core_resize() {
     for key in ["a0", "b0", "c1"] {
-        let (_primary, replica) = start_paused(FOR_AN_HOUR, &format!("SET {key} new"));
+        let (_primary, replica) = start_paused(LONG_PAUSE, &format!("SET {key} new"));
         let mut client = replica.connect();
         assert_eq!(client.run("CONFIG SET data-cores 1"), "+OK\r\n");
         eventually("the slots have moved", || client.run("INFO coreslot").contains("core_slots_to_move:0"));
@@ -64,7 +64,7 @@ fn paused_write_is_rerouted_after_core_resize() {
 
 #[test]
 fn promotion_applies_paused_writes() {
-    let (_primary, replica) = start_paused(FOR_AN_HOUR, "SET a new");
+    let (_primary, replica) = start_paused(LONG_PAUSE, "SET a new");
     let mut client = replica.connect();
     assert_eq!(client.run("REPLICAOF NO ONE"), "+OK\r\n");
     assert!(client.run("GET a").contains("new"));
@@ -72,7 +72,7 @@ fn promotion_applies_paused_writes() {
 
 #[test]
 fn a_paused_replica_follows_another_primary() {
-    let ((_primary, replica), other) = (start_paused(FOR_AN_HOUR, "SET a new"), Node::start(&ARGS));
+    let ((_primary, replica), other) = (start_paused(LONG_PAUSE, "SET a new"), Node::start(&ARGS));
     let mut client = replica.connect();
     follow(&mut client, &other);
     client.run("CLIENT UNPAUSE");
@@ -81,7 +81,7 @@ fn a_paused_replica_follows_another_primary() {
 
 #[test]
 fn paused_replica_exits_on_sigterm_and_catches_up() {
-    let (primary, mut replica) = start_paused(FOR_AN_HOUR, "APPEND a er");
+    let (primary, mut replica) = start_paused(LONG_PAUSE, "APPEND a er");
     assert!(replica.terminate().success());
     replica.restart(&[&ARGS[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
     eventually("replication resumes", || replica.connect().run("GET a") == "$5\r\nolder\r\n");
@@ -91,7 +91,7 @@ fn paused_replica_exits_on_sigterm_and_catches_up() {
 fn debug_loadaof_does_not_wait_for_the_end_of_a_pause() {
     let node = Node::start(&[&ARGS[..], &["--appendonly", "yes"]].concat());
     let mut client = node.connect();
-    for line in ["SET a old", FOR_AN_HOUR, "DEBUG LOADAOF"] {
+    for line in ["SET a old", LONG_PAUSE, "DEBUG LOADAOF"] {
         assert_eq!(client.run(line), "+OK\r\n", "{line}");
     }
     assert!(client.run("GET a").contains("old"));

@@ -116,7 +116,7 @@ fn truncated_aof_is_repaired_only_if_later_files_are_empty() {
     append(&torn, "*3\r\n$3\r\nSET\r\n$4\r\nto");
     append(&manifest, "file appendonly.aof.2.incr.aof seq 2 type i\n");
     append(&next, "*2\r\n$4\r\nINCR\r\n$5\r\nwhole\r\n");
-    // A second attempt, such as a service manager would make, must also fail.
+    // Start twice, as a service manager would after a failure. The second attempt must also fail.
     for _ in 0..2 {
         node.relaunch(&args(&[]));
         assert!(!node.wait().success());

@@ -1,5 +1,5 @@
-//! Every pipelined command gets a reply, and is executed even if the client disconnects without reading it. These nodes run with
-//! the default save points.
+//! Every pipelined command gets a reply, and is executed even if the client disconnects without reading the reply. The nodes in
+//! these tests run with the default save points.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -16,7 +16,7 @@ fn pipeline(lines: &[&str]) -> Vec<u8> {
 }
 
 /// Commands for every execution path: the local core, another core, several cores, all cores and the bus core.
-const KINDS: &[&str] = &[
+const COMMANDS: &[&str] = &[
     "SET a 1",
     "GET b",
     "INCR c",
@@ -76,7 +76,7 @@ const KINDS: &[&str] = &[
 pub fn pipeline_continues_after_flushall() {
     for cores in ["1", "3"] {
         let node = node(cores);
-        for command in KINDS {
+        for command in COMMANDS {
             let mut client = node.connect();
             client.send(&pipeline(&["SET b 1", "FLUSHALL", command, "MULTI", "SET a 1", "GET c", "EXEC", "PING"]));
             let replies: Vec<String> = (0..8).map(|_| client.reply().text()).collect();
@@ -90,7 +90,7 @@ fn every_command_in_a_transaction_is_answered_and_leaves_nothing_locked() {
     for cores in ["1", "3"] {
         let node = node(cores);
         let mut other = node.connect();
-        for command in KINDS {
+        for command in COMMANDS {
             let mut client = node.connect();
             client.send(&pipeline(&["DISCARD", "UNWATCH", "MULTI", "SET a 1", command, "GET a", "EXEC"]));
             let replies: Vec<String> = (0..7).map(|_| client.reply().text()).collect();

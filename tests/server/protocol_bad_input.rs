@@ -192,9 +192,9 @@ fn declared_bulk_length_does_not_consume_memory() {
 fn many_empty_arrays_are_ignored() {
     let node = Node::start(&["--data-cores", "2"]);
     let mut bystander = Bystander::of(&node);
-    for nothing in ["*0\r\n", "*-1\r\n", "\r\n"] {
+    for empty_request in ["*0\r\n", "*-1\r\n", "\r\n"] {
         let mut client = node.connect();
-        client.send(nothing.repeat(100_000).as_bytes());
+        client.send(empty_request.repeat(100_000).as_bytes());
         assert_eq!(client.call(&["PING"]), "+PONG\r\n");
         bystander.assert_unaffected();
     }
@@ -220,12 +220,12 @@ fn half_closed_connection_gets_pending_replies() {
     whole.half_close();
     assert_eq!(whole.read_to_end(), "");
     // Commands that involve other cores also get their replies.
-    let mut asked = node.connect();
+    let mut pipelined = node.connect();
     let lines = ["SET a 1", "SET b 2", "MGET a b c", "GET b", "PING"];
-    asked.send(&lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect::<Vec<u8>>());
-    asked.half_close();
+    pipelined.send(&lines.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>())).collect::<Vec<u8>>());
+    pipelined.half_close();
     let replies = "+OK\r\n+OK\r\n*3\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n$1\r\n2\r\n+PONG\r\n";
-    assert_eq!(asked.read_to_end(), replies);
+    assert_eq!(pipelined.read_to_end(), replies);
     let mut cut = node.connect();
     cut.send(b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$6\r\nnev");
     cut.half_close();
@@ -265,10 +265,10 @@ fn a_client_that_reads_no_replies_is_closed_at_its_output_limit() {
     let mut bystander = Bystander::of(&node);
     bystander.0.call(&[&b"SET"[..], b"big", &vec![b'x'; 1 << 20]]);
     let mut greedy = node.connect();
-    let asked = 200;
-    greedy.send(&encode(&["GET", "big"]).repeat(asked));
+    let requests = 200;
+    greedy.send(&encode(&["GET", "big"]).repeat(requests));
     bystander.assert_unaffected();
-    assert!(greedy.read_to_end().len() < asked << 20, "the client got more than its limit allows");
+    assert!(greedy.read_to_end().len() < requests << 20, "the client got more than its limit allows");
     bystander.assert_unaffected();
 }
 

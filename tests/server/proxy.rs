@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 const OK: &str = "+OK\r\n";
 const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0"];
 
-/// Starts three primaries, which own the keys `b`, `c` and `a` respectively. Any further nodes replicate the third.
+/// Starts `N` nodes. The first three are primaries, which own the keys `b`, `c` and `a` respectively. Any further nodes replicate
+/// the third primary.
 fn cluster<const N: usize>() -> [Node; N] {
     cluster_with_cores("2")
 }

@@ -1,4 +1,4 @@
-//! Batches of published messages, between cores and between nodes.
+//! Delivery of pub/sub messages, which are sent in batches between cores and between nodes.
 
 use crate::common::Node;
 use crate::common::client::encode;

@@ -21,8 +21,8 @@ fn run_recipe_in(directory: &Path, title: &str, block: usize, node: &Node, repla
     let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
     let mut script = blocks.nth(block).expect("commands").to_owned();
-    for (word, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(replacements) {
-        script = script.replace(word, value);
+    for (placeholder, value) in [("HOST", "127.0.0.1"), ("PORT", &node.port().to_string())].iter().chain(replacements) {
+        script = script.replace(placeholder, value);
     }
     let output = shell(&script).current_dir(directory).output().expect("bash");
     assert!(output.status.success(), "{script}\n{output:?}");
@@ -100,29 +100,29 @@ fn a_backup_is_restored_and_a_flush_is_undone() {
 #[test]
 fn rolling_restart_under_writes() {
     let [mut primary, mut replica] = start_primary_and_replica();
-    let renew = |node: &mut Node| {
+    let restart = |node: &mut Node| {
         assert!(node.terminate().success());
         node.restart(&ARGS);
         run_recipe("Upgrading", 0, node, &[("REPLICA", &address(node))]);
     };
-    let counting = CounterWriter::start(&primary);
-    renew(&mut replica);
+    let writer = CounterWriter::start(&primary);
+    restart(&mut replica);
     run_recipe("Upgrading", 1, &primary, &[("REPLICA", &address(&replica)), ("PRIMARY", &address(&primary))]);
-    counting.finish(&replica);
-    let counting = CounterWriter::start(&replica);
-    renew(&mut primary);
-    counting.finish(&primary);
+    writer.finish(&replica);
+    let writer = CounterWriter::start(&replica);
+    restart(&mut primary);
+    writer.finish(&primary);
 }
 
 #[test]
 fn scale_cores_and_nodes_under_writes() {
     let (old, [new, replica]) = (start_primaries(), [(); 2].map(|()| Node::start(&ARGS)));
-    let counting = CounterWriter::start(&old[0]);
+    let writer = CounterWriter::start(&old[0]);
     run_recipe("Changing the number of cores", 0, &old[0], &[]);
     run_recipe("Adding and removing", 0, &old[0], &[("PRIMARY", &address(&new)), ("REPLICA", &address(&replica))]);
     assert!(new.connect().run("DBSIZE").int() > 100);
     await_reply(&old[0], "INFO coreslot", "data_cores:4\r\ncore_slots_to_move:0");
-    counting.finish(&new);
+    writer.finish(&new);
     run_recipe("Adding and removing", 2, &old[0], &[("OLD", &address(&old[1]))]);
     await_reply(&new, "CLUSTER INFO", "cluster_known_nodes:3");
     eventually("the remaining nodes have all keys", || {

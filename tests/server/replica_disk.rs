@@ -10,8 +10,8 @@ const AOF: [&str; 6] = ["--appendonly", "yes", "--enable-debug-command", "yes", 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
 
 fn start(args: &[&str]) -> Node {
-    let own = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes", "--pin-cores", "no"];
-    Node::start(&[&own[..], args].concat())
+    let defaults = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes", "--pin-cores", "no"];
+    Node::start(&[&defaults[..], args].concat())
 }
 
 fn follow(replica: &Node, primary: &Node) {
@@ -71,8 +71,8 @@ fn snapshot_of(node: &Node) -> String {
 #[test]
 fn old_snapshot_is_kept_until_full_sync_completes() {
     let primary = start(&["--data-cores", "2"]);
-    let own = ["--save", "3600 1", "--data-cores", "2"];
-    let mut replica = start(&own);
+    let replica_args = ["--save", "3600 1", "--data-cores", "2"];
+    let mut replica = start(&replica_args);
     let mut client = replica.connect();
     client.run("DEBUG POPULATE 100 old");
     assert_eq!(client.run("SAVE"), "+OK\r\n");
@@ -87,7 +87,7 @@ fn old_snapshot_is_kept_until_full_sync_completes() {
     assert!(checked.contains("203 keys read") && checked.contains("Checksum OK"), "{checked}");
     assert!(client.run("INFO persistence").contains("rdb_changes_since_last_save:0\r\n"));
     kill(&mut replica);
-    replica.restart(&own);
+    replica.restart(&replica_args);
     assert_eq!(replica.connect().run("DBSIZE"), ":203\r\n");
 }
 
@@ -178,7 +178,7 @@ fn invalid_snapshot_preserves_replica_data() {
     }
 }
 
-/// Does `work` while a client writes to `node`.
+/// Runs `work` while a client writes to `node`.
 fn with_concurrent_writes(node: &Node, work: impl FnOnce()) {
     let (mut client, (working, stop_signal)) = (node.connect(), channel::<()>());
     let writer = std::thread::spawn(move || {

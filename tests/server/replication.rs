@@ -4,7 +4,7 @@
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 
-/// The long ping period keeps replication PINGs from changing offsets while a test compares them.
+/// Arguments for every node. The long ping period keeps replication PINGs from changing offsets while a test compares them.
 const ARGS: [&str; 6] =
     ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes", "--repl-ping-replica-period", "30"];
 
@@ -179,7 +179,7 @@ fn a_replica_with_several_cores_follows_redis_under_load() {
     caught_up(&primary, &replica);
 }
 
-/// Regression test: a delayed flush of the old data on one core also deleted that core's newly loaded keys.
+/// A core that is late to flush its old data must not also delete the keys that it has just loaded.
 #[test]
 fn full_sync_loads_keys_on_every_core() {
     let (primary, replica) = (redis(), coreslot("3"));
@@ -287,13 +287,16 @@ fn acknowledged_writes_survive_the_loss_of_the_primary() {
         assert_eq!(replica.connect().run("REPLICAOF NO ONE"), "+OK\r\n");
         let mut client = replica.connect();
         for (key, acknowledged) in acknowledged.into_iter().enumerate() {
-            let has = client.run(&format!("INCR count:{key}")).int() - 1;
-            assert!(has >= acknowledged, "round {round}: count:{key} is {has}, but {acknowledged} was acknowledged");
+            let value = client.run(&format!("INCR count:{key}")).int() - 1;
+            assert!(
+                value >= acknowledged,
+                "round {round}: count:{key} is {value}, but {acknowledged} was acknowledged"
+            );
         }
     }
 }
 
-const LIBRARY: &str = "#!lua name=lib\nredis.register_function('told', function() return 'yes' end)";
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('original', function() return 'yes' end)";
 
 #[test]
 fn functions_replicate_in_snapshot_and_stream() {
@@ -301,10 +304,10 @@ fn functions_replicate_in_snapshot_and_stream() {
         assert_eq!(primary.connect().call(&["FUNCTION", "LOAD", LIBRARY]), "$3\r\nlib\r\n");
         follow(&replica, &primary);
         caught_up(&primary, &replica);
-        assert!(replica.connect().run("FUNCTION LIST").contains("told"));
-        primary.connect().call(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace("told", "asked")]);
+        assert!(replica.connect().run("FUNCTION LIST").contains("original"));
+        primary.connect().call(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace("original", "replaced")]);
         caught_up(&primary, &replica);
-        eventually("the new library is replicated", || replica.connect().run("FUNCTION LIST").contains("asked"));
+        eventually("the new library is replicated", || replica.connect().run("FUNCTION LIST").contains("replaced"));
         primary.connect().run("FUNCTION FLUSH");
         eventually("FUNCTION FLUSH is replicated", || replica.connect().run("FUNCTION LIST") == "*0\r\n");
     }
@@ -359,8 +362,8 @@ pub fn partial_resync_after_restart() {
     ours.terminate();
     write(&theirs, 3);
     let port = theirs.port().to_string();
-    let follows = format!("127.0.0.1 {port}");
-    ours.restart(&[&args[..], &["--replicaof", &follows]].concat());
+    let primary_address = format!("127.0.0.1 {port}");
+    ours.restart(&[&args[..], &["--replicaof", &primary_address]].concat());
     caught_up(&theirs, &ours);
     assert_eq!((info(&theirs, "sync_full").as_str(), info(&theirs, "sync_partial_ok").as_str()), ("0", "1"));
 }
@@ -406,8 +409,8 @@ fn redis_cli_fetches_rdb_and_functions_rdb() {
         let done = done.expect("redis-cli");
         assert!(done.status.success(), "{done:?}");
         let bytes = std::fs::read(file).expect("the copy");
-        let has = |word: &[u8]| memchr::memmem::find(&bytes, word).is_some();
-        assert!(has(b"REDIS0010") && has(b"told"));
+        let has = |needle: &[u8]| memchr::memmem::find(&bytes, needle).is_some();
+        assert!(has(b"REDIS0010") && has(b"original"));
         assert_eq!(has(b"number"), option == "--rdb");
     }
     eventually("redis-cli has disconnected", || info(&node, "connected_slaves") == "0");

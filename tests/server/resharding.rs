@@ -63,7 +63,9 @@ fn migrate_works_in_transactions_and_scripts() {
     assert!(from.run("GET {b}1").starts_with(b"-MOVED"));
     assert_eq!(to.run(&format!("CLUSTER COUNTKEYSINSLOT {slot}")).int(), 4);
     assert_eq!(from.run("DBSIZE").int(), 0);
-    eventually("the replica deletes them, too", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0);
+    eventually("the replica deletes the migrated keys", || {
+        replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0
+    });
 }
 
 #[test]
@@ -108,26 +110,26 @@ fn migrate_to_a_silent_target_times_out_and_keeps_the_keys() {
     for key in ["a", "b", "c"] {
         ok(&mut client, &format!("SET {key} value"));
     }
-    let reading = "-IOERR error or timeout reading to target instance\r\n";
+    let read_error = "-IOERR error or timeout reading to target instance\r\n";
     for keys in [&["a"][..], &["a", "b", "c"]] {
-        let words = [&["MIGRATE", "127.0.0.1", &port, "", "0", "100", "KEYS"], keys].concat();
-        assert_eq!(client.call(&words), reading);
+        let command = [&["MIGRATE", "127.0.0.1", &port, "", "0", "100", "KEYS"], keys].concat();
+        assert_eq!(client.call(&command), read_error);
     }
     ok(&mut client, "MULTI");
     client.run(&format!("MIGRATE 127.0.0.1 {port} a 0 100"));
-    assert_eq!(client.run("EXEC").text(), format!("*1\r\n{reading}"));
+    assert_eq!(client.run("EXEC").text(), format!("*1\r\n{read_error}"));
 
     // A target that sends its reply very slowly also times out.
-    let dripping = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = dripping.local_addr().expect("an address").port();
-    let drip = std::thread::spawn(move || {
-        let (mut stream, _) = dripping.accept().expect("the node");
+    let slow_listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = slow_listener.local_addr().expect("an address").port();
+    let slow_target = std::thread::spawn(move || {
+        let (mut stream, _) = slow_listener.accept().expect("the node");
         while stream.write_all(b"+").is_ok() {
             std::thread::sleep(Duration::from_millis(20));
         }
     });
-    assert_eq!(client.run(&format!("MIGRATE 127.0.0.1 {port} a 0 200")), reading);
-    drip.join().expect("the node closes the connection");
+    assert_eq!(client.run(&format!("MIGRATE 127.0.0.1 {port} a 0 200")), read_error);
+    slow_target.join().expect("the node closes the connection");
     assert_eq!(client.run("EXISTS a b c"), ":3\r\n");
 }
 
@@ -146,8 +148,8 @@ fn migrate_by_hostname_reconnects_after_target_restart() {
     assert_eq!(from.run("SETRANGE key:7 3000000 end").int(), 3_000_003);
     let digest = from.run("DEBUG DIGEST").text();
     let mut migrate = |options: &[&str]| {
-        let words = ["MIGRATE", "localhost", &port, "", "0", "5000"].into_iter().chain(options.iter().copied());
-        from.call(&words.chain(["KEYS"]).chain(keys.iter().map(String::as_str)).collect::<Vec<_>>())
+        let command = ["MIGRATE", "localhost", &port, "", "0", "5000"].into_iter().chain(options.iter().copied());
+        from.call(&command.chain(["KEYS"]).chain(keys.iter().map(String::as_str)).collect::<Vec<_>>())
     };
     assert!(migrate(&["AUTH", "wrong"]).starts_with(b"-ERR Target instance replied with error: WRONGPASS"));
     assert_eq!(migrate(&["COPY", "AUTH", "secret"]), "+OK\r\n");
@@ -205,16 +207,16 @@ fn take_slot(slot: u16) -> [String; 6] {
 
 #[test]
 fn slot_changes_in_transaction_are_atomic() {
-    let [taker, owner, _replica] = cluster();
-    let (mut operator, mut chatter) = (taker.connect(), owner.connect());
+    let [new_owner, owner, _replica] = cluster();
+    let (mut operator, mut owner_client) = (new_owner.connect(), owner.connect());
     for slot in 16_000..16_050 {
         // Each hostname change makes the owner broadcast its slots. Those claims must not take effect within the transaction.
-        (0..8).for_each(|number| chatter.begin(&format!("CONFIG SET cluster-announce-hostname n{number}")));
+        (0..8).for_each(|number| owner_client.begin(&format!("CONFIG SET cluster-announce-hostname n{number}")));
         let replies = take_slot(slot).map(|line| operator.run(&line).text());
         assert!(replies[5].starts_with("*4\r\n+OK\r\n+OK\r\n+OK\r\n+"), "slot {slot}: {}", replies[5]);
-        (0..8).for_each(|_| assert_eq!(chatter.reply(), "+OK\r\n"));
+        (0..8).for_each(|_| assert_eq!(owner_client.reply(), "+OK\r\n"));
     }
-    eventually("the old owner releases the slots", || chatter.run("CLUSTER NODES").contains(" 16000-16049"));
+    eventually("the old owner releases the slots", || owner_client.run("CLUSTER NODES").contains(" 16000-16049"));
 }
 
 #[test]
@@ -248,7 +250,8 @@ fn migrating_slots_are_remembered_after_a_kill() {
     Node::form_cluster(&[&source, &target], 2);
     for slot in [1, 2, 3] {
         let mark = format!("[{slot}->-{}]", target.id());
-        // Make two changes: the first creates a new file, and the second updates that file.
+        // Make two changes, because they are saved differently: the first creates nodes.conf.new, and the second overwrites that
+        // file in place.
         for slot in [100 + slot, slot] {
             ok(&mut source.connect(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
         }
@@ -303,7 +306,7 @@ fn resharding_resumes_after_source_and_target_failover() {
         ok(&mut client, &format!("CLUSTER REPLICATE {}", nodes[primary].id()));
         eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
         let known = format!(" slave {} ", nodes[primary].id());
-        eventually("its primary knows it", || nodes[primary].connect().run("CLUSTER NODES").contains(&known));
+        eventually("the primary knows its replica", || nodes[primary].connect().run("CLUSTER NODES").contains(&known));
     }
     let [source, target, third, source_replica, target_replica] = &mut nodes;
     let slot = source.connect().run("CLUSTER KEYSLOT {b}").int();
@@ -352,22 +355,22 @@ fn resharding_resumes_after_source_and_target_failover() {
 #[test]
 fn the_keys_of_a_slot_that_is_lost_during_a_load_stay_deleted() {
     let args = [&ARGS[..], &["--appendonly", "yes", "--enable-debug-command", "yes"]].concat();
-    let [mut loser, taker] = [Node::start(&args), Node::start(&ARGS)];
-    Node::form_cluster(&[&loser, &taker], 2);
-    let (mut client, mut operator) = (loser.connect(), taker.connect());
+    let [mut old_owner, new_owner] = [Node::start(&args), Node::start(&ARGS)];
+    Node::form_cluster(&[&old_owner, &new_owner], 2);
+    let (mut client, mut operator) = (old_owner.connect(), new_owner.connect());
     let slot = client.run("CLUSTER KEYSLOT {b}").int();
     (0..200).for_each(|number| ok(&mut client, &format!("SET {{b}}{number} value")));
     client.run("BGREWRITEAOF");
-    eventually("the base has the keys", || loser.log().contains("rewrite finished successfully"));
+    eventually("the base has the keys", || old_owner.log().contains("rewrite finished successfully"));
     ok(&mut client, "CONFIG SET key-load-delay 15000");
     client.begin("DEBUG LOADAOF");
-    eventually("the load has begun", || loser.log().contains("Reading RDB base file"));
-    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", loser.id()));
-    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} NODE {}", taker.id()));
+    eventually("the load has begun", || old_owner.log().contains("Reading RDB base file"));
+    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", old_owner.id()));
+    ok(&mut operator, &format!("CLUSTER SETSLOT {slot} NODE {}", new_owner.id()));
     assert_eq!(client.reply(), "+OK\r\n");
     let count = format!("CLUSTER COUNTKEYSINSLOT {slot}");
     eventually("the keys are deleted", || client.run(&count).int() == 0);
-    assert!(loser.terminate().success());
-    loser.restart(&args);
-    assert_eq!(loser.connect().run(&count).int(), 0);
+    assert!(old_owner.terminate().success());
+    old_owner.restart(&args);
+    assert_eq!(old_owner.connect().run(&count).int(), 0);
 }

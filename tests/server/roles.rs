@@ -10,8 +10,8 @@ const CLUSTER: [&str; 8] =
 const SLOW_FAILOVER: [&str; 2] = ["--cluster-fast-failure-detection", "no"];
 
 /// Starts three primaries and a replica of the first. The first primary owns the slot of `bar`.
-fn cluster(more: &[&str]) -> [Node; 4] {
-    let args = [&CLUSTER[..], more].concat();
+fn cluster(extra: &[&str]) -> [Node; 4] {
+    let args = [&CLUSTER[..], extra].concat();
     let nodes = [(); 4].map(|()| Node::start(&args));
     Node::form_cluster(&nodes.each_ref(), 3);
     let primary = nodes[0].id();
@@ -19,7 +19,7 @@ fn cluster(more: &[&str]) -> [Node; 4] {
     eventually("the replica has its primary's data", || is_in_sync(&nodes[3]));
     let known = format!("slave {primary} ");
     for node in &nodes {
-        eventually("all know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
+        eventually("all nodes know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
     }
     nodes
 }
@@ -63,7 +63,7 @@ fn wait_ends_when_its_cluster_primary_is_replaced() {
 }
 
 /// Kills the first primary once its replica has caught up, and restarts it immediately.
-fn crash(nodes: &mut [Node; 4], more: &[&str]) {
+fn crash(nodes: &mut [Node; 4], extra: &[&str]) {
     let [primary, .., replica] = nodes;
     let mut client = replica.connect();
     let offset =
@@ -73,7 +73,7 @@ fn crash(nodes: &mut [Node; 4], more: &[&str]) {
     });
     primary.signal("KILL");
     primary.wait();
-    primary.restart(&[&CLUSTER[..], more].concat());
+    primary.restart(&[&CLUSTER[..], extra].concat());
 }
 
 #[test]
@@ -109,15 +109,15 @@ fn demoted_primary_keeps_expired_snapshot_keys() {
     eventually("the old primary replicates the new one", || role(&nodes[0]) == "slave" && is_in_sync(&nodes[0]));
     let mut follower = nodes[0].connect();
     follower.run("READONLY");
-    eventually("it has the key", || follower.run("GET bar") == "$7\r\nsession\r\n");
+    eventually("the old primary has the key", || follower.run("GET bar") == "$7\r\nsession\r\n");
 }
 
 #[test]
 fn primary_restarted_with_all_data_keeps_role() {
-    let log = [&SLOW_FAILOVER[..], &["--appendonly", "yes"]].concat();
-    let mut nodes = cluster(&log);
+    let aof_args = [&SLOW_FAILOVER[..], &["--appendonly", "yes"]].concat();
+    let mut nodes = cluster(&aof_args);
     assert_eq!(nodes[0].connect().run("SET bar new"), "+OK\r\n");
-    crash(&mut nodes, &log);
+    crash(&mut nodes, &aof_args);
     let [primary, .., replica] = &nodes;
     eventually("the node serves requests", || primary.connect().run("GET bar").strings() == ["new"]);
     eventually("the replica is back", || role(replica) == "slave" && is_in_sync(replica));
@@ -142,12 +142,12 @@ fn writes_resume_immediately_after_short_stall() {
     let (mut sleeper, mut client) = (node.connect(), node.connect());
     // If the node delayed writes for a fixed time after each stall, the delays would total six seconds. Checking only the total
     // tolerates one slow reply.
-    let mut held = Duration::ZERO;
+    let mut total_delay = Duration::ZERO;
     for _ in 0..3 {
         assert_eq!(sleeper.run("DEBUG SLEEP 1.6"), "+OK\r\n");
         let resumed = Instant::now();
         assert_eq!(client.run("SET a 1"), "+OK\r\n");
-        held += resumed.elapsed();
+        total_delay += resumed.elapsed();
     }
-    assert!(held < Duration::from_secs(4), "{held:?}");
+    assert!(total_delay < Duration::from_secs(4), "{total_delay:?}");
 }

@@ -1,8 +1,9 @@
-//! No script overflows the native stack or escapes SCRIPT KILL, however it reaches the interpreter.
+//! No script can overflow the native stack or evade SCRIPT KILL, whichever entry point of the interpreter runs it.
 
 use crate::common::{Node, eventually};
 
-/// Defines `f`, which matches a deep pattern at every level of nested C calls.
+/// Lua that defines `f`, which calls itself through the C function `gsub`. At every level, `f` also matches a pattern that makes
+/// the matcher recurse deeply.
 const NESTED_CALLS: &str =
     "local p, s = ('a*'):rep(4000), 'a' local function f() s:find(p) return (('a'):gsub('a', f)) end";
 
@@ -39,14 +40,14 @@ fn a_deep_library_loads_from_dumps_files_and_replication() {
     assert_eq!(client.call(&["FUNCTION", "LOAD", DEEP_LIBRARY]), "$4\r\ndeep\r\n");
     let replica = Node::start(&args);
     replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    eventually("the full sync brings the library", || has_library(&replica));
+    eventually("the full sync replicates the library", || has_library(&replica));
 
     let dump = client.run("FUNCTION DUMP");
     let payload = &dump[dump.iter().position(|byte| *byte == b'\n').unwrap() + 1..dump.len() - 2];
     client.run("FUNCTION FLUSH");
     eventually("the replica drops the library", || !has_library(&replica));
     assert_eq!(client.call(&[&b"FUNCTION"[..], b"RESTORE", payload]), "+OK\r\n");
-    eventually("the stream brings the library", || has_library(&replica));
+    eventually("the stream replicates the library", || has_library(&replica));
     drop(replica);
 
     assert_eq!(client.run("SAVE"), "+OK\r\n");

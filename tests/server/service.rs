@@ -9,7 +9,7 @@ use std::process::Command;
 fn daemon_detaches_and_writes_pid_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("pid");
-    let node = Node::start_in_background(&["--pidfile", path.to_str().unwrap(), "--logfile", "said"]);
+    let node = Node::start_in_background(&["--pidfile", path.to_str().unwrap(), "--logfile", "daemon.log"]);
     let pid = fs::read_to_string(&path).unwrap().trim().to_owned();
     let process = Daemon(&pid);
     let info = node.connect().call(&["INFO", "server"]);
@@ -20,7 +20,7 @@ fn daemon_detaches_and_writes_pid_file() {
     let ours = fs::read_to_string("/proc/self/stat").unwrap();
     assert_ne!(Some(session), ours.rsplit(')').next().unwrap().split_whitespace().nth(3));
     assert_eq!(terminal, "0");
-    let log = node.folder().join("said");
+    let log = node.folder().join("daemon.log");
     eventually("readiness is logged", || fs::read_to_string(&log).unwrap().contains("Ready to accept connections"));
     drop(process);
     eventually("the PID file is removed", || !path.exists());

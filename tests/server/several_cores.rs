@@ -17,18 +17,18 @@ const CORES: usize = 3;
 /// Returns the number of keys and slots of each core, from INFO.
 fn shares(client: &mut Client) -> Vec<(usize, usize)> {
     let info = client.run("INFO coreslot").text();
-    let figure = |line: &str, name: &str| {
+    let field = |line: &str, name: &str| {
         let (_, rest) = line.split_once(name).unwrap_or_else(|| panic!("no {name} in {line}"));
-        rest.split(',').next().and_then(|figure| figure.parse().ok()).unwrap_or_else(|| panic!("{line}"))
+        rest.split(',').next().and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{line}"))
     };
     let lines = info.lines().filter(|line| line.starts_with("core") && line.contains(":clients="));
-    lines.map(|line| (figure(line, ",keys="), figure(line, ",slots="))).collect()
+    lines.map(|line| (field(line, ",keys="), field(line, ",slots="))).collect()
 }
 
 /// Returns whether all values are positive and the largest is at most 1.2 times the smallest.
-fn are_even(figures: impl Iterator<Item = usize> + Clone) -> bool {
-    let (least, most) = (figures.clone().min().unwrap_or(0), figures.max().unwrap_or(0));
-    most * 10 <= least * 12 && least > 0
+fn are_even(values: impl Iterator<Item = usize> + Clone) -> bool {
+    let (min, max) = (values.clone().min().unwrap_or(0), values.max().unwrap_or(0));
+    max * 10 <= min * 12 && min > 0
 }
 
 #[test]
@@ -64,8 +64,8 @@ pub fn blpop_wakes_after_the_writes_that_came_before_the_push() {
     let long = key_of(0, "long");
     let elements: Vec<String> = (0..100_000).map(|element| element.to_string()).collect();
     for part in elements.chunks(10_000) {
-        let words = ["RPUSH", &long].into_iter().chain(part.iter().map(String::as_str));
-        sorter.call(&words.collect::<Vec<_>>());
+        let args = ["RPUSH", &long].into_iter().chain(part.iter().map(String::as_str));
+        sorter.call(&args.collect::<Vec<_>>());
     }
     for round in 0..5 {
         let (job, queue) = (key_of(0, &format!("job:{round}")), key_of(1, "queue"));

@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 const ABORTED: &str = "-ERR Errors trying to SHUTDOWN. Check logs.\r\n";
 
 fn start(args: &[&str]) -> Node {
-    let own = ["--enable-debug-command", "yes", "--pin-cores", "no", "--data-cores", "3"];
-    Node::start(&[&own[..], &["--repl-diskless-sync-delay", "0"], args].concat())
+    let defaults = ["--enable-debug-command", "yes", "--pin-cores", "no", "--data-cores", "3"];
+    Node::start(&[&defaults[..], &["--repl-diskless-sync-delay", "0"], args].concat())
 }
 
 /// Starts a replica of `primary` and stops it with SIGSTOP, so that it lags by one write.
@@ -24,7 +24,7 @@ fn start_lagging_replica(primary: &Node) -> Node {
 }
 
 /// Spawns a client that increments two keys in a script until the node exits. The thread returns the last acknowledged value.
-fn count(node: &Node, number: usize) -> JoinHandle<i64> {
+fn spawn_counter(node: &Node, number: usize) -> JoinHandle<i64> {
     let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     let line = ["EVAL".into(), script.into(), "2".into(), format!("left{number}"), format!("right{number}")];
     let mut client = node.connect();
@@ -46,7 +46,7 @@ fn assert_has_counts(client: &mut Client, acknowledged: &[i64]) {
 fn shutdown_persists_all_acknowledged_writes() {
     for args in [["--appendonly", "yes"], ["--save", "1000 1"]].iter().cycle().take(8) {
         let mut node = start(args);
-        let clients: Vec<_> = (0..12).map(|number| count(&node, number)).collect();
+        let clients: Vec<_> = (0..12).map(|number| spawn_counter(&node, number)).collect();
         assert!(node.terminate().success());
         let acknowledged: Vec<i64> = clients.into_iter().map(|client| client.join().unwrap()).collect();
         node.restart(args);
@@ -61,14 +61,14 @@ fn failover_abort_keeps_writes_paused_during_final_save() {
     let mut client = node.connect();
     client.run("DEBUG POPULATE 1000");
     client.run("CONFIG SET rdb-key-save-delay 2000");
-    let counting = count(&node, 0);
+    let counter = spawn_counter(&node, 0);
     assert_eq!(client.run("FAILOVER"), "+OK\r\n");
     let mut shutdown_client = node.connect();
     shutdown_client.begin("SHUTDOWN NOW");
     eventually("the save is in progress", || client.run("INFO persistence").contains("rdb_bgsave_in_progress:1"));
     assert_eq!(client.run("FAILOVER ABORT"), "+OK\r\n");
     assert!(node.wait().success());
-    let acknowledged = counting.join().unwrap();
+    let acknowledged = counter.join().unwrap();
     node.restart(&[]);
     assert_has_counts(&mut node.connect(), &[acknowledged]);
 }

@@ -1,4 +1,5 @@
-//! Signals that must not terminate a node, such as SIGHUP from a closing terminal, and SIGUSR1, which reloads files.
+//! A node ignores the same signals as Redis, such as SIGHUP from a closing terminal. SIGUSR1 makes it reload its ACL file and TLS
+//! certificates.
 
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually, program};
@@ -87,9 +88,9 @@ fn daemon_survives_sighup() {
     let pid = fs::read_to_string(&path).unwrap().trim().to_owned();
     let send = |signal: &str| Command::new("kill").args(["-s", signal, &pid]).status().unwrap().success();
     let mut client = node.connect();
-    let outlives = HARMLESS.iter().all(|signal| send(signal) && client.try_call(&["PING"]).is_ok());
-    let ended = send("TERM");
-    assert!(outlives && ended);
+    let survived = HARMLESS.iter().all(|signal| send(signal) && client.try_call(&["PING"]).is_ok());
+    let terminated = send("TERM");
+    assert!(survived && terminated);
     eventually("the PID file is removed", || !path.exists());
 }
 

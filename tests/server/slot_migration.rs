@@ -26,8 +26,8 @@ fn pair(args: &[&str]) -> [Node; 2] {
 /// Returns a field of the latest migration in the node's CLUSTER GETSLOTMIGRATIONS reply.
 fn migration(node: &Node, field: &str) -> String {
     let report = node.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
-    let place = report.iter().position(|word| word == field);
-    place.map_or(String::new(), |place| report[place + 1].clone())
+    let index = report.iter().position(|element| element == field);
+    index.map_or(String::new(), |index| report[index + 1].clone())
 }
 
 fn state(node: &Node) -> String {
@@ -46,10 +46,10 @@ impl<'n> ClusterClient<'n> {
         ClusterClient { nodes, clients: HashMap::new(), port: nodes[0].port() }
     }
 
-    fn call(&mut self, words: &[&str]) -> Raw {
+    fn call(&mut self, command: &[&str]) -> Raw {
         loop {
             let client = self.clients.entry(self.port).or_insert_with(|| Client::connect(self.port));
-            let reply = client.call(words);
+            let reply = client.call(command);
             assert!(!reply.starts_with(b"-ASK") && !reply.starts_with(b"-TRYAGAIN"), "{reply:?}");
             let Some(address) = reply.text().strip_prefix("-MOVED ").map(str::to_owned) else { return reply };
             self.port = address.trim_end().rsplit(':').next().unwrap().parse().unwrap();
@@ -124,7 +124,7 @@ fn moves_under_writes(nodes: &[Node; 2]) {
         eventually("both migrations complete", || {
             let report = source.connect().run("CLUSTER GETSLOTMIGRATIONS").strings();
             assert!(!report.contains(&"failed".to_owned()), "{report:?}");
-            report.iter().filter(|word| *word == "success").count() == 2
+            report.iter().filter(|element| *element == "success").count() == 2
         });
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("a writer")).collect()
@@ -152,8 +152,8 @@ fn migration_under_writes_on_several_cores() {
 
 fn with_valkey(is_source: bool) {
     let valkey = Node::newer("valkey-server", &["--cluster-enabled", "yes", "--save", ""]);
-    let own = Node::start(&args("2"));
-    let nodes = if is_source { [valkey, own] } else { [own, valkey] };
+    let ours = Node::start(&args("2"));
+    let nodes = if is_source { [valkey, ours] } else { [ours, valkey] };
     Node::form_cluster(&nodes.each_ref(), 2);
     moves_under_writes(&nodes);
 }
@@ -169,9 +169,9 @@ fn migration_from_valkey() {
 }
 
 /// Sends a subcommand of CLUSTER SYNCSLOTS, the protocol between the source and target of a migration.
-fn send_syncslots(client: &mut Client, words: &str) {
-    let words: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.split(' ')).collect();
-    client.send(&encode(&words));
+fn send_syncslots(client: &mut Client, subcommand: &str) {
+    let command: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(subcommand.split(' ')).collect();
+    client.send(&encode(&command));
 }
 
 /// Acts as `source` to start migrating slots 0 to 8191 to `target`, and sends two keys. Returns the migration connection.
@@ -188,11 +188,11 @@ fn begin_import(source: &Node, target: &Node) -> Client {
     client
 }
 
-/// Reads messages until one contains `word`, skipping ACKs.
-fn await_message(client: &mut Client, word: &str) {
+/// Reads messages until one contains `keyword`, skipping ACKs.
+fn await_message(client: &mut Client, keyword: &str) {
     loop {
         let message = client.reply();
-        if message.contains(word) {
+        if message.contains(keyword) {
             return;
         }
         assert!(message.contains("ACK"), "{message:?}");
@@ -253,13 +253,13 @@ fn a_replica_hides_keys_until_its_primary_owns_them() {
 
 #[test]
 fn partial_import_is_discarded_after_target_crash() {
-    for more in [&["--appendonly", "yes"][..], &["--dbfilename", "kept.rdb"]] {
-        let args = [&args("3")[..], more].concat();
+    for extra in [&["--appendonly", "yes"][..], &["--dbfilename", "kept.rdb"]] {
+        let args = [&args("3")[..], extra].concat();
         let [source, mut target] = pair(&args);
-        let own = target.connect().run("SET a own");
-        assert_eq!(own, "+OK\r\n");
+        let reply = target.connect().run("SET a own");
+        assert_eq!(reply, "+OK\r\n");
         let sender = begin_import(&source, &target);
-        if more[0] == "--dbfilename" {
+        if extra[0] == "--dbfilename" {
             ok(&mut target.connect(), "SAVE");
         }
         target.signal("KILL");
@@ -303,8 +303,8 @@ fn receive(listener: &TcpListener) -> Client {
 }
 
 /// Reads and discards commands until the expected keyword arrives.
-fn skip_until(client: &mut Client, words: &[&str]) {
-    while !words.iter().any(|word| client.reply().contains(word)) {}
+fn skip_until(client: &mut Client, keywords: &[&str]) {
+    while !keywords.iter().any(|keyword| client.reply().contains(keyword)) {}
 }
 
 /// Starts two nodes. The second announces the port of the returned listener, so that the test can act as the migration target.
@@ -447,8 +447,8 @@ fn source_crash_leaves_keys_on_one_node() {
     source.restart(&args);
     let keys = |node: &Node| node.connect().run("DBSIZE").int();
     eventually("exactly one node has the keys", || {
-        let (here, there) = (keys(&source), keys(&target));
-        (here, there) == (2000, 0) && state(&target) == "failed" || (here, there) == (0, 2000)
+        let (on_source, on_target) = (keys(&source), keys(&target));
+        (on_source, on_target) == (2000, 0) && state(&target) == "failed" || (on_source, on_target) == (0, 2000)
     });
 }
 
@@ -576,6 +576,6 @@ fn atomic_and_manual_migration_move_all_databases() {
         eventually("the node serves requests", || client.run("GET {c}key").strings() == [db.to_string()]);
         assert_eq!(client.run("GET {b}499").strings(), [db.to_string()]);
         assert_eq!(client.run("DBSIZE").int(), if db == 3 { 502 } else { 501 });
-        eventually("nothing is left", || in_database(&source, db).run("DBSIZE").int() == 0);
+        eventually("the source has no keys left", || in_database(&source, db).run("DBSIZE").int() == 0);
     }
 }

@@ -18,16 +18,16 @@ const ARGS: [&str; 12] = [
     "2500",
 ];
 
-/// Starts three primaries and a replica of the primary at index `of`.
-fn cluster(of: usize) -> [Node; 4] {
+/// Starts three primaries and a replica of the primary at index `primary`.
+fn cluster(primary: usize) -> [Node; 4] {
     let nodes = [(); 4].map(|()| Node::start(&ARGS));
     Node::form_cluster(&nodes.each_ref(), 3);
     let mut client = nodes[3].connect();
-    assert_eq!(client.run(&format!("CLUSTER REPLICATE {}", nodes[of].id())), "+OK\r\n");
+    assert_eq!(client.run(&format!("CLUSTER REPLICATE {}", nodes[primary].id())), "+OK\r\n");
     eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
-    let known = format!(" slave {} ", nodes[of].id());
+    let known = format!(" slave {} ", nodes[primary].id());
     for node in &nodes[..3] {
-        eventually("all know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
+        eventually("all primaries know the replica", || node.connect().run("CLUSTER NODES").contains(&known));
     }
     nodes
 }
@@ -39,9 +39,9 @@ fn kill_and_wait_for(victim: &mut Node, replica: &Node) {
     eventually("the node serves requests", || replica.connect().run("CLUSTER INFO").contains("cluster_state:ok"));
 }
 
-fn send_syncslots(client: &mut Client, words: &str) {
-    let words: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(words.split(' ')).collect();
-    client.send(&encode(&words));
+fn send_syncslots(client: &mut Client, subcommand: &str) {
+    let command: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(subcommand.split(' ')).collect();
+    client.send(&encode(&command));
 }
 
 #[test]
@@ -54,9 +54,11 @@ fn target_failover_discards_partial_import() {
     assert_eq!(sender.reply(), "+OK\r\n");
     send_syncslots(&mut sender, "ACK");
     sender.send(&encode(&["SET", "{b}key", "value"]));
-    eventually("the replica has it, too", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
+    eventually("the replica has the imported key", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
     kill_and_wait_for(&mut target, &replica);
-    eventually("the successor deletes it", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0);
+    eventually("the promoted replica deletes the imported key", || {
+        replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 0
+    });
     assert_eq!(source.connect().run("GET {b}key").strings(), ["value"]);
 }
 

@@ -5,7 +5,8 @@ use crate::common::{Node, eventually};
 const CLUSTER: [&str; 2] = ["--cluster-enabled", "yes"];
 const SOURCE: [&str; 4] = ["--cluster-enabled", "yes", "--cluster-databases", "2"];
 
-/// Migrates enough data that the source is still sending when the target fails. Returns the source's report.
+/// Migrates enough data that the source is still sending when the target fails. Returns the source's reply to CLUSTER
+/// GETSLOTMIGRATIONS.
 fn rejected(source: &Node, target_args: &[&str]) -> String {
     let target = Node::start(&[&CLUSTER[..], target_args].concat());
     Node::form_cluster(&[source, &target], 2);

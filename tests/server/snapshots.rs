@@ -4,8 +4,8 @@ use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 
 fn start(args: &[&str]) -> Node {
-    let own = ["--enable-debug-command", "yes", "--enable-protected-configs", "yes", "--pin-cores", "no"];
-    Node::start(&[&own[..], args].concat())
+    let defaults = ["--enable-debug-command", "yes", "--enable-protected-configs", "yes", "--pin-cores", "no"];
+    Node::start(&[&defaults[..], args].concat())
 }
 
 fn kill(node: &mut Node) {
@@ -233,8 +233,8 @@ fn debug_loadaof_keeps_concurrent_writes() {
         assert_eq!(client.run("DEBUG LOADAOF"), "+OK\r\n");
     }
     let acknowledged: i64 = writers.into_iter().map(|writer| writer.join().expect("the writer does not panic")).sum();
-    let there: i64 = (0..7).map(|set| client.run(&format!("SCARD set:{set}")).int()).sum();
-    assert_eq!(there, acknowledged);
+    let stored: i64 = (0..7).map(|set| client.run(&format!("SCARD set:{set}")).int()).sum();
+    assert_eq!(stored, acknowledged);
 }
 
 #[test]

@@ -3,14 +3,14 @@
 use crate::common::Node;
 use std::fs;
 
-/// Asserts that startup fails, and that the output contains each of `words`.
-fn assert_refused(args: &[&str], words: &[&str]) {
+/// Asserts that startup fails, and that the output contains each of `phrases`.
+fn assert_refused(args: &[&str], phrases: &[&str]) {
     let (status, log) = Node::refused(args);
     assert!(!status.success(), "startup unexpectedly succeeded with {args:?}\n{log}");
     assert!(status.code().is_some(), "terminated by a signal: {status}\n{log}");
     assert!(!log.contains("panicked"), "panicked instead of reporting an error\n{log}");
-    for word in words {
-        assert!(log.to_lowercase().contains(&word.to_lowercase()), "the output lacks {word:?}\n{log}");
+    for phrase in phrases {
+        assert!(log.to_lowercase().contains(&phrase.to_lowercase()), "the output lacks {phrase:?}\n{log}");
     }
 }
 
@@ -152,10 +152,10 @@ fn sigint_exits_cleanly() {
 
 #[test]
 fn shutdown_exits_cleanly() {
-    for how in [&["SHUTDOWN"][..], &["SHUTDOWN", "NOSAVE"]] {
+    for command in [&["SHUTDOWN"][..], &["SHUTDOWN", "NOSAVE"]] {
         let mut node = Node::start(&["--data-cores", "2"]);
         let mut client = node.connect();
-        assert!(client.try_call(how).is_err(), "a clean SHUTDOWN gives no reply");
+        assert!(client.try_call(command).is_err(), "a clean SHUTDOWN gives no reply");
         assert!(node.wait().success());
     }
 }

@@ -18,8 +18,9 @@ pub fn render(url: &str, seconds: u32) -> String {
     String::from_utf8_lossy(&output.expect("chromium on PATH: apt-get install chromium").stdout).into_owned()
 }
 
-/// A mock node that was slow in the past and now executes 500 commands per second, 2% of them in 66 µs. Poll 100 fails, and poll
-/// 200 is the last to get a response.
+/// A JavaScript mock node that answers the page's polls. It executes 500 commands per second, 2% of them in 66 µs. Its latency
+/// histogram also contains a million slow calls from before the first poll. Poll 100 fails, and polls after the 200th get no
+/// response.
 const SCRIPTED_NODE: &str = r#"
 let poll = 0;
 performance.now = () => 2000 * poll;

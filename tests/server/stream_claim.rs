@@ -3,7 +3,7 @@
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
 
-/// Keys that cover every core of a three-core node.
+/// Stream keys, chosen so that every core of a three-core node owns at least one.
 const STREAMS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 /// Creates a stream whose only entry is pending for a consumer that never acknowledges it.

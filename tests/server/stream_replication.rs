@@ -1,4 +1,4 @@
-//! Stream commands that are rewritten for replicas and the AOF leave the same data there.
+//! Some stream commands are propagated in a rewritten form. Replicas and the AOF must still end up with the primary's data.
 
 use crate::common::{Node, eventually};
 

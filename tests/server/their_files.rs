@@ -116,10 +116,10 @@ fn rename_command_hides_the_old_names() {
     let node = Node::start_with_file(path.to_str().expect("a UTF-8 path"), &[]);
     for name in names {
         // With 30 arguments, each command is invalid or harmless. Some change the connection's mode, so reconnect for each.
-        let words = "x ".repeat(30);
-        let reply = node.connect().run(&format!("{name} {words}")).text();
+        let args = "x ".repeat(30);
+        let reply = node.connect().run(&format!("{name} {args}")).text();
         assert!(reply.starts_with("-ERR unknown command"), "{name}: {reply}");
-        let reply = node.connect().run(&format!("my-{name} {words}")).text();
+        let reply = node.connect().run(&format!("my-{name} {args}")).text();
         assert!(!reply.contains("unknown command") && !reply.is_empty(), "my-{name}: {reply}");
     }
 }
@@ -186,7 +186,7 @@ fn an_ignored_append_only_file_is_logged() {
 fn address_space_limit_is_logged() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("limited");
-    // A soft limit is raised silently. Only a hard limit is logged.
+    // The node raises a soft limit without logging it. Only a hard limit is logged.
     for (limit, is_logged) in [("-Sv 200000", false), ("-v 4000000", true)] {
         fs::write(&path, format!("#!/bin/sh\nulimit {limit}\nexec \"$@\"\n")).expect("a file");
         fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("chmod succeeds");
@@ -208,8 +208,8 @@ fn check_config_validates_nodes_conf() {
     };
     assert!(check().0 && !path.exists());
     fs::write(&path, "hello\n").expect("a file");
-    let (good, reason) = check();
-    assert!(!good && reason.contains("corrupted cluster config file: line 1"), "{reason}");
+    let (is_valid, reason) = check();
+    assert!(!is_valid && reason.contains("corrupted cluster config file: line 1"), "{reason}");
 }
 
 #[test]
@@ -231,8 +231,9 @@ fn command_info_and_docs_know_renamed_commands() {
     }
 }
 
-/// Runs a program under the seccomp filter of the Debian and Ubuntu units for redis-server and valkey-server, which kills a
-/// process that calls `sched_setaffinity`. If systemd's system call groups cannot be resolved, only that call is blocked.
+/// A Python script that runs a program under the seccomp filter of the Debian and Ubuntu systemd units for redis-server and
+/// valkey-server. The filter kills a process that calls `sched_setaffinity`. If the script cannot resolve systemd's system call
+/// groups, it blocks only `sched_setaffinity`.
 const FILTERED: &str = r##"#!/usr/bin/env python3
 import ctypes, os, re, shutil, struct, subprocess, sys
 LOAD, EQUAL, RETURN, KILL, ALLOW, SCHED_SETAFFINITY = 32, 21, 6, 0x80000000, 0x7fff0000, 203
@@ -248,7 +249,7 @@ def allowed():
     def calls(name):
         return set().union(*map(calls, sets[name])) if name in sets else {name}
     numbers = dict(re.findall(r"__NR_(\w+) (\d+)", open(HEADER).read()))
-    # systemd makes the last call, which starts the program, before the filter is there.
+    # Always allow execve, because this script starts the program after installing the filter.
     wanted = calls("@system-service") - calls("@privileged") - calls("@resources") | {"execve"}
     return [int(numbers[call]) for call in wanted if call in numbers]
 

@@ -44,7 +44,8 @@ with_tiny_io! {
     replication::partial_resync_after_restart: [SUBMISSIONS],
 }
 
-/// The sockets of a channel's subscribers fill up together, so their short sends overflow the completion queue.
+/// Publishes to subscribers that are not reading. The sockets of a channel's subscribers fill up at the same time, so their short
+/// (partial) sends overflow the completion queue.
 fn publish_to_stalled_subscribers() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &["--data-cores", "2"]);
@@ -104,19 +105,19 @@ fn proxy_links_carry_large_values() {
 fn replicate_large_values() {
     let [primary, replica] = [(); 2].map(|()| Node::start(&["--data-cores", "2", "--repl-diskless-sync-delay", "0"]));
     let (mut writer, mut reader) = (primary.connect(), replica.connect());
-    let piece = |round: usize| format!("{round:08}").repeat(1000);
+    let chunk = |round: usize| format!("{round:08}").repeat(1000);
     for round in 0..30 {
-        // The rounds arrive before, during and after the full sync.
+        // Start replicating partway through, so that there are writes before, during and after the full sync.
         match round {
             10 => assert_eq!(reader.run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), "+OK\r\n"),
             20 => assert_eq!(writer.run("WAIT 1 0"), ":1\r\n"),
             _ => {}
         }
-        (0..16).for_each(|key| writer.begin(&format!("APPEND {key} {}", piece(round))));
+        (0..16).for_each(|key| writer.begin(&format!("APPEND {key} {}", chunk(round))));
         (0..16).for_each(|_| assert_eq!(writer.reply().int(), 8000 * (round as i64 + 1)));
     }
     assert_eq!(writer.run("WAIT 1 0"), ":1\r\n");
-    let expected = [(0..30).map(piece).collect::<String>()];
+    let expected = [(0..30).map(chunk).collect::<String>()];
     (0..16).for_each(|key| assert!(reader.run(&format!("GET {key}")).strings() == expected, "key {key}"));
 }
 

@@ -26,14 +26,14 @@ fn redis_cli_connects_to_tls_only_node() {
     let node = Node::start_secure(&files, &[]);
     assert_eq!(files.connect(node.tls_port()).run("CONFIG SET port 0"), "+OK\r\n");
     assert!(TcpStream::connect(("127.0.0.1", node.port())).is_err());
-    let cli = |words: &[&str]| {
+    let cli = |args: &[&str]| {
         let tls_args =
             ["--tls", "--cacert", &files.path("ca.crt"), "--cert", &files.path("client.crt")].map(str::to_owned);
         let port = node.tls_port().to_string();
         let output = Command::new("redis-cli")
             .args(tls_args)
             .args(["--key", &files.path("client.key"), "-p", &port])
-            .args(words)
+            .args(args)
             .output()
             .expect("redis-cli is installed");
         assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -99,7 +99,7 @@ fn fragmented_records_are_reassembled() {
     let files = Certificates::make();
     let node = Node::start_secure(&files, &[]);
     let (port, relay) = (node.tls_port(), std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let own_port = relay.local_addr().expect("an address").port();
+    let relay_port = relay.local_addr().expect("an address").port();
     std::thread::spawn(move || {
         let (mut client, _) = relay.accept().expect("the client");
         let mut server = TcpStream::connect(("127.0.0.1", port)).expect("the node");
@@ -109,7 +109,7 @@ fn fragmented_records_are_reassembled() {
         let mut byte = [0];
         while client.read_exact(&mut byte).is_ok() && server.write_all(&byte).is_ok() {}
     });
-    let mut client = files.connect(own_port);
+    let mut client = files.connect(relay_port);
     assert_eq!(client.run(&format!("SET a {}", "b".repeat(3000))), "+OK\r\n");
     assert_eq!(client.run("STRLEN a").int(), 3000);
 }
@@ -178,8 +178,8 @@ fn config_set_opens_and_changes_tls_port() {
     let (first, second) = (node.spare_port(0), node.spare_port(1));
     assert!(client.run(&format!("CONFIG SET tls-port {first}")).starts_with(b"-ERR CONFIG SET failed"));
     assert!(node.log().contains("No tls-cert-file configured!"));
-    let words = files.directives("node").join(" ").replace("--", "");
-    assert_eq!(client.run(&format!("CONFIG SET {words} tls-port {first}")), "+OK\r\n");
+    let directives = files.directives("node").join(" ").replace("--", "");
+    assert_eq!(client.run(&format!("CONFIG SET {directives} tls-port {first}")), "+OK\r\n");
     let mut early = files.connect(first);
     assert_eq!(client.run(&format!("CONFIG SET tls-port {second}")), "+OK\r\n");
     assert!(files.handshake(first, Some("client")).is_err());
@@ -212,7 +212,7 @@ fn session_resumption_follows_tls_session_caching() {
         client.args(["s_client", "-reconnect", "-tls1_2", "-connect", &address]).stdin(Stdio::null());
         let output = client.output().expect("openssl is installed");
         let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-        let count = |word: &str| lines.lines().filter(|line| line.starts_with(word)).count();
+        let count = |prefix: &str| lines.lines().filter(|line| line.starts_with(prefix)).count();
         (count("New, TLSv1.2"), count("Reused, TLSv1.2"))
     };
     assert_eq!(resumed(), (1, 5));

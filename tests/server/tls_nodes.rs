@@ -20,10 +20,10 @@ const CLUSTER: [&str; 10] = [
 ];
 
 /// Runs redis-cli over TLS, and returns its output.
-fn redis_cli(files: &Certificates, words: &[&str]) -> String {
+fn redis_cli(files: &Certificates, args: &[&str]) -> String {
     let tls_args = ["--tls", "--cacert", &files.path("ca.crt"), "--cert", &files.path("client.crt")].map(str::to_owned);
     let output =
-        Command::new("redis-cli").args(tls_args).args(["--key", &files.path("client.key")]).args(words).output();
+        Command::new("redis-cli").args(tls_args).args(["--key", &files.path("client.key")]).args(args).output();
     let output = output.expect("redis-cli is installed");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -67,13 +67,13 @@ fn mixed_cluster_reports_ports_for_client_transport() {
     let redis = Node::redis_secure(&files, &CLUSTER);
     let [first, second, third] = [&ours[0], &redis, &ours[1]].map(|node| format!("127.0.0.1:{}", node.tls_port()));
     redis_cli(&files, &["--cluster", "create", &first, &second, &third, "--cluster-yes"]);
-    for (key, slot, asked, owner) in [("foo", 12182, &redis, &ours[1]), ("k4", 8455, &ours[0], &redis)] {
+    for (key, slot, queried, owner) in [("foo", 12182, &redis, &ours[1]), ("k4", 8455, &ours[0], &redis)] {
         let get = format!("GET {key}");
         let moved = |port: u16| format!("-MOVED {slot} 127.0.0.1:{port}\r\n");
         eventually("a plaintext client is redirected to the plaintext port", || {
-            asked.connect().run(&get) == &*moved(owner.port())
+            queried.connect().run(&get) == &*moved(owner.port())
         });
-        assert_eq!(files.connect(asked.tls_port()).run(&get), &*moved(owner.tls_port()));
+        assert_eq!(files.connect(queried.tls_port()).run(&get), &*moved(owner.tls_port()));
     }
     let ports = [&ours[0], &ours[1], &redis].map(|node| [node.port(), node.tls_port()]).concat();
     let reported = |mut client: Client, command: &str| -> Vec<u16> {
@@ -100,8 +100,8 @@ pub fn keys_migrate_over_tls_to_redis_and_back() {
     }
     for (from, to) in [(&ours, &redis), (&redis, &ours)] {
         let (address, source, target) = (format!("127.0.0.1:{}", from.tls_port()), from.id(), to.id());
-        let ends = ["--cluster-from", &source, "--cluster-to", &target, "--cluster-slots", "3", "--cluster-yes"];
-        redis_cli(&files, &[&["--cluster", "reshard", &address][..], &ends].concat());
+        let options = ["--cluster-from", &source, "--cluster-to", &target, "--cluster-slots", "3", "--cluster-yes"];
+        redis_cli(&files, &[&["--cluster", "reshard", &address][..], &options].concat());
         assert_eq!(from.connect().run("DBSIZE"), ":0\r\n");
         assert_eq!(to.connect().run("DBSIZE"), ":30\r\n");
         assert!(to.connect().run("GET {06S}29").strings() == [format!("29{long}")]);

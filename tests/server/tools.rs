@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::Command;
 
 /// Runs a tool. Returns whether it succeeded, and what it printed.
-fn run(words: &[&str]) -> (bool, String) {
+fn run(args: &[&str]) -> (bool, String) {
     let program = std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string());
-    let output = Command::new(program).args(words).env_remove("REDISCLI_AUTH").output().expect("the tool starts");
+    let output = Command::new(program).args(args).env_remove("REDISCLI_AUTH").output().expect("the tool starts");
     let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     (output.status.success(), printed.into_owned() + &errors)
 }
@@ -105,9 +105,9 @@ fn check_reports_contents_and_corruption_offsets() {
     assert!(valid && text.contains("an incomplete tail of "), "{text}");
     let (manifest, next) = ("appendonlydir/appendonly.aof.manifest", folder.join("appendonlydir/next.aof"));
     edit(folder, manifest, |bytes| bytes.extend(b"file next.aof seq 9 type i\n"));
-    for (behind, is_valid) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
-        fs::write(&next, behind).expect("a file after the truncated one");
-        assert_eq!(check(folder).0, is_valid, "{behind:?}");
+    for (next_contents, is_valid) in [("*1\r\n$4\r\nPING\r\n", false), ("", true)] {
+        fs::write(&next, next_contents).expect("a file after the truncated one");
+        assert_eq!(check(folder).0, is_valid, "{next_contents:?}");
     }
     edit(folder, &log, |bytes| bytes[0] = b'!');
     let (valid, text) = check(folder);

@@ -23,8 +23,8 @@ fn define_users(node: &Node) {
 fn config_rewrite_preserves_special_characters() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_str().unwrap();
-    // Declaring the default user adds `sanitize-payload` to its rules. The restarted node declares it in the rewritten file, so
-    // this node must declare it too for their ACL LIST replies to match.
+    // Declaring the default user in the configuration adds `sanitize-payload` to its rules. The restarted node reads that
+    // declaration from the rewritten file, so this node needs one too. Otherwise their ACL LIST replies would differ.
     let node = Node::start_with_file(path, &["--user", "default", "on", "nopass", "+@all"]);
     let mut client = node.connect();
     define_users(&node);

@@ -9,7 +9,8 @@ use coreslot::cluster::options::Options;
 
 /// Every shard must accept writes within this time after the network has healed.
 const RECOVERY_MS: u64 = 2000;
-/// The time for which a fault can still affect the nodes after it has ended, until the next retransmission or connection attempt.
+/// A fault can still affect the nodes for this long after it has ended, because traffic resumes only with the next retransmission
+/// or connection attempt.
 const RETRY_MS: u64 = 1100;
 /// A primary that the quorum cannot reach must be replaced within the node timeout plus this time. Most of the extra time passes
 /// before the voters first ping the primary, because gossip from nodes that still reach it postpones that ping.
@@ -32,12 +33,13 @@ enum Mode {
 enum Cut {
     Everything,
     BetweenShards,
-    /// The primary and the replicas of the other shards are on one side.
+    /// Two sites are partitioned from each other. One has the primary and the first replica of every other shard. The other has
+    /// all remaining hosts.
     TwoSites,
     Primary,
     Replica,
     Shard,
-    /// The primary and one replica are isolated together. A second replica may lack confirmed writes.
+    /// The primary and its first replica are isolated together. Its second replica, if any, may then lack acknowledged writes.
     PrimaryAndReplica,
     PrimaryFromVoters,
     PrimaryFromOneVoter,
@@ -45,7 +47,8 @@ enum Cut {
     PacketsFromPrimary,
     /// Only bus connections to the primary fail. Its outbound connections still work.
     BusPort,
-    /// A proxy for all of the primary's bus connections exits. Replication works.
+    /// All of the primary's bus connections are closed and refused, as if a proxy that carries them had exited. Replication still
+    /// works.
     BusProxy,
 }
 
@@ -147,13 +150,13 @@ impl Scenario {
 
     /// Returns how long a fault must last to have any effect.
     fn tolerance_ms(self) -> u64 {
-        // The default mode tolerates the node timeout. A lease lasts 2.7 s and is renewed at least every 0.6 s, so at least 2.1 s
-        // of it remain when a fault begins.
+        // The default mode tolerates a fault until the node timeout, and the other modes until the lease expires. A lease lasts
+        // 2.7 s and is renewed at least every 0.6 s, so at least 2.1 s of it remain when a fault begins.
         if self.mode == Mode::Default { 15_000 - RETRY_MS } else { 2100 - RETRY_MS }
     }
 
-    /// Returns whether the quorum loses the primary, but reaches its replicas.
-    fn calls_for_failover(self) -> bool {
+    /// Returns whether the fault disconnects the quorum from the primary, but not from the primary's replicas.
+    fn requires_failover(self) -> bool {
         use Cut::*;
         matches!(self.cut, TwoSites | Primary | PrimaryFromVoters | PacketsToPrimary | PacketsFromPrimary | BusProxy)
     }
@@ -171,7 +174,7 @@ impl Scenario {
     }
 
     /// Returns the hosts that accept writes for `shard`. In `Mode::Strict`, a host must hold its lease and, if `confirmed` is
-    /// true, also have a replica whose acknowledgements count.
+    /// true, also have a replica whose acknowledgements can confirm writes under `ack-policy`.
     fn writable(self, world: &mut World, shard: usize, confirmed: bool) -> Vec<HostIx> {
         let mut hosts = world.owners(share(shard, self.primaries).0 as u16);
         hosts.retain(|host| world.hosts[*host].accepts_writes());
@@ -181,19 +184,20 @@ impl Scenario {
         hosts
     }
 
-    /// Runs for `ms`. Each shard must accept writes at every step, unless `excused(shard, elapsed_ms)` is true.
+    /// Advances the simulation by `ms`. Each shard must accept writes at every step, unless the callback `may_be_down(shard,
+    /// elapsed_ms)` returns true.
     fn observe(
         self,
         world: &mut World,
         ms: u64,
         is_healed: bool,
-        excused: impl Fn(usize, u64) -> bool,
+        may_be_down: impl Fn(usize, u64) -> bool,
     ) -> Result<(), String> {
         for elapsed in (STEP_MS..=ms).step_by(STEP_MS as usize) {
             world.run_for(STEP_MS);
             for shard in 0..self.primaries {
                 match self.writable(world, shard, is_healed)[..] {
-                    [] if !excused(shard, elapsed) => return Err(format!("shard {shard} is down")),
+                    [] if !may_be_down(shard, elapsed) => return Err(format!("shard {shard} is down")),
                     [_, _, ..] if is_healed || matches!(self.mode, Mode::Lease | Mode::Strict) => {
                         return Err(format!("shard {shard} has two primaries"));
                     }
@@ -211,17 +215,17 @@ impl Scenario {
             crate::trace::fault(world.time, format_args!("{self:?}"));
             self.inject(world);
             self.observe(world, self.lasts_ms, false, |shard, elapsed| self.may_be_down(shard, elapsed))?;
-            if self.calls_for_failover() && self.lasts_ms > 15_000 + REPLACEMENT_MS && world.checker.failovers == 0 {
+            if self.requires_failover() && self.lasts_ms > 15_000 + REPLACEMENT_MS && world.checker.failovers == 0 {
                 return Err("the primary was not replaced".into());
             }
-            if !self.calls_for_failover() && world.checker.failovers > 0 {
+            if !self.requires_failover() && world.checker.failovers > 0 {
                 return Err("unjustified failover during the fault".into());
             }
             crate::trace::fault(world.time, format_args!("healed"));
             world.net.unblock_all();
             self.observe(world, RECOVERY_MS, false, |shard, _| self.may_be_down(shard, self.lasts_ms))?;
-            let calm = if self.repeats > 1 { world.chance.within(100..=2000) } else { self.lasts_ms + 5000 };
-            self.observe(world, calm, true, |_, _| false)
+            let healthy_ms = if self.repeats > 1 { world.chance.within(100..=2000) } else { self.lasts_ms + 5000 };
+            self.observe(world, healthy_ms, true, |_, _| false)
                 .map_err(|problem| format!("{problem} after the recovery time"))?;
             if world.checker.failovers > 0 {
                 break;
@@ -230,7 +234,7 @@ impl Scenario {
         // Tolerate a failover when these partitions heal: the voters can reconnect to a replica up to a second before they
         // reconnect to its primary.
         let may_race = matches!(self.cut, Cut::Shard | Cut::PrimaryAndReplica);
-        let is_justified = (self.calls_for_failover() || may_race) && self.lasts_ms > self.tolerance_ms();
+        let is_justified = (self.requires_failover() || may_race) && self.lasts_ms > self.tolerance_ms();
         if world.checker.failovers > u64::from(is_justified) { Err("unjustified failover".into()) } else { Ok(()) }
     }
 

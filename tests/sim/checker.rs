@@ -7,8 +7,8 @@
 //!
 //! The third rule has two exceptions:
 //!
-//! - The slot was never claimed under the higher epoch. A node that was down may still attribute it to a former owner, which has
-//!   since won another slot under a new epoch.
+//! - The slot was never claimed under the higher epoch. A node that was down may still attribute the slot to a former owner. If
+//!   that owner has since won another slot under a new epoch, the first slot appears to have the new epoch too.
 //! - The node has forgotten a peer that took over without votes. As in Redis, that peer's slots become unassigned, and any claim
 //!   wins them until the peer is known again.
 //!
@@ -22,14 +22,14 @@ use coreslot::cluster::wire::{Body, Packet};
 use coreslot::contract::topology::{NodeId, Topology};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The events observed so far.
+/// The history of votes, elections and slot claims against which the invariants are checked.
 pub struct Checker {
     /// The epochs in which each host voted.
     votes: HashSet<(HostIx, u64)>,
     /// The host elected in each epoch.
     winners: HashMap<u64, HostIx>,
     /// Each host's last published role, and its view of the epoch and owner of each share.
-    seen: Vec<Seen>,
+    seen: Vec<HostView>,
     /// Every claim so far, as (node, epoch, share).
     claims: HashSet<(NodeId, u64, usize)>,
     pub primaries: usize,
@@ -44,14 +44,14 @@ pub struct Checker {
 }
 
 #[derive(Clone)]
-struct Seen {
+struct HostView {
     was_replica: bool,
     epochs: Vec<(u64, Option<NodeId>)>,
 }
 
 impl Checker {
     pub fn new(hosts: usize, primaries: usize) -> Checker {
-        let seen = |host| Seen { was_replica: host >= primaries, epochs: vec![(0, None); primaries] };
+        let seen = |host| HostView { was_replica: host >= primaries, epochs: vec![(0, None); primaries] };
         Checker {
             votes: HashSet::new(),
             winners: HashMap::new(),
@@ -71,8 +71,8 @@ impl Checker {
         self.seen[host].epochs.fill((0, None));
     }
 
-    fn violated(&mut self, what: String) {
-        self.violation.get_or_insert(what);
+    fn record_violation(&mut self, message: String) {
+        self.violation.get_or_insert(message);
     }
 
     /// Checks an action before the host executes it.
@@ -89,7 +89,7 @@ impl Checker {
             Body::AuthAck => {
                 let epoch = packet.header.current_epoch;
                 if !self.votes.insert((host, epoch)) {
-                    self.violated(format!("{time}: host {host} votes twice in epoch {epoch}"));
+                    self.record_violation(format!("{time}: host {host} votes twice in epoch {epoch}"));
                 }
             }
             Body::AuthRequest => self.elections += 1,
@@ -108,7 +108,7 @@ impl Checker {
             let epoch = myself.config_epoch;
             let other = self.winners.insert(epoch, host).filter(|other| *other != host);
             if let Some(other) = other.filter(|_| !self.had_takeover) {
-                self.violated(format!("{time}: hosts {other} and {host} both win epoch {epoch}"));
+                self.record_violation(format!("{time}: hosts {other} and {host} both win epoch {epoch}"));
             }
         }
         for part in 0..self.primaries {
@@ -123,9 +123,11 @@ impl Checker {
             if owner == topology.me {
                 self.claims.insert((id, epoch, part));
             }
-            let (before, its) = std::mem::replace(&mut self.seen[host].epochs[part], (epoch, Some(id)));
-            if epoch < before && its.is_some_and(|its| self.claims.contains(&(its, before, part))) {
-                self.violated(format!("{time}: on host {host} share {part} falls from epoch {before} to {epoch}"));
+            let (before, previous_owner) = std::mem::replace(&mut self.seen[host].epochs[part], (epoch, Some(id)));
+            if epoch < before && previous_owner.is_some_and(|node| self.claims.contains(&(node, before, part))) {
+                self.record_violation(format!(
+                    "{time}: on host {host} share {part} falls from epoch {before} to {epoch}"
+                ));
             }
         }
     }
@@ -166,7 +168,8 @@ impl Checker {
         })
     }
 
-    /// Returns the owners of each share and of its last slot, which may have migrated. Fails if two owners share an epoch.
+    /// Returns two node IDs per share: the share's owner, and the owner of its last slot, which may have migrated. Fails if a
+    /// slot is unassigned, if the rest of a share has several owners, or if two owners have the same epoch.
     fn owners(&self, topology: &Topology) -> Result<Vec<NodeId>, String> {
         let mut epochs = BTreeMap::new();
         let mut owners = Vec::new();

@@ -9,7 +9,7 @@ use crate::net::HostIx;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Keys by slot. A replica's copy shares them with its primary until one of the two changes.
+/// The keys of each slot. The sets are copy-on-write, so a replica shares them with its primary until either host changes them.
 pub type Keys = BTreeMap<u16, Arc<BTreeSet<u32>>>;
 
 /// A replica's primary and sync progress.
@@ -42,7 +42,8 @@ pub struct Data {
     pub keys: Keys,
     /// The offsets acknowledged by this primary's eligible replicas.
     pub acks: BTreeMap<HostIx, u64>,
-    /// The host that replaced this primary, until this primary learns of it. Writes accepted meanwhile are lost.
+    /// The host that replaced this primary. It is set only until this primary learns of the failover. Writes that this primary
+    /// accepts in that interval are lost.
     pub succeeded_by: Option<HostIx>,
 }
 
@@ -75,7 +76,7 @@ impl Data {
 
     /// Runs one replication step on a replica. `primary` holds its primary's offset and keys, or `None` if that host is
     /// unreachable or no longer a primary.
-    pub fn sync_from(&mut self, primary: Option<(u64, Keys)>, now: u64, copy_ms: u64) {
+    pub fn sync_from(&mut self, primary: Option<(u64, Keys)>, now: u64, full_sync_ms: u64) {
         let Some(following) = &mut self.following else { return };
         if let Some(unread) = self.unread.take().filter(|_| self.link_up) {
             (self.offset, self.keys) = unread;
@@ -90,7 +91,7 @@ impl Data {
             }
             return;
         };
-        let complete_at = *following.complete_at.get_or_insert(now + copy_ms);
+        let complete_at = *following.complete_at.get_or_insert(now + full_sync_ms);
         self.last_contact = Some(now);
         self.link_up = now >= complete_at;
         // The dataset is empty until the full sync completes.

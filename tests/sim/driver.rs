@@ -1,5 +1,6 @@
-//! Simulates saving nodes.conf, as in `node/controller/cluster.rs`. A list of actions that reaches a save waits for it to
-//! complete, and later lists queue behind it. Only one save runs at a time, and it includes all changes made before it started.
+//! Simulates saving nodes.conf, as in `node/controller/cluster.rs`. `Cluster` returns lists of actions, which are executed in
+//! order. When the next action is a save, the rest of its list and all later lists wait until the save completes. Only one save
+//! runs at a time, and it includes all changes made before it started.
 //!
 //! A process crash preserves the last completed write, or possibly the one in progress. A power loss preserves the last fsynced
 //! version, or any later one.
@@ -25,18 +26,18 @@ pub enum Durability {
 #[derive(Default)]
 pub struct Driver {
     /// The last fsynced version of the file, followed by later versions that survive only a process crash.
-    texts: VecDeque<String>,
+    versions: VecDeque<String>,
     saving: Option<Saving>,
     unsaved: Option<Durability>,
     lists: VecDeque<(u64, VecDeque<Action>)>,
     last: u64,
     written: u64,
     saved: u64,
-    /// The number of the last list that was dropped because its save failed.
+    /// The sequence number of the last action list that was dropped because its save failed.
     dropped: u64,
     /// Whether the process crashes during its next save.
-    pub dies: bool,
-    /// Whether its next save fails: the disk is full.
+    pub crashes_on_save: bool,
+    /// Whether the next save fails, as if the disk were full.
     pub fails: bool,
 }
 
@@ -48,22 +49,22 @@ struct Saving {
 
 impl Driver {
     pub fn new(text: String) -> Driver {
-        Driver { texts: VecDeque::from([text]), ..Driver::default() }
+        Driver { versions: VecDeque::from([text]), ..Driver::default() }
     }
 
     /// Returns the nodes.conf that a starting process would load.
     pub fn text(&self) -> &str {
-        self.texts.back().expect("nodes.conf has at least one version")
+        self.versions.back().expect("nodes.conf has at least one version")
     }
 
     /// Simulates a process crash or a power loss.
-    pub fn end(&mut self, how: Condition, chance: &mut Chance) {
-        self.texts.extend(self.saving.take().map(|saving| saving.text).filter(|_| chance.once_in(2)));
-        if how == Condition::Gone {
-            let survive = 1 + chance.below(self.texts.len() as u64) as usize;
-            self.texts.truncate(survive);
+    pub fn end(&mut self, condition: Condition, chance: &mut Chance) {
+        self.versions.extend(self.saving.take().map(|saving| saving.text).filter(|_| chance.once_in(2)));
+        if condition == Condition::Gone {
+            let surviving = 1 + chance.below(self.versions.len() as u64) as usize;
+            self.versions.truncate(surviving);
         }
-        let text = self.texts.pop_back().expect("nodes.conf has at least one version");
+        let text = self.versions.pop_back().expect("nodes.conf has at least one version");
         *self = Driver::new(text);
     }
 
@@ -85,7 +86,7 @@ impl Driver {
         (!waits).then_some(self.dropped != number)
     }
 
-    /// Returns whether the current list still contains a save.
+    /// Returns whether the action list at the front of the queue still contains a save.
     fn saves_next(&self) -> bool {
         self.lists.front().is_some_and(|(_, list)| list.iter().any(|action| required_durability(action).is_some()))
     }
@@ -125,7 +126,7 @@ fn required_durability(action: &Action) -> Option<Durability> {
 impl World {
     /// Queues a node's actions and executes those that are ready.
     pub fn perform(&mut self, host: HostIx, actions: Vec<Action>) {
-        // The check is linear in the number of nodes, so measurements of large clusters skip it.
+        // The invariant check takes time linear in the number of nodes, so measurements of large clusters skip it.
         if let (Some(cluster), None, false) = (&self.hosts[host].cluster, &self.meter, self.is_lean) {
             cluster.check_invariants();
         }
@@ -162,17 +163,17 @@ impl World {
         };
         let driver = &mut self.hosts[host].driver;
         driver.saving = Some(Saving { text, through: driver.last, durability });
-        let takes = match durability {
+        let duration_ms = match durability {
             Durability::Process => 0,
             Durability::Machine => self.net.disk(&mut self.chance),
         };
-        self.schedule(self.time + takes, host, Event::Saved);
+        self.schedule(self.time + duration_ms, host, Event::Saved);
     }
 
     /// Handles the completion of a save.
     pub fn saved(&mut self, host: HostIx) {
         let driver = &mut self.hosts[host].driver;
-        if std::mem::take(&mut driver.dies) {
+        if std::mem::take(&mut driver.crashes_on_save) {
             return self.kill(host);
         }
         let Saving { text, through, durability } = driver.saving.take().expect("a save is in progress");
@@ -188,18 +189,18 @@ impl World {
             driver.written = through;
             if durability == Durability::Machine {
                 driver.saved = through;
-                driver.texts.clear();
-            } else if driver.texts.len() == 1 {
+                driver.versions.clear();
+            } else if driver.versions.len() == 1 {
                 self.schedule(self.time + SYNC_AFTER_MS, host, Event::Synced);
             }
-            self.hosts[host].driver.texts.push_back(text);
+            self.hosts[host].driver.versions.push_back(text);
         }
         self.proceed(host);
     }
 
     /// Marks all completed writes as durable.
     pub fn synced(&mut self, host: HostIx) {
-        let texts = &mut self.hosts[host].driver.texts;
-        texts.drain(..texts.len() - 1);
+        let versions = &mut self.hosts[host].driver.versions;
+        versions.drain(..versions.len() - 1);
     }
 }

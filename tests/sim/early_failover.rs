@@ -1,4 +1,5 @@
-//! Which replicas may be elected before the node timeout, and nodes that lose their address. The primary is host 0.
+//! Tests which replicas may be elected before the node timeout, and how the cluster recovers when one node takes another's
+//! address. "The primary" is host 0.
 
 use crate::chance::Chance;
 use crate::data::{Data, LinkFault};
@@ -13,7 +14,7 @@ const NODE_TIMEOUT_MS: u64 = 8000;
 
 type Checked = Result<(), &'static str>;
 
-/// Runs `scenario` on healthy clusters with random settings. Its second argument is the primary's first replica.
+/// Runs `scenario` on healthy clusters with random settings. The second argument of `scenario` is the primary's first replica.
 fn with_any_settings(replicas: usize, scenario: impl Fn(&mut World, HostIx) -> Checked + Sync) {
     trials(number("SIM_HOURS").map_or(8, |_| 400) * 20_000, |seed| {
         let mut chance = Chance::new(seed);

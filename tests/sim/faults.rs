@@ -9,7 +9,7 @@ use coreslot::contract::topology::NodeId;
 const REJOIN_SECONDS: usize = 20;
 
 /// The time that a node needs to persist a command's effect and reply.
-const ANSWERED_WITHIN_MS: u64 = 200;
+const REPLY_DELAY_MS: u64 = 200;
 
 /// The active faults and their scheduled repairs.
 #[derive(Default)]
@@ -17,7 +17,8 @@ pub struct Faults {
     repairs: Vec<(u64, Repair)>,
     /// Hosts that were removed from the cluster and must rejoin.
     removed: Vec<HostIx>,
-    /// Slots whose migration was started. They may still be open on nodes that were down when it ended.
+    /// Slots whose migration was started. A node that was down when the migration ended may still mark the slot as migrating or
+    /// importing.
     opened: Vec<u16>,
     pub count: u64,
 }
@@ -58,12 +59,13 @@ impl Faults {
         self.count += 1;
         let host = world.chance.below(world.hosts.len() as u64) as HostIx;
         let timeout = world.hosts[0].options.node_timeout_ms;
-        let lasts = if world.chance.once_in(2) { world.chance.below(timeout) } else { world.chance.below(4 * timeout) };
-        let until = world.time + 50 + lasts;
+        let duration_ms =
+            if world.chance.once_in(2) { world.chance.below(timeout) } else { world.chance.below(4 * timeout) };
+        let until = world.time + 50 + duration_ms;
         match world.chance.below(17) {
-            0..=2 => self.end(world, host, Condition::Dead, until),
-            3 => self.end(world, host, Condition::Gone, until),
-            4 => self.die_saving(world, host, until),
+            0..=2 => self.crash(world, host, Condition::Dead, until),
+            3 => self.crash(world, host, Condition::Gone, until),
+            4 => self.crash_during_save(world, host, until),
             5 => world.hosts[host].driver.fails = true,
             6 => self.stop(world, host, until),
             7 => self.isolate(world, host, until),
@@ -75,7 +77,7 @@ impl Faults {
             13 => self.move_slot(world, until),
             14 => self.remove_node(world, host, until),
             15 if world.chance.once_in(4) => world.take_over(host),
-            _ => self.harmless(world, host),
+            _ => self.inject_harmless(world, host),
         }
     }
 
@@ -84,14 +86,14 @@ impl Faults {
         let (part, other) = (world.chance.below(primaries) as usize, world.chance.below(primaries) as usize);
         if let Some(slot) = world.open_slot(part, other) {
             self.opened.push(slot);
-            self.until(world, until, Repair::Close(slot));
+            self.schedule_repair(world, until, Repair::Close(slot));
         }
     }
 
     fn remove_node(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.remove_node(host) {
             self.removed.push(host);
-            self.until(world, until, Repair::Meet(host));
+            self.schedule_repair(world, until, Repair::Meet(host));
         }
     }
 
@@ -100,35 +102,35 @@ impl Faults {
         self.removed.retain(|host| world.rejoin(*host));
     }
 
-    fn end(&mut self, world: &mut World, host: HostIx, how: Condition, until: u64) {
+    fn crash(&mut self, world: &mut World, host: HostIx, condition: Condition, until: u64) {
         if world.hosts[host].is_running() {
-            if how == Condition::Gone {
+            if condition == Condition::Gone {
                 world.unplug(host)
             } else {
                 world.kill(host)
             }
-            self.until(world, until, Repair::Start(host));
+            self.schedule_repair(world, until, Repair::Start(host));
         }
     }
 
-    fn until(&mut self, world: &World, until: u64, repair: Repair) {
+    fn schedule_repair(&mut self, world: &World, until: u64, repair: Repair) {
         crate::trace::fault(world.time, format_args!("until {until}: {repair:?}"));
         self.repairs.push((until, repair));
     }
 
     /// Crashes the process during its next save. It restarts with either the old or the new nodes.conf.
-    fn die_saving(&mut self, world: &mut World, host: HostIx, until: u64) {
+    fn crash_during_save(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.hosts[host].is_running() {
             crate::trace::fault(world.time, format_args!("host {host} dies in its next save"));
-            world.hosts[host].driver.dies = true;
-            self.until(world, until, Repair::Start(host));
+            world.hosts[host].driver.crashes_on_save = true;
+            self.schedule_repair(world, until, Repair::Start(host));
         }
     }
 
     fn stop(&mut self, world: &mut World, host: HostIx, until: u64) {
         if world.hosts[host].is_running() {
             world.stop(host);
-            self.until(world, until, Repair::Resume(host));
+            self.schedule_repair(world, until, Repair::Resume(host));
         }
     }
 
@@ -167,20 +169,20 @@ impl Faults {
             world.net.block(*from, *to);
             world.net.firewall.extend(rejects.then_some(((*from, *to), Verdict::Reject)));
         }
-        self.until(world, until, Repair::Unblock(paths));
+        self.schedule_repair(world, until, Repair::Unblock(paths));
     }
 
     fn slow_down(&mut self, world: &mut World, until: u64) {
         if self.repairs.iter().any(|(_, repair)| matches!(repair, Repair::RestoreLatency(_))) {
             return;
         }
-        self.until(world, until, Repair::RestoreLatency(world.net.delays));
+        self.schedule_repair(world, until, Repair::RestoreLatency(world.net.delays));
         world.net.delays.jitter += world.chance.pick(&[20, 200, 1000]);
     }
 
     fn lose_packets(&mut self, world: &mut World, until: u64) {
         world.net.loses_once_in = world.chance.pick(&[2, 10, 100]);
-        self.until(world, until, Repair::StopPacketLoss);
+        self.schedule_repair(world, until, Repair::StopPacketLoss);
     }
 
     /// Injects a fault that must not cause a failover. Any interruption ends within `slack` milliseconds.
@@ -199,7 +201,7 @@ impl Faults {
             3 => self.split(world, short),
             4 if host >= primaries => {
                 let until = world.time + world.chance.below(10_000);
-                self.end(world, host, Condition::Dead, until);
+                self.crash(world, host, Condition::Dead, until);
             }
             4 => world.leave_links_half_open(host),
             _ => world.cut_links(host),
@@ -214,8 +216,8 @@ impl Faults {
         let longest = world.chance.pick(&[100, timeout, 3 * timeout]);
         let until = world.time + 50 + world.chance.below(longest);
         match world.chance.below(11) {
-            0 | 1 => self.end(world, host, Condition::Dead, until),
-            2 => self.die_saving(world, host, until),
+            0 | 1 => self.crash(world, host, Condition::Dead, until),
+            2 => self.crash_during_save(world, host, until),
             3 => world.hosts[host].driver.fails = true,
             4 => self.stop(world, host, until),
             5 => self.isolate(world, host, until),
@@ -227,16 +229,16 @@ impl Faults {
         }
     }
 
-    /// Injects a fault that leases must tolerate, usually on `host`.
+    /// Injects a fault that leases must tolerate. Either targets `host`, or calls `inject_lossless`, which picks a random host.
     pub fn inject_lease_fault(&mut self, world: &mut World, host: HostIx) {
         let until = world.time + 50 + world.chance.below(12_000);
         match world.chance.below(12) {
-            0 => self.end(world, host, Condition::Dead, until),
-            1 => self.end(world, host, Condition::Gone, until),
+            0 => self.crash(world, host, Condition::Dead, until),
+            1 => self.crash(world, host, Condition::Gone, until),
             2 => self.stop(world, host, until),
             3 if world.hosts[host].is_running() => {
                 world.stop(host);
-                self.until(world, until, Repair::Wake(host, world.time));
+                self.schedule_repair(world, until, Repair::Wake(host, world.time));
             }
             4 => self.isolate(world, host, until),
             5 => self.block_one_way(world, host, until),
@@ -250,11 +252,11 @@ impl Faults {
     }
 
     /// Triggers a manual failover, a connection reset or a wall clock jump. None of them may harm the cluster.
-    fn harmless(&mut self, world: &mut World, host: HostIx) {
+    fn inject_harmless(&mut self, world: &mut World, host: HostIx) {
         let step = world.chance.within(0..=7_200_000) as i64 - 3_600_000;
-        let what = world.chance.below(4);
-        crate::trace::fault(world.time, format_args!("host {host}: trouble {what}"));
-        match what {
+        let kind = world.chance.below(4);
+        crate::trace::fault(world.time, format_args!("host {host}: trouble {kind}"));
+        match kind {
             0 => _ = world.command(host, &["CLUSTER", "FAILOVER"]),
             1 => _ = world.command(host, &["CLUSTER", "FAILOVER", "FORCE"]),
             2 => world.cut_links(host),
@@ -276,7 +278,7 @@ impl Faults {
         let all = std::mem::take(&mut self.repairs);
         self.undo(world, all);
         for host in &mut world.hosts {
-            (host.driver.dies, host.driver.fails) = (false, false);
+            (host.driver.crashes_on_save, host.driver.fails) = (false, false);
         }
         world.net.unblock_all();
         self.opened.drain(..).for_each(|slot| world.close_slot(slot));
@@ -290,7 +292,7 @@ impl Faults {
         for (_, repair) in repairs {
             match repair {
                 Repair::Start(host) if !world.hosts[host].is_up() => world.start(host),
-                Repair::Start(host) => world.hosts[host].driver.dies = false,
+                Repair::Start(host) => world.hosts[host].driver.crashes_on_save = false,
                 Repair::Resume(host) if world.hosts[host].condition == Condition::Stopped => world.resume(host),
                 Repair::Resume(_) => {}
                 Repair::Wake(host, since) => {
@@ -302,10 +304,10 @@ impl Faults {
                 }
                 Repair::RestoreLatency(delays) => world.net.delays = delays,
                 Repair::Close(slot) => {
-                    let arrives = world.chance.once_in(2);
-                    match arrives.then(|| world.hand_over(slot)).flatten() {
+                    let completes = world.chance.once_in(2);
+                    match completes.then(|| world.hand_over(slot)).flatten() {
                         Some(target) => {
-                            self.until(world, world.time + ANSWERED_WITHIN_MS, Repair::Spread(slot, target))
+                            self.schedule_repair(world, world.time + REPLY_DELAY_MS, Repair::Spread(slot, target))
                         }
                         None => world.close_slot(slot),
                     }

@@ -93,7 +93,7 @@ impl Host {
         mono_ms.saturating_sub(self.mono_base)
     }
 
-    /// Subtracts the duration of a machine suspension from the monotonic clock.
+    /// Sets the monotonic clock back by `ms`, because that clock does not advance while a machine is suspended.
     pub fn was_suspended(&mut self, ms: u64) {
         self.mono_base -= ms;
     }
@@ -139,10 +139,9 @@ impl Host {
     pub fn accepts_writes(&self) -> bool {
         self.is_running()
             && !self.data.paused
-            && self
-                .topology
-                .as_ref()
-                .is_some_and(|seen| seen.down.is_none() && !seen.nodes[usize::from(seen.me)].is_replica())
+            && self.topology.as_ref().is_some_and(|topology| {
+                topology.down.is_none() && !topology.nodes[usize::from(topology.me)].is_replica()
+            })
     }
 }
 

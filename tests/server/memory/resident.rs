@@ -3,7 +3,7 @@
 use super::{MIB, info};
 use crate::common::{Node, eventually};
 
-/// Lua that adds element `i` with the text `v` to the key `k`, for each representation.
+/// One Lua snippet per value representation. Each adds element number `i`, with the text `v`, to the key `k`.
 const WRITES: [&str; 7] = [
     "r('append', k, v)",
     "r('hset', k, i, v)",
@@ -24,18 +24,18 @@ fn digest(node: &Node) -> String {
     digest
 }
 
-/// Grows the keys in turn, so that their allocations are interleaved.
+/// Fills `keys` keys using `WRITES[kind]`. Elements are added round-robin, so that the keys' allocations are interleaved.
 fn fill(node: &Node, kind: usize, keys: usize, elements: usize, bytes: usize) {
     let each = format!("local k, v = '{{bar}}{kind}:' .. n, i .. string.rep('v', {bytes}) {}", WRITES[kind]);
     eval(node, &format!("for i = 1, {elements} do for n = 1, {keys} do {each} end end"));
 }
 
 /// Returns the anonymous RSS in bytes, which excludes the pages of the executable.
-fn anonymous(node: &Node) -> u64 {
+fn anonymous_rss(node: &Node) -> u64 {
     status(node, "RssAnon:")
 }
 
-fn peak(node: &Node) -> u64 {
+fn peak_rss(node: &Node) -> u64 {
     status(node, "VmHWM:")
 }
 
@@ -47,7 +47,7 @@ fn status(node: &Node, field: &str) -> u64 {
 #[test]
 fn defragmentation_releases_the_memory_of_deleted_values_of_every_type() {
     let node = Node::start(&["--activedefrag", "no", "--enable-debug-command", "yes"]);
-    let empty = anonymous(&node);
+    let empty = anonymous_rss(&node);
     assert_eq!(node.connect().run("DEBUG POPULATE 10000 {bar}7 700"), "+OK\r\n");
     (0..WRITES.len()).for_each(|kind| fill(&node, kind, 1500, 4, 700));
     eval(&node, "for _, k in ipairs(r('keys', '*')) do if math.random() < 0.8 then r('del', k) end end");
@@ -55,7 +55,7 @@ fn defragmentation_releases_the_memory_of_deleted_values_of_every_type() {
     assert_eq!(info(&node, "active_defrag_hits"), 0);
     let before = digest(&node);
     assert_eq!(node.connect().run("CONFIG SET activedefrag yes"), "+OK\r\n");
-    eventually("the memory is released", || anonymous(&node) < empty + info(&node, "used_memory") + 8 * MIB);
+    eventually("the memory is released", || anonymous_rss(&node) < empty + info(&node, "used_memory") + 8 * MIB);
     eventually("the cycle ends", || info(&node, "active_defrag_running") == 0);
     assert_eq!(digest(&node), before);
 }
@@ -92,9 +92,9 @@ fn large_values_of_every_type_are_migrated_in_bounded_memory() {
     eval(&source, "for _, k in ipairs(r('keys', '*')) do r('expireat', k, 9000000000) end");
     let reads = ["XPENDING {bar}6:1 g", "HEXPIRETIME {bar}2:1 FIELDS 2 1 1500", "EXPIRETIME {bar}1:1"];
     let contents = |node: &Node| (digest(node), reads.map(|command| node.connect().run(command).text()));
-    let (expected, before) = (contents(&source), peak(&source));
+    let (expected, before) = (contents(&source), peak_rss(&source));
     migrate(&source, &target, "success");
-    assert!(peak(&source) < before + 20 * MIB, "{} more", peak(&source) - before);
+    assert!(peak_rss(&source) < before + 20 * MIB, "{} more", peak_rss(&source) - before);
     assert_eq!(contents(&target), expected);
 }
 
@@ -128,10 +128,10 @@ fn the_proxy_stops_fetching_replies_that_are_not_read() {
     let mut client = node.connect();
     client.run("CLIENT ROUTE proxy");
     assert_eq!(client.run("SETRANGE foo 499999 x").int(), 500_000);
-    let before = peak(&node);
+    let before = peak_rss(&node);
     client.send("GET foo\r\n".repeat(400).as_bytes());
     std::thread::sleep(std::time::Duration::from_secs(2));
-    assert!(peak(&node) < before + 80 * MIB, "{} more", peak(&node) - before);
+    assert!(peak_rss(&node) < before + 80 * MIB, "{} more", peak_rss(&node) - before);
     // A client that reads only after sending everything must not deadlock.
     client.send(format!("SET other {}\r\n", "v".repeat(50_000)).repeat(400).as_bytes());
     (0..400).for_each(|_| assert_eq!(client.reply().text().len(), 500_011));

@@ -11,7 +11,7 @@ const WRITES: &str = "SET a 1; SET a 2 KEEPTTL; GETSET a 1; SETEX a 1000 1; MSET
     DEBUG SET-ACTIVE-EXPIRE 0; HSETEX h PX 1 FIELDS 4 w 1 x 1 y 1 z 1; DEBUG SLEEP 0.02; HGET h w; HSETNX h x 1; HINCRBY h y 1; \
     HGETDEL h FIELDS 1 z; RESTORE h 0 \0\x01v\n\0\0\0\0\0\0\0\0\0 REPLACE";
 
-/// Returns the messages that each write causes.
+/// Runs `WRITES` with `notify-keyspace-events` set to `classes`, and returns the notifications that each command causes.
 fn events(node: &Node, classes: &str) -> Vec<Vec<Vec<String>>> {
     let (mut client, mut listener) = (node.connect(), node.connect());
     client.run("FLUSHALL");

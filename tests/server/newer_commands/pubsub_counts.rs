@@ -1,4 +1,4 @@
-//! The node-wide numbers of channels and patterns.
+//! PUBSUB and INFO count channels and patterns across all cores.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};

@@ -14,7 +14,7 @@ const PACKED_VALUES: &[u8] = b"\x10\x10\0\0\0\x03\0\x07\x01\x2a\x01\x83ann\x04\x
 const EXPECTED: [&str; 4] = ["id", "42", "name", "ann"];
 const RECORDS: &[&[u8]] = &[b"\x1e\x01a", PACKED_VALUES, b"\x20\x01b\x07", VALUES, b"\x1f\x01c\x01", NAMES, VALUES];
 
-/// Returns a file that defines template 7.
+/// Returns an RDB file that defines hash template 7 with the fields `NAMES`, followed by `records`.
 fn file(records: &[&[u8]]) -> Vec<u8> {
     [b"REDIS0015\xf2\x07", NAMES, b"\xfe\0", &records.concat(), b"\xff", &[0; 8]].concat()
 }
@@ -48,15 +48,15 @@ fn files_and_payloads_load_as_ordinary_hashes() {
 
 #[test]
 fn a_file_can_arrive_byte_by_byte() {
-    let [whole, pieces] = [usize::MAX, 1].map(|size| {
+    let [whole, bytewise] = [usize::MAX, 1].map(|size| {
         let (mut reader, mut items) = (Reader::new(Default::default(), KeyHasher::new(1), true), Vec::new());
-        for piece in file(RECORDS).chunks(size) {
-            reader.push(piece);
+        for chunk in file(RECORDS).chunks(size) {
+            reader.push(chunk);
             items.extend(std::iter::from_fn(|| reader.item().expect("a valid file")));
         }
         items
     });
-    assert_eq!((whole.len(), whole), (4, pieces));
+    assert_eq!((whole.len(), whole), (4, bytewise));
 }
 
 #[test]

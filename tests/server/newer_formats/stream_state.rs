@@ -150,7 +150,8 @@ fn active_times_are_saved_in_a_form_that_other_servers_read() {
     assert_eq!(client.run("XINFO STREAM s FULL"), info);
 }
 
-/// The sample has one stream of RDB type 26 (Redis 8.6), and one whose newer state is in the auxiliary field `stream-state`.
+/// The sample has two streams. One has RDB type 26 (Redis 8.6). The other has an older type, and the auxiliary field
+/// `stream-state` holds the state that this type cannot represent.
 #[test]
 fn the_recorded_sample_of_both_stream_formats_loads() {
     loads("coreslot-stream-state", &[]);

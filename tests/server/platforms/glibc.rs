@@ -1,4 +1,4 @@
-//! The source links against glibc 2.28, which RHEL 8 has.
+//! coreslot needs only symbols that exist in glibc 2.28, so that it can be built on RHEL 8.
 #![cfg(target_env = "gnu")]
 
 use crate::common::program;

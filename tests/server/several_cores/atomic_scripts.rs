@@ -82,7 +82,7 @@ fn assert_never_interrupted(header: &str, calls: &[&str]) {
                     calls[number % calls.len()],
                     round / 2
                 );
-                // Each script first runs without the call, so that it appears to access only its declared slot.
+                // Each script skips its entry of `calls` on its first run, so that it appears to access only its declared slot.
                 let (key, other, calls) = (format!("c{number}"), format!("c{}", number + round), round % 2);
                 client.send(&encode(&["EVAL", &script, "1", &key, &other, &calls.to_string()]));
             }

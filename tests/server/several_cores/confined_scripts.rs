@@ -1,4 +1,4 @@
-//! `cluster-confine-scripts`, and the `scripts_left_slot` counter that shows whether it is safe to enable.
+//! `cluster-confine-scripts`, and the `scripts_left_slot` counter that shows whether that directive is safe to enable.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};

@@ -1,4 +1,4 @@
-//! Effects are seen in the order of their commands: expiry times, writes, published messages and invalidations.
+//! Clients observe expiry times, writes, published messages and invalidations in the order of the commands that caused them.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -17,7 +17,7 @@ fn a_ttl_starts_after_the_slow_command_before_it() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores, "--slowlog-log-slower-than", "1000"]);
         let mut client = node.connect();
-        // One tag for each core.
+        // With three cores, each of these hash tags belongs to a different core.
         for tag in ["a", "c", "d"] {
             client.run(&format!(
                 "RPUSH {tag} {}",

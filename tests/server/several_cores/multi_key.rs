@@ -1,4 +1,4 @@
-//! Pipelines of multi-key commands on a standalone node, which continue under the shard locks of their first command.
+//! On a standalone node, the commands that follow a multi-key command in a pipeline can run under that command's shard locks.
 
 use crate::common::Node;
 use crate::common::client::{Client, encode};

@@ -1,7 +1,8 @@
 //! A machine's file system, with a page cache that a power loss erases.
 //!
-//! The model is the strictest that POSIX allows in practice: only `fsync` of a file makes its contents durable, and only `fsync` of
-//! a directory makes its entries durable. A power loss keeps a prefix of each one's unsynced changes, and can tear the last write.
+//! The model guarantees as little as POSIX allows in practice: only `fsync` of a file makes its contents durable, and only
+//! `fsync` of a directory makes its entries durable. After a power loss, each file and directory keeps a prefix of its unsynced
+//! changes, and a file's last write can be torn.
 
 use super::{Errno, MS, US};
 use crate::chance::Chance;
@@ -19,11 +20,11 @@ const ROOT: Inode = 0;
 pub enum Health {
     #[default]
     Good,
-    /// Each fsync takes up to this long, and so does an occasional write if `stalls_writes` is set.
+    /// Each fsync takes at most `up_to` nanoseconds. If `stalls_writes` is set, one write in ten also blocks for up to that time.
     Slow { up_to: u64, stalls_writes: bool },
-    /// Files can grow by this many more bytes in total.
+    /// Files can grow by only `room` more bytes in total.
     Full { room: usize },
-    /// One in `once_in` modifications and fsyncs fails.
+    /// Each modification or fsync fails with probability 1 / `once_in`.
     Failing { once_in: u64 },
 }
 
@@ -84,7 +85,7 @@ pub struct Disk {
     chance: Chance,
     health: Health,
     sync_time: u64,
-    /// The machine's wall clock.
+    /// The machine's wall clock, as Unix time in nanoseconds.
     time: u64,
 }
 
@@ -171,7 +172,7 @@ impl Disk {
         })
     }
 
-    /// Returns the directory of a path, its name there, and the inode that has this name.
+    /// Returns the inode of the parent directory of `path`, the file name, and the inode of `path` itself if it exists.
     fn locate(&self, path: &Path) -> Result<(Inode, OsString, Option<Inode>), Errno> {
         let (directory, name) = (self.find(path.parent().ok_or(EEXIST)?)?, path.file_name().ok_or(EEXIST)?);
         Ok((directory, name.to_owned(), self.entries(directory)?.get(name).copied()))
@@ -276,7 +277,7 @@ impl Disk {
         self.chance.within(up_to / 4..=up_to)
     }
 
-    /// Returns the number of changes so far, which an fsync that starts now covers.
+    /// Returns the total number of changes made to `inode`. An fsync that starts at this point makes that many changes durable.
     pub(super) fn changes(&self, inode: Inode) -> usize {
         self.nodes[inode].synced + self.nodes[inode].unsynced.len()
     }
