@@ -40,7 +40,7 @@ impl Cluster {
         self.dropped_kind = kind;
     }
 
-    /// Returns `None` if the packet is ignored.
+    /// Passes a packet to the subsystem that handles it. Returns `None` if the packet is ignored.
     fn dispatch(&mut self, incoming: &Incoming<'_>, body: Body) -> Option<()> {
         let Incoming { link, header, now, .. } = *incoming;
         let sender = self.bus.sender(&mut self.view, incoming)?;
@@ -99,7 +99,8 @@ impl Cluster {
             Body::ContactReply(node, contact) => {
                 bus.contact_replied(view, sender, view.nodes.find(node)?, contact, now)
             }
-            // Ignore these packets if the sender is not this node's primary or replica, as the arms above require.
+            // The guards above did not match: each of these packets is valid only from this node's primary, or only from one of
+            // its replicas.
             Body::ManualFailoverStart | Body::OpenSlots(_) | Body::OpenSlotsKnown | Body::TakeOver | Body::StepDown => {
                 return None;
             }
@@ -212,7 +213,8 @@ impl Cluster {
         check_conflicts(&mut self.view, &mut self.bus, sender, header, agrees);
     }
 
-    /// Handles UPDATE: a third party's report of a node's slots.
+    /// Handles UPDATE, in which a third node reports the slots of `node`. Returns `None` if `epoch` is not newer than the known
+    /// config epoch of `node`.
     fn handle_update(&mut self, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<()> {
         self.apply_claim(Claim::from_repeated_update(&self.view, node, epoch, slots));
         if self.view.nodes[node].config_epoch() >= epoch {

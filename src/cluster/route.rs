@@ -42,7 +42,8 @@ impl Cluster {
         self.failover.link.update(&self.view, self.bus.links.last_ping());
     }
 
-    /// Returns whether to call [`report_offset`](Self::report_offset) if a replica's stream stops early, at `offset`.
+    /// Returns whether a replica whose stream was interrupted at `offset` could still be considered in sync. If so, the caller
+    /// must call [`report_offset`](Self::report_offset).
     pub fn must_report_beyond(&self, offset: u64) -> bool {
         self.failover.reports.admits(&self.view, offset)
     }
@@ -53,7 +54,8 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Takes the latest monotonic time up to which this replica is known to have all writes.
+    /// Returns and clears the result of the last lag probe, a monotonic time. This replica has every write that its primary made
+    /// before that time.
     pub fn take_caught_up_time(&mut self) -> Option<u64> {
         self.bus.lag.take_result()
     }
@@ -98,7 +100,7 @@ impl Cluster {
         self.bus.stats.links_over_buffer_limit += 1;
     }
 
-    /// Closes the links to a node, from it, or both (DEBUG CLUSTERLINK).
+    /// Closes the outbound link to a node, the inbound link from that node, or both (DEBUG CLUSTERLINK).
     pub fn kill_links(&mut self, id: &[u8], direction: &[u8], now: Now) -> Result<Vec<Action>, Error> {
         let node = NodeId::parse(id).and_then(|id| self.view.nodes.find(id));
         let node = node.ok_or_else(|| Error::new(format!("ERR Unknown node {}", String::from_utf8_lossy(id))))?;
@@ -117,7 +119,7 @@ impl Cluster {
         Ok(self.settle(now))
     }
 
-    /// Forwards locally published messages to all nodes, or only to this shard if they are sharded.
+    /// Forwards locally published messages: PUBLISH to all nodes, and SPUBLISH only to the nodes of this shard.
     pub fn publish(&mut self, batch: &Publications, now: Now) -> Vec<Action> {
         self.bus.publish(&mut self.view, batch);
         self.settle(now)
@@ -158,18 +160,19 @@ impl Cluster {
         self.lease.status(&self.view, now)
     }
 
-    /// Returns whether a node has confirmed replies under `ack-policy` or `read-policy`.
+    /// Returns whether a node reports that its shard is *strict*, which means that it has used `ack-policy` or `read-policy`.
     pub fn is_strict(&self, id: NodeId) -> bool {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
 
-    /// Returns how many replicas must have the slots from `source`, so that their confirmed writes stay protected.
+    /// Returns how many of this node's replicas must acknowledge a slot import from `source`, so that writes confirmed under
+    /// `ack-policy` still survive a failover.
     pub fn replicas_for_import(&self, source: NodeId) -> usize {
         let electable = self.view.nodes.replicas_of(self.view.me()).filter(|(_, node)| node.is_electable()).count();
         electable.min(self.view.options().ack_replicas.max(self.is_strict(source).into()).into())
     }
 
-    /// Returns whether this shard confirms replies under `ack-policy` or `read-policy`, or is configured to.
+    /// Returns whether this shard has used `ack-policy` or `read-policy`, or this node is configured to wait for replicas.
     pub fn is_in_strict_shard(&self) -> bool {
         self.view.is_in_strict_shard()
     }
@@ -184,8 +187,8 @@ impl Cluster {
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);
         self.failover.advance(&mut self.view, &mut self.bus, now);
         if self.view.myself().is_replica() {
-            // If our primary has become a replica, follow its primary. That can happen without a visible change of slot
-            // ownership.
+            // If this node's primary has itself become a replica, follow the node that it replicates. The demotion can happen
+            // without a visible change of slot ownership.
             self.follow(self.view.grand_primary());
             self.run_election(now);
             self.failover.poll_siblings(&mut self.view, &mut self.bus, now);
@@ -248,17 +251,18 @@ impl Cluster {
         self.view.own.in_manual_failover
     }
 
-    /// Returns whether this replica's acknowledgements count for `ack-policy`.
+    /// Returns whether this replica's acknowledgements can confirm writes under `ack-policy`.
     pub fn acks_as_eligible(&self) -> bool {
         self.failover.acknowledgements_count(&self.view)
     }
 
-    /// Starts comparing the loaded `offset` with the replicas'. Do not serve while [`Self::compares_data`] is true.
+    /// Starts comparing the `offset` of the snapshot loaded at startup with the replicas' offsets. The node must not serve data
+    /// while [`Self::compares_data`] returns true.
     pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
         self.compare(Dataset::Snapshot(offset), now)
     }
 
-    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`. Only a strict shard is compared.
+    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`. Does nothing unless `is_in_strict_shard` is true.
     pub fn compare_log(&mut self, offset: u64, now: Now) -> Vec<Action> {
         if self.is_in_strict_shard() { self.compare(Dataset::Log(offset), now) } else { Vec::new() }
     }
@@ -280,7 +284,7 @@ impl Cluster {
         !matches!(self.failover.comparison, OffsetComparison::Done)
     }
 
-    /// Checks that `slots` can migrate to `target`, and returns its address.
+    /// Checks that `slots` can migrate to `target`, and returns the target's address.
     pub fn target_of(&self, slots: &SlotSet, target: NodeId) -> Result<(String, u16), String> {
         self.view.target_of(slots, target)
     }
@@ -302,7 +306,8 @@ impl Cluster {
         self.view.may_come_from(slots, source).map(drop)
     }
 
-    /// Offers `slots` to `target`. The offer must be persisted and confirmed by replicas before the grant.
+    /// Starts an atomic handover by offering `slots` to `target`. The offer must be persisted, and confirmed by the replicas,
+    /// before `grant` is called.
     pub fn offer(&mut self, slots: &SlotSet, target: NodeId, now: Now) -> Result<Vec<Action>, String> {
         self.migration.offer(&mut self.view, slots, target).map(|()| self.settle(now))
     }
@@ -312,22 +317,22 @@ impl Cluster {
         self.view.check_confirmed(self.migration.handover.sync_version(), now)
     }
 
-    /// Grants the offered slots. On success, writes to them must stay paused until [`Action::HandedOver`].
+    /// Allows `target` to claim the offered slots. On success, writes to them must stay paused until [`Action::HandedOver`].
     pub fn grant(&mut self, target: NodeId, now: Now) -> Result<(), String> {
         self.migration.grant(&mut self.view, target, now)
     }
 
-    /// Forgets an offer that was not granted.
+    /// Withdraws a handover offer whose slots have not been granted yet.
     pub fn withdraw(&mut self) {
         self.migration.handover_event(&mut self.view, Event::Withdrawn);
     }
 
-    /// Claims the `slots` that `source` has granted. An error changes nothing.
+    /// Claims the `slots` that `source` has granted. On error, the state is unchanged.
     pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
         self.migration.take(&mut self.view, &mut self.bus, slots, source, now).map(|()| self.settle(now))
     }
 
-    /// Returns whether slots are granted and not claimed.
+    /// Returns whether this node has granted slots that the migration target has not claimed yet.
     pub fn hands_over(&self) -> bool {
         self.migration.handover.granted_at().is_some()
     }
@@ -337,14 +342,15 @@ impl Cluster {
         self.migration.handover.acknowledge(number)
     }
 
-    /// Cancels a grant. Returns `None` if there is none or the target may still claim it.
+    /// Cancels the grant of slots to a migration target. Returns `None` if no slots are granted, or if the target still has time
+    /// to claim them.
     pub fn take_back(&mut self, now: Now) -> Option<Vec<Action>> {
         self.migration.handover.granted_at().filter(|since| now.mono_ms >= since + ASK_AFTER_MS)?;
         self.migration.handover_event(&mut self.view, Event::Cancelled);
         Some(self.settle(now))
     }
 
-    /// Schedules cleanup of the `populated` slots that other nodes own.
+    /// Schedules the deletion of local keys in slots that other nodes own. `populated` lists the slots that have local keys.
     pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me()), Phase::Remote(_));
         let strays = populated.into_iter().filter(is_stray).collect();
@@ -352,7 +358,7 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Cancels cleanup of `slots`, which are being imported again.
+    /// Cancels the scheduled deletion of the keys in `slots`, because these slots are being imported again.
     pub fn expect_slots(&mut self, slots: &SlotSet) {
         self.migration.strays.remove(slots);
     }

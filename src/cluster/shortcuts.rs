@@ -6,7 +6,7 @@ use super::nodes::NodeIx;
 use super::view::View;
 use crate::contract::topology::DownReason;
 
-/// Limits topology snapshots to changes of this node's primary and of the cluster state.
+/// Suppresses topology snapshots unless this node's primary or the cluster state has changed.
 #[derive(Default)]
 pub struct TopologyFilter {
     published: Option<(Option<NodeIx>, Option<DownReason>)>,
@@ -32,7 +32,7 @@ impl Cluster {
         self.bus.omits_sample = omits;
     }
 
-    /// For simulations: shares the memory of the slot bitmaps that equal those of `other`.
+    /// For simulations: saves memory by sharing identical slot bitmaps with `other`.
     #[doc(hidden)]
     pub fn share_slot_bitmaps(&mut self, other: &Cluster) {
         self.view.slots.share_bitmaps(&other.view.slots);

@@ -28,11 +28,13 @@ pub struct SlotMap {
     disclaimed: Box<SlotBits>,
     /// A cache, cleared when ownership changes.
     runs: OnceCell<Vec<Run>>,
-    /// The peers of open slots, indexed by `Direction`.
+    /// Maps each open slot to its *peer*, the other node of the migration. Indexed by `Direction`.
     open: [BTreeMap<Slot, NodeIx>; 2],
-    /// Slots in `Phase::Arrived` that were imported key by key, with the node that must release them next.
+    /// Slots in `Phase::Arrived` that were imported key by key. Each maps to the next node that must *release* the slot, by
+    /// sending a reply that does not claim it.
     arrived: BTreeMap<Slot, NodeIx>,
-    /// Slots in `Phase::Arrived` that were imported atomically. Stored as non-empty sets, because thousands arrive at once.
+    /// Like `arrived`, for slots that were imported atomically. They are grouped by node, because thousands arrive at once. No
+    /// set is empty.
     bulk: BTreeMap<NodeIx, SlotSet>,
     /// Counts changes to `open` and `arrived`.
     version: u64,
@@ -69,7 +71,7 @@ pub fn overlap(one: &SlotBits, other: &SlotBits) -> bool {
     one.iter().zip(other).fold(0, |both, (one, other)| both | (one & other)) != 0
 }
 
-/// Iterates over a sparse bitmap.
+/// Iterates over the slots that are set in `bits`. Optimized for sparse bitmaps.
 pub fn slots_in(bits: &SlotBits) -> impl Iterator<Item = Slot> {
     let words = bits.as_chunks::<8>().0.iter().enumerate().filter(|(_, word)| **word != [0; 8]);
     let slots = words.flat_map(|(index, _)| (64 * index..64 * index + 64).filter_map(|slot| Slot::new(slot as u16)));
@@ -147,7 +149,7 @@ impl SlotMap {
         }
     }
 
-    /// Shares the memory of the bitmaps that are equal in `other`.
+    /// Saves memory by sharing identical bitmaps with `other`.
     pub fn share_bitmaps(&mut self, other: &SlotMap) {
         for (own, other) in self.owned.iter_mut().flatten().zip(other.owned.iter().flatten()) {
             if own.bits == other.bits {
@@ -298,7 +300,7 @@ impl SlotMap {
         self.retain_open(|_| false);
     }
 
-    /// Replaces the migration peer `old`. Returns whether any slot changed.
+    /// Replaces `old` with `new` as the peer of all open and Arrived slots. Returns whether any slot changed.
     pub fn redirect(&mut self, old: NodeIx, new: NodeIx) -> bool {
         let all = self.open.iter_mut().chain([&mut self.arrived]).flat_map(BTreeMap::values_mut);
         let count = all.filter(|other| **other == old).map(|other| *other = new).count();

@@ -5,11 +5,12 @@
 //!                     +------------coverage or quorum lost--------------------^
 //! ```
 //!
-//! Only primaries wait, so that they learn of lost slots before accepting writes. The rejoin delay follows a loss of quorum, a
-//! failover in which the successor took only some of this primary's slots, or a long suspension (SIGSTOP, VM migration). After a
-//! suspension, a quorum must reply first.
+//! The startup and rejoin delays apply only to primaries, which must learn of any lost slots before they accept writes. The
+//! rejoin delay follows a loss of quorum, a failover in which the successor took only some of this primary's slots, or a long
+//! suspension (SIGSTOP, VM migration). After a suspension, the delay starts only once a quorum has replied.
 //!
-//! A failed or suspected node counts only after the full node timeout, so an early failover does not stop other shards.
+//! A failed or suspected node affects slot coverage and the quorum only after the full node timeout. A failover that starts
+//! before that timeout therefore does not stop other shards from serving.
 
 use super::nodes::{Node, NodeTable};
 use super::now::Now;
@@ -23,7 +24,7 @@ const WRITABLE_DELAY_MS: u64 = 2000;
 /// Bounds of the rejoin delay. Source: Redis 7.0 `CLUSTER_*_REJOIN_DELAY`.
 const MIN_REJOIN_DELAY_MS: u64 = 500;
 const MAX_REJOIN_DELAY_MS: u64 = 5000;
-/// Shorter gaps between ticks are treated as scheduling delay.
+/// The minimum gap between ticks that is treated as a suspension of the process, rather than as scheduling delay.
 const MIN_SUSPENSION_MS: u64 = 500;
 
 #[derive(Clone, Debug, Default)]
@@ -35,9 +36,9 @@ pub struct State {
     last_awake: Option<Now>,
     /// When the process resumed from a suspension. Cleared once a quorum has replied.
     resumed: Option<Now>,
-    /// When the last lease that a quorum granted was requested, by the monotonic clock.
+    /// The monotonic request time of the latest lease that a quorum granted.
     leased_at: u64,
-    /// Whether this primary's lease has lapsed.
+    /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
 }
 
@@ -51,7 +52,7 @@ impl State {
         self.down
     }
 
-    /// Returns the number of voters at the last evaluation.
+    /// Returns the number of voters (primaries with slots) at the last evaluation.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -60,10 +61,12 @@ impl State {
     /// few ticks if a manual failover is `overdue`.
     pub fn was_suspended(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
         let half_timeout = if overdue { 0 } else { options.node_timeout_ms / 2 };
-        let longest = half_timeout.max(MIN_SUSPENSION_MS);
-        let stopped = self.last_awake.replace(now).is_some_and(|last| now.since(last) > longest);
+        let threshold = half_timeout.max(MIN_SUSPENSION_MS);
+        let stopped = self.last_awake.replace(now).is_some_and(|last| now.since(last) > threshold);
         if stopped {
-            log::warn!("This process was stopped for more than {longest} ms: rejecting writes until a quorum replies");
+            log::warn!(
+                "This process was stopped for more than {threshold} ms: rejecting writes until a quorum replies"
+            );
             self.resumed = Some(now);
             self.last_in_minority = Some(now);
         }
@@ -76,25 +79,25 @@ impl State {
         self.transition(self.down.or(Some(DownReason::Rejoining)))
     }
 
-    /// Records that a quorum has confirmed this primary's slots since `requested_at`.
+    /// Records that a quorum has granted the lease requested at `requested_at`, and has thereby confirmed this primary's slots.
     pub fn lease_granted(&mut self, requested_at: u64) {
         self.leased_at = requested_at;
     }
 
-    /// Returns whether this node knows that it was not replaced. Until then it must not vote, because its successor could vote
-    /// too.
+    /// Returns whether this node knows that no failover has replaced it. It must not vote without that knowledge, because its
+    /// successor could vote too.
     pub fn is_role_confirmed(&self, options: &Options, now: Now) -> bool {
         let has_started = self.started.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
         has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
-    /// Returns whether the role is confirmed and the full rejoin delay has passed, which gives nodes outside the quorum time to
-    /// report newer slot claims.
+    /// Returns whether `is_role_confirmed` holds and the full rejoin delay has passed. The delay gives nodes outside the quorum
+    /// time to report newer slot claims.
     pub fn may_bump_epoch(&self, options: &Options, now: Now) -> bool {
         self.is_role_confirmed(options, now) && !self.was_recently_in_minority(options, now)
     }
 
-    /// Recomputes the state. Returns whether it or its reason changed.
+    /// Recomputes `cluster_state`. Returns whether the state, or the reason for being down, changed.
     pub fn evaluate(
         &mut self,
         nodes: &NodeTable,
@@ -136,7 +139,7 @@ impl State {
         std::mem::replace(&mut self.down, down) != down
     }
 
-    /// Returns whether this node was in the minority, and has neither waited long enough nor obtained a lease since.
+    /// Returns whether the rejoin delay is still running. A lease that was requested after the delay began ends it early.
     pub fn must_wait_to_rejoin(&self, options: &Options, now: Now) -> bool {
         self.was_recently_in_minority(options, now)
             && self.last_in_minority.is_some_and(|last| last.mono_ms >= self.leased_at)
@@ -148,8 +151,8 @@ impl State {
     }
 }
 
-/// Returns whether `node` is this one, or has replied on a link opened after `moment`. Only a new link counts, because an older
-/// one could still deliver buffered pongs.
+/// Returns whether `node` is the local node, or has replied on a link opened after `moment`. Older links are ignored, because
+/// they could still deliver buffered pongs.
 fn has_replied_since(node: &Node, moment: Now) -> bool {
     let link_is_new = node.link.is_some_and(|link| link.created.mono_ms >= moment.mono_ms);
     node.is_myself() || link_is_new && node.pong_received.is_some_and(|pong| pong.mono_ms >= moment.mono_ms)
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_does_not_wait_after_its_start() {
+    fn replica_has_no_startup_delay() {
         let mut world = World::of(1);
         assert!(world.state.evaluate(&world.nodes, &world.slots, &world.options, false, Now::default()));
         assert_eq!(world.state.down(), None);

@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum MessageKind {
-    /// Asks for a pong, carries gossip.
+    /// Requests a pong and carries gossip.
     Ping = 0,
     /// Replies to a ping or meet, or announces a change.
     Pong = 1,
@@ -22,14 +22,14 @@ pub enum MessageKind {
     Update = 7,
     /// A replica asks its primary to pause for a manual failover.
     ManualFailoverStart = 8,
-    /// A module's own message.
+    /// A message defined by a module. coreslot uses this kind for its protocol extensions.
     Module = 9,
     /// An SPUBLISH within a shard.
     PublishShard = 10,
 }
 
 impl MessageKind {
-    /// Every kind, in the order of the numbers.
+    /// All kinds, indexed by their number on the wire.
     pub const ALL: [MessageKind; 11] = [
         MessageKind::Ping,
         MessageKind::Pong,

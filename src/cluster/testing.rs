@@ -29,7 +29,7 @@ pub struct Member {
     pub ip: String,
     /// nodes.conf as last saved.
     pub saved: String,
-    /// The data plane actions, in order.
+    /// The actions that this node has issued for its data plane, in order.
     pub data: Vec<Action>,
     pub topology: Option<Arc<Topology>>,
     pub facts: Facts,
@@ -48,7 +48,7 @@ pub struct Network {
     /// Maps each end of an open link to the opposite end.
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     /// The source and destination of connections that a firewall rejects.
-    barred: Option<(usize, usize)>,
+    blocked: Option<(usize, usize)>,
     inbound: u64,
     seed: u64,
     options: Options,
@@ -62,7 +62,7 @@ impl Network {
             now: Now { unix_ms: 1_700_000_000_000, mono_ms: 1_000_000 },
             events: VecDeque::new(),
             links: BTreeMap::new(),
-            barred: None,
+            blocked: None,
             inbound: LinkId::INBOUND,
             seed: 1,
             options: Options { port: 7000, ..options },
@@ -71,7 +71,7 @@ impl Network {
         network
     }
 
-    /// Creates a converged cluster with `replicas` per primary. The primaries come first.
+    /// Creates a converged cluster with `replicas` per primary. The primaries have the lowest member indices.
     pub fn cluster(primaries: usize, replicas: usize, options: Options) -> Network {
         let count = primaries * (1 + replicas);
         let mut network = Network::of(count, options);
@@ -106,7 +106,7 @@ impl Network {
         self.members[member].cluster.my_id()
     }
 
-    /// Returns what `member` knows of `other`.
+    /// Returns the entry for `other` in the node table of `member`.
     pub fn view(&self, member: usize, other: usize) -> Option<&Node> {
         let nodes = &self.members[member].cluster.view.nodes;
         nodes.find(self.id(other)).map(|ix: NodeIx| &nodes[ix])
@@ -144,7 +144,7 @@ impl Network {
         String::from_utf8(out).unwrap().replace("\r\n", "|")
     }
 
-    /// Advances the clock.
+    /// Advances the clock by `ms`, delivering events and running ticks as they become due.
     pub fn run(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now.mono_ms += 1;
@@ -163,15 +163,15 @@ impl Network {
         }
     }
 
-    /// Runs until `done` and returns the elapsed time. Panics after `most_ms`.
-    pub fn run_until(&mut self, most_ms: u64, done: impl Fn(&Network) -> bool) -> u64 {
-        for passed in 0..most_ms {
+    /// Runs until `done` and returns the elapsed time. Panics after `timeout_ms`.
+    pub fn run_until(&mut self, timeout_ms: u64, done: impl Fn(&Network) -> bool) -> u64 {
+        for elapsed in 0..timeout_ms {
             if done(self) {
-                return passed;
+                return elapsed;
             }
             self.run(1);
         }
-        panic!("not within {most_ms} ms:\n{}", self.reply_to(0, "CLUSTER NODES").replace('\n', "\n  "));
+        panic!("not within {timeout_ms} ms:\n{}", self.reply_to(0, "CLUSTER NODES").replace('\n', "\n  "));
     }
 
     /// Changes a machine's state. A restarted process loads its saved nodes.conf.
@@ -199,18 +199,19 @@ impl Network {
 
     /// Closes the links that `from` opened to `to`, and refuses new ones.
     pub fn bar(&mut self, from: usize, to: usize) {
-        self.barred = Some((from, to));
-        let made =
+        self.blocked = Some((from, to));
+        let is_blocked =
             |end: &(usize, LinkId), other: &(usize, LinkId)| end.0 == from && other.0 == to && !end.1.is_inbound();
-        let ends: Vec<_> = self.links.iter().filter(|(end, other)| made(end, other)).map(|(end, _)| *end).collect();
+        let ends: Vec<_> =
+            self.links.iter().filter(|(end, other)| is_blocked(end, other)).map(|(end, _)| *end).collect();
         for (member, link) in ends {
             self.close(member, link);
-            self.later(Event::Closed { to: member, link, end: LinkEnd::Lost });
+            self.schedule(Event::Closed { to: member, link, end: LinkEnd::Lost });
         }
     }
 
     pub fn unbar(&mut self) {
-        self.barred = None;
+        self.blocked = None;
     }
 
     pub fn is_up(&self, member: usize) -> bool {
@@ -232,7 +233,7 @@ impl Network {
         matches!(self.members[member].machine, Machine::Up | Machine::Isolated)
     }
 
-    fn later(&mut self, event: Event) {
+    fn schedule(&mut self, event: Event) {
         self.events.push_back((self.now.mono_ms + DELAY_MS, event));
     }
 
@@ -240,7 +241,7 @@ impl Network {
         self.members[member].cluster.check_invariants();
         for action in actions {
             match action {
-                Action::Connect { link, ip, port } => self.later(Event::Connect { from: member, link, ip, port }),
+                Action::Connect { link, ip, port } => self.schedule(Event::Connect { from: member, link, ip, port }),
                 Action::Send(link, packet) => self.send(member, link, packet),
                 Action::Close(link) => self.close(member, link),
                 Action::SaveConfig | Action::WriteConfig => {
@@ -257,14 +258,14 @@ impl Network {
         let Some((to, end)) = self.links.get(&(member, link)).copied() else { return };
         let ip = self.members[member].ip.clone();
         if self.members[member].machine != Machine::Isolated && self.members[to].machine != Machine::Isolated {
-            self.later(Event::Packet { to, link: end, packet, ip });
+            self.schedule(Event::Packet { to, link: end, packet, ip });
         }
     }
 
     fn close(&mut self, member: usize, link: LinkId) {
         let Some((to, end)) = self.links.remove(&(member, link)) else { return };
         self.links.remove(&(to, end));
-        self.later(Event::Closed { to, link: end, end: LinkEnd::Closed });
+        self.schedule(Event::Closed { to, link: end, end: LinkEnd::Closed });
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -287,8 +288,8 @@ impl Network {
         let machine = target.map(|target| self.members[target].machine);
         match (target, machine) {
             _ if self.members[from].machine != Machine::Up => {}
-            (Some(target), _) if self.barred == Some((from, target)) => {
-                self.later(Event::Closed { to: from, link, end: LinkEnd::Refused });
+            (Some(target), _) if self.blocked == Some((from, target)) => {
+                self.schedule(Event::Closed { to: from, link, end: LinkEnd::Refused });
             }
             (Some(target), Some(Machine::Up)) => {
                 self.inbound += 1;
@@ -302,7 +303,7 @@ impl Network {
                 let actions = self.members[from].cluster.opened(link, ip, self.now);
                 self.act(from, actions);
             }
-            (_, Some(Machine::Dead)) => self.later(Event::Closed { to: from, link, end: LinkEnd::Refused }),
+            (_, Some(Machine::Dead)) => self.schedule(Event::Closed { to: from, link, end: LinkEnd::Refused }),
             _ => {} // The attempt gets no response.
         }
     }

@@ -34,10 +34,10 @@ struct Node {
 
 impl Node {
     fn with(options: Options) -> Node {
-        Node::around(Cluster::new(Options { port: 7000, ..options }, random()).unwrap())
+        Node::from_cluster(Cluster::new(Options { port: 7000, ..options }, random()).unwrap())
     }
 
-    fn around(cluster: Cluster) -> Node {
+    fn from_cluster(cluster: Cluster) -> Node {
         let mut node = Node { cluster, now: 0, facts: Facts::default(), actions: Vec::new() };
         node.tick(0);
         node
@@ -50,7 +50,7 @@ impl Node {
     /// Creates a node from the nodes.conf in `text`.
     fn loaded(text: &str) -> Node {
         let options = Options { port: 7000, ..Options::default() };
-        Node::around(Cluster::load(options, random(), text, at(0)).unwrap())
+        Node::from_cluster(Cluster::load(options, random(), text, at(0)).unwrap())
     }
 
     /// Creates a node with slots 0-9 that knows a peer with slots 10-19.
@@ -120,7 +120,7 @@ fn a_new_node_saves_and_publishes_itself_on_the_first_tick() {
     );
     assert_eq!(node.published().unwrap().down, Some(DownReason::Starting));
     node.tick(100);
-    assert!(node.actions.is_empty(), "nothing has changed since");
+    assert!(node.actions.is_empty(), "nothing has changed since the first tick");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn late_slot_assignment_triggers_rejoin() {
     node.reply_to("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_eq!(node.published().unwrap().down, Some(DownReason::Rejoining));
     node.tick(10_100);
-    assert!(node.published().unwrap().cluster_ok(), "it is its own quorum");
+    assert!(node.published().unwrap().cluster_ok(), "a single primary is its own quorum");
 }
 
 #[test]
@@ -177,10 +177,11 @@ fn announced_address_overrides_nodes_conf() {
         announce_hostname: Some("here".into()),
         ..Options::default()
     };
-    let mut node = Node::around(Cluster::load(options.clone(), random(), &node.cluster.nodes_conf(), at(0)).unwrap());
+    let mut node =
+        Node::from_cluster(Cluster::load(options.clone(), random(), &node.cluster.nodes_conf(), at(0)).unwrap());
     assert!(node.text_of("CLUSTER NODES").contains(" 1.2.3.4:80@81,here myself,master "));
-    let silent = Options { announce_ip: None, announce_hostname: None, ..options };
-    node.actions = node.cluster.reconfigure(silent, at(1)).unwrap();
+    let unannounced = Options { announce_ip: None, announce_hostname: None, ..options };
+    node.actions = node.cluster.reconfigure(unannounced, at(1)).unwrap();
     assert!(node.saved().unwrap().contains(" :80@81 myself,master "));
 }
 

@@ -27,10 +27,11 @@ pub struct View {
     /// The number of peers without lease support, as of the last tick.
     foreign_nodes: usize,
     pub own: OwnStatus,
-    /// The node that replaced this shard's primary, while the old primary still owns migrating slots.
+    /// The node that replaced this shard's primary in a failover. The old primary may still own migrating slots; once it has none
+    /// left, this node replicates the successor.
     pub successor: Option<NodeId>,
     pub pending: Pending,
-    /// Whether the last attempt to save failed.
+    /// Whether the last attempt to save nodes.conf failed.
     saves_fail: bool,
     /// The address in the last [`Action::Replicate`].
     following: Option<(String, u16)>,
@@ -39,16 +40,19 @@ pub struct View {
 /// The lease and failover status that every outgoing header reflects. Each field is written by one module.
 #[derive(Debug, Default)]
 pub struct OwnStatus {
-    /// Set by `lease`: see [`Terms`](super::wire::Terms). `is_strict` is saved, and ends when this node leaves its shard.
+    /// Set by `lease`: see [`Terms`](super::wire::Terms) for these two flags. `is_strict` is saved in nodes.conf, and cleared
+    /// when this node leaves its shard.
     pub is_strict: bool,
     pub lapses: bool,
     /// Set by `lease`: the time of the last tick or packet.
     pub clock: Option<Now>,
-    /// Set by `election`: the number of the last ping before the current attempt, and whether the attempt has requested votes.
+    /// Set by `election`: the sequence number of the last ping sent before the current election attempt.
     pub election_ping: Option<u64>,
+    /// Set by `election`: whether the current attempt has requested votes.
     pub is_candidate: bool,
-    /// Set by `manual`: whether a manual failover is in progress, and whether its election may start.
+    /// Set by `manual`: whether a manual failover is in progress.
     pub in_manual_failover: bool,
+    /// Set by `manual`: whether the election of the manual failover may start.
     pub force_ack: bool,
 }
 
@@ -84,14 +88,14 @@ impl View {
         self.epochs.raise(epoch)
     }
 
-    /// Raises this node's config epoch, and the current epoch if that is lower.
+    /// Raises this node's config epoch to `epoch`, and the current epoch to at least `epoch`.
     pub fn raise_config_epoch(&mut self, epoch: u64) {
         debug_assert!(epoch >= self.myself().config_epoch(), "the config epoch decreases");
         self.epochs.raise(epoch);
         self.myself_mut().learn_epoch(epoch);
     }
 
-    /// Takes the highest config epoch without an election.
+    /// Gives this node a config epoch above all known epochs, without an election.
     pub fn take_next_epoch(&mut self) {
         self.epochs.bump(&mut self.nodes, self.me);
     }
@@ -102,7 +106,7 @@ impl View {
         self.epochs.record_vote();
     }
 
-    /// Takes a new ID and clears the epochs, which must not decrease under the same ID.
+    /// Changes this node's ID and resets its epochs. Both happen together, because the epochs of one ID must never decrease.
     pub fn reset_identity(&mut self, id: NodeId) {
         self.epochs = Epochs::default();
         self.myself_mut().reset_epoch();
@@ -153,7 +157,7 @@ impl View {
         self.slots.owners().filter(|owner| self.nodes[*owner].is_primary()).count() / 2 + 1
     }
 
-    /// Returns whether there is a link to the node, and no ping waits for its pong.
+    /// Returns whether `node` has an outbound link and no outstanding ping.
     pub fn is_idle(&self, node: NodeIx) -> bool {
         self.nodes[node].link.is_some() && self.nodes[node].ping_sent.is_none()
     }
@@ -163,13 +167,15 @@ impl View {
         self.options.node_timeout_ms.saturating_mul(2).max(2000)
     }
 
-    /// Returns whether this primary may have an unknown successor, whose slots a new epoch would wrongly take back.
+    /// Returns whether a replica may have replaced this primary without its knowledge. Bumping the config epoch would then
+    /// wrongly take the slots back.
     pub fn may_be_replaced(&self, now: Now) -> bool {
         let has_replicas = self.nodes.replicas_of(self.me).next().is_some();
         self.is_voter(self.me) && has_replicas && !self.state.is_role_confirmed(&self.options, now)
     }
 
-    /// Returns the owners that supersede the sender's claim. A failed owner wins ties, since it cannot announce itself.
+    /// Returns the other nodes that own any of the slots claimed in `header` with a higher config epoch. A failed owner also wins
+    /// a tie against a primary, because it cannot announce its own claim.
     pub fn newer_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
@@ -248,7 +254,7 @@ impl View {
         }
     }
 
-    /// Makes this node, which is not a voter, a replica of `primary`.
+    /// Makes this node a replica of `primary`. Panics if this node is a primary with slots.
     pub fn replicate(&mut self, primary: NodeIx) {
         assert!(!self.is_voter(self.me), "a primary gives up its slots before it is demoted");
         // Drop any slots that this node got from ADDSLOTS as a replica. As in Redis, a replica accepts but never advertises them.
@@ -261,8 +267,9 @@ impl View {
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
             self.replication = self.replication.without_link();
-            // Announce the new role, which voters and siblings must know before the next failure. Skip that in a mixed cluster:
-            // Redis leaves the slots unassigned if it learns of this demotion before the successor's promotion.
+            // Announce the new role, which voters and sibling replicas must know before the next failure. Do not announce it if
+            // the cluster has Redis or Valkey nodes: Redis leaves the slots unassigned if it learns of this demotion before the
+            // successor's promotion.
             self.pending.announce |= self.foreign_nodes == 0;
         }
         self.set_replica_of(self.me, primary);
@@ -308,21 +315,21 @@ impl View {
         true
     }
 
-    /// Returns the actual primary if this node is a sub-replica, and logs that.
+    /// If this node's primary is itself a replica, logs a warning and returns that replica's primary.
     pub fn grand_primary(&self) -> Option<NodeIx> {
         let grand = self.nodes[self.myself().replicaof()?].replicaof().filter(|grand| *grand != self.me)?;
         log::warn!("I'm a sub-replica! Reconfiguring myself as a replica of grandmaster {}", self.nodes[grand]);
         Some(grand)
     }
 
-    /// Stops defending newly imported slots, because this node may have been replaced.
+    /// Stops protecting newly imported slots against other nodes' claims, because a failover may have replaced this node.
     pub fn forget_arrivals(&mut self) {
         let all: Vec<Slot> = self.slots.arrivals().map(|(slot, _)| slot).collect();
         self.pending.write_later |= !all.is_empty();
         all.into_iter().for_each(|slot| self.slots.settle(slot));
     }
 
-    /// Keeps a replica's shard ID equal to its primary's. It retains the ID when it is promoted.
+    /// On a replica, adopts the primary's shard ID. The replica keeps that ID when it is promoted.
     pub fn follow_shard(&mut self) {
         let primary = self.myself().replicaof().map(|primary| &self.nodes[primary]);
         if let Some(primary) = primary.filter(|primary| primary.shard != ShardId::Unknown) {
@@ -348,7 +355,8 @@ impl View {
         if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
             return;
         }
-        // Start replicating after the new topology is published, but stop before it, so that clients get MOVED, never READONLY.
+        // `Replicate` must follow the new topology, and `StopReplication` must precede it. Clients then get MOVED, never
+        // READONLY.
         match wanted.clone() {
             Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
             None => self.pending.actions.insert(0, Action::StopReplication),

@@ -46,7 +46,8 @@ use std::num::NonZero;
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, mpsc};
 
-/// The facilities that exist once per process. The simulator runs many nodes in one process, and provides its own.
+/// Process-wide facilities: signals, the logger and the allocator. The simulator has its own implementation, because it runs many
+/// nodes in one process.
 pub trait Process {
     /// Returns, for each handled signal, a stream that receives a byte whenever the signal is raised.
     ///
@@ -87,7 +88,7 @@ impl Process for OwnProcess {
 /// Sets up this process and runs a node in it, until the node shuts down.
 ///
 /// # Errors
-/// Names the resource that is unavailable, with a remedy if there is one.
+/// If a resource is unavailable. The error names the resource, and suggests a remedy if there is one.
 pub fn run(config: Config) -> Result<(), StartError> {
     let title = Title::claim();
     heap::init();

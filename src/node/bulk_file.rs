@@ -1,8 +1,8 @@
 //! Writes a large file sequentially, at little CPU cost.
 //!
-//! Filling the page cache costs more CPU than serializing the data, and Linux does it for one writer of a file at a time. So only
-//! the start of the file is cached. The rest is copied into aligned buffers, which a thread writes with `O_DIRECT`, if the file
-//! system supports that.
+//! Filling the page cache costs more CPU than serializing the data, and Linux allows only one buffered write per file at a time.
+//! Only the start of the file therefore goes through the page cache. The rest is copied into aligned buffers, which a background
+//! thread writes with `O_DIRECT` if the file system supports it.
 
 use crate::base::pages::Pages;
 use crate::base::simulation::{RarePath, Threshold};
@@ -16,14 +16,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 /// Bytes between incremental fsyncs. Source: Redis 7.0 `REDIS_AUTOSYNC_BYTES`.
 const SYNC_EVERY: usize = 4 << 20;
-/// Bytes between incremental fsyncs with `O_DIRECT`. They are still needed, because some file systems accept the flag but ignore
-/// it.
+/// Bytes between incremental fsyncs with `O_DIRECT`. The fsyncs are still needed, because some file systems accept the flag but
+/// ignore it.
 const SYNC_DIRECT_EVERY: usize = 64 << 20;
 
 /// How a file is written.
 #[derive(Clone, Copy)]
 pub struct Policy {
-    /// Whether it is fsynced incrementally.
+    /// Whether the file is fsynced incrementally.
     pub syncs: bool,
     /// Whether the file is about to be loaded. If so, its start goes through the page cache, up to an eighth of the usable
     /// memory.
@@ -33,7 +33,7 @@ pub struct Policy {
 /// A file that is being written.
 pub struct BulkFile {
     output: Output,
-    /// The bytes that still go through the page cache.
+    /// The number of bytes left to write through the page cache before switching to `O_DIRECT`.
     cached: usize,
     direct: Option<Direct>,
 }
@@ -49,7 +49,7 @@ impl BulkFile {
     /// Appends bytes.
     ///
     /// # Errors
-    /// This write or an earlier one has failed.
+    /// If this write or an earlier one has failed.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let (cached, rest) = bytes.split_at(self.cached.min(bytes.len()));
         self.cached -= cached.len();
@@ -61,10 +61,10 @@ impl BulkFile {
         }
     }
 
-    /// Writes the rest, and fsyncs the file.
+    /// Writes any buffered bytes, and fsyncs the file.
     ///
     /// # Errors
-    /// A write or the fsync has failed.
+    /// If a write or the fsync fails.
     pub fn finish(mut self) -> io::Result<()> {
         if let Some(direct) = self.direct {
             direct.free_buffer()?;
@@ -110,7 +110,7 @@ impl Output {
     }
 }
 
-/// Two buffers: one is filled while the thread writes the other.
+/// Double buffering for `O_DIRECT`: the caller fills one buffer while a background thread writes the other.
 struct Direct {
     buffer: Pages,
     filled: usize,

@@ -1,9 +1,10 @@
-//! Encodes and decodes bus packets in Redis 7.0's layout, without I/O. All integers are big-endian.
+//! Encodes and decodes bus packets in Redis 7.0's layout, without I/O. All integers are big-endian. In the layout below, a number
+//! before a field is its offset, and a number after it is its size in bytes.
 //!
 //! ```text
 //! 0 "RCmb" | totlen 4 | version 2, port 2 | type 2, count 2 | current epoch 8, config epoch 8, offset 8
 //! 40 sender | 80 slots 2048 | 2128 replica of 40 | 2168 ip 46 | 2214 extensions 2 | 4 reserved
-//! 2220 extras: secondary port 2, "cs", zone 4, core port 2, with TLS 2, cores 1, terms 1, lease 4, stamp 8
+//! 2220 extras: secondary port 2, "cs", zone 4, core port 2, TLS core port 2, cores 1, terms 1, lease 4, stamp 8
 //!      (all zero from Redis and Valkey)
 //! 2246 secondary port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
@@ -40,7 +41,7 @@ const MODULE: &[u8; 8] = b"coreslot";
 const OPEN_SLOTS: u8 = 0;
 const TAKE_OVER: u8 = 1;
 const OPEN_SLOTS_KNOWN: u8 = 2;
-/// An offer's target ID and slot bitmap, followed by the open slots.
+/// The payload is the target ID and slot bitmap of a handover offer, followed by the open slots.
 const OFFER_AND_OPEN_SLOTS: u8 = 3;
 /// The payload is a node ID, followed in the reply by one byte of [`Contact`].
 const CONTACT_REQUEST: u8 = 4;
@@ -102,7 +103,8 @@ pub enum Malformed {
     OpenSlot,
 }
 
-/// Returns the length of the first packet, or the bytes needed to determine it.
+/// Returns the length of the first packet in `input`. If the length field is incomplete, returns the input size needed to read
+/// it.
 pub fn need(input: &[u8]) -> Result<usize, NotBus> {
     let Some((signature, rest)) = input.split_first_chunk::<4>() else { return Ok(8) };
     if signature != b"RCmb" {

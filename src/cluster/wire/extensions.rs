@@ -1,4 +1,5 @@
-//! Extensions of PING, PONG and MEET. Each is a length (4), a type (2), padding (2), and content padded to 8 bytes.
+//! Extensions of PING, PONG and MEET. Each has a 4-byte length, a 2-byte type, 2 unused bytes, and then its content, padded to a
+//! multiple of 8 bytes.
 
 use crate::cluster::attributes::{Attributes, Label, MachineId};
 use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname};
@@ -16,20 +17,20 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 8;
-/// A coreslot type, chosen far from those that Redis and Valkey assign sequentially.
+/// An extension type specific to coreslot. Its number is far above the numbers that Redis and Valkey assign sequentially.
 const MACHINE: u16 = u16::from_be_bytes(*b"cs");
 
 /// The extension types that a peer accepts. Redis logs a warning for each unknown one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
-    /// Type 0. Assumed until the peer shows otherwise.
+    /// Type 0 only. Assumed until the peer's packets show that it supports more.
     #[default]
     Redis70,
     /// Types 0 to 3. Redis 8 uses type 4 for its internal secret.
     Redis72,
     /// Types 0 to 8.
     Valkey,
-    /// All types. Earlier releases skip unknown ones silently.
+    /// All types. Earlier coreslot releases silently skip the types that they do not know.
     Coreslot,
 }
 

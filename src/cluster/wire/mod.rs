@@ -15,7 +15,7 @@ pub use extensions::{Dialect, Extensions};
 /// A slot bitmap: bit `n % 8` of byte `n / 8` is slot `n`.
 pub type SlotBits = [u8; 2048];
 
-/// Returns whether the sender of a header with these fields speaks [`Dialect::Valkey`].
+/// Returns whether the sender supports the extension types of [`Dialect::Valkey`], given these fields of its header.
 pub fn has_valkey_types(flags: NodeFlags, extras: Option<Extras>) -> bool {
     flags.any(NodeFlags::LIGHT_HEADERS) || extras.is_some()
 }
@@ -38,7 +38,8 @@ pub struct Header {
     pub flags: NodeFlags,
     /// Its port for clients.
     pub port: u16,
-    /// `pport`: its client port for the transport that the bus does not use, or 0. See `gossip/ports.rs`.
+    /// The `pport` field: its plaintext client port if the bus uses TLS, otherwise its TLS client port. May be 0; see
+    /// `gossip/ports.rs`.
     pub secondary_port: u16,
     /// Its bus port.
     pub bus_port: u16,
@@ -46,24 +47,24 @@ pub struct Header {
     pub ip: String,
     /// The greatest epoch it knows.
     pub current_epoch: u64,
-    /// Its config epoch; for a replica, that of its primary.
+    /// Its config epoch. A replica sends its primary's config epoch.
     pub config_epoch: u64,
     /// Its replication offset.
     pub offset: u64,
-    /// Its slots; for a replica, those of its primary.
+    /// Its slots. A replica sends its primary's slots.
     pub slots: Box<SlotBits>,
     /// The node it replicates.
     pub replicaof: Option<NodeId>,
     /// Whether its `cluster_state` is `fail`.
     pub down: bool,
-    /// `mflags[0]`.
+    /// The packet's flags (`mflags` in Redis).
     pub message_flags: MessageFlags,
-    /// Present only from coreslot nodes.
+    /// Additional fields that only coreslot nodes send.
     pub extras: Option<Extras>,
 }
 
 impl Header {
-    /// Returns [`Extras::stamp`], or 0.
+    /// Returns [`Extras::stamp`], or 0 if the header has no extras.
     pub fn stamp(&self) -> u64 {
         self.extras.map_or(0, |extras| extras.stamp)
     }
@@ -77,13 +78,13 @@ impl Header {
 /// coreslot's header fields, stored in bytes that Redis and Valkey ignore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extras {
-    /// Its secondary client port, even if `pport` omits it. Earlier releases send 0.
+    /// The sender's secondary client port, which is set here even if the `pport` field is 0. Earlier releases send 0.
     pub secondary_port: u16,
-    /// The ports of its data cores.
+    /// The ports of the sender's data cores.
     pub core_ports: CorePorts,
-    /// A hash of its `availability-zone`, or 0 if unset.
+    /// A hash of the sender's `availability-zone`, or 0 if unset.
     pub zone: u32,
-    /// Its lease and election state.
+    /// The sender's lease and election state.
     pub terms: Terms,
     /// A value for the reply to echo: a lease timestamp, the version of [`Body::OpenSlots`], or 0.
     pub stamp: u64,
@@ -92,36 +93,37 @@ pub struct Extras {
 /// A node's state for leases (`lease.rs`) and elections (`failover/eligibility.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// How long its leases last.
+    /// The duration of the node's leases.
     pub lease_ms: u32,
-    /// Its shard has confirmed replies under `ack-policy` or `read-policy`.
+    /// Whether the node's shard has used `ack-policy` or `read-policy`.
     pub is_strict: bool,
-    /// It stops serving when its lease expires, so peers may suspect it after the lease time instead of the node timeout.
+    /// Whether the node stops serving when its lease expires. If so, peers may suspect it after the lease time instead of the
+    /// node timeout.
     pub lapses: bool,
-    /// It has its primary's data and is eligible for election.
+    /// Whether the replica has its primary's data and is eligible for election.
     pub is_eligible: bool,
-    /// It has marked its primary FAIL, and its acknowledgements no longer count.
+    /// Whether the replica has marked its primary FAIL. Its acknowledgements then cannot confirm writes under `ack-policy`.
     pub is_fenced: bool,
-    /// No sibling has a higher offset.
+    /// Whether the replica has verified that no other replica of its primary has a higher offset.
     pub is_freshest: bool,
-    /// It has requested votes, and has not abandoned that election attempt.
+    /// Whether the replica has requested votes, and has not abandoned that election attempt.
     pub is_candidate: bool,
-    /// It is defending newly imported slots.
+    /// Whether the node is protecting newly imported slots against stale claims (`migration/arrivals.rs`).
     pub has_arrivals: bool,
-    /// It confirms [`Body::OpenSlots`]. Older releases do not.
+    /// Whether the node replies to [`Body::OpenSlots`] with a confirmation. Older releases do not.
     pub confirms: bool,
-    /// It has replicated from its current primary, so that their offsets are comparable.
+    /// Whether the replica has replicated from its current primary, which makes their offsets comparable.
     pub has_stream: bool,
-    /// It considers zones and machines in replica migration. Older releases do not.
+    /// Whether the node considers zones and machines in replica migration. Older releases do not.
     pub spreads_replicas: bool,
 }
 
-/// `mflags` of a packet.
+/// The flags of a packet (`mflags` in Redis).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageFlags {
     /// The sender's clients are paused for a manual failover (mask 1).
     pub paused: bool,
-    /// Vote even though the primary has not failed (mask 2).
+    /// Asks the receiver to vote even though the sender's primary has not failed (mask 2).
     pub force_ack: bool,
     /// The sender understands ping extensions (mask 4).
     pub extensions: bool,
@@ -129,7 +131,7 @@ pub struct MessageFlags {
     pub batches: bool,
 }
 
-/// The payload of a packet.
+/// The payload of a packet. coreslot's own messages are *module packets*: they use the packet type that Redis has for modules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// PING, PONG and MEET.
@@ -214,7 +216,7 @@ pub struct OpenSlot {
     pub other: NodeId,
 }
 
-/// An address stored inline, because a gossip section can hold hundreds.
+/// An IP address. Stored inline to avoid allocations, because one packet can have hundreds of gossip entries.
 pub type Ip = ArrayString<MAX_IP_LENGTH>;
 
 /// The three packets that carry gossip.
@@ -222,7 +224,7 @@ pub type Ip = ArrayString<MAX_IP_LENGTH>;
 pub enum GossipKind {
     /// Asks for a pong.
     Ping,
-    /// Replies, or announces a change.
+    /// Replies to a ping or meet, or announces a change.
     Pong,
     /// A ping that adds the sender to the cluster.
     Meet,
@@ -243,7 +245,7 @@ pub struct GossipEntry {
     pub port: u16,
     /// Its bus port.
     pub bus_port: u16,
-    /// Its flags, as the sender sees it.
+    /// Its flags in the sender's node table.
     pub flags: NodeFlags,
     /// Its secondary client port; see [`Header::secondary_port`].
     pub secondary_port: u16,
@@ -259,7 +261,7 @@ impl Packet {
 }
 
 impl Body {
-    /// Calls `count` with the message kind, once per message for a batch.
+    /// Calls `count` with the message kind. For a `PublishBatch`, calls it once for each message in the batch.
     pub fn count(&self, mut count: impl FnMut(MessageKind)) {
         let Body::PublishBatch(batch) = self else { return count(self.kind()) };
         batch.iter().for_each(|one| count(if one.sharded { MessageKind::PublishShard } else { MessageKind::Publish }));

@@ -35,7 +35,7 @@ impl Names {
     }
 
     /// Returns the path of the single-file AOF used before Redis 7.0.
-    fn old(&self) -> PathBuf {
+    fn legacy_path(&self) -> PathBuf {
         self.dir.join(&self.file)
     }
 
@@ -50,26 +50,33 @@ impl Names {
     pub fn check(&self) -> Outcome<()> {
         self.create_directory()?;
         let name = format!("temp-check-{}", std::process::id());
-        let made = File::create(self.path(&name)).and_then(|_| fs::remove_file(self.path(&name)));
-        wrong(made, format_args!("Can't write to the append-only dir {}", self.dir.join(&self.folder).display()))
+        let created = File::create(self.path(&name)).and_then(|_| fs::remove_file(self.path(&name)));
+        with_context(
+            created,
+            format_args!("Can't write to the append-only dir {}", self.dir.join(&self.folder).display()),
+        )
     }
 
     fn create_directory(&self) -> Outcome<()> {
         let path = self.dir.join(&self.folder);
         // Never create the working directory: if it is missing, the AOF is somewhere else.
-        let made = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
+        let created = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
         // Always fsync, because an earlier attempt may have stopped after creating the directory.
-        let made = made.and_then(|()| folder::sync(&self.dir));
-        wrong(made, format_args!("Can't open or create append-only dir {}", self.folder))
+        let created = created.and_then(|()| folder::sync(&self.dir));
+        with_context(created, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
-    /// Frees a file name at startup by renaming the existing file, which may be all that remains of an AOF that lost its
-    /// manifest.
+    /// Renames an existing file at startup, so that `name` can be reused. The file is preserved because it may be all that
+    /// remains of an AOF that lost its manifest.
     fn set_aside(&self, name: &str) -> Outcome<()> {
         let (path, kept) = (self.path(name), format!("{name}.unlisted"));
-        let found = wrong(folder::if_exists(fs::metadata(&path)), format_args!("Cannot access the AOF file {name}"))?;
+        let found =
+            with_context(folder::if_exists(fs::metadata(&path)), format_args!("Cannot access the AOF file {name}"))?;
         if found.is_some_and(|found| found.len() > 0) {
-            wrong(fs::rename(&path, self.path(&kept)), format_args!("Can't rename the append-only file {name}"))?;
+            with_context(
+                fs::rename(&path, self.path(&kept)),
+                format_args!("Can't rename the append-only file {name}"),
+            )?;
             log::warn!("AOF file {name} is not in the manifest and was not loaded. Renamed it to {kept}");
         }
         // Remove the original name. It still exists if the file was empty, or if both names were hard links to the same file, in
@@ -83,7 +90,7 @@ impl Names {
         // Append mode keeps writes at the end even if the file is truncated through another descriptor.
         let opened = OpenOptions::new().create(true).append(true).open(self.path(name));
         let emptied = opened.and_then(|file| if is_new { file.set_len(0).map(|()| file) } else { Ok(file) });
-        wrong(emptied, format_args!("Can't open the append-only file {name}"))
+        with_context(emptied, format_args!("Can't open the append-only file {name}"))
     }
 
     /// Returns the name of the incremental file used until the AOF has its first base.
@@ -103,7 +110,7 @@ pub struct Directory {
 /// A result whose error is a log message.
 pub type Outcome<T> = Result<T, String>;
 
-fn wrong<T>(result: io::Result<T>, what: impl std::fmt::Display) -> Outcome<T> {
+fn with_context<T>(result: io::Result<T>, what: impl std::fmt::Display) -> Outcome<T> {
     result.map_err(|error| format!("{what}: {error}"))
 }
 
@@ -126,7 +133,7 @@ impl Directory {
     /// # Errors
     /// If a file operation fails. The migration is retried at the next startup.
     pub fn upgrade(&mut self) -> Outcome<()> {
-        let (old, manifest) = (self.names.old(), &self.manifest);
+        let (old, manifest) = (self.names.legacy_path(), &self.manifest);
         let was_interrupted = manifest.incr.is_empty()
             && manifest.base.as_ref().is_some_and(|base| base.name == self.names.file)
             && !folder::is_file(&self.names.path(&self.names.file))?;
@@ -136,10 +143,10 @@ impl Directory {
         self.names.create_directory()?;
         let mut manifest = manifest.clone();
         manifest.adopt(&self.names.file);
-        self.put(manifest)?;
+        self.save_manifest(manifest)?;
         let Names { folder, file, .. } = &self.names;
         let moved = fs::rename(old, self.names.path(file));
-        wrong(moved, format_args!("Error trying to move the old AOF file {file} into dir {folder}"))?;
+        with_context(moved, format_args!("Error trying to move the old AOF file {file} into dir {folder}"))?;
         log::info!("Successfully migrated an old-style AOF file ({file}) into the AOF directory ({folder}).");
         Ok(())
     }
@@ -158,32 +165,33 @@ impl Directory {
         let linked = fs::hard_link(snapshot, &path).or_else(|_| fs::copy(snapshot, &path).map(drop));
         // Fsync the base, because whoever supplied the snapshot file may not have done so.
         let synced = linked.and_then(|()| File::open(&path)?.sync_all());
-        wrong(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
-        self.put(manifest)
+        with_context(synced, format_args!("Cannot create the AOF base file {name} from the snapshot"))?;
+        self.save_manifest(manifest)
     }
 
     /// Returns whether an AOF exists, either multi-part or in the single-file format used before Redis 7.0.
     pub fn has_log(&self) -> bool {
-        !self.manifest.is_empty() || folder::is_file(&self.names.old()) != Ok(false)
+        !self.manifest.is_empty() || folder::is_file(&self.names.legacy_path()) != Ok(false)
     }
 
-    /// Returns whether the log has no files.
+    /// Returns whether the manifest lists no base or incremental file.
     pub fn is_empty(&self) -> bool {
         self.manifest.is_empty()
     }
 
-    /// Returns whether the first of its files is a base.
+    /// Returns whether the AOF has a base file, which is then the first file to load.
     pub fn begins_with_base(&self) -> bool {
         self.manifest.base.is_some()
     }
 
-    /// The names of the files to load, in order.
+    /// Returns the names of the files to load, in order.
     pub fn parts(&self) -> Vec<String> {
         self.manifest.parts().map(|part| part.name.clone()).collect()
     }
 
-    /// Returns whether this part was the last one written, so that a crash may have torn its tail. Later empty files are ignored:
-    /// a disk error may have kept the node from switching to a file that the manifest already lists.
+    /// Returns whether the file at `index` in `parts` was the last one written, in which case a crash may have left it
+    /// incomplete. Later empty files are ignored, because a disk error may have kept the node from switching to a file that the
+    /// manifest already lists.
     pub fn is_last(&self, index: usize) -> bool {
         let is_base = index == 0 && self.begins_with_base();
         self.manifest.parts().skip(index + 1).all(|part| !is_base && self.size(&part.name) == Ok(0))
@@ -195,7 +203,7 @@ impl Directory {
     /// If the file is missing or inaccessible.
     pub fn size(&self, name: &str) -> Outcome<u64> {
         let found = fs::metadata(self.names.path(name)).map(|found| found.len());
-        wrong(found, format_args!("Unable to obtain the AOF file {name} length. stat"))
+        with_context(found, format_args!("Unable to obtain the AOF file {name} length. stat"))
     }
 
     /// Returns the size of the base, or 0 if there is none.
@@ -203,8 +211,8 @@ impl Directory {
         self.manifest.base.as_ref().and_then(|base| self.size(&base.name).ok()).unwrap_or(0)
     }
 
-    /// Opens or creates the last incremental file at startup, and returns it with its size. A new AOF gets a base that contains
-    /// `empty`.
+    /// Opens or creates the last incremental file at startup, and returns it with its size. For a new AOF, also creates a base
+    /// that contains the bytes in `empty`. `snapshot` is true if they are in RDB format.
     ///
     /// # Errors
     /// If a file cannot be opened, written or fsynced.
@@ -218,14 +226,14 @@ impl Directory {
                 file.write_all(empty)?;
                 file.sync_all()
             });
-            wrong(written, "Write error writing append only file on disk")?;
+            with_context(written, "Write error writing append only file on disk")?;
             log::info!("Creating AOF base file {name} on server start");
         }
         // Fsync the incremental files: a crashed process may have left writes only in the page cache, and clients are about to
         // read that data.
         for part in &manifest.incr {
             let synced = File::open(self.names.path(&part.name)).and_then(|file| file.sync_data());
-            wrong(synced, format_args!("Cannot fsync the AOF file {}", part.name))?;
+            with_context(synced, format_args!("Cannot fsync the AOF file {}", part.name))?;
         }
         let last = manifest.incr.last().map(|part| part.name.clone());
         let (is_new, verb) = if last.is_some() { (false, "Opening") } else { (true, "Creating") };
@@ -234,7 +242,7 @@ impl Directory {
             self.names.set_aside(&name)?;
         }
         let file = self.names.open_incr(&name, is_new)?;
-        self.put(manifest)?;
+        self.save_manifest(manifest)?;
         log::info!("{verb} AOF incr file {name} on server start");
         let size = self.size(&name)?;
         Ok((file, size))
@@ -250,14 +258,15 @@ impl Directory {
         let name = if temporary { self.names.temporary() } else { manifest.new_incr(&self.names.file) };
         let file = self.names.open_incr(&name, true)?;
         if !temporary {
-            self.put(manifest)?;
+            self.save_manifest(manifest)?;
         }
         log::info!("Creating AOF incr file {name} on background rewrite");
         Ok(file)
     }
 
-    /// Installs the file at `written` as the new base. If `writing`, later changes are in the last incremental file, which may
-    /// still be `temporary`.
+    /// Installs the file at `written` as the new base; `snapshot` is true for RDB format. If `writing` is set, the last
+    /// incremental file is kept, because it holds the writes after the cut. If `temporary` is also set, that file is first
+    /// renamed and added to the manifest.
     ///
     /// # Errors
     /// If a file operation fails. The AOF remains complete, with either the old base or the new one.
@@ -267,16 +276,19 @@ impl Directory {
         let name = manifest.new_base(&self.names.file, snapshot);
         let from = written.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let renamed = fs::rename(written, self.names.path(&name));
-        wrong(renamed, format_args!("Error trying to rename the temporary AOF base file {from} into {name}"))?;
+        with_context(renamed, format_args!("Error trying to rename the temporary AOF base file {from} into {name}"))?;
         log::info!("Successfully renamed the temporary AOF base file {from} into {name}");
         if writing && temporary {
             let (from, name) = (self.names.temporary(), manifest.new_incr(&self.names.file));
             let renamed = fs::rename(self.names.path(&from), self.names.path(&name));
-            wrong(renamed, format_args!("Error trying to rename the temporary AOF incr file {from} into {name}"))?;
+            with_context(
+                renamed,
+                format_args!("Error trying to rename the temporary AOF incr file {from} into {name}"),
+            )?;
             log::info!("Successfully renamed the temporary AOF incr file {from} into {name}");
         }
         manifest.retire_incr(writing);
-        self.put(manifest)
+        self.save_manifest(manifest)
     }
 
     /// Deletes the temporary incremental file.
@@ -297,7 +309,7 @@ impl Directory {
         }
         let mut manifest = self.manifest.clone();
         let history = std::mem::take(&mut manifest.history);
-        self.put(manifest)?;
+        self.save_manifest(manifest)?;
         for part in history {
             log::info!("Removing the history file {} in the background", part.name);
             if let Err(error) = fs::remove_file(self.names.path(&part.name)) {
@@ -307,9 +319,9 @@ impl Directory {
         Ok(())
     }
 
-    /// Writes a manifest. It takes effect with the rename, even if the following fsync fails: the next startup may find it, so
-    /// its file names must not be reused.
-    fn put(&mut self, manifest: Manifest) -> Outcome<()> {
+    /// Atomically replaces the manifest. The new manifest becomes current with the rename, even if the following fsync fails. The
+    /// next startup may find it on disk, so the file names that it lists must not be reused.
+    fn save_manifest(&mut self, manifest: Manifest) -> Outcome<()> {
         let name = self.names.manifest();
         let temporary = self.names.path(&format!("temp-{name}"));
         let written = File::create(&temporary).and_then(|mut file| {
@@ -321,7 +333,7 @@ impl Directory {
             self.manifest = manifest;
             folder::sync(&self.names.path(""))
         });
-        wrong(written, format_args!("Cannot write the AOF manifest {name}"))
+        with_context(written, format_args!("Cannot write the AOF manifest {name}"))
     }
 }
 

@@ -9,13 +9,13 @@
 use crate::resp::inline::split_args;
 use crate::resp::quote::quote;
 
-/// The longest line. Source: Redis 7.0 `MANIFEST_MAX_LINE`.
+/// The maximum line length. Source: Redis 7.0 `MANIFEST_MAX_LINE`.
 const MAX_LINE: usize = 1024;
 
 const UNTERMINATED: &str =
     "The last line has no line ending, so the manifest may be truncated. If it lists all files, add a newline";
 
-/// A file of the log.
+/// One file of the AOF.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Its name, without a path.
@@ -80,10 +80,10 @@ impl Manifest {
         if !line.ends_with(b"\n") {
             return Err(UNTERMINATED);
         }
-        let words = split_args(line.trim_ascii()).filter(|words| words.len() >= 6 && words.len() % 2 == 0);
-        let words = words.ok_or(INVALID)?;
+        let fields = split_args(line.trim_ascii()).filter(|fields| fields.len() >= 6 && fields.len() % 2 == 0);
+        let fields = fields.ok_or(INVALID)?;
         let (mut name, mut number, mut kind) = (String::new(), 0, 0);
-        for pair in words.chunks_exact(2) {
+        for pair in fields.chunks_exact(2) {
             let value = String::from_utf8_lossy(&pair[1]).into_owned();
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"file" if value.contains('/') => return Err("File can't be a path, just a filename"),
@@ -129,12 +129,12 @@ impl Manifest {
         text
     }
 
-    /// Returns whether the log has no files.
+    /// Returns whether the manifest lists no base or incremental file.
     pub fn is_empty(&self) -> bool {
         self.base.is_none() && self.incr.is_empty()
     }
 
-    /// The files to load, in order.
+    /// Returns the files to load, in order.
     pub fn parts(&self) -> impl Iterator<Item = &Part> {
         self.base.iter().chain(&self.incr)
     }
@@ -156,7 +156,8 @@ impl Manifest {
         name
     }
 
-    /// Moves the incremental files to the history. If `writing`, keeps the last one, which follows the new base.
+    /// Moves the incremental files to the history. If `writing` is set, keeps the last file, which holds the writes that are not
+    /// in the new base.
     pub fn retire_incr(&mut self, writing: bool) {
         let keep = self.incr.len().saturating_sub(usize::from(writing));
         for part in self.incr.drain(..keep).rev() {
@@ -166,7 +167,8 @@ impl Manifest {
 
     /// Adds an incremental file and returns its name.
     pub fn new_incr(&mut self, file: &str) -> String {
-        // Numbering restarts if the manifest had no incremental files. Skip names in the history: they are about to be deleted.
+        // Numbering restarts at 1 if the loaded manifest had no incremental files, so a name can collide with a history file.
+        // Skip those names, because history files are about to be deleted.
         let name = loop {
             self.last_incr += 1;
             let name = format!("{file}.{}.incr.aof", self.last_incr);
@@ -183,7 +185,7 @@ impl Manifest {
 mod tests {
     use super::*;
 
-    fn refusal(text: &str) -> &'static str {
+    fn parse_error(text: &str) -> &'static str {
         Manifest::parse(text.as_bytes()).unwrap_err().reason
     }
 
@@ -217,16 +219,16 @@ mod tests {
     #[test]
     fn malformed_manifest_errors_match_redis() {
         let line = "file a seq 1 type i\n";
-        assert_eq!(refusal(""), "Found an empty AOF manifest");
-        assert_eq!(refusal(&format!("\n{line}")), "Invalid AOF manifest file format");
-        assert_eq!(refusal("file a seq 1\n"), "Invalid AOF manifest file format");
-        assert_eq!(refusal("file a seq 1 type i k\n"), "Invalid AOF manifest file format");
-        assert_eq!(refusal("file a seq x type i\n"), "Invalid AOF manifest file format");
-        assert_eq!(refusal("file a/b seq 1 type i\n"), "File can't be a path, just a filename");
-        assert_eq!(refusal("file a seq 1 type x\n"), "Unknown AOF file type");
-        assert_eq!(refusal("file a seq 1 type i"), UNTERMINATED);
-        assert_eq!(refusal(&format!("{line}{line}")), "Found a non-monotonic sequence number");
-        assert_eq!(refusal("file a seq 1 type b\nfile b seq 2 type b\n"), "Found duplicate base file information");
+        assert_eq!(parse_error(""), "Found an empty AOF manifest");
+        assert_eq!(parse_error(&format!("\n{line}")), "Invalid AOF manifest file format");
+        assert_eq!(parse_error("file a seq 1\n"), "Invalid AOF manifest file format");
+        assert_eq!(parse_error("file a seq 1 type i k\n"), "Invalid AOF manifest file format");
+        assert_eq!(parse_error("file a seq x type i\n"), "Invalid AOF manifest file format");
+        assert_eq!(parse_error("file a/b seq 1 type i\n"), "File can't be a path, just a filename");
+        assert_eq!(parse_error("file a seq 1 type x\n"), "Unknown AOF file type");
+        assert_eq!(parse_error("file a seq 1 type i"), UNTERMINATED);
+        assert_eq!(parse_error(&format!("{line}{line}")), "Found a non-monotonic sequence number");
+        assert_eq!(parse_error("file a seq 1 type b\nfile b seq 2 type b\n"), "Found duplicate base file information");
         assert!(Manifest::parse(format!("# no\n{line}").as_bytes()).is_ok());
         assert!(Manifest::parse(b"file a seq 1 type i newkey newvalue\n").is_ok());
     }

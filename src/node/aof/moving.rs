@@ -1,12 +1,12 @@
-//! Moves the AOF to another directory by means of a rewrite. A file in the new directory receives the writes made meanwhile. The
-//! old AOF is still written, and remains authoritative until the new one has its base.
+//! Moves the AOF to another directory by means of a rewrite. During the rewrite, writes go both to the old AOF and to an
+//! incremental file in the new directory. The old AOF remains authoritative until the new base is installed.
 
 use super::directory::{Directory, Names, Outcome};
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-/// The incremental file in the new directory. It is deleted on drop unless the move has finished. The old AOF is not affected.
+/// A move in progress. Dropping it before `finish` succeeds deletes the new incremental file, and leaves the old AOF intact.
 pub struct Moving {
     directory: Directory,
     file: Option<File>,
@@ -25,7 +25,8 @@ impl Moving {
         Ok(Moving { directory, file, size: 0 })
     }
 
-    /// Appends bytes, whether or not the old AOF accepts them: its failing disk may be the reason for the move.
+    /// Appends to the new incremental file. This is independent of the write to the old AOF, because a failing disk may be the
+    /// reason for the move.
     ///
     /// # Errors
     /// If the write fails. The move must then be abandoned.
@@ -35,7 +36,7 @@ impl Moving {
         written.map_err(|error| format!("Error writing to the AOF file in its new directory: {error}"))
     }
 
-    /// Installs the base at `written`. Returns the new directory, its incremental file and that file's size.
+    /// Installs the file at `written` as the base. Returns the new directory, its incremental file and that file's size.
     ///
     /// # Errors
     /// If a file operation fails. The old AOF is unchanged.

@@ -39,7 +39,7 @@ pub enum Event {
     Frame(QueuedFrame),
     /// The number of bytes read so far.
     Progress(u64),
-    /// The commands so far reach at least this replication offset.
+    /// A lower bound on the replication offset of the commands read so far.
     Offset(u64),
     /// There is nothing to load.
     Missing,
@@ -143,7 +143,8 @@ struct LogFile<'r> {
 }
 
 impl LogFile<'_> {
-    /// Loads a file. The last non-empty file may be truncated after its last complete command.
+    /// Loads one file of the AOF. If `is_last` is set and the configuration allows it, an incomplete or corrupt tail is
+    /// truncated.
     fn load(&mut self, name: &str, directory: &Directory, is_last: bool) -> Result<(), String> {
         let path = directory.names.path(name);
         let unreadable = |error: io::Error| format!("Unrecoverable error reading the append only file {name}: {error}");
@@ -170,15 +171,15 @@ impl LogFile<'_> {
         }
         self.ensure_base()?;
         let mut scan = Scan::new(BufReader::with_capacity(limits::AOF_READ_BATCH, file), position);
-        let ended = self.commands(&mut scan);
+        let result = self.commands(&mut scan);
         self.before += scan.valid();
         scan.offset().into_iter().for_each(|offset| self.notifier.event(Event::Offset(offset)));
-        let (Err(fault), valid) = (ended, scan.valid()) else { return Ok(()) };
+        let (Err(fault), valid) = (result, scan.valid()) else { return Ok(()) };
         let truncate = || {
             RarePath::AofTailTruncated.reached();
             log::warn!("!!! Truncating the AOF {name} at offset {valid} !!!");
-            let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(valid));
-            cut.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))
+            let truncated = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(valid));
+            truncated.map_err(|error| format!("Error truncating the AOF file {name}: {error}"))
         };
         match fault {
             Fault::Unreadable(error) => return Err(unreadable(error)),
@@ -210,7 +211,7 @@ impl LogFile<'_> {
             ));
         }
         if !is_last {
-            // Do not truncate it: the next startup would then load the AOF with a gap in it.
+            // Do not truncate this file: the next startup would then load the AOF with a gap in it.
             return Err(format!("Fatal error: the truncated file is not the last file, but {name}"));
         }
         log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
@@ -247,13 +248,13 @@ impl LogFile<'_> {
 
     fn commands(&mut self, scan: &mut Scan<BufReader<File>>) -> Result<(), Fault> {
         let registry = self.request.registry;
-        let (skips, passed) = (self.request.settings.rdb_skip_unsupported_keys, Cell::new(0));
-        let passes = |_: Foreign| {
-            passed.set(passed.get() + u64::from(skips));
+        let (skips, skipped) = (self.request.settings.rdb_skip_unsupported_keys, Cell::new(0));
+        let try_skip = |_: Foreign| {
+            skipped.set(skipped.get() + u64::from(skips));
             skips
         };
         let is_known =
-            |words: &[&[u8]]| registry.find_logged(words).is_some() || Foreign::of(words[0]).is_some_and(passes);
+            |args: &[&[u8]]| registry.find_logged(args).is_some() || Foreign::of(args[0]).is_some_and(try_skip);
         let (mut framer, mut bytes, mut unframed) = (Framer::new(Db(0)), Vec::new(), 0);
         loop {
             let more = scan.next(&mut bytes, is_known);
@@ -263,8 +264,8 @@ impl LogFile<'_> {
                 unframed += bytes.len();
             }
             bytes.clear();
-            let over = !matches!(more, Ok(true));
-            if over || unframed > Threshold::AofReadBatch.get() {
+            let is_done = !matches!(more, Ok(true));
+            if is_done || unframed > Threshold::AofReadBatch.get() {
                 unframed = 0;
                 match framer.next_frame() {
                     Some(frame) if frame.error.is_some() => return Err(Fault::Format),
@@ -272,9 +273,9 @@ impl LogFile<'_> {
                     None => {}
                 }
                 self.notifier.event(Event::Progress(self.before + scan.valid()));
-                if over {
-                    if passed.get() > 0 {
-                        log::warn!("Skipped {} commands on keys of unsupported types", passed.get());
+                if is_done {
+                    if skipped.get() > 0 {
+                        log::warn!("Skipped {} commands on keys of unsupported types", skipped.get());
                     }
                     return more.map(drop);
                 }

@@ -1,19 +1,19 @@
 //! Reads an AOF file command by command, and tracks where the last complete one ends.
 //!
-//! A *unit* is a command or a whole transaction, so a transaction without its EXEC is discarded entirely. Malformed input is
-//! reported as a [`Fault`], never guessed at.
+//! The file is read in *units*: single commands or whole transactions. A transaction without its EXEC is therefore discarded
+//! entirely. Malformed input is reported as a [`Fault`], with no attempt to repair it.
 
 use crate::data::command::foreign;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
 use arrayvec::ArrayVec;
 use std::io::{self, BufRead, Read};
 
-/// The longest line. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
+/// The maximum line length. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
 const MAX_LINE: u64 = 1024;
-/// The maximum argument length, well above that of any real command.
+/// The maximum argument length. Real arguments are far shorter.
 const MAX_ARGUMENT: u64 = 1 << 40;
 
-/// Begins the annotation that gives the replication offset of the commands before it. Redis skips unknown annotations.
+/// The prefix of the annotation that records the replication offset of the preceding commands. Redis skips unknown annotations.
 pub use crate::contract::log::OFFSET_ANNOTATION;
 
 /// The reason why the next unit cannot be read.
@@ -42,12 +42,12 @@ pub struct Scan<R> {
     source: R,
     /// The current file offset.
     position: u64,
-    /// The end of the last unit.
+    /// The file offset at which the last complete unit ends.
     valid: u64,
     line: Vec<u8>,
     /// The argument positions within the last command.
     spans: Args,
-    /// The last offset annotation.
+    /// The replication offset in the last offset annotation.
     offset: Option<u64>,
     timestamp: Option<u64>,
 }
@@ -81,8 +81,8 @@ impl<R: BufRead> Scan<R> {
             match self.command(unit, &is_known) {
                 Ok(None) if in_transaction => return Err(Fault::Unfinished),
                 Ok(None) => return Ok(false),
-                Ok(Some(Word::Multi)) => in_transaction = true,
-                Ok(Some(Word::Other)) if in_transaction => {}
+                Ok(Some(CommandKind::Multi)) => in_transaction = true,
+                Ok(Some(CommandKind::Other)) if in_transaction => {}
                 Ok(Some(_)) => {
                     self.valid = self.position;
                     return Ok(true);
@@ -92,28 +92,32 @@ impl<R: BufRead> Scan<R> {
         }
     }
 
-    /// Adds the next command to `unit`.
-    fn command(&mut self, unit: &mut Vec<u8>, is_known: &impl Fn(&[&[u8]]) -> bool) -> Result<Option<Word>, Fault> {
+    /// Appends the next command to `unit`. Returns its kind, or `None` at end of file.
+    fn command(
+        &mut self,
+        unit: &mut Vec<u8>,
+        is_known: &impl Fn(&[&[u8]]) -> bool,
+    ) -> Result<Option<CommandKind>, Fault> {
         let start = unit.len();
         if !self.copy_command(unit) && !self.read_command(unit)? {
             return Ok(None);
         }
         // The name and the subcommand are enough to identify any command.
-        let words: ArrayVec<&[u8], 2> = self.spans.iter().take(2).map(|span| span.of(&unit[start..])).collect();
-        if !is_known(&words) {
-            return Err(Fault::Unknown(words[0].to_vec(), foreign::explain(&words)));
+        let args: ArrayVec<&[u8], 2> = self.spans.iter().take(2).map(|span| span.of(&unit[start..])).collect();
+        if !is_known(&args) {
+            return Err(Fault::Unknown(args[0].to_vec(), foreign::explain(&args)));
         }
-        let is = |name: &[u8]| words[0].eq_ignore_ascii_case(name);
+        let is = |name: &[u8]| args[0].eq_ignore_ascii_case(name);
         Ok(Some(if is(b"multi") {
-            Word::Multi
+            CommandKind::Multi
         } else if is(b"exec") || is(b"discard") {
-            Word::Exec
+            CommandKind::Exec
         } else {
-            Word::Other
+            CommandKind::Other
         }))
     }
 
-    /// Copies the next command verbatim if it is fully buffered and in canonical RESP.
+    /// Copies the next command verbatim to `unit` if it is fully buffered and in canonical RESP. Returns whether it was copied.
     fn copy_command(&mut self, unit: &mut Vec<u8>) -> bool {
         let Ok(bytes) = self.source.fill_buf() else { return false };
         self.spans.clear();
@@ -132,7 +136,8 @@ impl<R: BufRead> Scan<R> {
         true
     }
 
-    /// Reads the next command line by line, and notes where its first two arguments lie. Returns false if there is none.
+    /// Reads the next command into `unit` line by line, and records the positions of its name and first argument in `spans`.
+    /// Returns false at end of file.
     fn read_command(&mut self, unit: &mut Vec<u8>) -> Result<bool, Fault> {
         let begin = unit.len();
         let count = loop {
@@ -189,7 +194,7 @@ impl<R: BufRead> Scan<R> {
     }
 }
 
-enum Word {
+enum CommandKind {
     Multi,
     Exec,
     Other,
@@ -211,10 +216,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn encode(line: &str) -> String {
-        let words: Vec<&str> = line.split(' ').collect();
-        words
-            .iter()
-            .fold(format!("*{}\r\n", words.len()), |text, word| text + &format!("${}\r\n{word}\r\n", word.len()))
+        let args: Vec<&str> = line.split(' ').collect();
+        args.iter().fold(format!("*{}\r\n", args.len()), |text, arg| text + &format!("${}\r\n{arg}\r\n", arg.len()))
     }
 
     fn scan(text: &str) -> (Vec<String>, u64, Option<Fault>) {
@@ -225,7 +228,7 @@ mod tests {
         let (mut scan, mut units) = (Scan::new(source, 0), Vec::new());
         loop {
             let mut unit = Vec::new();
-            match scan.next(&mut unit, |words| words[0] != b"BAD") {
+            match scan.next(&mut unit, |args| args[0] != b"BAD") {
                 Ok(true) => units.push(String::from_utf8(unit).unwrap()),
                 Ok(false) => return (units, scan.valid(), None),
                 Err(fault) => return (units, scan.valid(), Some(fault)),
@@ -243,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_valid_offset_annotation_counts() {
+    fn last_valid_offset_annotation_wins() {
         let offset = |text: String| {
             let mut scan = Scan::new(text.as_bytes(), 0);
             while let Ok(true) = scan.next(&mut Vec::new(), |_| true) {}
@@ -269,15 +272,15 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_input_scans_alike_at_any_buffer_size() {
+    fn corrupt_input_scans_identically_at_any_buffer_size() {
         let lines = ["SET a 0", "MULTI", "SET  0123456789", "exec", "PING", "BAD x y"];
         for text in ["", "#TS:1\r\n"].map(|between| lines.map(encode).join(between)) {
             for (at, byte) in (0..text.len()).flat_map(|at| b"\r\n*$01-x ".map(|byte| (at, byte))) {
                 let mut bytes = text.as_bytes().to_vec();
                 bytes[at] = byte;
-                let (at_once, by_bytes) =
+                let (buffered, bytewise) =
                     (scan_source(&bytes[..]), scan_source(io::BufReader::with_capacity(1, &bytes[..])));
-                assert_eq!(format!("{at_once:?}"), format!("{by_bytes:?}"), "{:?}", bytes.escape_ascii().to_string());
+                assert_eq!(format!("{buffered:?}"), format!("{bytewise:?}"), "{:?}", bytes.escape_ascii().to_string());
             }
         }
     }

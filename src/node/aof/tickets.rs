@@ -1,31 +1,32 @@
-//! Requests to be notified when the AOF is fsynced, for WAITAOF and for a replica's acknowledgements.
+//! *Tickets* are requests to be notified when the AOF is fsynced. WAITAOF and a replica's acknowledgements use them.
 
 /// The pending requests, by ticket number.
 #[derive(Default)]
 pub struct Tickets {
     /// New tickets that have had no answer yet.
-    pub asked: Vec<u64>,
+    pub requested: Vec<u64>,
     /// Tickets that were answered "not yet" and await an fsync.
     pub waiting: Vec<u64>,
-    /// Whether the disk may have lost AOF data. If so, an fsync proves nothing until the next rewrite.
+    /// Whether the disk may have lost AOF data. If so, even a successful fsync confirms no ticket until the next rewrite.
     pub damaged: bool,
 }
 
 impl Tickets {
     /// Returns whether no tickets are pending.
     pub fn is_empty(&self) -> bool {
-        self.asked.is_empty() && self.waiting.is_empty()
+        self.requested.is_empty() && self.waiting.is_empty()
     }
 
-    /// Returns the tickets to answer, with the answer: true for all of them if `is_synced`, otherwise false for the new ones.
+    /// Returns the tickets to answer, paired with `is_synced`. If `is_synced`, removes and returns all tickets. Otherwise returns
+    /// only the new tickets, and moves them to `waiting`.
     pub fn take(&mut self, is_synced: bool) -> Vec<(Vec<u64>, bool)> {
-        let asked = std::mem::take(&mut self.asked);
+        let requested = std::mem::take(&mut self.requested);
         if is_synced {
             let mut all = std::mem::take(&mut self.waiting);
-            all.extend(asked);
+            all.extend(requested);
             return vec![(all, true)];
         }
-        self.waiting.extend(&asked);
-        if asked.is_empty() { Vec::new() } else { vec![(asked, false)] }
+        self.waiting.extend(&requested);
+        if requested.is_empty() { Vec::new() } else { vec![(requested, false)] }
     }
 }

@@ -5,13 +5,13 @@
 //! write is retried; meanwhile, appends are buffered and the node rejects writes. With `appendfsync always`, a failure is fatal
 //! and the process exits.
 //!
-//! Appends come from the commit log. While the writer thread is idle, a data core writes a small one itself (`shared`).
+//! Appends come from the commit log. If the writer thread is idle, a data core writes a small append itself (see `shared`).
 //!
 //! The AOF moves to another directory by means of a rewrite. Both AOFs receive writes until the new one has its base, so a
 //! complete AOF exists at all times (`moving`).
 //!
-//! Invariant: a base is installed only if the files that follow it begin exactly at its cut. The writer thread enforces this,
-//! because the bus core may learn of a failure only after it has submitted the base.
+//! Invariant: a base is installed only if the incremental files that follow it begin exactly at the cut of its snapshot. The
+//! writer thread enforces this, because the bus core may submit the base before it learns that the switch of files failed.
 
 mod deferred;
 mod shared;
@@ -35,7 +35,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use thread::Thread;
 
-/// A sync ticket that has no waiter.
+/// The ticket number for a `Task::Sync` whose answer is ignored.
 pub const UNANSWERED: u64 = u64::MAX - 1;
 
 /// A task for the writer thread.
@@ -46,13 +46,14 @@ pub enum Task {
     Persist,
     /// Open the AOF at startup. A new AOF gets these bytes as its empty base; the flag is true for RDB format.
     Start(bool, Vec<u8>),
-    /// Write these bytes. The commit log numbers its appends, and the number is that of the last append in these bytes.
+    /// Write these bytes, which may combine several appends. The number is the commit log's sequence number of the last one.
     Append(Vec<Bytes>, u64),
     /// Fsync this file and its directory entry. A restart needs the file to interpret the appends that follow.
     Keep(PathBuf),
     /// Write everything so far, then report `Flushed`.
     Flush,
-    /// Mark the snapshot point of the rewrite with this number and destination. Later appends are not in its base.
+    /// Mark the cut of a rewrite: later appends are not in the new base. The fields are the rewrite's number, the kind of file
+    /// that receives the later appends, and the location of the new AOF.
     Cut(u64, Incr, Names),
     /// Install this file as the new base; the flag is true for RDB format.
     Rewritten(PathBuf, bool),
@@ -68,7 +69,8 @@ pub enum Task {
     Close,
     /// Sleep this long before each write, for tests.
     Sleep(Duration),
-    /// Report in an `Event::Synced` with this ticket whether all appends so far are on disk. If not, report again once they are.
+    /// Report whether all appends so far are on disk, in an `Event::Synced` that carries this *ticket* (request ID). If they are
+    /// not, report again once they are.
     Sync(u64),
     /// The result of a background fsync, and the tickets that waited for it.
     Synced(io::Result<()>, Vec<u64>),
@@ -98,13 +100,15 @@ pub enum Event {
     Failing(Option<String>),
     /// The disk may have lost AOF data. Only a rewrite repairs this.
     Damaged,
-    /// The rewrite with this number could not start a file at its cut, for this reason. Its base will be rejected.
+    /// The rewrite with this number could not switch to a new incremental file at its cut. The string gives the reason. The
+    /// rewrite's base will be rejected.
     Uncut(u64, String),
     /// The result of installing a new base.
     Rewritten(Outcome<()>),
     /// A `Flush` has completed.
     Flushed,
-    /// Whether all writes before these tickets are on disk. If not, another event follows once they are.
+    /// The answer to the `Task::Sync` requests with these tickets. The flag is true if all earlier appends are on disk. If it is
+    /// false, another event follows once they are.
     Synced(Vec<u64>, bool),
     /// The file is closed.
     Closed,
@@ -117,7 +121,7 @@ pub struct Sizes {
     pub base: u64,
     /// The size of the current incremental file in bytes.
     pub incr: u64,
-    /// The number of writes that stopped waiting for a slow fsync.
+    /// The number of writes that went ahead during an fsync, because the fsync took too long.
     pub delayed: u64,
     /// Bytes buffered in memory.
     pub waiting: u64,
@@ -134,7 +138,8 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// Starts the writer of the AOF in `directory`. It reports appends to `commit`, and wakes the bus core for events.
+    /// Starts the writer of the AOF in `directory`. The writer reports completed appends to `commit`, and wakes the bus core when
+    /// there are events.
     ///
     /// # Errors
     /// If a thread cannot be spawned.
@@ -149,7 +154,7 @@ impl LogWriter {
             for (file, tickets) in to_sync {
                 let result = file.sync_data();
                 let Some(shared) = synced.upgrade() else { break };
-                shared.give(Task::Synced(result, tickets));
+                shared.enqueue(Task::Synced(result, tickets));
             }
         })?;
         let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
@@ -161,7 +166,7 @@ impl LogWriter {
 
     /// Queues a task.
     pub fn give(&self, task: Task) {
-        self.shared.give(task);
+        self.shared.enqueue(task);
     }
 
     /// Returns the commit log whose appends this writer receives.
@@ -174,7 +179,7 @@ impl LogWriter {
         self.shared.clone()
     }
 
-    /// Returns how many bytes the thread has not taken yet.
+    /// Returns the total size of the appends that are still in the task queue.
     pub fn queued_bytes(&self) -> usize {
         self.shared.queued_bytes()
     }

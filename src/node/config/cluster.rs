@@ -5,6 +5,7 @@ use crate::cluster::options::{EndpointType, Options};
 use crate::node::config::{Config, key};
 use crate::slot::owner::OwnerMap;
 use xxhash_rust::xxh3::xxh3_64;
+
 /// Returns the options of the cluster control plane.
 pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
     let text = |key| Some(String::from_utf8_lossy(config.text(key)).into_owned()).filter(|text| !text.is_empty());

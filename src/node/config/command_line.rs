@@ -1,9 +1,9 @@
 //! The command line: redis-server's grammar, `coreslot [redis.conf | -] [--directive value ...] [-]`.
 //!
-//! As in Redis, the arguments are converted to configuration file lines. Only this gives every unusual form the same meaning:
+//! As in Redis, the arguments are converted to configuration file lines, so that even unusual forms mean what they do in Redis:
 //! `--save 900 1`, `--save ''`, `--port --1`, or `"--maxmemory 1gb"` as one argument. A first pass joins each directive and its
-//! values into `--name=values`, which clap cannot do because the end of a directive depends on what follows it. Then clap,
-//! configured from the directive table, handles names, switches and help. Finally, the lines are parsed like a file.
+//! values into `--name=values`. clap cannot do that, because where a directive ends depends on the arguments that follow. Then
+//! clap, configured from the directive table, handles names, switches and help. Finally, the lines are parsed like a file.
 
 use super::directive::Meaning;
 use super::error::ConfigError;
@@ -57,18 +57,18 @@ const PAGES: [(&str, Page); 4] = [
     ("completions-fish", |command| manual::completions(command, Shell::Fish)),
 ];
 
-/// Reads the arguments that follow the program's name; `-` reads lines from `input`.
+/// Parses the arguments that follow the program name. If `-` is given, also reads configuration lines from `input`.
 pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Result<Invocation, ConfigError> {
     let mut args: Vec<Vec<u8>> = args.into_iter().map(OsString::into_vec).collect();
-    if let [word, dir] = args.as_slice()
-        && word == b"check"
+    if let [subcommand, dir] = args.as_slice()
+        && subcommand == b"check"
     {
         args = vec![b"--dir".to_vec(), dir.clone(), b"--check-data".to_vec()];
     }
-    let gathered = Gathered::from_args(args);
-    let matches = match command().try_get_matches_from(gathered.for_clap()) {
+    let grouped = GroupedArgs::from_args(args);
+    let matches = match command().try_get_matches_from(grouped.for_clap()) {
         Ok(matches) => matches,
-        Err(error) => return explain(&error, &gathered, input),
+        Err(error) => return handle_clap_error(&error, &grouped, input),
     };
     if matches.get_flag("version") {
         return Ok(Invocation::Print(version()));
@@ -79,7 +79,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Resu
     if matches.get_flag("help-directives") {
         return Ok(Invocation::Print(reference::markdown()));
     }
-    let config = gathered.load(&directive_lines(&matches), input)?;
+    let config = grouped.load(&directive_lines(&matches), input)?;
     if matches.get_flag("check-config") {
         config.check_what_it_names()?;
         let mut report = config.warnings();
@@ -96,42 +96,43 @@ pub fn version() -> String {
     format!("Redis server v=7.0.15 sha={sha}:{dirty} malloc=slots bits=64 build=coreslot-{VERSION}\n")
 }
 
-/// One directive on the command line: its name, and its values as the rest of a line.
-struct Piece {
+/// One directive on the command line. `rest` holds its values in configuration file syntax.
+struct DirectiveArg {
     name: Vec<u8>,
     rest: Vec<u8>,
 }
 
 /// The arguments, grouped by directive.
 #[derive(Default)]
-struct Gathered {
+struct GroupedArgs {
     file: Option<Vec<u8>>,
     from_input: bool,
     switches: Vec<OsString>,
-    pieces: Vec<Piece>,
+    directives: Vec<DirectiveArg>,
 }
 
-impl Gathered {
-    fn from_args(args: Vec<Vec<u8>>) -> Gathered {
-        let mut gathered = Gathered::default();
-        // Whether the last directive has a value, so that `--x` begins another one.
+impl GroupedArgs {
+    fn from_args(args: Vec<Vec<u8>>) -> GroupedArgs {
+        let mut grouped = GroupedArgs::default();
+        // Whether the last directive has a value. If so, an argument like `--x` starts a new directive; otherwise it is the
+        // value.
         let mut complete = true;
         let last = args.len().saturating_sub(1);
         for (index, arg) in args.iter().enumerate() {
             let next_is_option = args.get(index + 1).is_none_or(|next| next.starts_with(b"--"));
             match arg.strip_prefix(b"--").filter(|_| complete) {
-                _ if index == 0 && [&b"-h"[..], b"-v"].contains(&arg.as_slice()) => gathered.switch(arg),
-                _ if arg == b"-" && (index == 0 || index == last) => gathered.from_input = true,
-                Some(name) if SWITCHES.iter().any(|switch| switch.as_bytes() == name) => gathered.switch(arg),
-                Some(option) => complete = gathered.option(option, next_is_option),
-                None if gathered.is_file(index, arg, complete) => gathered.file = Some(arg.clone()),
+                _ if index == 0 && [&b"-h"[..], b"-v"].contains(&arg.as_slice()) => grouped.switch(arg),
+                _ if arg == b"-" && (index == 0 || index == last) => grouped.from_input = true,
+                Some(name) if SWITCHES.iter().any(|switch| switch.as_bytes() == name) => grouped.switch(arg),
+                Some(option) => complete = grouped.option(option, next_is_option),
+                None if grouped.is_file(index, arg, complete) => grouped.file = Some(arg.clone()),
                 None => {
-                    gathered.value(arg);
+                    grouped.value(arg);
                     complete = true;
                 }
             }
         }
-        gathered
+        grouped
     }
 
     fn switch(&mut self, arg: &[u8]) {
@@ -143,15 +144,15 @@ impl Gathered {
     fn option(&mut self, option: &[u8], next_is_option: bool) -> bool {
         let end = option.iter().position(|byte| byte.is_ascii_whitespace() || *byte == b'=');
         let (name, rest) = option.split_at(end.unwrap_or(option.len()));
-        let mut piece = Piece { name: name.to_ascii_lowercase(), rest: Vec::new() };
+        let mut directive = DirectiveArg { name: name.to_ascii_lowercase(), rest: Vec::new() };
         match rest.split_first() {
-            Some((b'=', value)) => piece.rest = quote(value),
-            Some((_, values)) => piece.rest = values.to_vec(),
-            None if name.eq_ignore_ascii_case(b"save") && next_is_option => piece.rest = quote(b""),
+            Some((b'=', value)) => directive.rest = quote(value),
+            Some((_, values)) => directive.rest = values.to_vec(),
+            None if name.eq_ignore_ascii_case(b"save") && next_is_option => directive.rest = quote(b""),
             None => {}
         }
-        let complete = !piece.rest.trim_ascii().is_empty();
-        self.pieces.push(piece);
+        let complete = !directive.rest.trim_ascii().is_empty();
+        self.directives.push(directive);
         complete
     }
 
@@ -161,23 +162,23 @@ impl Gathered {
         if index == 0 {
             return !arg.starts_with(b"-");
         }
-        let single = |piece: &Piece| table::find(&piece.name).is_some_and(|row| !row.kind.is_multi());
+        let single = |directive: &DirectiveArg| table::find(&directive.name).is_some_and(|row| !row.kind.is_multi());
         self.file.is_none()
             && complete
-            && self.pieces.last().is_none_or(single)
+            && self.directives.last().is_none_or(single)
             && Path::new(OsStr::from_bytes(arg)).is_file()
     }
 
     fn value(&mut self, arg: &[u8]) {
-        match self.pieces.last_mut() {
-            Some(piece) => {
-                if !piece.rest.is_empty() && !piece.rest.ends_with(b" ") {
-                    piece.rest.push(b' ');
+        match self.directives.last_mut() {
+            Some(directive) => {
+                if !directive.rest.is_empty() && !directive.rest.ends_with(b" ") {
+                    directive.rest.push(b' ');
                 }
-                piece.rest.extend(quote(arg));
+                directive.rest.extend(quote(arg));
             }
             // Redis also accepts a directive without dashes directly after the file.
-            None => self.pieces.push(Piece { name: arg.to_ascii_lowercase(), rest: Vec::new() }),
+            None => self.directives.push(DirectiveArg { name: arg.to_ascii_lowercase(), rest: Vec::new() }),
         }
     }
 
@@ -203,8 +204,9 @@ impl Gathered {
     fn for_clap(&self) -> Vec<OsString> {
         let mut args = vec![OsString::from("coreslot")];
         args.extend(self.switches.iter().cloned());
-        let pieces = self.pieces.iter().map(|piece| [b"--", &piece.name[..], b"=", &piece.rest].concat());
-        args.extend(pieces.map(OsString::from_vec));
+        let directives =
+            self.directives.iter().map(|directive| [b"--", &directive.name[..], b"=", &directive.rest].concat());
+        args.extend(directives.map(OsString::from_vec));
         if let Some(file) = &self.file {
             args.push("--".into());
             args.push(OsString::from_vec(file.clone()));
@@ -280,7 +282,7 @@ Examples:
 
 Redis 7.0's directives are accepted in a file or as options, except loadmodule and sentinel.";
 
-/// The directives clap found, as lines, in the order they were given.
+/// Returns the directives in `matches` as configuration file lines, in command-line order.
 fn directive_lines(matches: &ArgMatches) -> Vec<u8> {
     let mut found: Vec<(usize, Vec<u8>)> = Vec::new();
     for row in table::all() {
@@ -295,14 +297,14 @@ fn directive_lines(matches: &ArgMatches) -> Vec<u8> {
     found.iter().map(|(_, line)| line.as_slice()).collect::<Vec<_>>().join(&b'\n')
 }
 
-/// Handles a clap error. A request for help succeeds. Otherwise the lines are loaded, so that the first invalid one, such as an
-/// unknown directive, is reported as in Redis.
-fn explain(error: &clap::Error, gathered: &Gathered, input: impl Read) -> Result<Invocation, ConfigError> {
+/// Handles a clap error. For `--help`, returns the help text. Otherwise loads the directives as configuration lines, so that the
+/// first invalid line, such as an unknown directive, is reported in Redis's format.
+fn handle_clap_error(error: &clap::Error, grouped: &GroupedArgs, input: impl Read) -> Result<Invocation, ConfigError> {
     if error.kind() == ErrorKind::DisplayHelp {
         return Ok(Invocation::Print(error.to_string()));
     }
-    let lines = gathered.pieces.iter().map(|piece| [&piece.name[..], b" ", &piece.rest].concat());
-    gathered.load(&lines.collect::<Vec<_>>().join(&b'\n'), input)?;
+    let lines = grouped.directives.iter().map(|directive| [&directive.name[..], b" ", &directive.rest].concat());
+    grouped.load(&lines.collect::<Vec<_>>().join(&b'\n'), input)?;
     Err(ConfigError::new(error.to_string()))
 }
 

@@ -13,7 +13,7 @@ pub type Check = fn(&Value) -> Result<(), &'static str>;
 pub struct Directive {
     /// Its name.
     pub name: &'static str,
-    /// An older name that means the same.
+    /// An older name for the same directive.
     pub alias: Option<&'static str>,
     /// Its name in newer Redis or Valkey versions. CONFIG GET reports this name only for an exact request, not for a pattern.
     pub later_name: Option<&'static str>,
@@ -27,15 +27,15 @@ pub struct Directive {
     pub meaning: Meaning,
     /// Whether CONFIG SET may change it.
     pub mutable: bool,
-    /// CONFIG GET returns it only for its exact name, not for a pattern.
+    /// Whether CONFIG GET returns the directive only for its exact name, and not for a pattern.
     pub hidden: bool,
-    /// Its value is a secret: MONITOR and the slow log must not show it.
+    /// Whether the value is a secret, which MONITOR and the slow log must not show.
     pub sensitive: bool,
-    /// CONFIG SET needs `enable-protected-configs`.
+    /// Whether CONFIG SET requires `enable-protected-configs`.
     pub protected: bool,
-    /// CONFIG SET is refused while the data set is being loaded.
+    /// Whether CONFIG SET is rejected while the dataset is loading.
     pub deny_loading: bool,
-    /// It names a file, which CONFIG SET reloads even if the value is unchanged.
+    /// Whether the value names a file that CONFIG SET reloads even if the value is unchanged.
     pub of_file: bool,
     /// Additional validation.
     pub check: Option<Check>,
@@ -44,20 +44,20 @@ pub struct Directive {
 }
 
 impl Directive {
-    /// Returns the default value. The directive must be a parameter (see `is_parameter`), because file-only ones have no value.
+    /// Returns the default value. Call this only if `is_parameter` is true, because other directives have no value.
     ///
     /// # Panics
     /// If the default is invalid. The table's tests check every row.
     pub fn default_value(&self) -> Value {
-        let words = default_words(self);
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let read = self.read_value(&words, None);
+        let args = default_args(self);
+        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+        let read = self.read_value(&args, None);
         read.unwrap_or_else(|refusal| panic!("the default of {}: {refusal}", self.name))
     }
 
-    /// Parses a value from `words`. `old` is the previous value, for kinds that are updated incrementally.
-    pub fn read_value(&self, words: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
-        let value = Value::read_kind(self.kind, words, old)?;
+    /// Parses a value from `args`. `old` is the previous value, for kinds that are updated incrementally.
+    pub fn read_value(&self, args: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
+        let value = Value::read_kind(self.kind, args, old)?;
         let value = match (value, self.clamp) {
             (Value::Number(number), Some((min, max))) => Value::Number(number.clamp(min, max)),
             (value, _) => value,
@@ -69,7 +69,7 @@ impl Directive {
     }
 }
 
-fn default_words(row: &Directive) -> Vec<&'static str> {
+fn default_args(row: &Directive) -> Vec<&'static str> {
     if row.kind.is_multi() && !row.default.is_empty() { row.default.split(' ').collect() } else { vec![row.default] }
 }
 
@@ -78,11 +78,11 @@ fn default_words(row: &Directive) -> Vec<&'static str> {
 pub enum Meaning {
     /// The directive works as documented.
     Active,
-    /// The value is stored and reported, but has no effect and causes a warning with this reason.
+    /// The value is stored and reported, but has no effect. The string is the reason, which is shown in a warning.
     Accepted(&'static str),
-    /// The behavior is always enabled; the text says how.
+    /// The behavior is always enabled, regardless of the value. The string describes how coreslot provides it.
     Always(&'static str),
-    /// Any value other than `no`, 0 or empty is an error; the text says why.
+    /// Any value other than `no`, 0 or empty is an error. The string is the reason.
     Refused(&'static str),
 }
 
@@ -92,35 +92,35 @@ impl Directive {
         self.names().chain(self.later_name).any(|own| own.as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// Its name, and its alias if it has one.
+    /// Returns the directive's name, and its alias if it has one.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.alias)
     }
 
-    /// Returns whether CONFIG can access it. Other directives are valid only in a configuration file.
+    /// Returns whether the CONFIG command can access this directive. If not, the directive is valid only in a configuration file.
     pub fn is_parameter(&self) -> bool {
         !matches!(self.kind, Kind::Line(_))
     }
 
-    /// Also known as `alias`.
+    /// Adds an older name for the directive.
     pub(super) const fn alias(mut self, alias: &'static str) -> Self {
         self.alias = Some(alias);
         self
     }
 
-    /// Adds the name that newer versions use.
+    /// Adds the name that newer Redis or Valkey versions use.
     pub(super) const fn newer_alias(mut self, name: &'static str) -> Self {
         self.later_name = Some(name);
         self
     }
 
-    /// Fixed once the node has started.
+    /// Prevents CONFIG SET from changing the value.
     pub(super) const fn immutable(mut self) -> Self {
         self.mutable = false;
         self
     }
 
-    /// Hidden from CONFIG GET patterns.
+    /// Hides the directive from CONFIG GET patterns.
     pub(super) const fn hidden(mut self) -> Self {
         self.hidden = true;
         self
@@ -132,13 +132,13 @@ impl Directive {
         self
     }
 
-    /// Names a file that CONFIG SET always reloads.
+    /// Marks the value as the name of a file that CONFIG SET always reloads.
     pub(super) const fn of_file(mut self) -> Self {
         self.of_file = true;
         self
     }
 
-    /// Needs `enable-protected-configs`.
+    /// Makes CONFIG SET require `enable-protected-configs`.
     pub(super) const fn protected(mut self) -> Self {
         self.protected = true;
         self
@@ -150,19 +150,19 @@ impl Directive {
         self
     }
 
-    /// Accepted, but without effect for this reason.
+    /// Marks the directive as accepted but ignored. `reason` explains why it has no effect.
     pub(super) const fn without_effect(mut self, reason: &'static str) -> Self {
         self.meaning = Meaning::Accepted(reason);
         self
     }
 
-    /// Always enabled, whatever the value; the text says how.
+    /// Marks the behavior as always enabled, regardless of the value. `how` describes how coreslot provides it.
     pub(super) const fn always(mut self, how: &'static str) -> Self {
         self.meaning = Meaning::Always(how);
         self
     }
 
-    /// Rejected for this reason, unless the value is `no`, 0 or empty.
+    /// Rejects any value other than `no`, 0 or empty, with `reason` as the explanation.
     pub(super) const fn refused(mut self, reason: &'static str) -> Self {
         self.meaning = Meaning::Refused(reason);
         self
@@ -181,7 +181,7 @@ impl Directive {
     }
 }
 
-/// A row of any kind.
+/// Defines a directive with any value type.
 pub(super) const fn special(name: &'static str, kind: Kind, default: &'static str, doc: &'static str) -> Directive {
     Directive {
         name,
@@ -202,12 +202,12 @@ pub(super) const fn special(name: &'static str, kind: Kind, default: &'static st
     }
 }
 
-/// A `yes` or `no`.
+/// Defines a directive that takes `yes` or `no`.
 pub(super) const fn flag(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     special(name, Kind::Bool, default, doc)
 }
 
-/// A number within bounds.
+/// Defines a directive that takes an integer from `min` to `max`.
 pub(super) const fn number(
     name: &'static str,
     min: i128,
@@ -218,7 +218,7 @@ pub(super) const fn number(
     special(name, Kind::Number(min, max), default, doc)
 }
 
-/// A number of bytes within bounds.
+/// Defines a directive that takes a size from `min` to `max` bytes.
 pub(super) const fn memory(
     name: &'static str,
     min: i128,
@@ -229,17 +229,17 @@ pub(super) const fn memory(
     special(name, Kind::Memory(min, max), default, doc)
 }
 
-/// A string.
+/// Defines a directive that takes a string.
 pub(super) const fn text(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     special(name, Kind::Text, default, doc)
 }
 
-/// One of a fixed set of keywords.
+/// Defines a directive that takes one of `choices`.
 pub(super) const fn choice(
     name: &'static str,
-    words: &'static [&'static str],
+    choices: &'static [&'static str],
     default: &'static str,
     doc: &'static str,
 ) -> Directive {
-    special(name, Kind::Choice(words), default, doc)
+    special(name, Kind::Choice(choices), default, doc)
 }

@@ -16,7 +16,7 @@ impl Config {
     /// Checks that the AOF and nodes.conf are writable, and that nodes.conf can be loaded.
     ///
     /// # Errors
-    /// Names the file and the reason.
+    /// If a check fails. The error names the file and the reason.
     pub(super) fn check_disk(&self) -> Result<(), ConfigError> {
         if self.flag(key!("appendonly")) {
             let folder = self.path(key!("appenddirname")).filter(|folder| folder.is_dir());

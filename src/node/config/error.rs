@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub struct ConfigError {
     /// A description of the error.
     pub reason: String,
-    /// The number and text of the offending line. Command-line options count as lines after the file's.
+    /// The number and text of the offending line. Command-line options are numbered as if they were appended to the file.
     pub line: Option<(usize, String)>,
     /// The included file that contains the line, if any.
     pub included: Option<PathBuf>,

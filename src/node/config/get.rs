@@ -23,7 +23,7 @@ const HELP: [&str; 11] = [
 ];
 
 impl Config {
-    /// The parameters that any of `patterns` matches, by each of their names, with their values.
+    /// Returns the names and values of the parameters that match any of `patterns`. A matching alias has its own entry.
     pub fn get(&self, patterns: &[&[u8]]) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut found = BTreeMap::new();
         for pattern in patterns {
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
     use crate::resp::Proto;
 
-    fn got(patterns: &[&str]) -> Vec<String> {
+    fn config_get(patterns: &[&str]) -> Vec<String> {
         let patterns: Vec<&[u8]> = patterns.iter().map(|pattern| pattern.as_bytes()).collect();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         let found = Config::default().get(&patterns);
@@ -88,18 +88,18 @@ mod tests {
 
     #[test]
     fn exact_name_is_echoed_as_given() {
-        assert_eq!(got(&["PORT", "slave-priority", "port", "nothing"]), ["PORT 6379", "slave-priority 100"]);
+        assert_eq!(config_get(&["PORT", "slave-priority", "port", "nothing"]), ["PORT 6379", "slave-priority 100"]);
     }
 
     #[test]
     fn pattern_matches_aliases_but_not_hidden_rows() {
         assert_eq!(
-            got(&["hash-max-*-ENTRIES", "hash-max-l*"]),
+            config_get(&["hash-max-*-ENTRIES", "hash-max-l*"]),
             ["hash-max-listpack-entries 512", "hash-max-listpack-value 64", "hash-max-ziplist-entries 512"]
         );
-        assert!(got(&["watchdog*"]).is_empty());
-        assert_eq!(got(&["watchdog-period"]), ["watchdog-period 0"]);
-        assert!(got(&["include", "includ?"]).is_empty(), "include is not a parameter");
+        assert!(config_get(&["watchdog*"]).is_empty());
+        assert_eq!(config_get(&["watchdog-period"]), ["watchdog-period 0"]);
+        assert!(config_get(&["include", "includ?"]).is_empty(), "include is not a parameter");
     }
 
     #[test]

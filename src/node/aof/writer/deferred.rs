@@ -1,12 +1,14 @@
 //! Appends that wait for the fsync thread under `appendfsync always`.
 //!
-//! A small append is written and fsynced by one thread, which is fastest. The fsync of a large one runs on the fsync thread, so that
-//! the next append is written meanwhile.
+//! A small append is written and fsynced on the same thread, which is fastest. A large append is fsynced on the fsync thread, so
+//! that the next append can be written in parallel.
 
-/// The number of the last append that awaits the next fsync (`written`), and of the last one in the running fsync (`syncing`).
+/// The appends that are written but not yet durable.
 #[derive(Default)]
 pub(super) struct Deferred {
+    /// The number of the last append that awaits the next fsync.
     written: Option<u64>,
+    /// The number of the last append that the running fsync covers.
     syncing: Option<u64>,
 }
 
@@ -20,13 +22,13 @@ impl Deferred {
         self.written = Some(number);
     }
 
-    /// Records the start of an fsync, while no other is running.
+    /// Records the start of an fsync. No other fsync may be running.
     pub fn begin_sync(&mut self) {
         debug_assert!(self.syncing.is_none());
         self.syncing = self.written.take();
     }
 
-    /// Returns the last append that the completed fsync has made durable.
+    /// Records the end of an fsync. Returns the number of the last append that it made durable.
     pub fn end_sync(&mut self) -> Option<u64> {
         self.syncing.take()
     }

@@ -1,7 +1,7 @@
 //! The AOF task queue, and the choice of the thread that processes it.
 //!
-//! One thread at a time *drives* the writer. That is the AOF thread, unless the queue holds one small append and the disk has been
-//! fast: then the data core that committed the append writes it.
+//! One thread at a time *drives* the writer, that is, executes its tasks. The driver is normally the AOF thread. If the queue
+//! holds only one small append and recent I/O was fast, the data core that committed the append writes it instead.
 
 use super::Task;
 use super::thread::Thread;
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-/// How often the thread checks its timers, while any is running.
+/// How often the AOF thread wakes up while a write or a periodic fsync is pending.
 const TICK: Duration = Duration::from_millis(100);
 
 /// After any I/O that takes longer than this, data cores leave all AOF writes to the AOF thread for [`SLOW_BACKOFF`].
@@ -50,7 +50,7 @@ struct Queue {
     /// Whether more tasks arrived while the previous ones were running. If so, data cores leave fsyncs to the AOF thread, where
     /// one fsync can cover several appends.
     is_contended: bool,
-    /// Whether the thread's timer expired while a data core was writing.
+    /// Whether the AOF thread's timer expired while a data core was writing.
     is_timer_due: bool,
     slow_until: Option<Instant>,
 }
@@ -60,7 +60,7 @@ impl Shared {
         Shared { state: Mutex::new(state), queue: Mutex::default(), changed: Condvar::new(), commit }
     }
 
-    pub fn give(&self, task: Task) {
+    pub fn enqueue(&self, task: Task) {
         let mut queue = lock(&self.queue);
         queue.tasks.push_back(task);
         self.wake_thread(queue);
@@ -122,9 +122,9 @@ impl Shared {
         }
     }
 
-    /// Reports what the calling thread has written, and ends its turn as the driver. The AOF thread becomes the next driver if
-    /// tasks are queued, its timer is due, or `is_needed` is set.
-    fn end_round(&self, mut state: MutexGuard<'_, Thread>, began: Instant, is_needed: bool) {
+    /// Reports the completed appends to the commit log, and gives up the driver role. The AOF thread becomes the next driver if
+    /// tasks are queued, its timer is due, or `needs_thread` is set.
+    fn end_round(&self, mut state: MutexGuard<'_, Thread>, began: Instant, needs_thread: bool) {
         let (written, buffered, now) = (state.report(), state.sizes().waiting as usize, Instant::now());
         drop(state);
         let mut queue = lock(&self.queue);
@@ -133,8 +133,8 @@ impl Shared {
             queue.slow_until = Some(now + SLOW_BACKOFF);
         }
         self.update_backpressure(&mut queue);
-        let is_needed = std::mem::take(&mut queue.is_timer_due) || is_needed;
-        let next = if queue.is_contended || is_needed { Driver::Thread } else { Driver::None };
+        let needs_thread = std::mem::take(&mut queue.is_timer_due) || needs_thread;
+        let next = if queue.is_contended || needs_thread { Driver::Thread } else { Driver::None };
         let was_core = std::mem::replace(&mut queue.driver, next) == Driver::DataCore;
         drop(queue);
         if was_core && next == Driver::Thread {

@@ -108,8 +108,8 @@ fn a_base_is_refused_if_no_file_begins_at_its_cut() {
     writer.give(append("two"));
     writer.give(Task::Rewritten(base.clone(), true));
     while !matches!(next(&writer), Event::Uncut(7, _)) {}
-    let placed = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Rewritten(_)));
-    assert!(matches!(placed, Some(Event::Rewritten(Err(_)))), "{placed:?}");
+    let installed = std::iter::repeat_with(|| next(&writer)).find(|event| matches!(event, Event::Rewritten(_)));
+    assert!(matches!(installed, Some(Event::Rewritten(Err(_)))), "{installed:?}");
     drop(writer);
     assert_eq!(Directory::open(names(dir.path())).unwrap().parts(), ["a.1.base.rdb", "a.1.incr.aof"]);
     assert_eq!(std::fs::read(dir.path().join("logs/a.1.incr.aof")).unwrap(), b"onetwo");

@@ -1,4 +1,4 @@
-//! The thread that owns the append-only file: it writes, syncs and replaces it, task by task.
+//! The state of the AOF writer, and the tasks that write, fsync and replace its files.
 
 use super::deferred::Deferred;
 use super::{Event, Incr, Sizes, Task};
@@ -28,16 +28,16 @@ const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// What to do with the base of the current rewrite.
 #[derive(Default)]
 enum Rewrite {
-    /// Install it in this AOF.
+    /// Install the base in the current directory.
     #[default]
     InPlace,
-    /// Install it in the AOF in another directory, which then replaces this one.
+    /// Install the base in another directory, and switch the AOF to that directory.
     Moving(Moving),
-    /// Discard it, for this reason.
+    /// Discard the base, because the rewrite has failed with this error.
     Failed(String),
 }
 
-/// The state of the thread.
+/// The writer's state. It is used by the AOF thread, or by a data core that writes an append directly.
 pub(super) struct Thread {
     directory: Directory,
     to_sync: Sender<(Arc<File>, Vec<u64>)>,
@@ -45,21 +45,22 @@ pub(super) struct Thread {
     commit: Arc<GroupCommit>,
     policy: Fsync,
     /// Whether fsyncs are suspended because of a snapshot.
-    spared: bool,
-    collects: bool,
-    /// Shared with the sync thread, so that an fsync needs no free descriptor.
+    skips_fsync: bool,
+    auto_gc: bool,
+    /// The current incremental file. Shared with the fsync thread, so that an fsync needs no additional file descriptor.
     file: Option<Arc<File>>,
     /// Whether the file is not yet listed in the manifest.
     temporary: bool,
     rewrite: Rewrite,
-    /// Bytes of the base.
+    /// The size of the base file in bytes.
     base: u64,
     size: u64,
     synced: u64,
     buffer: Buffer,
-    /// The number of the last append. It moves to `taken` once written or postponed, and is cleared if the write fails.
+    /// The number of the latest append that `flush` has not processed yet.
     appended: Option<u64>,
-    taken: Option<u64>,
+    /// The number of the latest append whose replies may be sent, until `report` takes it.
+    releasable: Option<u64>,
     deferred: Deferred,
     /// The number of fsyncs in flight.
     syncing: usize,
@@ -116,8 +117,8 @@ impl Thread {
             events,
             commit,
             policy: Fsync::default(),
-            spared: false,
-            collects: true,
+            skips_fsync: false,
+            auto_gc: true,
             file: None,
             temporary: false,
             rewrite: Rewrite::default(),
@@ -126,7 +127,7 @@ impl Thread {
             synced: 0,
             buffer: Buffer::default(),
             appended: None,
-            taken: None,
+            releasable: None,
             deferred: Deferred::default(),
             syncing: 0,
             tickets: Tickets::default(),
@@ -155,7 +156,7 @@ impl Thread {
         if std::mem::take(&mut self.has_events) {
             self.commit.wake_bus();
         }
-        self.taken.take()
+        self.releasable.take()
     }
 
     /// Returns whether a data core may append on its own thread. The append must take at most one write(2), must not wait for a
@@ -202,7 +203,7 @@ impl Thread {
 
     pub(super) fn execute(&mut self, task: Task) {
         match task {
-            Task::Configure(policy, spared) => (self.policy, self.spared) = (policy, spared),
+            Task::Configure(policy, skips_fsync) => (self.policy, self.skips_fsync) = (policy, skips_fsync),
             Task::Start(snapshot, empty) => self.start(snapshot, &empty),
             Task::Append(chunks, number) => {
                 if let Rewrite::Moving(moving) = &mut self.rewrite
@@ -253,21 +254,21 @@ impl Thread {
                 self.measure_file();
             }
             Task::Renamed(old, new) => self.directory.names.follow_rename(&old, &new),
-            Task::Collect(collects) => {
-                self.collects = collects;
-                self.collect();
+            Task::Collect(auto_gc) => {
+                self.auto_gc = auto_gc;
+                self.delete_history_if_enabled();
             }
             Task::Close => {
                 self.close();
                 self.notify(Event::Closed);
             }
             Task::Sleep(time) => self.sleep = time,
-            Task::Sync(ticket) => self.tickets.asked.push(ticket),
+            Task::Sync(ticket) => self.tickets.requested.push(ticket),
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
                 match &result {
                     Err(error) if !self.deferred.is_empty() => exit_after_failed_sync(error),
-                    _ => self.taken = self.deferred.end_sync().max(self.taken),
+                    _ => self.releasable = self.deferred.end_sync().max(self.releasable),
                 }
                 self.report_sync(result, tickets);
             }
@@ -286,7 +287,7 @@ impl Thread {
         if let Err(error) = result {
             RarePath::AofFsyncFailed.reached();
             self.log_error(&format!("Fail to fsync the AOF file: {error}"));
-            self.fail(Some(error.to_string()));
+            self.set_error(Some(error.to_string()));
             self.notify(Event::Damaged);
         }
     }
@@ -309,10 +310,10 @@ impl Thread {
             self.sizes()
         });
         self.notify(Event::Started(started));
-        self.collect();
+        self.delete_history_if_enabled();
     }
 
-    /// Starts the file for the writes after the cut of a rewrite.
+    /// Creates the incremental file for the writes after the cut of a rewrite. Returns what to do with the rewrite's base.
     fn cut(&mut self, incr: Incr, names: Names) -> Outcome<Rewrite> {
         self.flush(true);
         if names != self.directory.names {
@@ -331,7 +332,7 @@ impl Thread {
         }
         let temporary = incr == Incr::Temporary;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
-            // The previous file gets its final fsync.
+            // Fsync the previous file one last time, in the background.
             let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
         }
         (self.size, self.synced, self.temporary) = (0, 0, temporary);
@@ -354,7 +355,7 @@ impl Thread {
             self.temporary = false;
             self.tickets.damaged = false;
             self.base = self.directory.base_size();
-            self.collect();
+            self.delete_history_if_enabled();
             result = self.recover();
         } else {
             // Discard the unused base.
@@ -373,12 +374,12 @@ impl Thread {
             return Err(format!("Fail to fsync the AOF file: {error}"));
         }
         self.synced = self.size;
-        self.fail(None);
+        self.set_error(None);
         Ok(())
     }
 
-    fn collect(&mut self) {
-        if self.collects
+    fn delete_history_if_enabled(&mut self) {
+        if self.auto_gc
             && let Err(error) = self.directory.delete_history()
         {
             log::warn!("{error}");
@@ -388,7 +389,7 @@ impl Thread {
     /// Writes the buffer and releases the replies. Unless `force` is set, an fsync in flight may postpone the write.
     fn flush(&mut self, force: bool) {
         let defers = self.policy == Fsync::Always
-            && !self.spared
+            && !self.skips_fsync
             && (!self.deferred.is_empty() || !force && self.buffer.size > Threshold::InlineCommit.get());
         if self.file.is_none() {
             self.buffer.clear();
@@ -396,13 +397,13 @@ impl Thread {
             self.write();
         }
         let is_unsynced = self.synced != self.size || !self.deferred.is_empty();
-        if self.policy == Fsync::Always && !self.spared && is_unsynced && (force || !defers) {
+        if self.policy == Fsync::Always && !self.skips_fsync && is_unsynced && (force || !defers) {
             self.sync_now();
         }
         match self.appended.take() {
             Some(number) if self.failing => self.notify_batched(Event::Unwritten(number)),
             Some(number) if defers => self.deferred.push(number),
-            number => self.taken = number.or(self.taken),
+            number => self.releasable = number.or(self.releasable),
         }
     }
 
@@ -432,28 +433,28 @@ impl Thread {
         let (written, result) = write_chunks(file, &self.buffer.chunks);
         match result {
             Ok(()) => {
-                self.taken(written);
-                self.fail(None);
+                self.record_written(written);
+                self.set_error(None);
             }
             Err(error) => {
                 RarePath::AofWriteFailed.reached();
-                // Truncate the partial write so that it can be retried. If that fails, resume after the bytes written.
-                let cut = file.set_len(self.size);
+                // Truncate the partial write before the retry. If truncation fails, the retry skips the bytes already written.
+                let truncated = file.set_len(self.size);
                 self.log_error(&format!("Error writing to the AOF file: {error}"));
-                if let Err(error) = cut {
+                if let Err(error) = truncated {
                     self.log_error(&format!("Could not remove short write from the append-only file: {error}"));
-                    self.taken(written);
+                    self.record_written(written);
                 }
                 if self.policy == Fsync::Always {
                     fatal("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
                 }
-                self.fail(Some(error.to_string()));
+                self.set_error(Some(error.to_string()));
             }
         }
     }
 
     /// Records that `bytes` bytes of the buffer were written.
-    fn taken(&mut self, bytes: usize) {
+    fn record_written(&mut self, bytes: usize) {
         self.size += bytes as u64;
         self.buffer.advance(bytes);
     }
@@ -467,7 +468,7 @@ impl Thread {
     }
 
     fn sync_if_due(&mut self) {
-        let is_periodic = self.policy == Fsync::EverySecond && self.synced != self.size && !self.spared;
+        let is_periodic = self.policy == Fsync::EverySecond && self.synced != self.size && !self.skips_fsync;
         let is_due = !self.deferred.is_empty() || is_periodic && self.synced_at.elapsed() >= Duration::from_secs(1);
         if is_due && self.syncing == 0 {
             RarePath::AofFsyncDeferred.reached_if(!self.deferred.is_empty());
@@ -475,8 +476,8 @@ impl Thread {
         }
     }
 
-    /// Returns whether the files that a restart would load have every write, so that an fsync makes them all durable.
-    fn is_whole(&self) -> bool {
+    /// Returns whether every write is in a file that a restart would load. Only then does an fsync make all writes durable.
+    fn is_complete(&self) -> bool {
         self.file.is_some() && !self.temporary && !self.tickets.damaged && self.buffer.is_empty()
     }
 
@@ -486,12 +487,12 @@ impl Thread {
         if let Some(file) = self.file.clone() {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
-            let tickets = if self.is_whole() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
+            let tickets = if self.is_complete() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
             // The send cannot fail, because the fsync thread runs until this sender is dropped.
             let _ = self.to_sync.send((file, tickets));
         } else {
             // The file was fsynced when it was closed, so the deferred appends need no further fsync.
-            self.taken = self.deferred.end_sync().max(self.taken);
+            self.releasable = self.deferred.end_sync().max(self.releasable);
         }
     }
 
@@ -502,13 +503,13 @@ impl Thread {
         if self.tickets.is_empty() {
             return;
         }
-        let is_whole = self.is_whole();
-        let is_synced = is_whole && self.syncing == 0 && self.synced == self.size;
+        let is_complete = self.is_complete();
+        let is_synced = is_complete && self.syncing == 0 && self.synced == self.size;
         for (tickets, is_synced) in self.tickets.take(is_synced) {
             self.notify_batched(Event::Synced(tickets, is_synced));
         }
         let may_sync = self.policy != Fsync::No && self.syncing == 0;
-        if is_whole && may_sync && !self.tickets.waiting.is_empty() {
+        if is_complete && may_sync && !self.tickets.waiting.is_empty() {
             self.begin_sync();
         }
     }
@@ -534,10 +535,10 @@ impl Thread {
         self.file = None;
         self.buffer.clear();
         (self.size, self.synced, self.temporary, self.postponed_since) = (0, 0, false, None);
-        self.fail(None);
+        self.set_error(None);
     }
 
-    fn fail(&mut self, reason: Option<String>) {
+    fn set_error(&mut self, reason: Option<String>) {
         if self.failing && reason.is_none() {
             log::warn!("AOF write error looks solved, Redis can write again.");
         }
