@@ -1,6 +1,7 @@
-//! A thread that measures the heap for the data cores' defragmenters, and releases its free pages early near `maxmemory`.
+//! A thread that measures the heap for the data cores' defragmenters. Near `maxmemory`, it also makes the allocator return free
+//! pages to the kernel early.
 //!
-//! Both take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
+//! Both operations take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
 
 use crate::base::{heap, pages};
 use crate::cores::unpinned;
@@ -9,7 +10,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 /// The interval between heap measurements, unless memory usage is near the limit and changing.
-const IDLE: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The assumed allocation rate, in bytes per millisecond. Near the limit, the polling interval is the time that it takes to
 /// allocate 4% of the limit at this rate.
 const RATE: u64 = 500_000;
@@ -32,15 +33,16 @@ fn run(gauge: &HeapGauge) {
     let (baseline, mut last_rss, mut next_measurement) = (resident(), 0, Instant::now());
     loop {
         let (limit, rss) = (gauge.limit(), resident().saturating_sub(baseline));
-        let (is_near_limit, notable) = (limit > 0 && rss > limit / 2, (limit / 256).max(128 << 10));
-        if Instant::now() >= next_measurement || is_near_limit && rss.abs_diff(last_rss) > notable {
+        let (is_near_limit, threshold) = (limit > 0 && rss > limit / 2, (limit / 256).max(128 << 10));
+        if Instant::now() >= next_measurement || is_near_limit && rss.abs_diff(last_rss) > threshold {
             let (before, stats) = (gauge.stats(), heap::stats());
             gauge.publish(stats);
-            if is_near_limit && rss > limit && stats.dirty > 2 * notable {
+            if is_near_limit && rss > limit && stats.dirty > 2 * threshold {
                 heap::purge();
             }
-            let is_changing = is_near_limit && stats.fragmented.abs_diff(before.fragmented) > notable;
-            (last_rss, next_measurement) = (rss, Instant::now() + if is_changing { Duration::ZERO } else { IDLE });
+            let is_changing = is_near_limit && stats.fragmented.abs_diff(before.fragmented) > threshold;
+            (last_rss, next_measurement) =
+                (rss, Instant::now() + if is_changing { Duration::ZERO } else { IDLE_INTERVAL });
         }
         std::thread::sleep(Duration::from_millis(if is_near_limit { (limit / 25 / RATE).clamp(5, 100) } else { 100 }));
     }

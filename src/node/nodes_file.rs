@@ -1,21 +1,20 @@
 //! The nodes.conf file, with exclusive locking and atomic updates.
 //!
-//! The bus core uses it, but the calls block, so they belong on a background thread.
+//! The bus core requests the updates, but they block on disk I/O, so they normally run on a background thread.
 //!
-//! ```text
-//! write: nodes.conf.tmp, rename to nodes.conf.new                                       survives a process crash
-//! overwrite: one write into the first page of nodes.conf.new                            the same
-//! sync:  fsync it -> lock it -> rename over nodes.conf -> fsync the directory -> release the old lock
-//!                                                                                       survives a power failure
-//! prepare: nodes.conf.new of zeros, on the disk; then fill: one write into it, fdatasync  the same, in a third of the time
-//! ```
+//! - `write` creates nodes.conf.tmp and renames it to nodes.conf.new. The contents then survive a process crash.
+//! - `overwrite` gives the same guarantee with a single write into the first page of an existing nodes.conf.new.
+//! - `sync` fsyncs and locks nodes.conf.new, renames it over nodes.conf, releases the old lock, and fsyncs the directory. The
+//!   contents then survive a power failure.
+//! - `prepare` creates a durable, zero-filled nodes.conf.new in advance. `fill` then makes new contents survive a power failure
+//!   with one write and an fdatasync, in a third of the time of `write` and `sync`.
 //!
 //! A process killed between `write` and `sync` leaves a nodes.conf.new, which the next startup reads. A power failure at that
 //! point may corrupt that file. It is then ignored, and nodes.conf is still intact.
 //!
-//! Invariant: this process holds a lock on the file at the path from `open` until it exits or drops the value. A rename replaces
-//! the file, so the new one is locked first. The lock is an flock, as in Redis, so the two servers exclude each other. A file can
-//! be replaced just before it is locked, so `open` verifies that the locked file is still the one at the path.
+//! Invariant: this process holds a lock on nodes.conf from `open` until it exits or drops the `NodesFile`. A rename replaces the
+//! file, so the new one is locked first. The lock is an flock, as in Redis, so coreslot and Redis exclude each other. Another
+//! process can replace the file just before it is locked, so `open` verifies that the path still refers to the locked file.
 
 use super::folder;
 use crate::base::text_file;
@@ -92,7 +91,7 @@ impl NodesFile {
             is_filled: false,
             prepared: None,
         };
-        // Ignore nodes.conf.new if nodes.conf is empty: deleting that file resets the node.
+        // Ignore nodes.conf.new if nodes.conf was missing or empty, because deleting nodes.conf must reset the node.
         let text = (!text.is_empty()).then(|| file.read_leftover().map(|newer| newer.unwrap_or(text))).transpose();
         let text = text.map_err(|error| NodesFileError::Read(file.sibling_path("new").display().to_string(), error))?;
         Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
@@ -205,30 +204,31 @@ impl NodesFile {
         let mut bytes = Vec::new();
         newer.read_to_end(&mut bytes)?;
         let is_newer = modified(&newer)? >= modified(&self.locked)?;
-        Ok(String::from_utf8(bytes).ok().filter(|text| is_newer && is_whole(text)))
+        Ok(String::from_utf8(bytes).ok().filter(|text| is_newer && is_complete(text)))
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         folder::sync(self.path.parent().unwrap_or(Path::new("/")))
     }
 
-    /// Returns a sibling path, so that a rename stays within one file system. The lock keeps other processes from using it.
-    fn sibling_path(&self, ending: &str) -> PathBuf {
+    /// Returns the path of nodes.conf with `.suffix` appended. It is in the same directory, so that a rename stays within one
+    /// file system. The lock on nodes.conf keeps other processes from using it.
+    fn sibling_path(&self, suffix: &str) -> PathBuf {
         let mut name = self.path.clone().into_os_string();
         name.push(".");
-        name.push(ending);
+        name.push(suffix);
         name.into()
     }
 }
 
-/// Writes `text` over the first `length` bytes of a file, with blanks at the end of its last line.
+/// Overwrites the first `length` bytes of a file with `text`, padding its last line with spaces.
 fn write_padded(file: &File, text: &str, length: usize) -> io::Result<()> {
     let lines = text.trim_end_matches('\n');
     file.write_all_at(format!("{lines}{}\n", " ".repeat(length.saturating_sub(lines.len() + 1))).as_bytes(), 0)
 }
 
 /// Returns whether a possibly torn file is complete. Missing blocks read as zeros, and the `vars` line comes last.
-fn is_whole(text: &str) -> bool {
+fn is_complete(text: &str) -> bool {
     text.lines().last().is_some_and(|line| line.starts_with("vars ")) && text.ends_with('\n') && !text.contains('\0')
 }
 
@@ -253,7 +253,7 @@ fn open_locked(path: &Path, name: &str) -> Result<File, NodesFileError> {
     Err(NodesFileError::InUse(name.into()))
 }
 
-/// Returns whether `file` is what a program that opens `path` now would get.
+/// Returns whether `path` currently refers to `file`.
 fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     let ours = file.metadata()?;
     match fs::metadata(path) {

@@ -19,7 +19,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Parses a line. `default_host` replaces an empty host: a node learns its own address only from its first peer.
+    /// Parses a line. An empty host is replaced by `default_host`, because a node does not know its own address until it has a
+    /// peer.
     pub fn parse(line: &str, default_host: &str) -> Option<Row> {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let [id, address, flags, primary, _, _, epoch, link, ranges @ ..] = &columns[..] else { return None };

@@ -1,7 +1,7 @@
 //! Resource limits. Each client needs a file descriptor, and a login shell usually allows only 1024.
 //!
 //! Like Redis, the node raises its limit as far as permitted. If that is not enough, it lowers `maxclients` and logs a warning.
-//! It also raises the limit on locked memory, which the rings need.
+//! It also raises the limit on locked memory, which io_uring needs.
 
 use super::config::{Caller, Config, key};
 use crate::cores::acceptor::SPARE_DESCRIPTORS;
@@ -14,7 +14,7 @@ pub const RESERVED: u64 = 64;
 
 /// Descriptors of a data core: its ring (two with epoll), acceptor, wake socket, three wakers and CPU claim.
 const PER_CORE: u64 = 8;
-/// The HTTP endpoint's connections, and those of its workers to the node.
+/// Descriptors of the HTTP endpoint: its client connections, and the connections from its workers to the node.
 const HTTP: u64 = 160;
 /// Extra descriptors to request if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.
 const OUTGOING: u64 = 65_536;
@@ -24,18 +24,18 @@ static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_paralleli
 
 /// Descriptors for cluster bus links: two per peer at the largest recommended cluster size.
 const BUS_LINKS: u64 = 2 * 1000;
-/// Under a low limit, the reserve for bus links is capped at the limit divided by this, as is the reserve for HTTP. At the usual
-/// limit of 1024, that is enough for 64 nodes.
-const BUS_SHARE: u64 = 8;
+/// Bus links and HTTP each reserve at most `1 / RESERVE_DIVISOR` of the open file limit. At the usual limit of 1024, that is
+/// enough for the bus links of 64 nodes.
+const RESERVE_DIVISOR: u64 = 8;
 
-/// Raises each limit that the node needs more of, as far as this process may.
+/// Raises the limits on open files, locked memory and address space, as far as permitted.
 pub fn raise_limits(config: &mut Config) {
     adjust(config);
     raise_locked_memory();
     raise_address_space();
 }
 
-/// Raises the limit of locked memory as far as this process may.
+/// Raises the soft limit on locked memory to the hard limit.
 fn raise_locked_memory() {
     if let Ok((soft, hard)) = rlimit::Resource::MEMLOCK.get()
         && soft < hard
@@ -58,7 +58,7 @@ fn raise_address_space() {
     }
 }
 
-/// Returns the descriptors that are not available to clients under a limit of `allowed`.
+/// Returns the number of descriptors that are not available to clients if the open file limit is `allowed`.
 fn reserved(config: &Config, allowed: u64) -> u64 {
     let cores = config.data_cores(*CPUS) as u64;
     let core_ports = [false, true].into_iter().filter_map(|tls| config.core_port_base(tls)).count();
@@ -66,15 +66,15 @@ fn reserved(config: &Config, allowed: u64) -> u64 {
     let listeners = 2 * (core_ports * config.addresses(key!("bind")).len()) as u64;
     let links = if config.flag(key!("cluster-enabled")) { BUS_LINKS } else { 0 };
     let http = if config.number::<u16>(key!("http-port")) != 0 { HTTP } else { 0 };
-    let elastic = links.min(allowed / BUS_SHARE) + http.min(allowed / BUS_SHARE);
-    RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + elastic
+    let capped = links.min(allowed / RESERVE_DIVISOR) + http.min(allowed / RESERVE_DIVISOR);
+    RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + capped
 }
 
 fn needed(config: &Config) -> u64 {
     config.number::<u64>(key!("maxclients")) + reserved(config, u64::MAX)
 }
 
-/// Raises the limit for the configuration as far as possible. Returns the limit, and the number of clients that it allows.
+/// Raises the open file limit toward what `config` needs. Returns the resulting limit, and the number of clients that it allows.
 pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
     let (needed, (soft, hard)) = (needed(config), rlimit::Resource::NOFILE.get()?);
     // Raising the hard limit requires privileges, so fall back to a value within it.
@@ -87,7 +87,7 @@ pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
     Ok((allowed, allowed.saturating_sub(reserved(config, allowed)).max(1)))
 }
 
-/// Raises the limit for `maxclients`, or lowers `maxclients` to what the limit allows.
+/// Raises the open file limit to fit `maxclients`. If that fails, lowers `maxclients` to what the limit allows.
 pub fn adjust(config: &mut Config) {
     let (wanted, needed) = (config.number::<u64>(key!("maxclients")), needed(config));
     let (allowed, clients) = match make_room(config) {

@@ -1,8 +1,8 @@
 //! Assigns CPUs to the node's cores.
 //!
-//! On a dedicated machine, each core is pinned to its own CPU. Otherwise scheduling is left to the kernel, and the reason is
-//! logged: other nodes use the CPUs (Redis users often run one per CPU), a container has a CPU quota instead of dedicated CPUs,
-//! or a seccomp filter would kill a process that sets its affinity. Explicit configuration overrides these checks.
+//! On a dedicated machine, each core is pinned to its own CPU. The cores are not pinned if other nodes use the CPUs (Redis users
+//! often run one node per CPU), if a container has a CPU quota instead of dedicated CPUs, or if a seccomp filter would kill a
+//! process that sets its affinity. The reason is then logged. Explicit configuration overrides these checks.
 //!
 //! A node claims a CPU by binding an abstract Unix socket named after it. The kernel grants each name to one process, and
 //! releases it when that process exits.
@@ -36,10 +36,10 @@ pub struct Pinning {
 }
 
 impl Pinning {
-    /// Chooses among `cpus`, which this process may use, for `cores` data cores.
+    /// Chooses CPUs for `cores` data cores and the bus core. `cpus` lists the CPUs that this process may use.
     pub fn choose(config: &Config, cpus: &[CoreId], cores: usize) -> Pinning {
         let list = config.cpu_list();
-        let by_name = config.is_named(key!("pin-cores")) || !list.is_empty() || config.bus_cpu().is_some();
+        let is_explicit = config.is_named(key!("pin-cores")) || !list.is_empty() || config.bus_cpu().is_some();
         if !config.flag(key!("pin-cores")) || cpus.is_empty() {
             return Pinning::none(cores);
         }
@@ -47,7 +47,7 @@ impl Pinning {
         let cpus = &Vec::from_iter(topology.order().iter().map(|&id| CoreId { id }));
         let all: Vec<CoreId> =
             if list.is_empty() { cpus.to_vec() } else { list.into_iter().map(|id| CoreId { id }).collect() };
-        if by_name {
+        if is_explicit {
             let bus = config.bus_cpu().or(free_cpu(config, cpus, cores));
             return Pinning {
                 data: (0..cores).map(|core| Some(all[core % all.len()])).collect(),
@@ -98,10 +98,10 @@ impl Pinning {
             return Err("this process has a CPU quota");
         }
         // Containers cannot see each other's claims, and would all choose the first CPUs.
-        if !fills(cores, cpus.len()) && is_in_container() {
+        if !uses_most_cpus(cores, cpus.len()) && is_in_container() {
             return Err("this container may share its CPUs with others");
         }
-        if is_filtered() && !may_pin() {
+        if has_seccomp_filter() && !may_pin() {
             return Err("seccomp blocks sched_setaffinity (systemd: SystemCallFilter)");
         }
         let mut pinning = Pinning::default();
@@ -122,17 +122,18 @@ impl Pinning {
     }
 }
 
-/// Returns the first CPU after those of the data cores, unless `cpu-list` is set.
+/// Returns the first CPU that no data core uses. Returns `None` if there is none, or if `cpu-list` is set.
 fn free_cpu(config: &Config, cpus: &[CoreId], cores: usize) -> Option<usize> {
     if config.cpu_list().is_empty() { cpus.get(cores).map(|cpu| cpu.id) } else { None }
 }
 
 /// Returns whether the data cores take most of the CPUs, and leave at most one for the bus core.
-fn fills(cores: usize, cpus: usize) -> bool {
+fn uses_most_cpus(cores: usize, cpus: usize) -> bool {
     cores + 1 >= cpus && 2 * cores > cpus
 }
 
-/// Detects a container by its PID namespace or, if it shares the host's, by the marker file of Docker or Podman.
+/// Detects a container by its PID namespace. A container in the host's PID namespace is detected by the marker file of Docker or
+/// Podman.
 fn is_in_container() -> bool {
     // The kernel gives the initial namespace a fixed inode number, `PROC_PID_INIT_INO`.
     const HOST_NAMESPACE: &str = "pid:[4026531836]";
@@ -141,7 +142,7 @@ fn is_in_container() -> bool {
         || ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| std::fs::metadata(marker).is_ok())
 }
 
-/// Another node has the CPU.
+/// The error for a CPU that is already claimed.
 struct Taken;
 
 /// Claims a CPU for this node. Returns `None` if abstract sockets are unavailable, as in some sandboxes.
@@ -155,7 +156,7 @@ fn claim(cpu: usize) -> Result<Option<UnixListener>, Taken> {
 }
 
 /// Returns whether this process runs under a seccomp filter.
-fn is_filtered() -> bool {
+fn has_seccomp_filter() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     status.lines().filter_map(|line| line.strip_prefix("Seccomp:")).any(|mode| mode.trim() == "2")
 }

@@ -1,9 +1,9 @@
-//! Where nodes run, and what the loss of one zone or machine would take with it.
+//! Failure domains: assesses whether the loss of one zone or machine would cost the cluster a shard or its quorum.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A node's failure domains. An empty name is unknown.
+/// A node's failure domains. An empty name means that the domain is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// Its `availability-zone`.
@@ -13,7 +13,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Returns how undesirable it is to keep two copies of a shard in both places. A shared zone outweighs shared machines.
+    /// Returns the penalty for keeping one copy of a shard here and another in `other`. A shared zone costs far more than a
+    /// shared machine.
     pub fn overlap(&self, other: &Place) -> usize {
         let same = |one: &str, other: &str| usize::from(!one.is_empty() && one == other);
         1000 * same(&self.zone, &other.zone) + same(&self.machine, &other.machine)
@@ -27,7 +28,7 @@ pub struct Risk {
     pub domain: String,
     /// The indexes of the shards that have no copy elsewhere.
     pub shards: Vec<usize>,
-    /// Whether the other primaries are too few to elect replicas.
+    /// Whether the surviving primaries would be too few to authorize a failover.
     pub loses_quorum: bool,
 }
 

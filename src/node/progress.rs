@@ -4,14 +4,14 @@ use crate::cores::clock;
 
 const INTERVAL_MS: u64 = 5000;
 
-/// The start of an operation and its last report, in monotonic milliseconds.
+/// When an operation started and when its progress was last logged, in monotonic milliseconds.
 pub struct ProgressLog {
     began: u64,
     logged: u64,
 }
 
 impl ProgressLog {
-    /// Starts an operation.
+    /// Starts timing an operation.
     pub fn start() -> ProgressLog {
         let began = clock::monotonic_ns() / 1_000_000;
         ProgressLog { began, logged: began }

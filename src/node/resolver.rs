@@ -22,7 +22,8 @@ impl Resolver {
         Resolver { in_flight: 0, outgoing, answers, waker }
     }
 
-    /// Starts lookup `number` for the core `from`. If no thread is available, the result is empty.
+    /// Starts resolving `target` for the core `from`. `number` identifies the lookup in its result. If too many lookups are in
+    /// flight or no thread can be spawned, the result has no addresses.
     pub fn resolve(&mut self, from: ThreadId, number: u64, target: (String, u16)) {
         self.in_flight += 1;
         if self.in_flight > limits::MIGRATIONS || self.start(from, number, target).is_err() {

@@ -4,7 +4,7 @@
 //!
 //! A save that need not survive a power failure takes about 0.1 ms, and is fsynced a second later together with any later
 //! changes. Further saves within that second, as during resharding, take one system call on the bus core itself, which is faster
-//! than waking this thread ([`Saver::overwrite`]).
+//! than waking the saver thread ([`Saver::overwrite`]).
 
 use super::nodes_file::NodesFile;
 use crate::cores::wake::Waker;

@@ -51,7 +51,7 @@ pub fn tell_stopping(config: &Config) {
     send_state(config, "STOPPING=1\n");
 }
 
-/// Extends the stop timeout by a minute, because the final save is making progress.
+/// Asks the service manager for another minute before its stop timeout. Called while the final save is making progress.
 pub fn extend_timeout(config: &Config) {
     send_state(config, "EXTEND_TIMEOUT_USEC=60000000\n");
 }

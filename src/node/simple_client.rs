@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 /// The longest bulk string that is read: the default of `proto-max-bulk-len`.
 const MAX_BULK: usize = 512 << 20;
-/// A pipeline is sent in parts of about this size, so that neither side blocks while writing.
+/// A pipeline is sent in parts of about this size. Each part's replies are read before the next part is sent, so that neither
+/// side blocks on a full socket.
 const PIPELINE_BYTES: usize = 16 * 1024;
 const READ_BYTES: usize = 64 * 1024;
 /// The maximum length of a header line or simple reply.
@@ -24,8 +25,8 @@ pub struct SimpleClient {
     stream: BufReader<Box<dyn Transport>>,
     /// The timeout for a command and its reply.
     call_timeout: Duration,
-    /// The deadline of the current reply.
-    end: Instant,
+    /// When the wait for the current reply times out.
+    deadline: Instant,
 }
 
 trait Transport: Read + Write + Send + Sync {}
@@ -51,7 +52,7 @@ impl Write for Plain {
     }
 }
 
-/// A reply of the node.
+/// A parsed RESP2 reply.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub enum Reply {
     /// A simple or bulk string; empty for null.
@@ -74,7 +75,7 @@ impl Reply {
         }
     }
 
-    /// The exact bytes of a string reply; empty for other types.
+    /// Returns the exact bytes of a string reply; empty for other types.
     pub fn bytes(&self) -> &[u8] {
         if let Reply::Text(text) = self { text } else { &[] }
     }
@@ -84,7 +85,7 @@ impl Reply {
         self.list().chunks_exact(2).find(|pair| pair[0].bytes() == name.as_bytes()).map(|pair| &pair[1])
     }
 
-    /// The elements, if it is a list.
+    /// Returns the elements of an array reply; empty for other types.
     pub fn list(&self) -> &[Reply] {
         if let Reply::List(list) = self { list } else { &[] }
     }
@@ -118,7 +119,7 @@ impl SimpleClient {
             stream: BufReader::with_capacity(READ_BYTES, Box::new(Plain(socket.clone()))),
             socket,
             call_timeout,
-            end: Instant::now(),
+            deadline: Instant::now(),
         }
     }
 
@@ -159,9 +160,9 @@ impl SimpleClient {
     ///
     /// # Errors
     /// If the connection fails or the reply times out.
-    pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+    pub fn ask(&mut self, args: &[&[u8]]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
-        write_command(&mut bytes, words);
+        write_command(&mut bytes, args);
         self.exchange(&bytes)
     }
 
@@ -173,7 +174,7 @@ impl SimpleClient {
 
     /// Reads the next reply.
     pub(crate) fn receive(&mut self) -> io::Result<Reply> {
-        self.end = Instant::now() + self.call_timeout;
+        self.deadline = Instant::now() + self.call_timeout;
         self.read_reply(0)
     }
 
@@ -187,14 +188,14 @@ impl SimpleClient {
         }
     }
 
-    /// Discards the first bytes of what [`peek`](Self::peek) has returned.
+    /// Discards the first `count` bytes of the input that [`peek`](Self::peek) returned.
     pub(crate) fn consume(&mut self, count: usize) {
         self.stream.consume(count);
     }
 
     /// Sends commands and reads the first reply.
     fn exchange(&mut self, bytes: &[u8]) -> io::Result<Reply> {
-        self.end = Instant::now() + self.call_timeout;
+        self.deadline = Instant::now() + self.call_timeout;
         let sent = self.send(bytes);
         // Read even if sending failed: a node that rejects a connection sends the reason and then closes it.
         self.read_reply(0).map_err(|error| sent.err().unwrap_or(error))
@@ -232,7 +233,7 @@ impl SimpleClient {
 
     /// Reads one raw line, without parsing it as RESP.
     pub(crate) fn receive_line(&mut self) -> io::Result<String> {
-        self.end = Instant::now() + self.call_timeout;
+        self.deadline = Instant::now() + self.call_timeout;
         self.read_line()
     }
 
@@ -256,7 +257,7 @@ impl SimpleClient {
     }
 
     fn time_left(&self) -> io::Result<Duration> {
-        let left = self.end.saturating_duration_since(Instant::now());
+        let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// How the file is written.
+/// The format of the output file.
 #[derive(Clone, Copy)]
 pub enum Format {
     /// An RDB file.
@@ -31,7 +31,7 @@ pub enum Format {
     },
     /// A sequence of commands that rebuilds the dataset.
     Commands {
-        /// The process's key hash.
+        /// The hasher that this process uses for keys.
         hasher: KeyHasher,
         /// The initial timestamp annotation, in Unix seconds.
         stamp: Option<u64>,
@@ -44,16 +44,17 @@ pub struct Destination {
     pub unfinished: PathBuf,
     /// The path after completion.
     pub path: PathBuf,
-    /// Whether `path` is final, so that the rename must be fsynced. An AOF base is renamed again, into the AOF directory.
+    /// Whether `path` is the file's final name, in which case the rename must be fsynced. False for an AOF base, which is later
+    /// moved into the AOF directory.
     pub keeps_name: bool,
-    /// How it is written.
+    /// The format of the file.
     pub format: Format,
-    /// How it is cached and fsynced.
+    /// How the file uses the page cache, and when it is fsynced.
     pub policy: Policy,
 }
 
 /// A message to the writer thread.
-enum Next {
+enum Request {
     /// Bytes to append.
     Bytes(Vec<u8>),
     /// The end of the snapshot.
@@ -62,7 +63,7 @@ enum Next {
 
 /// The bus core's handle to a file being written. Dropping it before completion deletes the file.
 pub struct SnapshotWriter {
-    next: Sender<Next>,
+    requests: Sender<Request>,
     results: Receiver<io::Result<Written>>,
 }
 
@@ -80,7 +81,7 @@ impl SnapshotWriter {
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn start(destination: Destination, waker: Waker) -> io::Result<SnapshotWriter> {
-        let (next, incoming) = channel();
+        let (requests, incoming) = channel();
         let (outgoing, results) = channel();
         // Create the file before spawning the thread, so that the cleanup at shutdown cannot miss it.
         let file = File::create(&destination.unfinished);
@@ -98,18 +99,18 @@ impl SnapshotWriter {
             let _ = outgoing.send(result.map(|()| Written::All));
             waker.ring();
         })?;
-        Ok(SnapshotWriter { next, results })
+        Ok(SnapshotWriter { requests, results })
     }
 
     /// Queues bytes for writing.
     pub fn push(&self, bytes: Vec<u8>) {
         // Ignore a failed send: a thread that has exited has already reported its error.
-        let _ = self.next.send(Next::Bytes(bytes));
+        let _ = self.requests.send(Request::Bytes(bytes));
     }
 
     /// Asks the thread to finish and rename the file.
     pub fn end(&self) {
-        let _ = self.next.send(Next::End);
+        let _ = self.requests.send(Request::End);
     }
 
     /// Returns the next progress report or error, if any.
@@ -121,24 +122,24 @@ impl SnapshotWriter {
 fn write_file(
     file: File,
     destination: &Destination,
-    incoming: &Receiver<Next>,
+    incoming: &Receiver<Request>,
     notify: impl Fn(Written) -> bool,
 ) -> io::Result<()> {
     let Destination { unfinished, path, keeps_name, format, policy } = destination;
-    let mut form = Form::new(*format);
+    let mut encoder = Encoder::new(*format);
     let mut file = BulkFile::new(file.into(), *policy);
-    file.append(&form.beginning())?;
+    file.append(&encoder.header())?;
     loop {
         match incoming.recv() {
-            Ok(Next::Bytes(bytes)) => file.append(&form.convert(bytes)?)?,
-            Ok(Next::End) => break,
+            Ok(Request::Bytes(bytes)) => file.append(&encoder.convert(bytes)?)?,
+            Ok(Request::End) => break,
             Err(_) => return Err(ErrorKind::Interrupted.into()),
         }
         if !notify(Written::Piece) {
             return Err(ErrorKind::Interrupted.into());
         }
     }
-    file.append(&form.end())?;
+    file.append(&encoder.trailer())?;
     file.finish()?;
     // Do not install a snapshot that was cancelled meanwhile: its data is obsolete.
     if !notify(Written::Piece) {
@@ -149,33 +150,33 @@ fn write_file(
 }
 
 /// Converts the snapshot stream to the output format.
-enum Form {
+enum Encoder {
     Snapshot(bool, Checksum),
     Commands(Box<Rewriter>, Option<u64>),
 }
 
-impl Form {
-    fn new(format: Format) -> Form {
+impl Encoder {
+    fn new(format: Format) -> Encoder {
         match format {
-            Format::Snapshot { checked } => Form::Snapshot(checked, Checksum::default()),
-            Format::Commands { hasher, stamp } => Form::Commands(Box::new(Rewriter::new(hasher)), stamp),
+            Format::Snapshot { checked } => Encoder::Snapshot(checked, Checksum::default()),
+            Format::Commands { hasher, stamp } => Encoder::Commands(Box::new(Rewriter::new(hasher)), stamp),
         }
     }
 
-    fn beginning(&self) -> Vec<u8> {
+    fn header(&self) -> Vec<u8> {
         match self {
-            Form::Commands(_, Some(stamp)) => format!("#TS:{stamp}\r\n").into_bytes(),
+            Encoder::Commands(_, Some(stamp)) => format!("#TS:{stamp}\r\n").into_bytes(),
             _ => Vec::new(),
         }
     }
 
     fn convert(&mut self, bytes: Vec<u8>) -> io::Result<Vec<u8>> {
         match self {
-            Form::Snapshot(_, sum) => {
+            Encoder::Snapshot(_, sum) => {
                 sum.update(&bytes);
                 Ok(bytes)
             }
-            Form::Commands(rewriter, _) => {
+            Encoder::Commands(rewriter, _) => {
                 let mut commands = Vec::new();
                 rewriter.push(bytes, &mut commands).map_err(io::Error::other)?;
                 Ok(commands)
@@ -183,9 +184,9 @@ impl Form {
         }
     }
 
-    fn end(self) -> Vec<u8> {
+    fn trailer(self) -> Vec<u8> {
         let mut end = Vec::new();
-        if let Form::Snapshot(checked, mut sum) = self {
+        if let Encoder::Snapshot(checked, mut sum) = self {
             write::end(&mut end);
             sum.update(&end);
             // 0 means no checksum.
@@ -195,7 +196,8 @@ impl Form {
     }
 }
 
-/// Loads a snapshot from the file's current position, and also returns its length. Calls `progress` with the bytes loaded so far.
+/// Loads a snapshot from the file's current position. Returns the data and the snapshot's length in bytes. Calls `progress` with
+/// the number of bytes loaded so far.
 ///
 /// # Errors
 /// If the file is unreadable or invalid.
@@ -211,20 +213,20 @@ pub fn load_from(
     })
 }
 
-/// Deletes this process's temporary files in `dir`, including abandoned ones. Called at shutdown, when the threads that own them
-/// may not get to do so.
+/// Deletes this process's temporary files in `dir`, including abandoned ones. Called at shutdown, because the process may exit
+/// before the writer threads delete their files.
 pub fn remove_unfinished(dir: &Path) {
-    let own = std::process::id().to_string();
+    let pid = std::process::id().to_string();
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    for file in files.filter(|file| is_unfinished(&file.file_name().to_string_lossy(), &own)) {
+    for file in files.filter(|file| is_unfinished(&file.file_name().to_string_lossy(), &pid)) {
         let _ = fs::remove_file(file.path());
     }
 }
 
-/// Returns whether `name` is a temporary file of process `own`: `temp-OWN.rdb`, `temp-TIME.OWN.rdb` or
-/// `temp-rewriteaof-OWN.1.aof`.
-fn is_unfinished(name: &str, own: &str) -> bool {
-    name.strip_prefix("temp-").is_some_and(|rest| rest.split(['-', '.']).any(|part| part == own))
+/// Returns whether `name` is a temporary file of process `pid`: `temp-PID.rdb`, `temp-TIME.PID.rdb` or
+/// `temp-rewriteaof-PID.1.aof`.
+fn is_unfinished(name: &str, pid: &str) -> bool {
+    name.strip_prefix("temp-").is_some_and(|rest| rest.split(['-', '.']).any(|part| part == pid))
 }
 
 /// The reader's progress.

@@ -15,9 +15,10 @@ const SOCKET: &str = "/dev/log";
 /// A syslog client.
 pub struct Syslog {
     socket: UnixDatagram,
-    /// Looked up for every record, so that the daemon may start late or restart.
+    /// The path of the daemon's socket. Each record is addressed to it without a connection, so that the daemon may start late or
+    /// restart.
     path: PathBuf,
-    /// `syslog-ident`.
+    /// The program name in each record (`syslog-ident`).
     name: String,
     /// The facility code. Source: RFC 3164, 4.1.1.
     facility: u8,
@@ -71,17 +72,17 @@ mod tests {
     fn connected() -> (UnixDatagram, Syslog, tempfile::TempDir) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
-        let machine = UnixDatagram::bind(&path).unwrap();
+        let daemon = UnixDatagram::bind(&path).unwrap();
         let syslog = Syslog::connect(&path, "node".to_owned(), 19).unwrap();
-        (machine, syslog, folder)
+        (daemon, syslog, folder)
     }
 
     #[test]
     fn a_record_arrives_with_its_facility_level_time_name_and_process() {
-        let (machine, syslog, _folder) = connected();
+        let (daemon, syslog, _folder) = connected();
         syslog.tell(&"2026-12-08T03:04:05+02[+02]".parse().unwrap(), '#', "trouble");
         let mut bytes = [0; 200];
-        let length = machine.recv(&mut bytes).unwrap();
+        let length = daemon.recv(&mut bytes).unwrap();
         let expected = format!("<156>Dec  8 03:04:05 node[{}]: trouble", std::process::id());
         assert_eq!(String::from_utf8_lossy(&bytes[..length]), expected);
     }
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn stalled_daemon_does_not_block() {
-        let (_machine, syslog, _folder) = connected();
+        let (_daemon, syslog, _folder) = connected();
         let now = Zoned::now();
         (0..10_000).for_each(|_| syslog.tell(&now, '*', "more than a socket takes"));
     }

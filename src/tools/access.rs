@@ -16,14 +16,15 @@ pub fn option(name: &'static str, value: &'static str, help: &'static str) -> Ar
     Arg::new(name).long(name).value_name(value).help(help)
 }
 
-/// The credentials for all nodes.
+/// The credentials, TLS options and timeout for connecting to the nodes.
 #[derive(Clone)]
 pub struct Access {
     login: Option<Vec<Vec<u8>>>,
     timeout: Duration,
     tls: Option<ClientOptions>,
-    /// The option name prefix. `variable` is the environment variable that holds the password.
+    /// The prefix of the option names, for error messages: `from-` for the source of an import, otherwise empty.
     prefix: &'static str,
+    /// The name of the environment variable that holds the password.
     variable: &'static str,
 }
 
@@ -42,7 +43,7 @@ impl Access {
         ]
     }
 
-    /// Returns the same options for the source of an import, as `--from-pass` and so on.
+    /// Returns the connection options for the source of an import. Their names have a prefix, as in `--from-pass`.
     pub fn source_arguments() -> [Arg; 9] {
         Access::arguments().map(|argument| {
             let name = format!("from-{}", argument.get_id());
@@ -97,7 +98,7 @@ impl Access {
                 Err(format!("{address}: {error}"))
             }
             Reply::Error(error) if self.login.is_some() || error.starts_with("NOAUTH") => {
-                // A server without AUTH echoes the arguments, so strip them to hide the password.
+                // A server that does not know the AUTH command echoes its arguments, so strip them to hide the password.
                 let error = error.split(", with args").next().unwrap_or_default();
                 Err(format!("{address}: {error} Check --{prefix}user, and --{prefix}pass or ${variable}"))
             }

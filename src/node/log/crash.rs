@@ -23,11 +23,12 @@ static HANDLER: OnceLock<HandlerState> = OnceLock::new();
 
 struct HandlerState {
     reporter: UnixStream,
-    /// The `logfile` directive. A relative path stays correct because the working directory follows `dir`.
+    /// The value of `logfile`. A relative path stays correct because the working directory is always set to `dir`.
     log_file: CString,
 }
 
-/// The handler's message. All fields have the same type, so there is no padding.
+/// The message from the signal handler to the reporter thread. It is sent as raw bytes, so all fields have the same type to avoid
+/// padding.
 #[repr(C)]
 struct Crash {
     signal: usize,

@@ -6,7 +6,7 @@ use crate::node::config::{Config, key};
 use jiff::Zoned;
 use std::os::unix::fs::MetadataExt;
 
-/// How lines are written.
+/// The formatting options for log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LineForm {
     format: Format,
@@ -44,7 +44,7 @@ impl LineForm {
             "milliseconds" => TimeForm::Milliseconds,
             _ => TimeForm::Legacy,
         };
-        LineForm { format, time, for_journal: config.path(key!("logfile")).is_none() && journal_reads() }
+        LineForm { format, time, for_journal: config.path(key!("logfile")).is_none() && is_stdout_journal() }
     }
 
     /// Formats a line. `mark` is the level character, and `role` the node's role letter.
@@ -77,7 +77,7 @@ impl LineForm {
 }
 
 /// Returns whether standard output goes to the journal. Source: systemd.exec(5), `$JOURNAL_STREAM`.
-fn journal_reads() -> bool {
+fn is_stdout_journal() -> bool {
     let found = std::fs::metadata("/proc/self/fd/1").map(|found| format!("{}:{}", found.dev(), found.ino()));
     matches!((found, std::env::var("JOURNAL_STREAM")), (Ok(output), Ok(journal)) if output == journal)
 }
@@ -85,12 +85,12 @@ fn journal_reads() -> bool {
 /// Escapes text for a double-quoted JSON string.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
-    for letter in text.chars() {
-        match letter {
-            '\\' | '"' => escaped.extend(['\\', letter]),
+    for character in text.chars() {
+        match character {
+            '\\' | '"' => escaped.extend(['\\', character]),
             '\n' => escaped.push_str("\\n"),
-            letter if letter.is_control() => escaped.push_str(&format!("\\u{:04x}", u32::from(letter))),
-            letter => escaped.push(letter),
+            character if character.is_control() => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
+            character => escaped.push(character),
         }
     }
     escaped

@@ -1,4 +1,5 @@
-//! The machine's physical cores and NUMA nodes, from sysfs. Without sysfs, each CPU counts as a physical core of one NUMA node.
+//! Reads the machine's physical cores and NUMA nodes from sysfs. Without sysfs, each CPU is treated as a separate physical core,
+//! and all CPUs as one NUMA node.
 
 use crate::cores::unpinned::Placement;
 use crate::node::config::value::cpus;
@@ -14,7 +15,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Reads `system`, which is normally /sys/devices/system.
+    /// Reads the topology of the `allowed` CPUs from the directory `system`, which is normally /sys/devices/system.
     pub fn read(system: &Path, allowed: &[usize]) -> Topology {
         let list =
             |file: &str| cpus(std::fs::read(system.join(file)).unwrap_or_default().trim_ascii()).unwrap_or_default();
@@ -27,13 +28,14 @@ impl Topology {
         Topology { order, nodes }
     }
 
-    /// Returns the CPUs in the order in which cores take them.
+    /// Returns the CPUs in the order in which they are assigned to the node's cores.
     pub fn order(&self) -> &[usize] {
         &self.order
     }
 
-    /// Returns where background threads run. They avoid the bus core's CPU, unless all others have a data core: the bus core is
-    /// mostly idle, and a data core that shares its CPU delays the whole node.
+    /// Returns the CPUs on which background threads may run. The bus core's CPU is excluded, unless every other CPU runs a data
+    /// core. In that case it is the best one to share: the bus core is mostly idle, whereas a slowed data core delays the whole
+    /// node.
     pub fn background(&self, data: &[usize], bus: Option<usize>) -> Placement {
         let has_spare = self.order.iter().any(|cpu| !data.contains(cpu) && Some(*cpu) != bus);
         let general = Vec::from_iter(self.order.iter().copied().filter(|cpu| !has_spare || Some(*cpu) != bus));

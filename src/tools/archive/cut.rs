@@ -12,13 +12,13 @@ use std::ops::ControlFlow;
 /// The point at which replay stops.
 #[derive(Clone, Copy)]
 pub struct Stop {
-    /// The last second to include.
+    /// Stop before the first command whose timestamp is later than this, in Unix seconds.
     pub until: Option<u64>,
     /// Stop before the Nth FLUSHALL or FLUSHDB from the end. 1 is the last one.
     pub before_flush: Option<usize>,
 }
 
-/// The index of a file, and a position in it.
+/// An index into the AOF's files, and a byte offset in that file.
 type Position = (usize, u64);
 
 /// A verified AOF, limited to the part that will be replayed.
@@ -111,7 +111,7 @@ impl Aof {
         Ok(Aof { files, ..aof })
     }
 
-    /// Returns where the commands of a file start.
+    /// Returns the byte offset of the first command in file `index`.
     pub fn start_of(&self, index: usize) -> u64 {
         if index == 0 { self.preamble } else { 0 }
     }

@@ -53,9 +53,9 @@ pub enum Entry<'a> {
 /// A command or a transaction of an AOF.
 pub struct Unit<'a> {
     pub bytes: &'a [u8],
-    /// Its position in the file.
+    /// Its byte offset in the file.
     pub start: u64,
-    /// Unix seconds, if the file has timestamps.
+    /// Its timestamp in Unix seconds, if the file has timestamps.
     pub time: Option<u64>,
 }
 
@@ -107,12 +107,12 @@ impl DataFile {
         self.name.ends_with(".rdb") || self.starts_with(b"REDIS") || self.starts_with(b"VALKE")
     }
 
-    /// Returns whether it is an AOF, judging by its name or its first byte.
+    /// Returns whether the file is an AOF, judging by its name or its first byte.
     pub fn is_aof(&self) -> bool {
         self.name.to_ascii_lowercase().ends_with(".aof") || self.starts_with(b"*") || self.starts_with(b"#")
     }
 
-    /// Visits the file in blocks. `activity` labels the progress.
+    /// Calls `visit` with each block of the file. `activity` is the label for progress reports.
     pub fn blocks(&self, activity: &str, mut visit: impl FnMut(&[u8]) -> Result<ControlFlow<()>>) -> Result {
         let (mut block, mut progress) = (vec![0; BLOCK], Progress::start());
         for start in (0..self.size).step_by(BLOCK) {
@@ -126,7 +126,7 @@ impl DataFile {
         Ok(())
     }
 
-    /// Returns the CRC-64 of the file without its last 8 bytes, in which an RDB file has that checksum.
+    /// Returns the CRC-64 of the file, excluding the last 8 bytes, where an RDB file stores its own checksum.
     pub fn checksum(&self) -> Result<u64> {
         let (mut checksum, mut left) = (Checksum::default(), self.size.saturating_sub(8) as usize);
         self.blocks("verifying", |block| {
@@ -137,12 +137,13 @@ impl DataFile {
         Ok(checksum.value())
     }
 
-    /// Decodes and verifies the snapshot at the start of the file. Returns its size.
+    /// Verifies the snapshot at the start of the file, and calls `visit` with each entry. Returns the snapshot's size in bytes.
     pub fn entries(&self, activity: &str, visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
         self.read(activity, false, visit)
     }
 
-    /// Reads a file that is only a snapshot. If it has a checksum, small collections stay [packed](Key::packed).
+    /// Calls `visit` with each entry of an RDB file, and fails if other data follows the snapshot. If the file has a checksum,
+    /// small collections stay [packed](Key::packed) instead of being decoded.
     pub fn packed_entries(&self, activity: &str, visit: impl FnMut(Entry<'_>) -> Result) -> Result {
         let mut last = [0; 9];
         let is_read = self.file.read_exact_at(&mut last, self.size.saturating_sub(9)).is_ok();
@@ -158,7 +159,7 @@ impl DataFile {
         }
     }
 
-    fn read(&self, activity: &str, trusts: bool, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
+    fn read(&self, activity: &str, is_trusted: bool, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
         let compressed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
         if compressed.iter().any(|magic| self.starts_with(magic)) {
             return Err("it is compressed: unpack it first".into());
@@ -168,7 +169,7 @@ impl DataFile {
         self.blocks(activity, |block| {
             reader.push(block);
             loop {
-                reader.flat_records(trusts, |db, name, value, expiry, packed| {
+                reader.flat_records(is_trusted, |db, name, value, expiry, packed| {
                     visit(Entry::Key(Key { db: db.0, name, value: Value::Bytes(value), expiry, packed }))
                 })?;
                 match reader.item().map_err(|error| format!("{error} (about byte {})", reader.position()))? {
@@ -190,8 +191,8 @@ impl DataFile {
         if reader.is_ended() { Ok(reader.position()) } else { Err(format!("truncated at byte {}", reader.position())) }
     }
 
-    /// Visits the commands from offset `start`. Returns the size of an incomplete tail, which is an error unless `is_last` is
-    /// set.
+    /// Calls `visit` with each command or transaction from offset `start`. Returns the size of an incomplete one at the end of
+    /// the file, or 0. An incomplete one is an error unless this is the AOF's last file (`is_last`).
     pub fn units(
         &self,
         start: u64,

@@ -16,7 +16,7 @@ const VERSION: u64 = 1;
 /// The size limit of a manifest. It is large enough to list one file per slot.
 const MAX_SIZE: u64 = 16 << 20;
 
-/// One RDB file.
+/// The manifest's entry for one RDB file of the backup.
 pub struct Part {
     pub name: String,
     /// The address of the node that it came from.
@@ -27,7 +27,7 @@ pub struct Part {
     pub checksum: u64,
 }
 
-/// Returns the name of a backup's file.
+/// Returns the file name of part `number` of a backup.
 pub fn part_name(number: usize) -> String {
     format!("backup-{number:04}.rdb")
 }
@@ -64,7 +64,7 @@ impl Part {
     }
 }
 
-/// Returns the parts, or `None` if the backup was not finished.
+/// Returns the parts without checking their slot coverage, or `None` if the backup was not finished.
 pub fn read_unchecked(folder: &Path) -> Result<Option<Vec<Part>>> {
     let path = folder.join(NAME);
     if DataFile::open(&path)?.size() > MAX_SIZE {
@@ -107,7 +107,7 @@ pub fn write(directory: &Path, started: &str, parts: Option<&[Part]>) -> io::Res
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     file.as_file().sync_all()?;
-    // The parts' names must be durable before the manifest that lists them.
+    // The directory entries of the RDB files must be durable before the manifest that lists them.
     folder::sync(directory)?;
     file.persist(directory.join(NAME))?;
     folder::sync(directory)

@@ -1,4 +1,4 @@
-//! Data at rest: backups, RDB files and AOFs.
+//! Offline access to backups, RDB files and AOFs.
 
 pub mod cut;
 pub mod file;
@@ -15,7 +15,7 @@ pub fn at<E: Display>(path: &Path) -> impl Fn(E) -> String {
     move |error| format!("{}: {error}", path.display())
 }
 
-/// Explains a failure to use temporary space.
+/// Returns the error message for an I/O failure on temporary files.
 pub fn no_scratch_space(error: std::io::Error) -> String {
     format!(
         "cannot use {} for temporary files: {error}. Set TMPDIR to a directory with free space",

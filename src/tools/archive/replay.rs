@@ -1,7 +1,7 @@
 //! Turns AOFs into snapshots by replaying them on a temporary node, which listens only on a private Unix socket.
 //!
-//! Replaying into the cluster itself would not be repeatable, and would fail for commands that span slots. To bound the memory, an
-//! AOF is divided by slot, and one part is replayed at a time.
+//! Replaying directly into the cluster would not be idempotent, and would fail for commands that span slots. To bound memory
+//! usage, an AOF is divided by slot into *parts*, which are replayed one at a time.
 
 use super::cut::Aof;
 use super::file::DataFile;
@@ -24,10 +24,11 @@ use std::time::{Duration, Instant};
 /// Limits the number of parts, because each needs an open file.
 const MAX_PARTS: u64 = 512;
 const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-const NODE: &str = "--port 0 --unixsocket socket --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 \
+const NODE_OPTIONS: &str = "--port 0 --unixsocket socket --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 \
     --data-cores 1 --pin-cores no --io-backend epoll --loglevel warning --logfile log --proto-max-bulk-len 4gb --save";
 
-/// Converts AOFs to snapshots in unlinked temporary files. Producing each snapshot takes about `memory` bytes.
+/// Converts AOFs to snapshots in unlinked temporary files. The parts are sized so that the temporary node needs about `memory`
+/// bytes of memory.
 pub fn replay(aofs: Vec<Aof>, memory: u64) -> Result<Vec<DataFile>> {
     let (scratch, mut snapshots, mut progress) = (Scratch::new()?, Vec::new(), Progress::start());
     for mut aof in aofs {
@@ -65,7 +66,7 @@ fn assign_parts(aof: &mut Aof, memory: u64) -> Vec<usize> {
     groups.into_iter().map(|group| parts[group]).collect()
 }
 
-/// One single-file AOF for each part.
+/// Splits an AOF into one single-file AOF per part.
 struct Parts {
     files: Vec<BufWriter<File>>,
     part_of: Vec<usize>,
@@ -114,12 +115,12 @@ impl Parts {
     }
 }
 
-/// Loads one part, and returns its snapshot.
+/// Loads one part on a temporary node, and returns the snapshot that the node saves.
 fn run_node(scratch: &Scratch, part: usize, databases: u32, mut report: impl FnMut()) -> Result<File> {
     let path = |name: &str| scratch.path().join(name);
     fs::rename(path(&part.to_string()), path("appendonly.aof")).map_err(no_scratch_space)?;
     let mut command = Command::new(std::env::current_exe().map_err(|error| error.to_string())?);
-    command.args(["--databases", &databases.to_string()]).args(NODE.split_whitespace());
+    command.args(["--databases", &databases.to_string()]).args(NODE_OPTIONS.split_whitespace());
     scratch
         .start(command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))?;
     // Connect through /proc/self/fd, because a socket path is limited to 107 bytes.

@@ -1,4 +1,5 @@
-//! A private directory in which a temporary node can run. Both are removed on exit, also after a signal.
+//! A private directory in which a temporary node can run. On drop, SIGINT or SIGTERM, the node is killed and the directory is
+//! removed.
 
 use super::no_scratch_space;
 use crate::base::lock::lock;

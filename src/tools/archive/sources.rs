@@ -32,12 +32,13 @@ pub fn list(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Returns the folder of the backup that `path` names, even if its manifest is missing.
+/// Returns the backup directory if `path` is a backup's manifest or directory. A directory is recognized even if its manifest is
+/// missing.
 pub fn backup_folder(path: &Path) -> Option<&Path> {
-    let is_of_backup = |file: &PathBuf| file.ends_with(manifest::NAME) || manifest::is_part(file);
+    let is_backup_file = |file: &PathBuf| file.ends_with(manifest::NAME) || manifest::is_part(file);
     match path.ends_with(manifest::NAME) {
         true => path.parent(),
-        false => list(path).ok()?.iter().any(is_of_backup).then_some(path),
+        false => list(path).ok()?.iter().any(is_backup_file).then_some(path),
     }
 }
 

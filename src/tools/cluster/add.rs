@@ -27,7 +27,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, new) = (access.member(&value::<String>(options, "cluster"))?, access.members(options, "NEW")?);
     let cluster = Survey::take_settled(&entry)?;
 
-    new.iter().try_for_each(|member| cluster.check_newcomer(member))?;
+    new.iter().try_for_each(|member| cluster.check_new_node(member))?;
     let nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;
     let is_new = |node: &Node| new.iter().any(|member| member.id == node.row.id);
     let (plan, rebalance) = if options.get_flag("shard") {
@@ -59,7 +59,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
-/// Introduces nodes to a cluster, and waits until all know each other.
+/// Joins the `new` nodes to the cluster with CLUSTER MEET, and waits until all nodes know each other.
 pub fn join(cluster: &Survey, new: &[Member]) -> Result {
     let mut all = cluster.members();
     new.iter().try_for_each(|member| all[0].meet(member))?;
@@ -89,7 +89,7 @@ fn plan_replicas(cluster: &Survey, mut nodes: Vec<Node>, chosen: Option<&Node>) 
     nodes.retain(|node| chosen.is_some() || node.row.primary.is_none());
     let (mut plan, mut shards) = (cluster.clone(), Vec::new());
     for node in &nodes {
-        let shard = chosen.map_or_else(|| plan.neediest(&node.place), Ok)?.shard().to_owned();
+        let shard = chosen.map_or_else(|| plan.best_primary_for(&node.place), Ok)?.shard().to_owned();
         if nodes.iter().any(|node| node.row.id == shard) {
             return Err("a node cannot replicate itself: name another one after --replica-of".into());
         }

@@ -1,7 +1,8 @@
 //! `coreslot cluster backup`: saves all slots to RDB files.
 //!
-//! A snapshot is valid for a slot only if its node owned the slot from the request until the snapshot was taken, with no
-//! key-by-key migration. Keys of other slots are left out of the file, and later rounds fetch the missing slots.
+//! A snapshot is valid for a slot only if the node owned that slot, and was not migrating it key by key, from the snapshot
+//! request until the snapshot was taken. Keys of other slots are omitted from the file, and further snapshots fetch the missing
+//! slots.
 
 use super::download::{Offer, request_snapshot};
 use super::member::{Access, Member, Row};
@@ -78,7 +79,8 @@ fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result
     }
 }
 
-/// Returns the files of an interrupted backup. Fails if the folder has anything else.
+/// Returns the RDB files left by an interrupted backup. Fails unless the directory is missing, is empty, or holds an unfinished
+/// backup.
 fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = if folder.exists() { sources::list(folder)? } else { Vec::new() };
     paths.retain(|path| !path.ends_with("lost+found"));
@@ -92,7 +94,8 @@ fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Empties the folder and marks it as unfinished. Returns a lock on it.
+/// Deletes the files of an interrupted backup, and writes a manifest that marks the new backup as unfinished. Returns the handle
+/// that holds the directory's lock.
 fn prepare(directory: &Path, started: &str) -> Result<File> {
     let lock = fs::create_dir_all(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
     // Ignore other locking errors, because some network file systems cannot lock a directory.
@@ -116,14 +119,16 @@ struct Owner {
 impl Owner {
     fn poll(&mut self) -> Result {
         let row = self.node.myself()?;
-        // A new epoch without new slots may mean that slots have left and returned, so treat all slots as lost in that case.
+        // If the node has a new config epoch but no new slots, some slots may have migrated away and back since the last poll. It
+        // is unknown which ones, so treat all slots as lost.
         let is_unexplained = row.epoch != self.last.epoch && row.slots.without(&self.last.slots).is_empty();
         let lost = if is_unexplained { self.slots.clone() } else { self.slots.without(&row.slots) };
         (self.slots, self.last) = (self.slots.without(&lost).without(&row.open), row);
         Ok(())
     }
 
-    /// Waits for a running snapshot to finish. The node might otherwise reuse it, although it predates our request.
+    /// Waits for a running snapshot to finish. The node might otherwise serve our request from that snapshot, whose data predates
+    /// the request.
     fn wait_for_save(&mut self) -> Result {
         let (started, mut progress) = (Instant::now(), Progress::start());
         while self.node.field("INFO persistence", "rdb_bgsave_in_progress")? == "1" {
@@ -141,7 +146,8 @@ impl Owner {
 /// Returns the nodes that can supply some of the `missing` slots. Each slot is assigned to at most one node.
 fn find_owners(router: &Router, missing: &SlotSet) -> Result<Vec<Owner>> {
     let rows = router.primaries().iter().map(Member::myself).collect::<Result<Vec<_>>>()?;
-    // Skip slots that are open on any node: an importing node may hold keys even if the owner shows no migration.
+    // Skip slots that any node marks as migrating or importing: an importing node may hold keys even if the owner shows no
+    // migration.
     let available = rows.iter().fold(missing.clone(), |slots, row| slots.without(&row.open));
     let owners = router.shards().zip(rows).map(|((node, slots), last)| {
         let slots = slots.iter().filter(|slot| available.has(*slot) && last.slots.has(*slot)).collect();

@@ -14,7 +14,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// `maxmemory`, and can cause evictions.
 const READ_BYTES: i64 = 256 << 10;
 
-/// Splits keys into batches of about `READ_BYTES`. `sizes` are their MEMORY USAGE replies; an error counts as a default size.
+/// Splits `keys` into batches whose values total about `READ_BYTES`. `sizes` holds the MEMORY USAGE reply for each key. A default
+/// size is assumed for an error reply.
 pub fn read_groups<T>(keys: &[T], sizes: Vec<Reply>) -> impl Iterator<Item = &[T]> {
     let mut sizes = sizes.into_iter().map(|size| match size {
         Reply::Number(bytes) => bytes,
@@ -39,7 +40,7 @@ pub fn data_size(info: &Info) -> u64 {
     used(info).saturating_sub(info.number("used_memory_startup") + info.number("mem_clients_normal") + backlog)
 }
 
-/// Returns the bytes of each slot, by asking for the size of every key.
+/// Returns the memory usage of each slot in bytes, by running MEMORY USAGE on every key.
 pub fn slot_sizes(node: &Member) -> Result<Vec<f64>> {
     let (mut sizes, mut count, mut progress) = (vec![0.0; SLOTS], 0, Progress::start());
     for (db, _) in node.info()?.databases() {
@@ -92,7 +93,7 @@ impl Watch {
         Ok(Watch { nodes, allows_eviction, checked: Instant::now() })
     }
 
-    /// Checks the nodes, unless that was done recently.
+    /// Fails if a node may have lost keys. Queries the nodes at most once per `WATCH_INTERVAL`.
     pub fn poll(&mut self) -> Result {
         if self.checked.elapsed() > WATCH_INTERVAL {
             self.evictions()?;

@@ -1,4 +1,4 @@
-//! Verifies snapshots and checks that a cluster can take their keys, before anything is written.
+//! Verifies snapshots and checks that a cluster can hold their keys, before anything is written.
 
 use super::capacity::{data_size, memory_shortfall};
 use super::router::{Batch, Router};
@@ -28,9 +28,9 @@ pub struct Selection {
 
 /// A snapshot's function libraries and counts of omitted keys.
 #[derive(Default)]
-pub struct Rest {
+pub struct Extras {
     libraries: BTreeSet<Vec<u8>>,
-    /// Keys that were left out, for each of the [`REASONS`].
+    /// The number of keys omitted for each of the [`REASONS`].
     omitted: [u64; 4],
 }
 
@@ -55,7 +55,8 @@ impl Selection {
         self.db.map_or(Some(db), |only| (db == only).then_some(0))
     }
 
-    /// Fails for an unsupported key, which `what` describes, unless --skip-unsupported is set.
+    /// Handles an unsupported key: returns an error unless --skip-unsupported is set. `what` describes the key's type for the
+    /// message.
     pub fn skip(&self, db: u32, key: &[u8], what: &str) -> Result {
         let (key, remedy) = (key.escape_ascii(), "delete it, or skip such keys with --skip-unsupported");
         if self.skips_unsupported { Ok(()) } else { Err(format!("key \"{key}\" in database {db} is {what}: {remedy}")) }
@@ -67,16 +68,16 @@ impl Selection {
         self.target_db(db).filter(|_| matches && self.slots.as_ref().is_none_or(|slots| slots.has(slot)))
     }
 
-    /// Visits the selected keys of a snapshot, with their target databases.
+    /// Calls `visit` with each selected key of a snapshot. The key's `db` is set to its target database.
     pub fn read(
         &self,
         file: &DataFile,
         activity: &str,
         mut visit: impl FnMut(Key<'_>, Slot) -> Result,
-    ) -> Result<Rest> {
-        let (mut rest, mut importing, now) = (Rest::default(), SlotSet::default(), unix_ms());
+    ) -> Result<Extras> {
+        let (mut extras, mut importing, now) = (Extras::default(), SlotSet::default(), unix_ms());
         let result = file.packed_entries(activity, |entry| {
-            let [expired, unselected, unsupported, incomplete] = &mut rest.omitted;
+            let [expired, unselected, unsupported, incomplete] = &mut extras.omitted;
             match entry {
                 Entry::Key(key) => {
                     let slot = Slot::of_key(key.name);
@@ -91,7 +92,7 @@ impl Selection {
                     None => *unselected += 1,
                     Some(_) => self.skip(db.0, &key, &what).map(|()| *unsupported += 1)?,
                 },
-                Entry::Other(Item::Function(code)) => _ = rest.libraries.insert(code),
+                Entry::Other(Item::Function(code)) => _ = extras.libraries.insert(code),
                 Entry::Other(Item::Aux(name, slots)) if name == b"slot-imports" => {
                     importing = String::from_utf8_lossy(&slots).parse()?
                 }
@@ -99,24 +100,30 @@ impl Selection {
             }
             Ok(())
         });
-        result.map(|()| rest).map_err(|error| file.explain(error))
+        result.map(|()| extras).map_err(|error| file.explain(error))
     }
 }
 
 /// A summary of the contents of verified snapshots.
 pub struct Census {
     keys: u64,
-    /// The estimated memory of each slot.
+    /// The estimated memory usage of each slot, in bytes.
     bytes: Vec<u64>,
     databases: BTreeSet<u32>,
-    /// Whether several snapshots have keys in one slot.
+    /// Whether any slot has keys in more than one snapshot.
     overlaps: bool,
-    rest: Rest,
+    extras: Extras,
 }
 
 impl Census {
     fn new() -> Census {
-        Census { keys: 0, bytes: vec![0; SLOTS], databases: BTreeSet::new(), overlaps: false, rest: Rest::default() }
+        Census {
+            keys: 0,
+            bytes: vec![0; SLOTS],
+            databases: BTreeSet::new(),
+            overlaps: false,
+            extras: Extras::default(),
+        }
     }
 
     /// Reads the snapshots, and prints a summary.
@@ -124,7 +131,7 @@ impl Census {
         let total = Mutex::new(Census::new());
         in_parallel(files, |file| {
             let (mut own, mut db) = (Census::new(), None);
-            own.rest = selection.read(file, "verifying", |key, slot| {
+            own.extras = selection.read(file, "verifying", |key, slot| {
                 (own.keys, own.bytes[slot.index()]) = (own.keys + 1, own.bytes[slot.index()] + key.memory());
                 own.databases.extend((db.replace(key.db) != Some(key.db)).then_some(key.db));
                 Ok(())
@@ -133,9 +140,9 @@ impl Census {
             Ok(())
         })?;
         let total = std::mem::replace(&mut *lock(&total), Census::new());
-        let (bytes, libraries) = (size(total.bytes.iter().sum()), total.rest.libraries.len());
+        let (bytes, libraries) = (size(total.bytes.iter().sum()), total.extras.libraries.len());
         print(format!("the source is intact: {} keys, about {bytes}, and {libraries} function libraries", total.keys));
-        for (count, reason) in total.rest.omitted.into_iter().zip(REASONS).filter(|(count, _)| *count > 0) {
+        for (count, reason) in total.extras.omitted.into_iter().zip(REASONS).filter(|(count, _)| *count > 0) {
             print(format!("skipping {count} keys that {reason}"));
         }
         Ok(total)
@@ -148,8 +155,8 @@ impl Census {
             *bytes += more;
         }
         self.databases.append(&mut other.databases);
-        self.rest.libraries.append(&mut other.rest.libraries);
-        self.rest.omitted.iter_mut().zip(other.rest.omitted).for_each(|(count, more)| *count += more);
+        self.extras.libraries.append(&mut other.extras.libraries);
+        self.extras.omitted.iter_mut().zip(other.extras.omitted).for_each(|(count, more)| *count += more);
     }
 
     pub fn keys(&self) -> u64 {
@@ -161,18 +168,18 @@ impl Census {
     }
 
     pub fn libraries(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.rest.libraries.iter()
+        self.extras.libraries.iter()
     }
 
-    /// Returns a message for each node that lacks memory, and fails if one lacks a database. `are_erased` means that the existing
-    /// keys will be deleted first.
-    pub fn problems(&self, target: &Router, are_erased: bool) -> Result<Vec<String>> {
+    /// Returns an error message for each primary that lacks the memory for the keys. Fails if a primary lacks a database that the
+    /// keys use. `erases_existing` means that the target's existing keys will be deleted first.
+    pub fn problems(&self, target: &Router, erases_existing: bool) -> Result<Vec<String>> {
         self.databases.last().map_or(Ok(()), |db| check_database(target, *db))?;
-        lack_of_memory(target, are_erased, |slots| slots.iter().map(|slot| self.bytes[slot.index()]).sum())
+        memory_shortfalls(target, erases_existing, |slots| slots.iter().map(|slot| self.bytes[slot.index()]).sum())
     }
 
-    /// Subtracts keys that the target already has, for example after an interrupted run, from the memory estimate. If `replaces`
-    /// is set, any increase in their size still counts.
+    /// Lowers the memory estimate for keys that the target already has, for example after an interrupted run. If these keys will
+    /// be overwritten (`replaces`), the estimate still includes any increase in their size.
     pub fn discount_existing(
         &mut self,
         files: &[DataFile],
@@ -205,14 +212,18 @@ impl Census {
 }
 
 /// Returns a message for each primary that lacks memory for the new data. `bytes` gives the data size of a set of slots.
-pub fn lack_of_memory(target: &Router, are_erased: bool, bytes: impl Fn(&SlotSet) -> u64) -> Result<Vec<String>> {
+pub fn memory_shortfalls(
+    target: &Router,
+    erases_existing: bool,
+    bytes: impl Fn(&SlotSet) -> u64,
+) -> Result<Vec<String>> {
     let mut problems = Vec::new();
     for (node, slots) in target.shards().filter(|(_, slots)| bytes(slots) > 0) {
         let info = node.info()?;
         problems.extend(memory_shortfall(
             node,
             &info,
-            bytes(&slots) as i64 - if are_erased { data_size(&info) as i64 } else { 0 },
+            bytes(&slots) as i64 - if erases_existing { data_size(&info) as i64 } else { 0 },
         ));
     }
     Ok(problems)

@@ -1,7 +1,7 @@
 //! Compares a node or a cluster with its copy, value by value, while clients write.
 //!
-//! Values are read in pages with the commands of their type, so nothing depends on a server's encodings. Only a hash of each
-//! element is kept. A key that differs is read again until it matches, or has clearly stopped changing.
+//! Values are read in pages with type-specific commands such as LRANGE, so the comparison does not depend on a server's
+//! encodings. Only hashes of the elements are kept. A key that differs is read again until it matches or `MAX_LAG` has elapsed.
 
 mod json;
 pub mod servers;
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 const PAGE: usize = 1000;
 const STRING_PAGE: usize = 256 * 1024;
-/// How long a differing key is compared again before it is reported, to allow for replication lag.
+/// How long to keep rechecking a differing key before reporting it, to allow for replication lag.
 const MAX_LAG: Duration = Duration::from_secs(10);
 /// The allowed difference between expiry times. Older servers replicate relative TTLs, which drift.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
@@ -40,7 +40,8 @@ struct Digest {
     elements: BTreeSet<u64>,
     /// The text of a JSON document.
     document: Vec<u8>,
-    /// The chunks of a Bloom filter so far. Servers may split a filter differently.
+    /// A running checksum of a Bloom filter's BF.SCANDUMP chunks. They are not hashed separately, because servers may split a
+    /// filter differently.
     chunks: Checksum,
 }
 
@@ -52,7 +53,7 @@ impl Digest {
             && self.expiry.abs_diff(other.expiry) < EXPIRY_TOLERANCE_MS
     }
 
-    /// Adds the reply to `sent` to the digest. Returns the next commands needed to read the value.
+    /// Updates the digest with `reply`, which answers the command `sent`. Returns the next commands needed to read the value.
     fn add(&mut self, key: &[u8], sent: &Request, reply: &Reply) -> Vec<Request> {
         let (items, done) = (reply.list(), self.elements.len());
         let command = String::from_utf8_lossy(&sent[0]);
@@ -223,7 +224,8 @@ impl Comparison {
         Ok(count)
     }
 
-    /// Returns the keys that differ now, each with a hash of the original.
+    /// Returns the keys that currently differ. Each comes with a hash of its value on the original, so that the caller can detect
+    /// whether the key is changing.
     pub fn differences<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<Vec<(&'k [u8], u64)>> {
         let (mut sizes, mut digests) = (Batch::default(), Vec::new());
         keys.iter().for_each(|key| sizes.push(key, &keyed("MEMORY USAGE", key, "")));
@@ -256,7 +258,8 @@ impl Comparison {
         Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: history[key].len() > 1 }).collect())
     }
 
-    /// Executes a batch on one side. Fails on error replies, except those caused by a concurrently deleted or replaced key.
+    /// Executes a batch on the original (`side` 0) or the copy (1). Fails on error replies, except those caused by a concurrently
+    /// deleted or replaced key.
     fn execute(&mut self, side: usize, db: u32, batch: &Batch) -> Result<Vec<Reply>> {
         let replies = self.sides[side].execute(db, batch)?;
         for reply in &replies {

@@ -53,11 +53,11 @@ pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
 /// Returns an error message if `primary` requires a password and `replica` has no `masterauth`.
 pub fn login_problem(primary: &Member, replica: &Member) -> Option<String> {
     let accepts_certificates = primary.setting("tls-auth-clients-user").is_some_and(|field| field != "off");
-    (replica.setting("masterauth")?.is_empty() && !is_open(&users(primary).ok()?) && !accepts_certificates)
+    (replica.setting("masterauth")?.is_empty() && !needs_no_password(&users(primary).ok()?) && !accepts_certificates)
         .then(|| format!("{replica} cannot authenticate to {primary}: set its masterauth"))
 }
 
-/// Returns why `new` could not hold the keys of `old`, or would reject its clients.
+/// Returns the reasons why `new` could not serve the clients of `old`. Fails if `new` could not hold the keys of `old`.
 pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     let (old_info, new_info, mut problems) = (old.info()?, new.info()?, Vec::new());
     if let Some((db, _)) = old_info.databases().max() {
@@ -101,15 +101,15 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     match users(old).and_then(|own| Ok((own, users(new)?))) {
         Err(error) => print(format!("warning: the users were not compared: {error}")),
         Ok((old_users, new_users)) => {
-            let is_protected = |node, users| is_open(users) && is_set(node, "protected-mode");
+            let is_protected = |node, users| needs_no_password(users) && is_set(node, "protected-mode");
             if is_protected(new, &new_users) && !is_protected(old, &old_users) {
                 problems.push(format!("{new} would reject remote clients: set a password, or protected-mode no"));
             }
             let is_same_server =
                 ["coreslot_version", "redis_version"].iter().all(|it| old_info.text(it) == new_info.text(it));
             for (name, rules) in &old_users {
-                let Some((lack, is_certain)) = user_lacks(rules, new_users.get(name)) else { continue };
-                let problem = format!("user {name} of {old} {lack} on {new}: copy it from ACL LIST with ACL SETUSER");
+                let Some((loss, is_certain)) = lost_access(rules, new_users.get(name)) else { continue };
+                let problem = format!("user {name} of {old} {loss} on {new}: copy it from ACL LIST with ACL SETUSER");
                 if is_certain || is_same_server { problems.push(problem) } else { print(format!("warning: {problem}")) }
             }
         }
@@ -120,20 +120,20 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
 fn users(node: &Member) -> Result<Users> {
     let parse = |line: &Reply| {
         let line = line.text();
-        let mut words = line.split(' ').skip(1).map(String::from);
-        Some((words.next()?, BTreeSet::from_iter(words))).filter(|(_, rules)| rules.contains("on"))
+        let mut tokens = line.split(' ').skip(1).map(String::from);
+        Some((tokens.next()?, BTreeSet::from_iter(tokens))).filter(|(_, rules)| rules.contains("on"))
     };
     Ok(node.call("ACL LIST")?.list().iter().filter_map(parse).collect())
 }
 
-/// Returns whether clients need no password.
-fn is_open(users: &Users) -> bool {
+/// Returns whether the default user is enabled and has `nopass`.
+fn needs_no_password(users: &Users) -> bool {
     users.get("default").is_some_and(|rules| rules.contains("nopass"))
 }
 
-/// Describes the access that a user would lose, and whether the loss is certain. It is uncertain for command permissions, which
-/// servers format differently.
-fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
+/// Returns a description of the access that a user would lose under the `new` rules, and whether the loss is certain. A loss of
+/// command permissions is uncertain, because servers format those rules differently.
+fn lost_access(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
     let Some(new) = new else { return Some(("is missing or disabled", true)) };
     let loses =
         |starts: &[char], all: &str| !new.contains(all) && old.difference(new).any(|rule| rule.starts_with(starts));
@@ -147,7 +147,8 @@ fn user_lacks(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<
     }
 }
 
-/// Fails if a new node cannot read an old node's RDB version. The failed sync would otherwise show only in its log.
+/// Fails if a new node cannot read an old node's RDB version. Without this check, the failed sync would be reported only in the
+/// new node's log.
 pub fn check_formats(old: &[Member], new: &[Member]) -> Result {
     let mut newest = None;
     for (index, member) in old.iter().enumerate() {
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn a_user_may_gain_access_but_not_lose_any() {
         let rules = |text: &str| text.split(' ').map(String::from).collect();
-        let lacks = |new| user_lacks(&rules("#1 ~a:* -@all +get"), Some(&rules(new))).map(|(lack, _)| lack);
+        let lacks = |new| lost_access(&rules("#1 ~a:* -@all +get"), Some(&rules(new))).map(|(loss, _)| loss);
         assert_eq!(["#1 ~a:* -@all +get", "#1 #2 ~* +@all"].map(lacks), [None; 2]);
         assert_eq!(["#2 ~* +@all", "nopass ~* +@all"].map(lacks), [Some("has another password"); 2]);
         assert_eq!(lacks("#1 ~b:* +@all"), Some("lacks keys or channels"));

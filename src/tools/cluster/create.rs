@@ -81,7 +81,7 @@ fn exists(members: &[Member]) -> Result<bool> {
     Ok(members.iter().all(has_role) && rows.iter().map(|row| row.slots.len()).sum::<usize>() == SLOTS)
 }
 
-/// Accepts a new node, or one that an interrupted run has configured.
+/// Fails unless the node is unused, or has only the slots and peers that an interrupted run of this command gave it.
 fn check_unused(member: &Member, role: Role, members: &[Member]) -> Result {
     let knows_others =
         member.rows()?.iter().any(|row| !row.is("handshake") && members.iter().all(|own| own.id != row.id));
@@ -106,7 +106,7 @@ fn places_by_shard(places: &[Place], roles: &[Role]) -> Vec<Vec<Place>> {
 /// Spreads the primaries, and the nodes of each shard, over the zones and then over the machines.
 fn plan(places: &[Place], shards: usize) -> Vec<Role> {
     let (mut rest, mut order) = (Vec::from_iter(places.iter().enumerate()), Vec::new());
-    // For each node, a score for sharing a zone or machine with the primaries chosen so far.
+    // Each node's penalty for sharing a zone or machine with the primaries chosen so far.
     let mut overlaps = vec![0; places.len()];
     while let Some(next) = (0..rest.len()).min_by_key(|at| overlaps[rest[*at].0]).filter(|_| order.len() < shards) {
         let (node, place) = rest.remove(next);

@@ -6,20 +6,21 @@ use crate::node::simple_client::{Reply, SimpleClient, write_command};
 use crate::tools::progress::{POLL_INTERVAL, Progress, size};
 use std::time::{Duration, Instant};
 
-/// How long a server may stay silent: the default of `repl-timeout`. While preparing a snapshot, it sends newlines as keepalives.
+/// How long to wait for data from a server: the default of `repl-timeout`. A server sends newlines as keepalives while it
+/// prepares a snapshot.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A snapshot that has been taken, and is about to arrive.
+/// A snapshot transfer whose header has been read, but not yet its data.
 pub struct Download {
     client: SimpleClient,
     node: String,
     /// The snapshot's size, or `EOF:` followed by its end marker.
     preamble: String,
-    /// The replication ID and offset of its data.
+    /// The replication ID and offset at which the snapshot was taken.
     pub position: (String, u64),
 }
 
-/// The outcome of a request.
+/// The server's response to a snapshot request.
 pub enum Offer {
     Snapshot(Download),
     /// The server forbids PSYNC, with this message.
@@ -30,11 +31,11 @@ pub enum Offer {
 /// after the snapshot has been taken.
 pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> Result) -> Result<Offer> {
     let (mut client, explain) = (node.connect()?, |error| format!("{node}: {error}"));
-    let mut greeting = vec![request("REPLCONF capa eof")];
-    greeting.extend((!follows).then(|| request("REPLCONF rdb-only 1")));
+    let mut handshake = vec![request("REPLCONF capa eof")];
+    handshake.extend((!follows).then(|| request("REPLCONF rdb-only 1")));
     // Announce a version to Valkey, which otherwise uses an RDB format without hash field TTLs.
-    greeting.extend(node.info()?.is_valkey().then(|| request("REPLCONF version 9.1.0")));
-    if let Reply::Error(error) = client.pipeline(&greeting).map_err(explain)?.remove(0) {
+    handshake.extend(node.info()?.is_valkey().then(|| request("REPLCONF version 9.1.0")));
+    if let Reply::Error(error) = client.pipeline(&handshake).map_err(explain)?.remove(0) {
         return Ok(Offer::Forbidden(error));
     }
     let (mut psync, mut progress) = (Vec::new(), Progress::start());
@@ -69,7 +70,7 @@ pub fn request_snapshot(node: &Member, follows: bool, mut poll: impl FnMut() -> 
 }
 
 impl Download {
-    /// Passes the snapshot to `store`. Returns the connection, at the start of the replication stream.
+    /// Passes the snapshot to `store` in chunks. Returns the connection, positioned at the start of the replication stream.
     pub fn receive(self, mut store: impl FnMut(&[u8]) -> Result) -> Result<SimpleClient> {
         let Download { mut client, node, preamble, .. } = self;
         let (mark, total) = match preamble.strip_prefix("EOF:") {

@@ -1,4 +1,4 @@
-//! `coreslot cluster import`: copies a live server or cluster. It sends the source no write command.
+//! `coreslot cluster import`: copies a live server or cluster. It never writes to the source.
 
 mod checks;
 mod copier;
@@ -7,7 +7,7 @@ mod follower;
 mod live;
 
 use super::capacity::{Watch, data_size};
-use super::census::{Census, Selection, check_database, lack_of_memory};
+use super::census::{Census, Selection, check_database, memory_shortfalls};
 use super::compare::Comparison;
 use super::compatibility::find_unsupported;
 use super::download::{Offer, request_snapshot};
@@ -19,7 +19,7 @@ use crate::base::limits::SLOTS;
 use crate::tools::archive::file::DataFile;
 use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print};
 use clap::{ArgMatches, Command};
-use copier::{Copier, KEYS_AT_ONCE, Origin};
+use copier::{Copier, MAX_KEYS_PER_COPY, Origin};
 use feed::Feed;
 use follower::Follower;
 use live::Live;
@@ -45,7 +45,7 @@ struct Import<'a> {
     selection: Selection,
 }
 
-/// The verified snapshots of all source primaries, and their streams.
+/// The verified snapshots of all source primaries, and their replication streams.
 struct Replicas {
     followers: Vec<Follower>,
     files: Vec<DataFile>,
@@ -67,7 +67,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         Some(replicas) => replicas.census.problems(&import.target, true)?,
         None => {
             import.check_types()?;
-            lack_of_memory(&import.target, true, |slots| bytes * slots.len() as u64 / SLOTS as u64)?
+            memory_shortfalls(&import.target, true, |slots| bytes * slots.len() as u64 / SLOTS as u64)?
         }
     };
     refuse(options, problems)?;
@@ -138,7 +138,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Starts replicating. Returns `None` if the source forbids that.
+    /// Downloads and verifies a snapshot of each source primary, and starts receiving its replication stream. Returns `None` if
+    /// any primary forbids replication.
     fn replicate(&self) -> Result<Option<Replicas>> {
         let started = in_parallel(&Vec::from_iter(self.source.shards()), |(node, slots)| {
             let download = match request_snapshot(node, true, || Ok(()))? {
@@ -195,7 +196,7 @@ impl Import<'_> {
     }
 
     fn compare_counts(&self, live: &mut Live<'_>) -> Result {
-        // Retry, because the two sides may delete a hash at different times after its last field expires.
+        // Retry, because the source and the target may delete a hash at different times after its last field expires.
         const ATTEMPTS: usize = 60;
         let mut problem = String::new();
         for _ in 0..ATTEMPTS {
@@ -220,7 +221,7 @@ impl Import<'_> {
             let origin = Origin::new(node)?;
             for (db, _) in node.info()?.databases().filter(|(db, _)| self.selection.target_db(*db).is_some()) {
                 node.scan(db, |keys| {
-                    keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| copier.copy(&origin, db, keys).map(drop))?;
+                    keys.chunks(MAX_KEYS_PER_COPY).try_for_each(|keys| copier.copy(&origin, db, keys).map(drop))?;
                     count += keys.len();
                     progress.report(&format!("{count} keys copied, now from {node}"));
                     watch.poll()

@@ -33,7 +33,7 @@ pub fn keyed(command: &str, key: &[u8], rest: &str) -> Request {
 }
 
 impl Access {
-    /// Connects to the nodes that an option lists.
+    /// Connects to the nodes listed in the command-line argument `name`.
     pub fn members(&self, options: &ArgMatches, name: &str) -> Result<Vec<Member>> {
         let mut members: Vec<Member> = Vec::new();
         for address in options.get_many::<String>(name).into_iter().flatten() {
@@ -81,12 +81,12 @@ impl Access {
 pub struct Info(String);
 
 impl Info {
-    /// Returns a field; empty if there is none.
+    /// Returns the value of a field, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
     }
 
-    /// Returns a field; 0 if there is none.
+    /// Returns the value of a numeric field, or 0 if it is missing.
     pub fn number(&self, name: &str) -> u64 {
         self.text(name).parse().unwrap_or(0)
     }
@@ -147,7 +147,7 @@ pub struct Member {
     address: String,
     access: Access,
     is_cluster: bool,
-    /// `None` after an error, until the next command.
+    /// The cached connection. It is `None` after an error, and the next command reconnects.
     connection: Mutex<Option<Connection>>,
 }
 
@@ -184,10 +184,10 @@ impl Member {
         self.access.connect(&self.address)
     }
 
-    /// Uses the connection with a database selected. An error closes it.
+    /// Runs `work` on the cached connection, with database `db` selected. An error closes the connection.
     pub fn with_client<T>(&self, db: u32, work: impl FnOnce(&mut SimpleClient) -> std::io::Result<T>) -> Result<T> {
-        let (mut kept, explain) = (lock(&self.connection), |error| format!("{self}: {}", describe(error)));
-        let Connection { mut client, db: selected } = match kept.take() {
+        let (mut cached, explain) = (lock(&self.connection), |error| format!("{self}: {}", describe(error)));
+        let Connection { mut client, db: selected } = match cached.take() {
             Some(connection) => connection,
             None => Connection { client: self.connect()?, db: 0 },
         };
@@ -200,7 +200,7 @@ impl Member {
             ));
         }
         let result = work(&mut client).map_err(explain)?;
-        *kept = Some(Connection { client, db });
+        *cached = Some(Connection { client, db });
         Ok(result)
     }
 
@@ -215,7 +215,7 @@ impl Member {
         self.pipeline_in(0, commands)
     }
 
-    /// Visits the keys of a database in batches. A key can occur twice.
+    /// Visits the keys of a database in batches. As with SCAN, a key may be visited more than once.
     pub fn scan(&self, db: u32, mut visit: impl FnMut(Vec<&[u8]>) -> Result) -> Result {
         let mut cursor = "0".to_owned();
         loop {

@@ -1,4 +1,4 @@
-//! `coreslot cluster`: administers clusters, using only the commands of clients and replicas.
+//! `coreslot cluster`: administers clusters, using only the commands that ordinary clients and replicas send.
 //!
 //! Every subcommand checks the current state before it changes anything, so that running it again resumes after a failure.
 
@@ -50,7 +50,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (move_in::command, move_in::run),
 ];
 
-/// Runs the tool; the first argument is its name.
+/// Runs `coreslot cluster`. The first of the `arguments` is the program name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let matches = Command::new("coreslot cluster")
         .bin_name("coreslot cluster")
@@ -105,7 +105,7 @@ fn force() -> Arg {
     switch("force", "Continue even if keys could be lost or applications locked out")
 }
 
-/// Prints the reasons against a plan, and fails if there are any, unless --force is given.
+/// Prints a plan's `problems`, and fails if there are any. With --force, they are only warnings.
 fn refuse(options: &ArgMatches, problems: Vec<String>) -> Result {
     let problems = indexmap::IndexSet::<String>::from_iter(problems);
     if options.get_flag("force") || problems.is_empty() {

@@ -5,7 +5,7 @@ use super::capacity::{Watch, memory_shortfall};
 use super::compare::compare;
 use super::compatibility::{check_formats, login_problem, replica_problems};
 use super::member::{Access, Member, take_over};
-use super::remove::expel;
+use super::remove::remove_nodes;
 use super::survey::{Node, Survey, spread};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
 use crate::slot::set::SlotSet;
@@ -63,13 +63,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     print(format!("{} new nodes have joined", new.len()));
     plan.attach_replicas(is_new)?;
     print("the new nodes have the data");
-    let (mut compared, mut lacks) = (0, Vec::new());
+    let (mut compared, mut shortfalls) = (0, Vec::new());
     for (member, primary) in successors.iter().zip(&primaries).filter(|(member, old)| member.id != old.row.id) {
         compared += if options.get_flag("no-compare") { 0 } else { compare(primary.live()?, member)? };
         // Check the actual memory usage before the failover, because a replica ignores `maxmemory` until it is promoted.
-        lacks.extend(memory_shortfall(member, &member.info()?, 0));
+        shortfalls.extend(memory_shortfall(member, &member.info()?, 0));
     }
-    refuse(options, lacks)?;
+    refuse(options, shortfalls)?;
     let watch = Watch::start(successors, true)?;
     for (member, primary) in successors.iter().zip(&primaries) {
         take_over(member, &plan.members())?;
@@ -82,13 +82,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!(
             "to go back: coreslot cluster move-in {} --to {}",
             new[0],
-            way_back(&outcome, &primaries, successors, &old)
+            rollback_nodes(&outcome, &primaries, successors, &old)
         ));
         print("to remove the old nodes: run this command again without --keep-old");
     } else {
         std::thread::sleep(value(options, "linger"));
         watch.finish()?;
-        expel(&new[0], &old)?;
+        remove_nodes(&new[0], &old)?;
         print(format!("the cluster is at {}; the old nodes are empty and can be stopped", list(&new)));
     }
     if compared > 0 {
@@ -104,7 +104,7 @@ fn list(nodes: &[impl ToString]) -> String {
 }
 
 /// Returns the --to list for moving back: one old node per shard (preferably its former primary), then the other old nodes.
-fn way_back(outcome: &Survey, primaries: &[&Node], successors: &[Member], old: &[Node]) -> String {
+fn rollback_nodes(outcome: &Survey, primaries: &[&Node], successors: &[Member], old: &[Node]) -> String {
     let first = successors.iter().zip(primaries).filter_map(|(member, primary)| {
         let own = old.iter().filter(|node| outcome.get(&node.row.id).is_some_and(|node| node.shard() == member.id));
         own.min_by_key(|node| node.row.id != primary.row.id)
@@ -120,7 +120,7 @@ fn survey(entry: &Member, new: &[Member]) -> Result<Survey> {
     wait_until("no node is in handshake", || Ok(entry.rows()?.iter().all(|row| !row.is("handshake"))))?;
     let cluster = Survey::take_settled(entry)?;
     cluster.nodes().iter().filter(|node| node.member.is_some()).try_for_each(|node| node.row.check())?;
-    new.iter().try_for_each(|member| cluster.check_newcomer(member))?;
+    new.iter().try_for_each(|member| cluster.check_new_node(member))?;
     match cluster.primaries().count() {
         count if count > new.len() => {
             Err(format!("the cluster has {count} primaries with slots: list at least as many nodes after --to"))

@@ -14,7 +14,7 @@ use clap::{Arg, ArgMatches, Command, value_parser};
 use indexmap::IndexMap;
 use std::time::{Duration, Instant};
 
-/// How long a node that was just added may take to become known.
+/// The delay before each survey, which gives a newly added node time to become known to its peers.
 const JOIN_DELAY: Duration = Duration::from_millis(300);
 const MIGRATION_POLL: Duration = Duration::from_millis(20);
 
@@ -28,7 +28,7 @@ pub fn command() -> Command {
         .arg(force())
 }
 
-/// Returns the options of all commands that move slots.
+/// Returns the options shared by all subcommands that move slots.
 pub fn tuning() -> [Arg; 5] {
     let rate = |text: &str| text.parse::<f64>().ok().filter(|rate| *rate > 0.0).ok_or("expected a number above 0");
     [
@@ -56,7 +56,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("{node} has no slots{}", hint.unwrap_or_default()));
     }
     if !leaving.is_empty() && leaving.iter().all(|node| !is_live_primary(node)) {
-        // The named nodes may have failed over while being drained. Stop, because balancing would move slots back to their shard.
+        // None of the --without nodes is a live primary, possibly because they failed over while being drained. Stop, because
+        // rebalancing would move slots back to their shards.
         print("nothing is to be moved");
         return Ok(());
     }
@@ -70,20 +71,21 @@ fn is_live_primary(node: &Node) -> bool {
     node.row.primary.is_none() && node.member.is_some()
 }
 
-/// Slots to move.
+/// A plan for moving slots between primaries.
 pub struct Rebalance<'a> {
     options: &'a ArgMatches,
     primaries: Vec<Member>,
-    /// The slots, by source and target.
+    /// The slots to move, keyed by the indexes of their source and target in `primaries`.
     moves: IndexMap<(usize, usize), Vec<Slot>>,
-    /// The key count of each slot. `bytes` is each slot's estimated size.
+    /// The approximate number of keys in each slot of the sources.
     keys: Vec<f64>,
+    /// The estimated size of each slot in bytes.
     bytes: Vec<f64>,
     outcome: Survey,
 }
 
 impl<'a> Rebalance<'a> {
-    /// Makes a plan in which the primaries that are leaving have no slots, and prints it.
+    /// Plans the slot moves and prints them. The primaries that match `is_leaving` give up all of their slots.
     pub fn plan(
         options: &'a ArgMatches,
         cluster: &Survey,
@@ -116,11 +118,13 @@ impl<'a> Rebalance<'a> {
         let keys = weights(&Vec::from_iter(sources.map(|node| primaries[node].clone())), "keys")?;
         let (infos, mut bytes, mut outcome) =
             (primaries.iter().map(Member::info).collect::<Result<Vec<_>>>()?, vec![0.0; SLOTS], cluster.clone());
-        // Measure the slots' sizes only if a target lacks the memory for the entire datasets of its sources.
+        // Measuring the size of each slot requires a scan of all keys. Do so only if a target could not hold the entire datasets
+        // of its sources, and otherwise estimate the sizes from the key counts.
         let is_tight = |target: usize| {
-            let most =
+            let max_bytes =
                 moves.keys().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
-            !options.get_flag("force") && memory_shortfall(&primaries[target], &infos[target], most as i64).is_some()
+            !options.get_flag("force")
+                && memory_shortfall(&primaries[target], &infos[target], max_bytes as i64).is_some()
         };
         for (index, own) in owned.iter().enumerate() {
             let measured =
@@ -140,7 +144,7 @@ impl<'a> Rebalance<'a> {
         &self.outcome
     }
 
-    /// Returns why the targets or their replicas could not take their slots.
+    /// Returns the problems that would keep the targets or their replicas from serving their new slots.
     pub fn problems(&self) -> Result<Vec<String>> {
         let (mut problems, mut gains) = (Vec::new(), IndexMap::<usize, i64>::new());
         for (&(source, target), slots) in &self.moves {
@@ -166,7 +170,7 @@ impl<'a> Rebalance<'a> {
     }
 
     pub fn run(&self) -> Result {
-        let (rate, at_once): (f64, usize) = (value(self.options, "rate"), value(self.options, "at-once"));
+        let (rate, max_slots): (f64, usize) = (value(self.options, "rate"), value(self.options, "at-once"));
         let (total, mut done, mut pause) = (self.moves.values().map(Vec::len).sum::<usize>(), 0, Duration::ZERO);
         for ((source, target), mut slots) in self.moves.clone() {
             let (source, target, is_forced) =
@@ -178,15 +182,15 @@ impl<'a> Rebalance<'a> {
 
             while !slots.is_empty() {
                 let (mut batch, mut count) = (SlotSet::default(), 0.0);
-                while let Some(slot) = slots
-                    .pop_if(|slot| batch.is_empty() || batch.len() < at_once && count + self.keys[slot.index()] <= rate)
-                {
+                while let Some(slot) = slots.pop_if(|slot| {
+                    batch.is_empty() || batch.len() < max_slots && count + self.keys[slot.index()] <= rate
+                }) {
                     batch.insert(slot);
                     count += self.keys[slot.index()];
                 }
                 std::thread::sleep(pause);
-                let lack = memory_shortfall(target, &target.info()?, self.size(batch.iter()));
-                refuse(self.options, Vec::from_iter(lack.filter(|_| !is_forced)))?;
+                let shortfall = memory_shortfall(target, &target.info()?, self.size(batch.iter()));
+                refuse(self.options, Vec::from_iter(shortfall.filter(|_| !is_forced)))?;
                 let start = Instant::now();
                 let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
                 let result = migrate(source, target, &batch, &mut watch);
@@ -231,7 +235,7 @@ fn survey(entry: &Member) -> Result<Survey> {
     Ok(cluster)
 }
 
-/// Returns the weight of each slot. Unused slots weigh a little, so that they are spread too.
+/// Returns the weight of each slot under `metric`. Every slot has a small base weight, so that unused slots are spread too.
 fn weights(primaries: &[Member], metric: &str) -> Result<Vec<f64>> {
     let field = match metric {
         "keys" => "key-count",
@@ -251,11 +255,12 @@ fn weights(primaries: &[Member], metric: &str) -> Result<Vec<f64>> {
             }
         }
     }
-    let least = weights.iter().sum::<f64>().max(1.0) / SLOTS as f64 / 100.0;
-    Ok(weights.into_iter().map(|weight| weight + least).collect())
+    let base_weight = weights.iter().sum::<f64>().max(1.0) / SLOTS as f64 / 100.0;
+    Ok(weights.into_iter().map(|weight| weight + base_weight).collect())
 }
 
-/// Moves the last slots of overloaded nodes to underloaded ones. Returns the slots by source and target.
+/// Plans to move the highest slots of overloaded nodes to underloaded ones. Returns the slots, keyed by the indexes of their
+/// source and target.
 fn plan(owned: &[Vec<Slot>], weights: &[f64], leaving: &[bool], threshold: f64) -> IndexMap<(usize, usize), Vec<Slot>> {
     let weight = |slot: &Slot| weights[slot.index()];
     let mut loads: Vec<f64> = owned.iter().map(|slots| slots.iter().map(weight).sum()).collect();

@@ -20,11 +20,11 @@ pub fn command() -> Command {
 #[derive(Default, PartialEq)]
 struct Plan {
     promoted: Vec<String>,
-    /// Replicas that have never had the data.
+    /// Replicas that are the best candidate of their shard, but have never received its data.
     empty: Vec<String>,
     /// Dead primaries without a live replica.
     abandoned: Vec<String>,
-    /// The slots without a live copy: those of the `empty` and `abandoned` shards, and unassigned slots.
+    /// The slots without a live copy. They are unassigned, or belong to the shard of an `empty` or `abandoned` node.
     lost: SlotSet,
 }
 
@@ -63,8 +63,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         .iter()
         .filter(|member| plan.promoted.contains(&member.id) || discards && plan.empty.contains(&member.id))
     {
-        // Ignore an error if the replica has become a primary anyway: an earlier promotion may have restored the majority, which
-        // then elects a replica itself.
+        // Ignore an error if the replica has become a primary anyway. An earlier promotion may have restored the quorum, so that
+        // this replica won an ordinary election.
         if let Err(error) = take_over_if_orphaned(replica, &cluster)
             && replica.myself()?.primary.is_some()
         {
@@ -167,13 +167,13 @@ fn take_over_if_orphaned(replica: &Member, cluster: &Survey) -> Result {
     Ok(())
 }
 
-/// Distributes unassigned slots among the primaries, preferring the one that holds the most keys of each slot.
+/// Assigns each unassigned slot to the primary that holds the most keys in it. Slots without keys are spread over all primaries.
 fn reassign(cluster: &Survey) -> Result {
     let lost = unassigned(cluster);
     let primaries = cluster.primaries().map(Node::live).collect::<Result<Vec<_>>>()?;
     let queries =
         Vec::from_iter(lost.iter().map(|slot| request(&format!("CLUSTER COUNTKEYSINSLOT {}", slot.number()))));
-    // For each slot, the highest key count so far and the index of that primary.
+    // For each slot, the highest key count so far, and the index of the primary that reported it.
     let mut owners = Vec::from_iter((0..queries.len()).map(|index| (0, index * primaries.len() / queries.len())));
     for (index, primary) in primaries.iter().enumerate() {
         for (owner, count) in owners.iter_mut().zip(primary.pipeline(&queries)?) {
@@ -198,7 +198,7 @@ fn reassign(cluster: &Survey) -> Result {
                 primary.call(&format!("CLUSTER DELSLOTSRANGE {}", claimed.to_string().replace('-', " ")))?;
             }
             primary.call(&format!("CLUSTER ADDSLOTSRANGE {arguments}"))?;
-            // Raise the epoch, so that a dead owner that returns cannot win the slots back.
+            // Bump the config epoch, so that the slots' former owner cannot reclaim them if it restarts.
             primary.call("CLUSTER BUMPEPOCH")?;
             wait_for_ownership(primary, &cluster.members())?;
         }

@@ -71,14 +71,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if let Some(rebalance) = rebalance {
         // Remove the dead nodes first, because a slot migration would wait for a dead replica.
         let dead = Vec::from_iter(leaving.iter().filter(|node| node.member.is_none()).cloned());
-        expel(&entry, &dead).and_then(|()| rebalance.run())?;
+        remove_nodes(&entry, &dead).and_then(|()| rebalance.run())?;
     }
-    expel(outcome.members()[0], &leaving)?;
+    remove_nodes(outcome.members()[0], &leaving)?;
     print(format!("{} nodes were removed, and can be stopped", leaving.len()));
     Ok(())
 }
 
-/// Finds a member, or a node that an interrupted run has left forgotten or reset.
+/// Finds the node to remove by address or ID. Also accepts a node that is no longer a member because an interrupted run has
+/// already made the cluster forget it, or has reset it.
 pub fn find_leaving(cluster: &Survey, name: &str, entry: &Member) -> Result<Node> {
     cluster.find(name, entry).cloned().or_else(|error| {
         let Ok(member) = entry.access().member(name) else { return Err(error) };
@@ -89,8 +90,8 @@ pub fn find_leaving(cluster: &Survey, name: &str, entry: &Member) -> Result<Node
     })
 }
 
-/// Makes the cluster of `entry` forget nodes that have no slots, and resets the live ones.
-pub fn expel(entry: &Member, leaving: &[Node]) -> Result {
+/// Makes the cluster of `entry` forget the `leaving` nodes, and resets the live ones. Fails if any of them has slots.
+pub fn remove_nodes(entry: &Member, leaving: &[Node]) -> Result {
     let mut cluster = Survey::take(entry)?;
     if let Some(node) = cluster.primaries().find(|node| leaving.iter().any(|other| other.row.id == node.row.id)) {
         return Err(format!("{node} has slots again: run the command again"));
@@ -98,7 +99,7 @@ pub fn expel(entry: &Member, leaving: &[Node]) -> Result {
     leaving.iter().for_each(|node| cluster.remove(&node.row.id));
     // A node cannot forget its own primary, so first attach the replicas of leaving nodes to other primaries.
     for orphan in Vec::from_iter(leaving.iter().flat_map(|node| cluster.replicas(&node.row.id)).cloned()) {
-        let (id, primary) = (orphan.row.id.clone(), cluster.neediest(&orphan.place)?.row.id.clone());
+        let (id, primary) = (orphan.row.id.clone(), cluster.best_primary_for(&orphan.place)?.row.id.clone());
         cluster.plan(orphan, Some(&primary), SlotSet::default());
         cluster.attach_replicas(|node| node.row.id == id)?;
     }

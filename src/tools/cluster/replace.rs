@@ -4,7 +4,7 @@ use super::add::join;
 use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, take_over};
-use super::remove::{expel, find_leaving};
+use super::remove::{find_leaving, remove_nodes};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, refuse, value};
 use crate::node::simple_client::Reply;
@@ -27,7 +27,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         (access.member(&value::<String>(options, "cluster"))?, access.member(&value::<String>(options, "NEW"))?);
     let (cluster, node) = (Survey::take_settled(&entry)?, Node::of(&new)?);
 
-    cluster.check_newcomer(&new)?;
+    cluster.check_new_node(&new)?;
     let old = find_old(&cluster, &value::<String>(options, "OLD"), &entry, &new)?;
     let mut plan = cluster.clone();
     let primary = match (former_primary(&cluster, &old, &entry), cluster.primary_of(&node)) {
@@ -39,10 +39,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
         }
         (_, Some(primary)) => primary,
-        // If the old node is dead, join its shard only if that has the fewest replicas: replica migration may already have filled
-        // the gap, leaving another shard short.
+        // If the old node is dead, the new node joins the same shard only if no other shard has fewer replicas. Replica migration
+        // may already have replaced the dead node with another shard's replica.
         (Some(primary), None) if old.member.is_some() || has_fewest_replicas(&cluster, primary) => primary,
-        _ => cluster.neediest(&node.place)?,
+        _ => cluster.best_primary_for(&node.place)?,
     };
     let mut problems = Vec::new();
     if primary.row.id != new.id {
@@ -92,12 +92,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             "a replica has migrated to a shard that had none, so {old} was kept: replace it with another node"
         ));
     }
-    expel(&new, from_ref(&old))?;
+    remove_nodes(&new, from_ref(&old))?;
     print(format!("{new} has replaced {old}"));
     Ok(())
 }
 
-/// Finds the node to replace. If `new` has reused its address, looks for the node flagged `noaddr`.
+/// Finds the node to replace. If `new` has reused the old node's address, returns the only node flagged `noaddr`.
 fn find_old(cluster: &Survey, name: &str, entry: &Member, new: &Member) -> Result<Node> {
     let old = find_leaving(cluster, name, entry)?;
     match &Vec::from_iter(cluster.nodes().iter().filter(|node| node.row.is("noaddr")))[..] {

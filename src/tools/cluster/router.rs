@@ -26,7 +26,7 @@ impl Batch {
         self.push_with(Slot::of_key(key), |bytes| write_command(bytes, args));
     }
 
-    /// Adds the one command that `encode` appends.
+    /// Adds a command for `slot`. `encode` must append exactly one RESP command to the buffer.
     pub fn push_with(&mut self, slot: Slot, encode: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         encode(&mut self.bytes);
@@ -47,7 +47,7 @@ impl Batch {
     }
 }
 
-/// The primaries of a cluster, or a single server. A clone has its own connections.
+/// Routes commands to the primaries of a cluster, or to a single server. A clone has its own connections.
 #[derive(Clone)]
 pub struct Router {
     primaries: Vec<Member>,
@@ -60,7 +60,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// Sends everything to one node.
+    /// Creates a router that sends all commands to one node.
     pub fn single(member: &Member) -> Router {
         Router { primaries: vec![member.clone()], owners: vec![0; SLOTS], seeds: Vec::new(), importers: HashMap::new() }
     }
@@ -108,7 +108,8 @@ impl Router {
         Ok(())
     }
 
-    /// Sends each command once. A failed connection gives `IOERR` replies, whose commands may have been executed.
+    /// Sends each command once, without retries. If a connection fails, its unanswered commands get `IOERR` replies, although
+    /// they may have been executed.
     pub fn attempt(&self, db: u32, batch: &Batch) -> Vec<Reply> {
         let mut output = vec![Vec::new(); self.primaries.len()];
         for (slot, range) in &batch.commands {
@@ -169,7 +170,7 @@ impl Router {
         Ok(())
     }
 
-    /// Turns an error reply into an error that names the node.
+    /// Fails if `reply`, the reply to command `index` of `batch`, is an error. The message names the node that owns the slot.
     pub fn check(&self, batch: &Batch, index: usize, reply: &Reply) -> Result {
         let Reply::Error(error) = reply else { return Ok(()) };
         let node = &self.primaries[self.owners[batch.commands[index].0.index()]];

@@ -1,4 +1,5 @@
-//! A view of all nodes of a cluster, including dead ones. A copy can be modified to evaluate a planned change.
+//! A *survey* is a view of all nodes of a cluster, including dead ones. A *plan* is a copy of a survey that is modified to
+//! evaluate a change before making it.
 
 use super::Result;
 use super::member::{Member, Row};
@@ -20,7 +21,7 @@ pub struct Node {
     /// The connection, or `None` if the node is dead.
     pub member: Option<Member>,
     pub place: Place,
-    /// False for a replica whose link is down.
+    /// Whether the node has its shard's data. False for a dead node, and for a replica whose replication link is down.
     pub has_data: bool,
 }
 
@@ -33,7 +34,7 @@ impl Node {
         Ok(Node { row, member: Some(member.clone()), place: member.place()?, has_data })
     }
 
-    /// Returns its connection, or an error with a remedy.
+    /// Returns the connection to the node. If the node is dead, returns an error that suggests a remedy.
     pub fn live(&self) -> Result<&Member> {
         let remedy = "wait for its failover, or use coreslot cluster recover";
         self.member.as_ref().ok_or_else(|| format!("{self} is unreachable: {remedy}"))
@@ -57,15 +58,16 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Connects to every node. One that does not answer is an error, unless `entry` cannot reach it either.
+    /// Connects to every node that `entry` knows. An unreachable node is recorded as dead if `entry` cannot reach it either, and
+    /// is an error otherwise.
     pub fn take(entry: &Member) -> Result<Survey> {
         let mut rows = entry.all_rows()?;
         rows.retain(|row| !row.is("handshake"));
         rows.sort_by_key(|row| (row.slots.iter().next(), row.address.clone()));
         let probe = entry.access().clone().with_timeout(PROBE_TIMEOUT);
         let mut nodes = in_parallel(&rows, |row| {
-            let answers = || !row.is("noaddr") && probe.member(&row.address).is_ok_and(|found| found.id == row.id);
-            if !row.is_connected() && !answers() {
+            let is_reachable = || !row.is("noaddr") && probe.member(&row.address).is_ok_and(|found| found.id == row.id);
+            if !row.is_connected() && !is_reachable() {
                 return Ok(Node { row: row.clone(), member: None, place: Place::default(), has_data: false });
             }
             match entry.access().member(&row.address) {
@@ -93,14 +95,15 @@ impl Survey {
         cluster.check_serving(entry).map(|()| cluster)
     }
 
-    /// Describes an atomic slot migration that is running, or that has made this survey outdated.
+    /// Returns a progress message if an atomic slot migration is running, or if a primary's slots have changed since this survey
+    /// was taken.
     pub fn running_migration(&self) -> Result<Option<String>> {
         let is_running = |job: &Reply| {
             job.field("state").is_some_and(|it| !["success", "failed", "cancelled"].contains(&&*it.text()))
         };
         for primary in self.primaries() {
             let node = primary.live()?;
-            // Older servers lack this command, so an error counts as no migration.
+            // Older servers lack this command, so assume on error that no migration is running.
             if node.call("CLUSTER GETSLOTMIGRATIONS").is_ok_and(|jobs| jobs.list().iter().any(is_running))
                 || node.myself()?.slots != primary.row.slots
             {
@@ -138,7 +141,7 @@ impl Survey {
         self.nodes.iter().find(|node| node.row.id == id)
     }
 
-    /// Returns the primary of a node's shard, if that has slots.
+    /// Returns the primary of a node's shard, or `None` if the shard has no slots.
     pub fn primary_of(&self, node: &Node) -> Option<&Node> {
         self.primaries().find(|primary| primary.row.id == node.shard())
     }
@@ -149,8 +152,8 @@ impl Survey {
         let addresses = Vec::from_iter(addresses.map(|address| format!("{}:{}", address.ip(), address.port())));
         let is_named = |Node { row, .. }: &&Node| row.id.eq_ignore_ascii_case(name) || addresses.contains(&row.address);
         let listed = self.nodes.iter().filter(is_named).min_by_key(|node| node.member.is_some());
-        let asked = || self.get(&entry.access().clone().with_timeout(PROBE_TIMEOUT).member(name).ok()?.id);
-        listed.or_else(asked).ok_or_else(|| {
+        let by_reported_id = || self.get(&entry.access().clone().with_timeout(PROBE_TIMEOUT).member(name).ok()?.id);
+        listed.or_else(by_reported_id).ok_or_else(|| {
             let dead =
                 self.nodes.iter().filter(|node| node.member.is_none()).map(|node| format!(". {node} is a dead member"));
             format!("{name} is not a member of this cluster, or was removed already{}", String::from_iter(dead))
@@ -170,7 +173,7 @@ impl Survey {
     }
 
     /// Fails unless `new` is already a member, or is empty and knows no nodes outside this cluster.
-    pub fn check_newcomer(&self, new: &Member) -> Result {
+    pub fn check_new_node(&self, new: &Member) -> Result {
         let is_foreign = |row: &Row| !row.is("handshake") && row.id != new.id && self.get(&row.id).is_none();
         if self.get(&new.id).is_none()
             && (new.rows()?.iter().any(is_foreign) || !new.myself()?.slots.is_empty() || new.has_keys()?)
@@ -182,13 +185,14 @@ impl Survey {
         Ok(())
     }
 
-    /// Returns a score for how much `place` shares zones and machines with the live nodes of a shard.
+    /// Returns the penalty for adding a node in `place` to `shard`. It grows with each live node of the shard that is in the same
+    /// zone or on the same machine.
     pub fn overlap(&self, shard: &str, place: &Place) -> usize {
         self.nodes.iter().filter(|node| node.shard() == shard).map(|node| node.place.overlap(place)).sum()
     }
 
     /// Returns the primary that gains most from a replica in `place`.
-    pub fn neediest(&self, place: &Place) -> Result<&Node> {
+    pub fn best_primary_for(&self, place: &Place) -> Result<&Node> {
         let need = |primary: &&Node| {
             let replicas = self.replicas(&primary.row.id);
             let is_exposed = replicas.iter().all(|replica| replica.place.zone == primary.place.zone);
@@ -209,7 +213,7 @@ impl Survey {
         self.nodes.retain(|node| node.row.id != id);
     }
 
-    /// Returns the plan in which a replica has taken over.
+    /// Returns a copy of this plan in which the replica `id` is the primary of its shard.
     pub fn with_promoted(&self, id: &str) -> Survey {
         let mut plan = self.clone();
         let Some(old) = self.get(id).and_then(|node| self.primary_of(node)) else { return plan };
@@ -261,7 +265,7 @@ impl Survey {
             let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.copies(id).len() <= count;
             for name in ["min-replicas-to-write", "ack-policy"].into_iter().filter(|_| !is_unchanged) {
                 let value = primary.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
-                if value.split(' ').any(|word| word.parse().is_ok_and(|needed: usize| needed > count)) {
+                if value.split(' ').any(|token| token.parse().is_ok_and(|needed: usize| needed > count)) {
                     problems.push(format!(
                         "{primary} would reject writes with {count} replicas: lower its {name}, or add some"
                     ));
@@ -298,12 +302,12 @@ pub fn spread<T, S: PartialEq>(
 ) {
     const PASSES: usize = 4;
     let count = items.len();
-    let mates = Vec::from_iter(
+    let siblings = Vec::from_iter(
         (0..count).map(|at| Vec::from_iter((0..count).filter(|it| *it != at && shards[*it] == shards[at]))),
     );
     let cost = |items: &[T], at: usize| {
         let own = place(&items[at]);
-        fixed(&shards[at], own) + mates[at].iter().map(|mate| place(&items[*mate]).overlap(own)).sum::<usize>()
+        fixed(&shards[at], own) + siblings[at].iter().map(|sibling| place(&items[*sibling]).overlap(own)).sum::<usize>()
     };
     for one in (0..count).cycle().take(PASSES * count) {
         for other in 0..if cost(items, one) > 0 { count } else { 0 } {

@@ -17,9 +17,10 @@ use crate::tools::commands;
 use crate::tools::progress::in_parallel;
 use std::sync::Mutex;
 
-/// A collection above this size is built in steps, so that it does not block its node or exceed `proto-max-bulk-len`.
-const LARGE: usize = 16 << 20;
-/// The threshold for streams. It is higher because only RESTORE preserves consumer timestamps.
+/// A collection above this size is built with many small commands. A single RESTORE would block the node, and could exceed
+/// `proto-max-bulk-len`.
+const LARGE_VALUE: usize = 16 << 20;
+/// Replaces `LARGE_VALUE` for streams. It is higher because only RESTORE preserves consumer timestamps.
 const LARGE_STREAM: usize = 400 << 20;
 /// The approximate size limit of one MSET.
 const GROUP_BYTES: usize = 16 << 10;
@@ -54,7 +55,7 @@ pub fn upload(
     Ok(counts.into_iter().fold((0, 0), |sum, more| (sum.0 + more.0, sum.1 + more.1)))
 }
 
-/// Consecutive strings of one slot, which share an MSET.
+/// Consecutive string keys of one slot, which are written with a single MSET or MSETNX.
 #[derive(Default)]
 struct Group {
     slot: Option<Slot>,
@@ -101,7 +102,7 @@ impl Writer<'_> {
                 let args = [b"SET", key.name, value, b"PXAT", expiry, b"NX"];
                 self.batch.push_with(slot, |bytes| write_command(bytes, &args[..6 - usize::from(self.replaces)]));
             }
-            value if value.heap_bytes() > if let Value::Stream(_) = value { LARGE_STREAM } else { LARGE } => {
+            value if value.heap_bytes() > if let Value::Stream(_) = value { LARGE_STREAM } else { LARGE_VALUE } => {
                 self.add_in_steps(key, slot)?
             }
             value => restore(dump(value, self.style)),
@@ -158,7 +159,8 @@ impl Writer<'_> {
         (self.poll)()
     }
 
-    /// Builds a value under a temporary name, which expires if the run is interrupted.
+    /// Builds a large collection under a temporary key, and then renames it. The temporary key has a TTL, so that it expires if
+    /// the run is interrupted.
     fn add_in_steps(&mut self, key: Key<'_>, slot: Slot) -> Result {
         self.flush()?;
         let temporary = [format!("{{{}}}coreslot-restore:", slot.tag()).as_bytes(), key.name].concat();

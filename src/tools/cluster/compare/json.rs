@@ -3,8 +3,8 @@
 use crate::data::types::json;
 use serde_json::Value;
 
-/// The fraction bits and least exponent of f32, f16 and bf16. Redis stores an array of floats in such a type if it can, and
-/// then prints only the digits that the type needs: 300.25 becomes 300.3.
+/// The number of fraction bits and the minimum exponent of f32, f16 and bf16. Redis stores an array of floats in one of these
+/// types if it can, and then prints only the digits that the type needs: 300.25 becomes 300.3.
 const NARROW_FLOATS: [(i32, i32); 3] = [(23, -126), (10, -14), (7, -126)];
 
 pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
@@ -12,7 +12,7 @@ pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
 }
 
 fn parse(text: &[u8]) -> Option<Value> {
-    // This bounds the nesting, one level deeper than serde_json would.
+    // Use coreslot's parser to limit the nesting depth, because it allows one more level than serde_json's recursion limit does.
     json::parse::parse(text, None).ok()?;
     let mut parser = serde_json::Deserializer::from_slice(text);
     parser.disable_recursion_limit();
@@ -36,14 +36,14 @@ fn values_match(one: &Value, other: &Value, may_be_narrow: bool) -> bool {
     }
 }
 
-/// Allows for parsers that misround the last bit.
+/// Returns whether two floats are equal, tolerating a parser's rounding error in the last bit.
 fn is_close(one: f64, other: f64) -> bool {
     (one - other).abs() <= one.abs() * 2.0 * f64::EPSILON
 }
 
 fn rounds_to(printed: f64, exact: f64) -> bool {
-    NARROW_FLOATS.into_iter().any(|(bits, least)| {
-        let step = 2_f64.powi((printed.abs().log2().floor() as i32).max(least) - bits);
+    NARROW_FLOATS.into_iter().any(|(bits, min_exponent)| {
+        let step = 2_f64.powi((printed.abs().log2().floor() as i32).max(min_exponent) - bits);
         is_close((printed / step).round_ties_even() * step, exact)
     })
 }

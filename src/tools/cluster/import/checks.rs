@@ -1,4 +1,4 @@
-//! Checks on an import as a whole.
+//! Cluster-wide counts and checks that validate the source and the target of an import.
 
 use crate::data::command::spec::{self, flag};
 use crate::node::simple_client::Reply;
@@ -31,7 +31,7 @@ pub fn permanent_keys(side: &Router, only_db: Option<u32>) -> Result<u64> {
     })
 }
 
-/// Counts the write commands that were executed, as far as the servers report them.
+/// Returns the number of write commands executed, from INFO commandstats. A server on which that command fails contributes 0.
 pub fn write_calls(side: &Router) -> Result<u64> {
     let calls = |line: &str| {
         let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
@@ -41,7 +41,8 @@ pub fn write_calls(side: &Router) -> Result<u64> {
     sum(side, |node| Ok(node.call("INFO commandstats").map_or(0, |text| text.text().lines().filter_map(calls).sum())))
 }
 
-/// Returns whether the source is the target behind a proxy, by writing a short-lived key to the target.
+/// Returns whether the source is a proxy in front of the target. Writes a temporary key to the target, and checks whether it
+/// appears on the source.
 pub fn is_alias(source: &Router, target: &Router) -> Result<bool> {
     let key = format!("coreslot-import:{}:{}", unix_ms(), std::process::id());
     let batch = |args: &[&str]| {

@@ -13,9 +13,10 @@ use std::ops::Range;
 use std::time::Instant;
 
 /// The maximum number of keys per call to [`Copier::copy`].
-pub const KEYS_AT_ONCE: usize = 64;
-/// DUMP of a value above this size blocks the source noticeably, so copying such values may take only a quarter of the time.
-const LARGE: usize = 1 << 20;
+pub const MAX_KEYS_PER_COPY: usize = 64;
+/// DUMP of a value above this size blocks the source noticeably. After reading one, the copier sleeps three times as long as the
+/// read took, so that it blocks the source for at most a quarter of the time.
+const LARGE_VALUE_BYTES: usize = 1 << 20;
 
 /// A primary to copy from.
 pub struct Origin {
@@ -37,7 +38,7 @@ impl Origin {
         })
     }
 
-    /// Returns whether the command `name` can have another effect on this server than on coreslot.
+    /// Returns whether the command `name` can have a different effect on this server than on coreslot.
     pub fn differs_in(&self, name: &str) -> bool {
         self.is_valkey && (name.starts_with("json.") || name.starts_with("bf."))
     }
@@ -55,7 +56,7 @@ pub struct Copier {
     checked_db: u32,
     /// The function libraries that were copied.
     libraries: BTreeMap<String, Vec<u8>>,
-    /// The types and commands that were reported as left out.
+    /// The skipped types and commands for which a warning was already printed.
     skipped: BTreeSet<String>,
 }
 
@@ -85,7 +86,8 @@ impl Copier {
         self.selection.skips_unsupported
     }
 
-    /// Makes keys on the target equal to the source's. Returns the source's replication offsets before and after it was read.
+    /// Copies `keys` to the target, or deletes them there if the source no longer has them. Returns the source's replication
+    /// offsets from before and after the keys were read.
     pub fn copy(&mut self, origin: &Origin, db: u32, keys: &[impl AsRef<[u8]>]) -> Result<Range<u64>> {
         let queries = Vec::from_iter(keys.iter().map(|key| keyed("MEMORY USAGE", key.as_ref(), "")));
         let mut offsets = None;
@@ -133,10 +135,10 @@ impl Copier {
             }
         }
         let after = Info::from(receive()?).number("master_repl_offset");
-        // Ask a coreslot source for its offset again. The pipelined INFO is not enough: the offset is guaranteed to include the
-        // writes that a read saw only once that read has been answered.
+        // On coreslot, the pipelined INFO may report an offset that excludes writes that DUMP saw. The offset is guaranteed to
+        // include them only after DUMP has replied, so query it again.
         let after = if origin.is_coreslot { origin.offset()? } else { after };
-        if largest > LARGE {
+        if largest > LARGE_VALUE_BYTES {
             std::thread::sleep(3 * started.elapsed());
         }
         self.router.write(target_db, &mut batch).map(|()| before..after)

@@ -17,11 +17,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const MAX_BACKLOG: u64 = 64 << 30;
-const READ: usize = 256 << 10;
+const READ_BYTES: usize = 256 << 10;
 const ACK_INTERVAL: Duration = Duration::from_millis(200);
-const RECONNECTS: usize = 30;
+const RECONNECT_ATTEMPTS: usize = 30;
 
-/// The replication stream of one source. Dropping it ends the connection.
+/// The replication stream of one source. Dropping it closes the connection.
 pub struct Feed(Arc<Spool>);
 
 struct Spool {
@@ -37,7 +37,7 @@ struct State {
 }
 
 impl Feed {
-    /// Downloads the snapshot, and starts receiving what follows it.
+    /// Downloads the snapshot, and starts spooling the replication stream on a background thread.
     pub fn start(node: &Member, download: Download) -> Result<(Feed, DataFile)> {
         let (mut snapshot, position) = (tempfile::tempfile().map_err(no_scratch_space)?, download.position.clone());
         let spool = Arc::new(Spool { file: tempfile::tempfile().map_err(no_scratch_space)?, state: Mutex::default() });
@@ -56,7 +56,7 @@ impl Feed {
         state.error.clone().map_or(Ok(()), Err)?;
         // Let the read size grow with the buffered input, so that reparsing a long, incomplete command does
         // not take quadratic time.
-        let count = (state.written - state.read).min(READ.max(start) as u64);
+        let count = (state.written - state.read).min(READ_BYTES.max(start) as u64);
         buffer.resize(start + count as usize, 0);
         self.0.file.read_exact_at(&mut buffer[start..], state.read).map_err(no_scratch_space)?;
         if state.read >> 24 != (state.read + count) >> 24 {
@@ -114,7 +114,8 @@ fn reconnect(node: &Member, psync: &str) -> Result<SimpleClient> {
         std::thread::sleep(5 * ACK_INTERVAL);
         node.connect().ok()
     };
-    let mut client = (0..RECONNECTS).find_map(attempt).ok_or_else(|| format!("{node} has become unreachable"))?;
+    let mut client =
+        (0..RECONNECT_ATTEMPTS).find_map(attempt).ok_or_else(|| format!("{node} has become unreachable"))?;
     match client.pipeline(&[request(psync)]) {
         Ok(replies) if replies[0].bytes().starts_with(b"CONTINUE") => Ok(client),
         _ => Err(format!("{node} cannot resume its stream: it has restarted, or its repl-backlog-size is too small")),

@@ -1,13 +1,14 @@
 //! Applies one source's replication stream to the target.
 //!
 //! A command is replayed if it is certain to have the same effect on the target. Otherwise its keys become *stale*, and their
-//! current values are copied. This covers multi-slot commands, failed or redirected commands, and keys that expired on the target
-//! first.
+//! current values are copied from the source. Copying handles multi-slot commands, commands that fail or are redirected on the
+//! target, and keys that expired on the target first.
 //!
-//! A copied value is ahead of the stream, so the source's offset is recorded before and after each copy. Commands up to the first
-//! offset are already included, and are skipped. Commands between the two may not be, so they make the key stale again.
+//! A copied value may reflect commands that the follower has not processed yet, so the source's offset is recorded before and
+//! after each copy. The value includes all commands up to the first offset, so they are skipped. It may or may not include
+//! commands between the two offsets, so they make the key stale again.
 
-use super::copier::{Copier, KEYS_AT_ONCE, Origin};
+use super::copier::{Copier, MAX_KEYS_PER_COPY, Origin};
 use super::feed::Feed;
 use crate::data::command::spec::flag;
 use crate::node::simple_client::Reply;
@@ -21,14 +22,15 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Instant;
 
-/// The minimum TTL at which a replayed command is trusted. A key with a shorter one might expire on the target between the PTTL
-/// check and the command.
+/// The minimum remaining TTL that a key must have on the target for a replayed command to be trusted. With a shorter TTL, the key
+/// might expire between the PTTL check and the command.
 const SAFE_TTL_MS: i64 = 2000;
-/// The limit on individually tracked copies. Above it, every key is treated as recently copied.
+/// The maximum number of entries in `Follower::copied`. Above it, the map is cleared, and every write makes its keys stale until
+/// the stream has passed the latest copy.
 const MAX_COPIED: usize = 1 << 19;
 
 /// Commands whose effect depends on the time at which they run.
-const TIMED: [&str; 14] = [
+const TIME_DEPENDENT: [&str; 14] = [
     "set",
     "setex",
     "psetex",
@@ -45,8 +47,8 @@ const TIMED: [&str; 14] = [
     "hgetex",
 ];
 
-/// A database of the source, and a key.
-type Name = (u32, Vec<u8>);
+/// A source database number and a key.
+type DbKey = (u32, Vec<u8>);
 
 /// Why a command is preceded by PTTL.
 #[derive(Clone, Copy, PartialEq)]
@@ -61,7 +63,7 @@ pub struct Follower {
     origin: Origin,
     slots: SlotSet,
     feed: Feed,
-    /// An incomplete command.
+    /// The unprocessed bytes of the stream: the start of an incomplete command.
     input: Vec<u8>,
     /// The offset after the last processed command.
     offset: u64,
@@ -69,11 +71,13 @@ pub struct Follower {
     batch: Batch,
     /// The key of each command in the batch. For a PTTL, also the reason for the check.
     batch_keys: Vec<(Vec<u8>, Option<Check>)>,
-    stale: BTreeSet<Name>,
-    /// The offsets between which each key was copied.
-    copied: HashMap<Name, Range<u64>>,
-    /// The highest end offset of any copy. Copies up to `forgotten_until` have been dropped from `copied`.
+    stale: BTreeSet<DbKey>,
+    /// For each recently copied key, the source's offsets before and after the copy.
+    copied: HashMap<DbKey, Range<u64>>,
+    /// The highest end offset of any copy.
     copied_until: u64,
+    /// The value of `copied_until` when `copied` was last cleared. A command up to this offset is not replayed, because a copy of
+    /// its key may already include it.
     forgotten_until: u64,
     last_write: Instant,
 }
@@ -103,12 +107,13 @@ impl Follower {
         self.offset
     }
 
-    /// Returns when the last write arrived, other than a deletion that expiry may have caused.
+    /// Returns when the last write arrived. Deletions that may have been caused by expiry are ignored.
     pub fn last_write(&self) -> Instant {
         self.last_write
     }
 
-    /// Returns the source's offset. Fails if other nodes may have taken writes for its slots.
+    /// Returns the source's replication offset. Fails if the source has failed over or is being resharded, because other nodes
+    /// may then have accepted writes for its slots.
     pub fn source_offset(&self) -> Result<u64> {
         let node = &self.origin.node;
         let row = node.is_cluster().then(|| node.myself()).transpose()?;
@@ -126,13 +131,13 @@ impl Follower {
         let has_more = self.feed.read(&mut input)?;
         let size = commands::for_each(&input, |command| {
             self.offset = start + command.end as u64;
-            self.take(&command, copier)
+            self.apply(&command, copier)
         })?;
         input.drain(..size);
         (self.offset, self.input) = (start + size as u64, input);
         self.send(copier)?;
         let stale = Vec::from_iter(std::mem::take(&mut self.stale));
-        for names in stale.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(KEYS_AT_ONCE)) {
+        for names in stale.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(MAX_KEYS_PER_COPY)) {
             let offsets = copier.copy(&self.origin, names[0].0, &Vec::from_iter(names.iter().map(|(_, key)| key)))?;
             self.copied_until = self.copied_until.max(offsets.end);
             self.copied.extend(names.iter().map(|name| (name.clone(), offsets.clone())));
@@ -147,10 +152,10 @@ impl Follower {
         (self.copied, self.forgotten_until) = (HashMap::new(), self.copied_until);
     }
 
-    fn take(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
+    fn apply(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
         let (name, keys) = (command.name(), command.keys());
         match name.split('|').next().unwrap_or(name) {
-            // Function libraries are copied at the end.
+            // Function libraries are copied at the end of the import.
             "ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function" => return Ok(()),
             "select" => {
                 self.send(copier)?;
@@ -170,7 +175,7 @@ impl Follower {
             }
             "swapdb" | "eval" | "evalsha" | "fcall" => return Err(self.cannot_follow(command)),
             _ if copier.target_db(self.db)?.is_none() => return Ok(()),
-            "" => self.take_unknown(command, copier)?,
+            "" => self.apply_unknown(command, copier)?,
             _ if keys.is_empty() => return Err(self.cannot_follow(command)),
             _ => match command.independent_keys() {
                 Some(parts) => parts.for_each(|args| {
@@ -196,7 +201,7 @@ impl Follower {
         format!("{} has executed {}, which an import cannot follow", self.origin.node, command.args[0].escape_ascii())
     }
 
-    fn take_unknown(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
+    fn apply_unknown(&mut self, command: &Logged<'_>, copier: &mut Copier) -> Result {
         let query = request("COMMAND GETKEYS").into_iter().chain(command.args.iter().map(|arg| arg.to_vec())).collect();
         let keys = self.origin.node.pipeline(&[query])?.remove(0);
         if keys.list().is_empty() && !copier.may_skip(&format!("the command {}", command.args[0].escape_ascii())) {
@@ -250,7 +255,7 @@ impl Follower {
 /// Returns whether a command's effect depends only on the value of one key.
 fn is_replayable(command: &Logged<'_>, keys: &[&[u8]]) -> bool {
     keys.len() == 1
-        && !TIMED.contains(&command.name())
+        && !TIME_DEPENDENT.contains(&command.name())
         && !command.has_hidden_keys()
         && command.spec.is_some_and(|spec| spec.is(flag::WRITE) && !spec.is(flag::BLOCKING))
 }

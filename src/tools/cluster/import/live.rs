@@ -12,15 +12,16 @@ use std::time::{Duration, Instant};
 
 /// How long the source must be idle after the operator's confirmation.
 const CONFIRMED_IDLE: Duration = Duration::from_secs(1);
-/// Bounds the keys that wait for another comparison.
+/// The maximum number of differing keys that are kept for a second comparison. The import fails at this limit.
 const MAX_SUSPECTS: usize = 1 << 20;
-const COMPARED_AT_ONCE: usize = 200;
+const COMPARE_BATCH: usize = 200;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keys that differed, with their databases.
 type Suspects = BTreeSet<(u32, Vec<u8>)>;
 
-/// The followers of all source primaries. Without any, the source is only compared.
+/// Drives one follower per source primary, and compares the source with the target. An import by SCAN has no followers, so it
+/// only compares.
 pub struct Live<'a> {
     followers: Vec<Follower>,
     copier: &'a mut Copier,
@@ -89,7 +90,7 @@ impl<'a> Live<'a> {
     /// Fails if one of the `suspects` still differs.
     pub fn compare_again(&mut self, comparison: &mut Comparison, suspects: Suspects) -> Result {
         let suspects = Vec::from_iter(suspects);
-        for names in suspects.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(COMPARED_AT_ONCE)) {
+        for names in suspects.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(COMPARE_BATCH)) {
             self.catch_up()?;
             let keys = names.iter().map(|(_, key)| &key[..]).collect();
             if let Some(key) = comparison.lasting_differences(names[0].0, keys)?.first() {
@@ -99,7 +100,8 @@ impl<'a> Live<'a> {
         Ok(())
     }
 
-    /// Follows the source until it has had no writes for `idle`. If that is `None`, first waits for the operator's confirmation.
+    /// Applies the source's writes until none has arrived for `idle`. If `idle` is `None`, waits for the operator's confirmation
+    /// and then uses `CONFIRMED_IDLE`.
     pub fn wait_for_idle(&mut self, mut idle: Option<Duration>) -> Result {
         print(match idle {
             Some(idle) => {
@@ -129,7 +131,7 @@ impl<'a> Live<'a> {
     }
 }
 
-/// Delivers true when the operator types `done`, or false at the end of the input.
+/// Returns a channel that receives true when the operator types `done`, or false when standard input is closed.
 fn read_confirmation() -> Receiver<bool> {
     let (sender, receiver) = channel();
     let is_done = |line: String| line.trim().eq_ignore_ascii_case("done");
