@@ -1,4 +1,4 @@
-//! The files that an `include` line names: one path, or all that match a pattern, in order.
+//! Expands the argument of an `include` line, a path or a glob pattern, into a sorted list of files.
 
 use crate::base::glob;
 use crate::node::folder;
@@ -11,13 +11,15 @@ use std::path::{Component, Path, PathBuf};
 pub fn files(dir: &Path, pattern: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = vec![dir.to_path_buf()];
     for component in pattern.components() {
-        found = found.into_iter().map(|path| step(path, component)).collect::<io::Result<Vec<_>>>()?.concat();
+        found =
+            found.into_iter().map(|path| expand_component(path, component)).collect::<io::Result<Vec<_>>>()?.concat();
     }
     Ok(found)
 }
 
-/// Expands `component` under `path`, sorted by name.
-fn step(path: PathBuf, component: Component<'_>) -> io::Result<Vec<PathBuf>> {
+/// Returns the entries of directory `path` that match `component`, sorted by name. A component without wildcards is just appended
+/// to `path`.
+fn expand_component(path: PathBuf, component: Component<'_>) -> io::Result<Vec<PathBuf>> {
     let part = component.as_os_str().as_bytes();
     if !part.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[')) {
         return Ok(vec![path.join(component)]);

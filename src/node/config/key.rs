@@ -18,7 +18,7 @@ use super::value::Kind;
 /// Config::default().flag(key!("append-only"));
 /// ```
 ///
-/// Neither does an accessor for another type:
+/// Passing a key to an accessor of the wrong type does not compile either:
 ///
 /// ```compile_fail,E0308
 /// # use coreslot::node::config::{Config, key};
@@ -33,7 +33,8 @@ macro_rules! config_key {
 
 /// The name of a parameter, created by [`key!`](crate::config_key).
 ///
-/// `TYPE` selects the accessor. It is a letter because a const parameter cannot be an enum.
+/// `TYPE` encodes the type of the value, and so determines which `Config` accessor accepts the key. It is a `char` because a
+/// const generic parameter cannot be an enum.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<const TYPE: char>(&'static str);
 
@@ -86,11 +87,12 @@ pub const fn type_of(name: &str) -> char {
     }
 }
 
-/// Must exceed the number of directives.
+/// The size of `INDEX`. It must exceed the number of directives, so that probing always terminates.
 const BUCKETS: usize = 1024;
 type Index = [Option<&'static Directive>; BUCKETS];
 
-/// A hash table of the rows. Constant evaluation is interpreted, so a linear search for each key would slow the build.
+/// A hash table of the directives, by name. Constant evaluation is interpreted, so a linear search for each key would slow the
+/// build.
 static INDEX: Index = {
     let (mut index, mut groups): (Index, _) = ([None; BUCKETS], GROUPS.as_slice());
     while let [group, rest @ ..] = groups {

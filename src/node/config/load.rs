@@ -18,7 +18,8 @@ use std::path::Path;
 const MAX_DEPTH: usize = 16;
 
 impl Config {
-    /// Reads the file at `path`, then `more` as further lines of it. CONFIG REWRITE will write that file.
+    /// Loads the file at `path`, then the lines in `more` as if they were appended to the file. Records `path` for CONFIG
+    /// REWRITE.
     pub fn load_file(&mut self, path: &Path, more: &[u8]) -> Result<(), ConfigError> {
         let path = std::path::absolute(path).map_err(|error| cannot_open(path, &error))?;
         let mut text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
@@ -28,7 +29,7 @@ impl Config {
         self.load_text(&text)
     }
 
-    /// Reads `text` as the lines of a file.
+    /// Loads directives from `text`, which has the format of redis.conf.
     pub fn load_text(&mut self, text: &[u8]) -> Result<(), ConfigError> {
         let mut loader = Loader { config: self, save_seen: false, depth: 0 };
         loader.text(text)?;
@@ -48,10 +49,10 @@ impl Config {
     }
 }
 
-/// Reads one file and those it includes.
+/// Loads a configuration file and the files that it includes.
 struct Loader<'c> {
     config: &'c mut Config,
-    /// Whether a `save` line was read: the first replaces the default, others add to it.
+    /// Whether a `save` line has been read. The first one replaces the default save points, and later ones add more.
     save_seen: bool,
     depth: usize,
 }
@@ -69,40 +70,40 @@ impl Loader<'_> {
         if line.is_empty() || line[0] == b'#' {
             return Ok(());
         }
-        let words = split_args(line).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?;
-        let Some((name, words)) = words.split_first() else { return Ok(()) };
+        let args = split_args(line).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?;
+        let Some((name, args)) = args.split_first() else { return Ok(()) };
         let Some(row) = table::find(name) else { return Err(unknown(name)) };
         self.config.named.insert(row.name);
-        self.config.sizing.record(row.name, words);
-        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        self.config.sizing.record(row.name, args);
+        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match row.kind {
-            Kind::Line(order) => self.order(row, order, &words),
-            _ => self.parameter(row, &words),
+            Kind::Line(kind) => self.file_only_directive(row, kind, &args),
+            _ => self.parameter(row, &args),
         }
     }
 
-    fn parameter(&mut self, row: &'static Directive, words: &[&[u8]]) -> Result<(), ConfigError> {
-        // One argument with spaces stands for several, so that a caller can pass `"900 1"`.
-        let inner = match words {
-            [word] if row.kind.is_multi() && !word.is_empty() => {
-                Some(split_args(word).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?)
+    fn parameter(&mut self, row: &'static Directive, args: &[&[u8]]) -> Result<(), ConfigError> {
+        // If a multi-argument directive has just one argument, split it, so that `save "900 1"` equals `save 900 1`.
+        let inner = match args {
+            [arg] if row.kind.is_multi() && !arg.is_empty() => {
+                Some(split_args(arg).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?)
             }
             _ => None,
         };
-        let inner: Option<Vec<&[u8]>> = inner.as_ref().map(|words| words.iter().map(Vec::as_slice).collect());
+        let inner: Option<Vec<&[u8]>> = inner.as_ref().map(|args| args.iter().map(Vec::as_slice).collect());
         let is_first_save = row.kind == Kind::Save && !std::mem::replace(&mut self.save_seen, true);
         let old = self.config.values.get(row.name).filter(|_| !is_first_save);
-        let value = row.read_value(inner.as_deref().unwrap_or(words), old).map_err(ConfigError::new)?;
-        refuse(row, &value).map_err(ConfigError::new)?;
+        let value = row.read_value(inner.as_deref().unwrap_or(args), old).map_err(ConfigError::new)?;
+        check_supported(row, &value).map_err(ConfigError::new)?;
         self.config.put(row, value);
         Ok(())
     }
 
-    fn order(&mut self, row: &Directive, order: Line, words: &[&[u8]]) -> Result<(), ConfigError> {
+    fn file_only_directive(&mut self, row: &Directive, kind: Line, args: &[&[u8]]) -> Result<(), ConfigError> {
         if let Meaning::Refused(reason) = row.meaning {
             return Err(ConfigError::new(format!("{} is not supported: {reason}", row.name)));
         }
-        match (order, words) {
+        match (kind, args) {
             (Line::Include, [pattern]) => self.include(pattern),
             (Line::RenameCommand, [command, name]) => self.rename(command, name).map_err(ConfigError::new),
             (Line::User, [name, rules @ ..]) => {
@@ -158,7 +159,7 @@ pub(super) fn can_append(path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Returns whether a command has this name after the renames.
+/// Returns whether a command called `name` exists once `renames` have been applied.
 fn is_command(renames: &[(Vec<u8>, Vec<u8>)], name: &[u8]) -> bool {
     let last = renames.iter().rev().find_map(|(old, new)| match name {
         _ if new.eq_ignore_ascii_case(name) => Some(true),
@@ -169,7 +170,7 @@ fn is_command(renames: &[(Vec<u8>, Vec<u8>)], name: &[u8]) -> bool {
 }
 
 /// Rejects a `value` that enables an unsupported feature.
-pub(super) fn refuse(row: &Directive, value: &Value) -> Result<(), String> {
+pub(super) fn check_supported(row: &Directive, value: &Value) -> Result<(), String> {
     match row.meaning {
         Meaning::Refused(reason) if !value.asks_nothing() => Err(format!("{} is not supported: {reason}", row.name)),
         _ => Ok(()),
@@ -197,7 +198,7 @@ mod tests {
         config
     }
 
-    fn refused(text: &str) -> String {
+    fn load_error(text: &str) -> String {
         Config::default().load_text(text.as_bytes()).unwrap_err().to_string()
     }
 
@@ -218,14 +219,14 @@ mod tests {
     #[test]
     fn error_format_matches_redis() {
         assert_eq!(
-            refused("port 1\nmaxmemroy 1"),
+            load_error("port 1\nmaxmemroy 1"),
             "\n*** FATAL CONFIG FILE ERROR (Redis 7.0.15) ***\nReading the configuration file, at line 2\n\
              >>> 'maxmemroy 1'\nBad directive or wrong number of arguments\nDid you mean 'maxmemory'?"
         );
-        assert!(refused("port").ends_with("wrong number of arguments"));
-        assert!(refused("port 1 2").ends_with("wrong number of arguments"));
-        assert!(refused("port '1").ends_with("Unbalanced quotes in configuration line"));
-        assert!(refused("cluster-enabled yes\nreplicaof a 1").ends_with("not allowed in cluster mode"));
+        assert!(load_error("port").ends_with("wrong number of arguments"));
+        assert!(load_error("port 1 2").ends_with("wrong number of arguments"));
+        assert!(load_error("port '1").ends_with("Unbalanced quotes in configuration line"));
+        assert!(load_error("cluster-enabled yes\nreplicaof a 1").ends_with("not allowed in cluster mode"));
     }
 
     #[test]
@@ -239,7 +240,7 @@ mod tests {
             ("rename-command GET set", "Target command name already exists"),
             ("rename-command GET a\nrename-command SET A", "Target command name already exists"),
         ] {
-            assert!(refused(lines).ends_with(reason), "{lines}");
+            assert!(load_error(lines).ends_with(reason), "{lines}");
         }
     }
 
@@ -256,21 +257,21 @@ mod tests {
 
     #[test]
     fn unsupported_directives_are_rejected() {
-        assert!(refused("loadmodule x.so").contains("coreslot has no modules"));
+        assert!(load_error("loadmodule x.so").contains("coreslot has no modules"));
         loaded("tls-cluster no");
     }
 
     #[test]
     fn user_lines_are_checked_when_they_are_read() {
         let users = |text: &str| loaded(text).initial_users();
-        assert!(refused("user alice on (+get").contains("Error in user declaration '(+get': Syntax error"));
+        assert!(load_error("user alice on (+get").contains("Error in user declaration '(+get': Syntax error"));
         let both = users("user alice on >secret (+get ~a*)\nrequirepass x").unwrap();
         assert!(both.get(b"alice").is_some_and(|alice| alice.accepts(b"secret") && !alice.accepts(b"x")));
         assert!(both.default_user().accepts(b"x"), "requirepass sets the default user's password");
         let overridden = users("requirepass x\nuser default on nopass ~* +@all").unwrap();
         assert!(overridden.default_user().is_open(), "a user directive overrides requirepass");
-        assert!(refused("user foo\nuser foo").contains("Error in user declaration 'foo': Duplicate user found"));
-        assert!(refused("user foo +@all nonsense").contains("Error in user declaration 'nonsense': Syntax error"));
+        assert!(load_error("user foo\nuser foo").contains("Error in user declaration 'foo': Duplicate user found"));
+        assert!(load_error("user foo +@all nonsense").contains("Error in user declaration 'nonsense': Syntax error"));
         let unknown = users("user foo +nonsense").map(|_| ()).unwrap_err();
         assert!(unknown.contains("Error loading ACL rule '+nonsense' for the user named 'foo'"), "{unknown}");
     }
@@ -300,9 +301,9 @@ mod tests {
         let config = loaded(&format!("{from}maxclients 5\ninclude *.conf\ntimeout 3\ninclude nothing-*"));
         assert_eq!(config.number::<u16>(key!("port")), 2, "matching files are read in name order");
         assert_eq!((config.number::<u32>(key!("maxclients")), config.number::<u32>(key!("timeout"))), (20, 3));
-        assert!(refused(&format!("{from}include absent")).contains("can't open config file"));
-        assert!(refused(&format!("{from}include cycle")).contains("more than 16 deep"));
-        let error = refused(&format!("{from}include wrong"));
+        assert!(load_error(&format!("{from}include absent")).contains("can't open config file"));
+        assert!(load_error(&format!("{from}include cycle")).contains("more than 16 deep"));
+        let error = load_error(&format!("{from}include wrong"));
         assert!(error.contains("at line 2\n>>> 'hz x'\n") && error.contains("included file"), "{error}");
     }
 

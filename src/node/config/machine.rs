@@ -7,7 +7,7 @@ use crate::base::limits::MAX_CORES;
 use crate::contract::settings::OutputLimit;
 
 const MIB: u64 = 1 << 20;
-/// The capacity of one data core for keys and short values.
+/// The number of bytes of keys and short values that one data core can hold.
 const CORE_CAPACITY: u64 = 30 << 30;
 
 const BACKLOG: &str = key!("repl-backlog-size").name();
@@ -15,22 +15,22 @@ const SPOOL: &str = key!("repl-sync-spool-size").name();
 /// Of this directive's three client classes, only the limits for replicas are derived from the machine.
 const LIMITS: &str = key!("client-output-buffer-limit").name();
 
-/// The inputs of the derived settings.
+/// The state needed to compute the *derived* settings, whose defaults depend on the machine or on other settings.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sizing {
-    /// The CPUs and the memory of the process, once the node has started.
+    /// The number of CPUs and the bytes of memory available to the process. `None` until `fit_to_machine` is called.
     machine: Option<(usize, u64)>,
-    /// The settings that were given a value, and are no longer derived.
+    /// The names of the derived settings that the user has overridden.
     explicit: Vec<&'static str>,
 }
 
 impl Sizing {
-    /// Records that a directive was set to `words`.
-    pub fn record(&mut self, name: &'static str, words: &[impl AsRef<[u8]>]) {
-        let is_replica = |word: &[u8]| word.eq_ignore_ascii_case(b"replica") || word.eq_ignore_ascii_case(b"slave");
+    /// Records that the user set directive `name` to `args`, if this overrides a derived setting.
+    pub fn record(&mut self, name: &'static str, args: &[impl AsRef<[u8]>]) {
+        let is_replica = |arg: &[u8]| arg.eq_ignore_ascii_case(b"replica") || arg.eq_ignore_ascii_case(b"slave");
         let overrides = self.is_explicit(name) == Some(false)
             && (name != LIMITS
-                || words.iter().flat_map(|word| word.as_ref().split(u8::is_ascii_whitespace)).any(is_replica));
+                || args.iter().flat_map(|arg| arg.as_ref().split(u8::is_ascii_whitespace)).any(is_replica));
         self.explicit.extend(overrides.then_some(name));
     }
 
@@ -41,18 +41,19 @@ impl Sizing {
 }
 
 impl Config {
-    /// Returns whether a setting whose effect is otherwise derived was given a value.
+    /// Returns whether `key` has a derived default that the user has overridden.
     pub fn is_explicit<const TYPE: char>(&self, key: key::Key<TYPE>) -> bool {
         self.sizing.is_explicit(key.name()) == Some(true)
     }
 
-    /// Derives the sizes of the replication buffers from the node's memory and cores, from now on.
+    /// Records the machine's CPU count and memory, and derives the replication buffer sizes from them. Each later CONFIG SET
+    /// recomputes those sizes.
     pub fn fit_to_machine(&mut self, cpus: usize) {
         self.sizing.machine = Some((cpus, usable_memory()));
         self.derive_sizes();
     }
 
-    /// Returns the number of data cores, and the memory for data.
+    /// Returns the number of data cores, and the bytes available for data: `maxmemory` if it is set, otherwise all usable memory.
     fn node_size(&self) -> Option<(u64, u64)> {
         let (cpus, memory) = self.sizing.machine?;
         Some((self.data_cores(cpus) as u64, if self.maxmemory() > 0 { self.maxmemory() } else { memory }))
@@ -81,7 +82,7 @@ impl Config {
         }
     }
 
-    /// Returns a warning if the data cores may be unable to use the node's memory.
+    /// Returns a warning if the combined capacity of the data cores is less than the memory available for data.
     pub fn capacity_warning(&self) -> Option<String> {
         let (cores, memory) = self.node_size()?;
         let needed = memory.div_ceil(CORE_CAPACITY);

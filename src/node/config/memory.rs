@@ -7,10 +7,11 @@ use crate::contract::settings::DefragSettings;
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The highest safe `maxmemory`, as a percentage of the cgroup limit. More leaves too little for fragmentation and buffers.
+/// The highest safe `maxmemory`, as a percentage of the cgroup limit. The remainder is needed for fragmentation and buffers.
 const SAFE_PERCENT: u64 = 80;
 
-/// The fallback for /proc/self/cgroup if it is unreadable: the root cgroups of v2 and v1, where a container sees its own limit.
+/// Used in place of the contents of /proc/self/cgroup if that file is unreadable. It lists the v2 and v1 root cgroups, because
+/// inside a container the root shows the container's own limit.
 const ROOT_CGROUPS: &str = "0::/\n1:memory:/";
 
 /// Returns the machine's RAM in bytes, or 0 if it is unknown.
@@ -43,8 +44,8 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Returns the lowest memory limit of the process's cgroups and their ancestors. That includes the root, where a container may
-/// see its own cgroup.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors. The root is included, because a container's own
+/// cgroup may be mounted there. `memberships` is the contents of /proc/self/cgroup.
 fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;

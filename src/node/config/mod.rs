@@ -1,8 +1,8 @@
 //! The node's configuration: one table of directives, and everything that reads, changes or writes it.
 //!
-//! Owned by the bus core: [`Config`] is the one mutable copy, made from the command line before any
-//! core starts and changed by CONFIG SET only. Data cores never see it; they get
-//! [`Settings`](crate::contract::settings::Settings), an immutable snapshot.
+//! The bus core owns the only mutable [`Config`]. It is built from the command line before any core starts, and changed at
+//! runtime by CONFIG SET and REPLICAOF. Data cores never access it; they get [`Settings`](crate::contract::settings::Settings),
+//! an immutable snapshot.
 //!
 //! ```text
 //! argv --command_line--> lines --load--> Config --get--------> CONFIG GET
@@ -11,8 +11,11 @@
 //!                                          `----snapshot----> Settings for the data cores
 //! ```
 //!
-//! Invariants: every parameter always has a value of its kind. A value set by the user takes effect, causes a warning, or is
-//! rejected.
+//! A *row* is the table's definition of one directive. A *parameter* is a directive that has a value and is available through
+//! CONFIG, unlike file-only directives such as `include`.
+//!
+//! Invariants: every parameter always has a value of the type that its row declares. A value set by the user takes effect, causes
+//! a warning, or is rejected.
 
 pub mod cluster;
 pub mod command_line;
@@ -56,7 +59,7 @@ use value::Value;
 /// The complete configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The value of every parameter, by the name of its row.
+    /// The value of every parameter, by canonical name.
     values: BTreeMap<&'static str, Value>,
     /// The directives set in a file or on the command line.
     named: BTreeSet<&'static str>,
@@ -91,12 +94,12 @@ impl Config {
         self.values.insert(key!("replicaof").name(), Value::ReplicaOf(primary));
     }
 
-    /// The value of a parameter.
+    /// Returns the value of a parameter.
     pub fn value<const TYPE: char>(&self, key: Key<TYPE>) -> &Value {
         &self.values[key.name()]
     }
 
-    /// The value of `row`, which must be a parameter.
+    /// Returns the value of `row`, which must be a parameter.
     fn value_of(&self, row: &Directive) -> &Value {
         &self.values[row.name]
     }
@@ -109,7 +112,8 @@ impl Config {
         }
     }
 
-    /// A numeric parameter. Its bounds in the table make sure that it fits `N`.
+    /// Returns the value of a numeric parameter. `N` must cover the parameter's range in the table; panics if the value does not
+    /// fit.
     pub fn number<N: TryFrom<i128>>(&self, key: key::Number) -> N {
         let (Value::Number(number) | Value::Octal(number)) = *self.value(key) else {
             unreachable!("{key:?} is not a number")
@@ -117,7 +121,7 @@ impl Config {
         N::try_from(number).unwrap_or_else(|_| panic!("{key:?} does not fit the requested type"))
     }
 
-    /// A text parameter.
+    /// Returns the value of a text parameter.
     pub fn text(&self, key: key::Text) -> &[u8] {
         match self.value(key) {
             Value::Text(text) => text,
@@ -125,7 +129,7 @@ impl Config {
         }
     }
 
-    /// The keyword of a choice parameter.
+    /// Returns the selected keyword of a choice parameter.
     pub fn choice(&self, key: key::Choice) -> &'static str {
         match self.value(key) {
             Value::Choice(word) => word,
@@ -133,18 +137,18 @@ impl Config {
         }
     }
 
-    /// A text parameter that names a file, as a path from the working directory; `None` if empty.
+    /// Returns a text parameter as a path, resolved against the working directory. Returns `None` if the value is empty.
     pub fn path(&self, key: key::Text) -> Option<PathBuf> {
         let text = self.text(key);
         (!text.is_empty()).then(|| self.dir().join(std::ffi::OsStr::from_bytes(text)))
     }
 
-    /// The working directory, absolute. The node enters it when it starts and when `dir` changes.
+    /// Returns the absolute path of the working directory. The process changes to it at startup and whenever `dir` changes.
     pub fn dir(&self) -> &Path {
         Path::new(std::ffi::OsStr::from_bytes(self.text(key!("dir"))))
     }
 
-    /// The addresses to listen on: for clients (`bind`), or for HTTP (`http-bind`).
+    /// Returns the value of an address list parameter, such as `bind` or `http-bind`.
     pub fn addresses(&self, key: key::Addresses) -> &[Vec<u8>] {
         match self.value(key) {
             Value::Bind(addresses) => addresses,
@@ -152,7 +156,7 @@ impl Config {
         }
     }
 
-    /// The host and port of the primary, in standalone mode.
+    /// Returns the host and port of the primary, if this node is a replica in standalone mode.
     pub fn replica_of(&self) -> Option<(&[u8], u16)> {
         match self.value(key!("replicaof")) {
             Value::ReplicaOf(Some((host, port))) => Some((host, *port)),
@@ -160,7 +164,7 @@ impl Config {
         }
     }
 
-    /// The keywords of a multiple-choice parameter, such as `shutdown-on-sigint`.
+    /// Returns the selected keywords of a multiple-choice parameter, such as `shutdown-on-sigint`.
     pub fn words(&self, key: key::Words) -> &[&'static str] {
         match self.value(key) {
             Value::Choices(words) => words,
@@ -168,12 +172,12 @@ impl Config {
         }
     }
 
-    /// The CPUs for the data cores in order; empty means any.
+    /// Returns the CPUs configured for the data cores, in order. An empty list allows any CPU.
     pub fn cpu_list(&self) -> Vec<usize> {
         value::cpus(self.text(key!("cpu-list"))).unwrap_or_default()
     }
 
-    /// The CPU for the bus core, if one is named.
+    /// Returns the CPU configured for the bus core, if any.
     pub fn bus_cpu(&self) -> Option<usize> {
         usize::try_from(self.number::<i64>(key!("bus-cpu"))).ok()
     }
@@ -187,12 +191,12 @@ impl Config {
         }
     }
 
-    /// The file the configuration was read from, absolute.
+    /// Returns the absolute path of the configuration file, if there is one.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
 
-    /// Returns the `rename-command` pairs of old and new name. An empty name disables the command.
+    /// Returns the old and new name of each `rename-command`. An empty new name disables the command.
     pub fn renames(&self) -> &[(Vec<u8>, Vec<u8>)] {
         &self.renames
     }
@@ -222,8 +226,8 @@ impl Config {
         }
     }
 
-    /// Checks that a listener is configured and that this host has the bind addresses. The ports are not checked, because the
-    /// node that is about to be restarted may be using them.
+    /// Checks that a listener is configured and that this host has the bind addresses. The ports are not checked, because they
+    /// are still in use when the configuration of a running node is checked before a restart.
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let has_port = [key!("port"), key!("tls-port")].into_iter().any(|key| self.number::<u16>(key) != 0);
         let addresses = if has_port { self.addresses(key!("bind")) } else { &[] };
@@ -243,16 +247,20 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for row in table::all().filter(|row| self.named.contains(row.name)) {
-            let asks_nothing = |value: &Value| value.asks_nothing() || *value == row.default_value();
-            let is_requested = !self.values.get(row.name).is_some_and(asks_nothing);
+            let is_off_or_default = |value: &Value| value.asks_nothing() || *value == row.default_value();
+            let is_requested = !self.values.get(row.name).is_some_and(is_off_or_default);
             if let (Meaning::Accepted(reason), true) = (row.meaning, is_requested) {
                 by_reason.entry(reason).or_default().push(row.name);
             }
         }
-        by_reason.into_iter().map(|(reason, names)| no_effect(&names, reason)).chain(self.password_warning()).collect()
+        by_reason
+            .into_iter()
+            .map(|(reason, names)| no_effect_warning(&names, reason))
+            .chain(self.password_warning())
+            .collect()
     }
 
-    /// Sets a text parameter to a value derived from other settings.
+    /// Sets a text parameter without validation, to a value that the node has chosen itself.
     pub fn assume(&mut self, key: key::Text, text: impl Into<Vec<u8>>) {
         self.values.insert(key.name(), Value::Text(text.into()));
     }
@@ -263,7 +271,7 @@ impl Config {
     }
 }
 
-fn no_effect(names: &[&str], reason: &str) -> String {
+fn no_effect_warning(names: &[&str], reason: &str) -> String {
     format!("Accepted without effect: {}: {reason}", names.join(", "))
 }
 

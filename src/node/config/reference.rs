@@ -1,10 +1,11 @@
-//! The table as a page of markdown: `coreslot --help-directives`.
+//! Renders the directive table as Markdown, for `coreslot --help-directives`.
 
 use super::directive::{Directive, Meaning};
 use super::table::GROUPS;
 use std::fmt::Write;
 
-/// Every directive in its group: name, values, default, whether CONFIG SET may change it, and what it does.
+/// Returns the reference page. For each directive that is not hidden, it lists the name, the allowed values, the default, whether
+/// CONFIG SET may change it, and a description.
 pub fn markdown() -> String {
     let mut page = String::from("# Directive reference\n");
     for group in GROUPS.iter().filter(|group| group.rows.iter().any(|row| !row.hidden)) {

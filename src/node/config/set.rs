@@ -1,10 +1,10 @@
 //! CONFIG SET: changes several parameters atomically.
 
 use super::directive::{Directive, Meaning};
-use super::load::refuse;
+use super::load::check_supported;
 use super::machine::Sizing;
 use super::value::Value;
-use super::{Config, key, no_effect, table};
+use super::{Config, key, no_effect_warning, table};
 use crate::node::config::value::Kind;
 use crate::resp::Error;
 
@@ -13,7 +13,7 @@ use crate::resp::Error;
 pub struct Caller {
     /// Whether the client is local, for `enable-protected-configs local`.
     pub local: bool,
-    /// The node is loading its data set.
+    /// Whether the node is loading its data set.
     pub loading: bool,
 }
 
@@ -80,25 +80,25 @@ impl Config {
             return Err(Error::Syntax);
         }
         let mut assignments: Vec<Assignment> = Vec::with_capacity(pairs.len());
-        for [called, value] in pairs {
-            let row = table::find(called).filter(|row| row.is_parameter()).ok_or_else(|| unknown(called))?;
-            self.may_set(row, called, caller)?;
-            // An alias next to its primary name is allowed, as in Redis: the later one wins.
-            let name = row.names().find(|name| name.as_bytes().eq_ignore_ascii_case(called)).unwrap_or(row.name);
+        for [given_name, value] in pairs {
+            let row = table::find(given_name).filter(|row| row.is_parameter()).ok_or_else(|| unknown(given_name))?;
+            self.may_set(row, given_name, caller)?;
+            // As in Redis, one command may set a parameter by both its name and its alias. The later value wins.
+            let name = row.names().find(|name| name.as_bytes().eq_ignore_ascii_case(given_name)).unwrap_or(row.name);
             if assignments.iter().any(|earlier| earlier.name == name) {
-                return Err(failed(called, "duplicate parameter"));
+                return Err(failed(given_name, "duplicate parameter"));
             }
             assignments.push(Assignment { row, name, value });
         }
         Ok(assignments)
     }
 
-    fn may_set(&self, row: &Directive, called: &[u8], caller: Caller) -> Result<(), Error> {
+    fn may_set(&self, row: &Directive, given_name: &[u8], caller: Caller) -> Result<(), Error> {
         if !row.mutable {
-            return Err(failed(called, "can't set immutable config"));
+            return Err(failed(given_name, "can't set immutable config"));
         }
         if row.protected && !self.allows(key!("enable-protected-configs"), caller.local) {
-            return Err(failed(called, "can't set protected config"));
+            return Err(failed(given_name, "can't set protected config"));
         }
         if row.deny_loading && caller.loading {
             return Err(Error::new("LOADING Redis is loading the dataset in memory"));
@@ -106,7 +106,8 @@ impl Config {
         Ok(())
     }
 
-    /// Returns whether the parameter `key`, one of `no`, `yes` and `local`, allows a client to do what it guards.
+    /// Returns whether an access parameter such as `enable-debug-command` grants access to a client. Its value is `no`, `yes` or
+    /// `local`; the last grants access only if the client is local.
     pub fn allows(&self, key: key::Choice, local: bool) -> bool {
         match self.choice(key) {
             "yes" => true,
@@ -117,15 +118,15 @@ impl Config {
 
     fn assign(&mut self, assignment: &Assignment<'_>, changes: &mut Changes) -> Result<(), String> {
         let row = assignment.row;
-        let words: Vec<&[u8]> = match (row.kind.is_multi(), assignment.value.is_empty()) {
+        let args: Vec<&[u8]> = match (row.kind.is_multi(), assignment.value.is_empty()) {
             (true, true) => Vec::new(),
             (true, false) => assignment.value.split(|byte| *byte == b' ').collect(),
             (false, _) => vec![assignment.value],
         };
         let old = self.values.get(row.name).filter(|_| row.kind != Kind::Save);
-        let value = row.read_value(&words, old)?;
-        refuse(row, &value)?;
-        self.sizing.record(row.name, &words);
+        let value = row.read_value(&args, old)?;
+        check_supported(row, &value)?;
+        self.sizing.record(row.name, &args);
         if *self.value_of(row) != value || row.of_file {
             let before = self.put(row, value);
             if !changes.has_name(row.name) {
@@ -138,7 +139,7 @@ impl Config {
     fn log_warnings(&self, changes: &Changes) {
         for row in table::all().filter(|row| changes.has_name(row.name)) {
             if let (Meaning::Accepted(reason), false) = (row.meaning, self.value_of(row).asks_nothing()) {
-                log::warn!("{}", no_effect(&[row.name], reason));
+                log::warn!("{}", no_effect_warning(&[row.name], reason));
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::contract::settings::{
 };
 
 impl Config {
-    /// The settings for the data cores as of now.
+    /// Returns a snapshot of the current settings, for the data cores.
     pub fn settings(&self) -> Settings {
         let [output_limit_normal, output_limit_replica, output_limit_pubsub] = self.output_limits();
         Settings {
@@ -53,7 +53,7 @@ impl Config {
             slowlog_max_len: self.number(key!("slowlog-max-len")),
             large_requests: self.large_commands()[0],
             large_replies: self.large_commands()[1],
-            slot_stats: ["cpu", "net"].map(|metric| self.counts_by_slot(metric)),
+            slot_stats: ["cpu", "net"].map(|metric| self.has_slot_stats(metric)),
             latency_monitor_threshold: self.number(key!("latency-monitor-threshold")),
             latency_tracking: self.flag(key!("latency-tracking")),
             latency_percentiles: self.latency_percentiles(),
@@ -94,7 +94,7 @@ impl Config {
         }
     }
 
-    /// Returns the limits of the logs of large requests and of large replies.
+    /// Returns the size threshold and maximum length of two COMMANDLOG logs: large requests, then large replies.
     fn large_commands(&self) -> [LargeCommands; 2] {
         let limits = |from, max_len| LargeCommands {
             from: usize::try_from(self.number::<i64>(from)).unwrap_or(usize::MAX),
@@ -106,12 +106,12 @@ impl Config {
         ]
     }
 
-    /// Returns the parameter that sets the number of databases in the node's mode.
+    /// Returns the key of the parameter that sets the number of databases, which depends on whether cluster mode is enabled.
     pub(crate) fn databases_key(&self) -> key::Number {
         if self.flag(key!("cluster-enabled")) { key!("cluster-databases") } else { key!("databases") }
     }
 
-    fn counts_by_slot(&self, metric: &str) -> bool {
+    fn has_slot_stats(&self, metric: &str) -> bool {
         self.flag(key!("cluster-enabled"))
             && self.words(key!("cluster-slot-stats-enabled")).iter().any(|word| ["yes", metric].contains(word))
     }
@@ -121,7 +121,7 @@ impl Config {
         self.choice(key!("rdb-version")).parse().unwrap_or(0)
     }
 
-    /// Returns the port that identifies the node: `port`, or `tls-port` if that is 0.
+    /// Returns the port that identifies the node: `port` if it is nonzero, otherwise `tls-port`.
     pub fn main_port(&self) -> u16 {
         match self.number(key!("port")) {
             0 => self.number(key!("tls-port")),
@@ -129,7 +129,8 @@ impl Config {
         }
     }
 
-    /// Returns the TLS or plaintext port of data core 0. `None` if those core ports are off, or the matching main port is 0.
+    /// Returns the first TLS or plaintext *core port*: data core `i` listens on this port plus `i`. Returns `None` if no base
+    /// port is configured, or if the corresponding `tls-port` or `port` is 0.
     pub fn core_port_base(&self, tls: bool) -> Option<u16> {
         let (base, main) =
             if tls { (key!("tls-core-port-base"), key!("tls-port")) } else { (key!("core-port-base"), key!("port")) };
@@ -166,8 +167,8 @@ impl Config {
         [key!("core-port-base"), key!("tls-core-port-base")].into_iter().any(|key| self.number::<u16>(key) != 0)
     }
 
-    /// Returns whether slots and connections move between cores by load. Core ports disable this, because clients then choose the
-    /// core themselves.
+    /// Returns whether slots and connections are moved between cores to balance the load. Core ports disable balancing, because
+    /// clients then choose the core themselves.
     pub fn balances_cores(&self) -> bool {
         self.flag(key!("core-balancing")) && !self.has_core_ports()
     }
@@ -231,7 +232,7 @@ impl Config {
         }
     }
 
-    /// Returns how redirections and CLUSTER SLOTS name nodes. The control plane needs it, not the data plane.
+    /// Returns the type of node address that redirections and CLUSTER SLOTS report.
     pub fn endpoint_type(&self) -> EndpointType {
         match self.choice(key!("cluster-preferred-endpoint-type")) {
             "hostname" => EndpointType::Hostname,

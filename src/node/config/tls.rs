@@ -40,7 +40,7 @@ impl Config {
 }
 
 impl Changes {
-    /// Returns the first changed TLS parameter.
+    /// Returns the name of the first changed TLS parameter.
     pub fn of_tls(&self) -> Option<&'static str> {
         self.names().find(|name| name.starts_with("tls-"))
     }

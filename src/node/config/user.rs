@@ -3,35 +3,36 @@
 use super::{Config, key};
 use crate::data::acl::{RuleError, User, Users, merge_selectors};
 
-/// A user as a line defines it: a name and its rules, selectors merged.
+/// A parsed `user` line: the user's name and ACL rules. The arguments of a parenthesized selector are merged into one rule.
 pub type Declared = (Vec<u8>, Vec<Vec<u8>>);
 
-/// Parses `user <name> <rules>`, given the `earlier` declarations. As in Redis, unknown commands are rejected later, at startup.
+/// Parses `user <name> <rules>`, and rejects a name that is already in `earlier`. As in Redis, rules with unknown commands are
+/// accepted here, and rejected when the users are created at startup.
 pub fn read(name: &[u8], rules: &[&[u8]], earlier: &[Declared]) -> Result<Declared, String> {
-    let refuse = |what: &[u8], error: RuleError| {
+    let declaration_error = |what: &[u8], error: RuleError| {
         format!("Error in user declaration '{}': {error}", String::from_utf8_lossy(what))
     };
     if earlier.iter().any(|(known, _)| known == name) {
-        return Err(refuse(name, RuleError::Duplicate));
+        return Err(declaration_error(name, RuleError::Duplicate));
     }
-    let merged = merge_selectors(rules).map_err(|at| refuse(rules[at], RuleError::Syntax))?;
+    let merged = merge_selectors(rules).map_err(|at| declaration_error(rules[at], RuleError::Syntax))?;
     let mut trial = User::new(name, 0, false);
     for rule in &merged {
         match trial.apply(rule, false) {
             Ok(()) | Err(RuleError::UnknownCommand) => {}
-            Err(error) => return Err(refuse(rule, error)),
+            Err(error) => return Err(declaration_error(rule, error)),
         }
     }
     Ok((name.to_vec(), merged))
 }
 
 impl Config {
-    /// Returns whether new users may use all channels: `acl-pubsub-default`.
+    /// Returns whether `acl-pubsub-default` allows new users to use all channels.
     pub fn new_users_hear_all(&self) -> bool {
         self.choice(key!("acl-pubsub-default")) == "allchannels"
     }
 
-    /// The users that the node starts with: those of the ACL file, or those of `user` lines.
+    /// Returns the ACL users that the node starts with. They come from either the ACL file or the `user` lines.
     pub fn initial_users(&self) -> Result<Users, String> {
         let mut users = Users::new(self.text(key!("requirepass")));
         if self.path(key!("aclfile")).is_none() {
@@ -51,7 +52,7 @@ impl Config {
             .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
     }
 
-    /// Returns a warning if a node that starts with this configuration needs no password despite `requirepass`.
+    /// Returns a warning if `requirepass` is set but would be overridden at startup, so that clients would need no password.
     pub(crate) fn password_warning(&self) -> Option<String> {
         if self.text(key!("requirepass")).is_empty()
             || !self.initial_users().is_ok_and(|it| it.default_user().is_open())
@@ -65,13 +66,13 @@ impl Config {
         Some(format!("WARNING: {source} overrides requirepass at startup, so clients need no password. {fix}."))
     }
 
-    /// Returns the users in the ACL file, to replace `users`, or all errors in the file.
+    /// Reads the ACL file and returns the table that replaces `users`. On failure, the message lists all errors in the file.
     pub fn users_of_file(&self, users: &Users) -> Result<Users, String> {
         let name = String::from_utf8_lossy(self.text(key!("aclfile"))).into_owned();
         let path = self.path(key!("aclfile")).unwrap_or_default();
         let text = crate::base::text_file::read(&path).map_err(|error| {
-            let words = super::value::os_message(&error);
-            format!("Error loading ACLs, opening file '{name}': {words}")
+            let message = super::value::os_message(&error);
+            format!("Error loading ACLs, opening file '{name}': {message}")
         })?;
         users.read(&name, &text, self.new_users_hear_all())
     }

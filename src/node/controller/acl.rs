@@ -16,7 +16,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration \
                        file set) in order to store users in the Redis configuration.";
 
-/// Executes a subcommand. Returns the new users if they change, and the reply.
+/// Executes an ACL subcommand. Returns the new user table, if the subcommand modifies it, and the encoded reply.
 pub fn execute(args: &[&[u8]], users: &Users, config: &Config) -> Result<(Option<Users>, String), Error> {
     let ok = "+OK\r\n".to_owned();
     match args[1].to_ascii_lowercase().as_slice() {

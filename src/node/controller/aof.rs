@@ -1,7 +1,7 @@
 //! Connects the AOF to the commit log, snapshots and replication.
 //!
 //! ```text
-//! Off -- appendonly yes --> Waiting (writes after the snapshot point go to a temporary file) -- first rewrite --> On
+//! Off -- appendonly yes --> Waiting (writes after the snapshot's cut go to a temporary file) -- first rewrite --> On
 //! On  -- appendonly no  --> Off
 //! ```
 
@@ -16,8 +16,9 @@ use crate::node::config::key;
 use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
-    /// Makes a primary record its replication offset in the AOF, if it or its replicas use `ack-policy` or `read-policy`. After a
-    /// restart, the offset shows whether a replica has confirmed writes that the AOF lacks.
+    /// Enables or disables replication offset annotations in the AOF. A primary writes them if it or its replicas use
+    /// `ack-policy` or `read-policy`. After a restart, the last offset shows whether a replica has confirmed writes that are
+    /// missing from the AOF.
     pub(crate) fn annotate_aof(&mut self) {
         let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
         let is_wanted = is_strict && !self.replication.is_replica() && !self.loading.is_loading();
@@ -88,7 +89,8 @@ impl Controller {
                 Event::Started(Err(error)) => self.fatal(&error),
                 Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
                 Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
-                // Flush again before loading: a new base was queued after this flush, and installing it deletes the old files.
+                // Flush again before loading. The installation of a new base file was queued after this flush, and it will delete
+                // the old files that the load would read.
                 Event::Flushed if self.aof.facts().placing => self.aof.flush(),
                 Event::Flushed if self.loading.phase() == Phase::Committing => self.request_load(outgoing),
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
@@ -134,7 +136,7 @@ impl Controller {
         if !self.may_snapshot() || self.aof.facts().placing {
             return;
         }
-        if self.aof.facts().scheduled && self.replication.is_settled() && !self.aof.is_limited(monotonic_seconds()) {
+        if self.aof.facts().scheduled && self.replication.is_settled() && !self.aof.is_in_backoff(monotonic_seconds()) {
             log::info!("Background append only file rewriting started");
             return self.begin_save(Purpose::Rewrite, outgoing);
         }

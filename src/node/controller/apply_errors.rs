@@ -1,4 +1,4 @@
-//! Errors while applying the primary's stream or the AOF: `propagation-error-behavior` and
+//! Handles errors that occur while applying the primary's stream or the AOF, as configured by `propagation-error-behavior` and
 //! `replica-ignore-disk-write-errors`.
 
 use crate::data::command::foreign::Foreign;
@@ -23,9 +23,10 @@ pub enum Verdict {
     Exit(String),
 }
 
-/// Classifies a failed command by whether the primary's snapshot would fail to load for the same reason.
+/// Returns the cause of divergence for a failed command: `Unloadable` if a snapshot from the primary would fail to load for the
+/// same reason, otherwise `Failed`.
 fn cause_of(name: &str, error: &Error) -> Cause {
-    // Valkey creates its own kind of Bloom filter with BF.INSERT, and options that Redis lacks.
+    // BF.INSERT is listed because Valkey uses it, with options that Redis lacks, to create its own kind of Bloom filter.
     const LOADERS: [&str; 5] = ["restore", "restore-asking", "function", "bf.loadchunk", "bf.insert"];
     let loads_payload = LOADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
     let is_unsupported = *error == Error::NoSuchDatabase || Foreign::of(name.as_bytes()).is_some();
@@ -37,7 +38,7 @@ impl ApplyErrors {
         self.unexpected_errors
     }
 
-    /// Counts a failed command from the AOF or the primary, and decides what follows.
+    /// Records a failed command from the AOF or the primary, and returns how the node must react.
     pub fn record(&mut self, from_disk: bool, name: &str, error: &Error, config: &Config) -> Verdict {
         self.unexpected_errors += 1;
         if from_disk && *error == Error::NoSuchDatabase {
@@ -69,7 +70,8 @@ impl ApplyErrors {
     }
 }
 
-/// Handles a command skipped because of `rdb-skip-unsupported-keys`. Only the first is logged: there may be millions.
+/// Handles a command that was skipped because of `rdb-skip-unsupported-keys`. Only the first skipped command is logged, because
+/// there may be millions.
 pub fn write_skipped(name: &str, replication: &mut Replication) {
     if replication.is_replica() && replication.divergence_cause().is_none() {
         log::warn!("Skipped the primary's command '{name}' because of rdb-skip-unsupported-keys");

@@ -1,14 +1,15 @@
 //! Orders the snapshot chunks of the data cores.
 //!
-//! While one core is partway through a large value, the chunks of the others wait here, bounded by their read-ahead.
-//! `rdb-key-save-delay` also delays chunks here, so that no data core sleeps.
+//! A large value can span several chunks, which must stay contiguous in the output. Chunks from other cores wait here until the
+//! value is complete. The queue is bounded, because only a few chunks are requested from each core at a time.
+//! `rdb-key-save-delay` is also implemented here, by delaying chunks, so that no data core has to sleep.
 
 use crate::base::ids::CoreId;
 use crate::data::plane::message::replication::SnapshotPart;
 use crate::node::snapshot_file::microseconds;
 use std::collections::VecDeque;
 
-/// A chunk may be released up to one tick early.
+/// How much earlier than its due time a delayed chunk may be released: one tick.
 const SLACK_MS: u64 = 100;
 
 #[derive(Default)]
@@ -21,19 +22,19 @@ pub struct ChunkQueue {
 }
 
 impl ChunkQueue {
-    /// Returns the next chunk of the snapshots that are `running`, and drops those of abandoned ones.
+    /// Returns the next chunk that may be written. Discards any chunk whose snapshot number is not in `running`.
     pub fn next(&mut self, running: &[Option<u64>], key_delay: i64, now: u64) -> Option<SnapshotPart> {
         self.chunks.retain(|(_, chunk)| running.contains(&Some(chunk.number)));
         if key_delay == 0 {
             self.due = 0;
         }
-        let (over, until) = (self.due == 0, now + SLACK_MS);
+        let (is_undelayed, until) = (self.due == 0, now + SLACK_MS);
         let is_eligible = |chunk: &SnapshotPart| {
             self.open_record.is_none_or(|(number, core)| number != chunk.number || core == chunk.core)
         };
         let found = self.chunks.iter().position(|(_, chunk)| is_eligible(chunk));
         let (_, chunk) =
-            found.filter(|at| over || self.chunks[*at].0 <= until).and_then(|at| self.chunks.remove(at))?;
+            found.filter(|at| is_undelayed || self.chunks[*at].0 <= until).and_then(|at| self.chunks.remove(at))?;
         self.open_record = chunk.step.is_open.then_some((chunk.number, chunk.core));
         Some(chunk)
     }

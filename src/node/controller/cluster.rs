@@ -1,12 +1,12 @@
 //! Feeds events to the control plane and performs its actions, strictly in order.
 //!
-//! An action list that reaches [`Action::SaveConfig`] blocks itself and all later lists until nodes.conf is fsynced, so no
-//! vote or claim is sent before it would survive a crash. Packets are still processed, and queued lists share the next
-//! write. [`Action::WriteConfig`] waits only for write(2): an fsync takes about 10 ms, and moving a slot takes six
-//! sequential commands.
+//! Each call into the control plane returns a list of actions. At an [`Action::SaveConfig`], the rest of the list and all later
+//! lists wait until nodes.conf is fsynced, so no vote or slot claim is sent before it is durable. Meanwhile, incoming packets are
+//! still processed, and a single later write covers all the lists that they queue. [`Action::WriteConfig`] waits only for
+//! write(2), because an fsync takes about 10 ms and moving one slot takes six sequential commands.
 //!
-//! If a write fails, the rest of its list is dropped: a vote is not sent, and a command gets an error. The control plane
-//! retries, and rejects changes until it succeeds. (redis-server exits instead.)
+//! If a write fails, the actions that depend on it are dropped: a vote is not sent, and a command gets an error. The control
+//! plane retries the write, and rejects configuration changes until it succeeds. (redis-server exits instead.)
 
 pub(super) mod driver;
 
@@ -39,8 +39,8 @@ impl Controller {
     /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
         if let Some(driver) = &mut self.cluster {
-            // Update the offset and failover eligibility together. A fenced replica must report an offset that covers every write
-            // it acknowledged while eligible.
+            // Update the offset and failover eligibility together. Once a replica is fenced, the offset that it reports must
+            // cover every write that it acknowledged while it was eligible.
             driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
@@ -51,7 +51,7 @@ impl Controller {
 
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         if self.cluster().is_some_and(Cluster::has_replicas) {
-            // Keep the backlog: without one, the offset stops counting writes, and a stale replica would not appear to be behind.
+            // Keep the backlog. Without one, writes do not advance the offset, so a stale replica would not appear to be behind.
             self.replication.keep_backlog();
         }
         self.with_cluster(outgoing, |cluster| {
@@ -67,8 +67,8 @@ impl Controller {
         }
     }
 
-    /// Reports this primary's replication offset to the cluster at once if a replica is missing writes, or could be after this
-    /// node exits. That keeps the lagging replica from being elected before the node timeout.
+    /// Reports this primary's replication offset to the cluster immediately if a replica has missed writes, or may miss some
+    /// because this node is shutting down. The report prevents a lagging replica from being elected before the node timeout.
     pub(super) fn report_lagging_replicas(&mut self, outgoing: &mut Outgoing) {
         let Some(cluster) = self.cluster() else { return };
         let interrupted_at = match self.shutdown.is_active() {
@@ -89,7 +89,8 @@ impl Controller {
         self.cluster().is_some_and(Cluster::is_replica)
     }
 
-    /// Executes a command, or postpones it up to `until` if other nodes must confirm something first.
+    /// Executes a CLUSTER command. If it first needs a confirmation from other nodes, it is postponed, but not past the deadline
+    /// `until` (monotonic ms).
     pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
         let (requester, may_wait) = (call.requester, now().mono_ms < until);
         let Some(driver) = &mut self.cluster else { return requester.fail(cluster_disabled(), outgoing) };
@@ -104,7 +105,7 @@ impl Controller {
         }
     }
 
-    /// Queues the control plane's actions, followed by `then`.
+    /// Queues the control plane's actions. The continuation `then` runs once they have all been performed.
     pub(crate) fn queue_actions(&mut self, actions: Vec<Action>, then: Then, outgoing: &mut Outgoing) {
         let Some(driver) = &mut self.cluster else { return };
         if !actions.is_empty() || !matches!(then, Then::Nothing) {
@@ -133,10 +134,11 @@ impl Controller {
         }
     }
 
-    /// Handles a data core whose thread was suspended. The core holds writes until the resulting cluster actions have reached it.
-    pub(crate) fn was_stopped(&mut self, core: ThreadId, number: u64, outgoing: &mut Outgoing) {
+    /// Handles a data core's report that its thread was suspended. The core delays writes until the report is acknowledged, which
+    /// happens after any resulting cluster actions.
+    pub(crate) fn on_core_suspended(&mut self, core: ThreadId, number: u64, outgoing: &mut Outgoing) {
         let actions = self.cluster.as_mut().map(|driver| driver.cluster.was_stopped(now()));
-        self.queue_actions(actions.unwrap_or_default(), Then::StopNoticed(core, number), outgoing);
+        self.queue_actions(actions.unwrap_or_default(), Then::AckSuspension(core, number), outgoing);
     }
 
     fn perform(&mut self, action: Action, outgoing: &mut Outgoing) {
@@ -175,7 +177,7 @@ impl Controller {
         }
     }
 
-    /// Sends the messages that `release` returns to the other nodes.
+    /// Calls `release` to collect the pub/sub messages that are ready, and sends them to the other nodes.
     pub(super) fn broadcast(
         &mut self,
         outgoing: &mut Outgoing,

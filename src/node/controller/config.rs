@@ -1,6 +1,6 @@
 //! CONFIG: reads and changes directives, and puts the changes into effect.
 //!
-//! Invariant: `dir` is the process's working directory, so the kernel knows its new name after a rename.
+//! Invariant: `dir` is the process's working directory. If the directory is renamed, getcwd(3) therefore returns its new path.
 
 use super::acl::{load_users, user_lines};
 use super::{Controller, Handled, Requester, Then, borrowed, log_names, now};
@@ -65,7 +65,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Applies the changes that can fail. On an error the caller rolls all of them back.
+    /// Applies the changes that can fail. On an error, the caller restores the previous values of all changed parameters.
     fn apply_changes(&mut self, changes: &Changes, outgoing: &mut Outgoing) -> Handled {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
         if let Some(name) = changes.first_of(&[key!("oom-score-adj").untyped(), key!("oom-score-adj-values")])
@@ -77,10 +77,10 @@ impl Controller {
             cluster.check(cluster_options(&self.config, self.owners.clone())).map_err(rejected(name))?;
         }
         if changes.contains(key!("maxclients")) {
-            let (_, most) = open_files::make_room(&self.config).map_err(rejected("maxclients"))?;
-            if most < self.config.number(key!("maxclients")) {
+            let (_, max_clients) = open_files::make_room(&self.config).map_err(rejected("maxclients"))?;
+            if max_clients < self.config.number(key!("maxclients")) {
                 let text = "The operating system is not able to handle the specified number of clients, try with";
-                return Err(set_failed(b"maxclients", &format!("{text} {most}")));
+                return Err(set_failed(b"maxclients", &format!("{text} {max_clients}")));
             }
         }
         if changes.contains(key!("data-cores"))
@@ -131,7 +131,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Reloads the certificates and the ACL file. Each keeps its old value on an error.
+    /// Reloads the TLS certificates and the ACL file. If either fails to load, its previous version stays in use.
     pub(crate) fn reload_files(&mut self, outgoing: &mut Outgoing) {
         if self.config.uses_tls() {
             match self.identity.load(&self.config.tls_options()) {
@@ -156,7 +156,7 @@ impl Controller {
         }
     }
 
-    /// Changes to the configured directory. A rewrite moves the AOF later.
+    /// Makes the configured `dir` the working directory. The AOF is moved there later, by a rewrite.
     pub(super) fn enter_dir(&mut self) -> io::Result<()> {
         env::set_current_dir(self.config.dir())?;
         self.aof.reset_failures();
@@ -183,7 +183,7 @@ impl Controller {
         }
     }
 
-    /// Replaces the users here and on the data cores. `by` is the client that changed them.
+    /// Replaces the ACL users on the bus core and the data cores. `by` is the client that changed them, if any.
     pub(super) fn set_users(&mut self, users: Users, by: Option<ClientId>, then: Then, outgoing: &mut Outgoing) {
         self.users = Arc::new(users);
         self.close_streams(&self.connections.of_deleted_users(&self.users), outgoing);
@@ -232,12 +232,12 @@ pub fn link_settings(config: &Config, identity: &Identity) -> LinkSettings {
     }
 }
 
-/// Turns an error into the reply to CONFIG SET `name`.
+/// Returns a closure that converts an error into the CONFIG SET error reply for parameter `name`.
 fn rejected<E: Display>(name: &str) -> impl Fn(E) -> Error {
     move |error| set_failed(name.as_bytes(), &error.to_string())
 }
 
-/// Logs an error, and makes `text` the reply to CONFIG SET `name`.
+/// Returns a closure that logs an error, and replaces it with a CONFIG SET error reply for `name` with the message `text`.
 fn logged<E: Display>(name: &str, text: &str) -> impl Fn(E) -> Error {
     move |error| {
         log::warn!("{error}");

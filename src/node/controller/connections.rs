@@ -1,4 +1,4 @@
-//! Replication connections: their handoff from a data core, and how CLIENT LIST and CLIENT KILL see them.
+//! Takes over replication connections from the data cores, and tracks them for CLIENT LIST and CLIENT KILL.
 
 use super::now;
 use crate::base::escape;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
-/// The pseudo core in the ids of connections that the bus core opens.
+/// The placeholder core ID used in the client IDs of connections that the bus core opens.
 const BUS: CoreId = CoreId(u8::MAX);
 
 #[derive(Default)]
@@ -24,14 +24,15 @@ struct Connection {
     id: ClientId,
     addr: String,
     laddr: String,
-    /// `None` for the connection to the primary.
+    /// The authenticated ACL user, or `None` for the connection to the primary.
     user: Option<Arc<User>>,
-    /// Unix time in ms.
+    /// When the connection was registered, as Unix time in ms.
     since: u64,
 }
 
 impl Connections {
-    /// Registers the connection to the primary or, with `client`, one that a data core has handed over.
+    /// Registers a connection. `client` is the ID and user of a connection that a data core has handed over, or `None` for the
+    /// connection to the primary.
     pub fn add(&mut self, link: LinkId, client: Option<(ClientId, Arc<User>)>, addr: String, laddr: String) {
         let (id, user) = client.map_or((ClientId::new(link.0, BUS), None), |(id, user)| (id, Some(user)));
         self.0.insert(link, Connection { id, addr, laddr, user, since: now().unix_ms });
@@ -42,7 +43,7 @@ impl Connections {
     }
 
     pub fn matching(&self, filter: &ClientFilter) -> Vec<LinkId> {
-        self.0.iter().filter(|(_, connection)| connection.is(filter)).map(|(link, _)| *link).collect()
+        self.0.iter().filter(|(_, connection)| connection.matches(filter)).map(|(link, _)| *link).collect()
     }
 
     /// Returns the connections whose user was deleted.
@@ -52,13 +53,13 @@ impl Connections {
     }
 
     pub fn lines(&self, filter: &ClientFilter) -> Vec<(ClientId, String)> {
-        let matching = self.0.values().filter(|connection| connection.is(filter));
+        let matching = self.0.values().filter(|connection| connection.matches(filter));
         matching.map(|connection| (connection.id, connection.line())).collect()
     }
 }
 
 impl Connection {
-    fn is(&self, filter: &ClientFilter) -> bool {
+    fn matches(&self, filter: &ClientFilter) -> bool {
         filter.matches(&Seen {
             id: self.id,
             kind: if self.user.is_none() { ClientType::Primary } else { ClientType::Replica },

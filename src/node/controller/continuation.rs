@@ -15,45 +15,46 @@ use crate::replication::primary::DiskWait;
 use crate::slot::Slot;
 use std::sync::mpsc::Sender;
 
-/// What to do once a wait is over. Below, "the sum" is the total of the counts in the data cores' answers.
+/// A continuation: what to do when a wait completes. Below, "the sum" is the total of the counts in the data cores' answers.
 #[derive(Default)]
 pub(crate) enum Then {
     Reply(Requester, Vec<u8>),
-    /// Reply to a CLUSTER command, whose core may not have applied its changes yet.
+    /// Reply to a CLUSTER command. The requester's core must apply any deferred state changes before it forwards the reply.
     ReplyAfterChanges(Requester, Vec<u8>),
     /// Evict clients until the total eviction count stops changing, then reply OK.
     Evicted(Requester, Option<u64>),
-    /// All cores have finished DEBUG SLEEP.
+    /// Answer DEBUG SLEEP, which all data cores have finished.
     Slept(Requester),
-    /// The messages sent right after DEBUG SLEEP have arrived.
+    /// Resume the replication streams, because the messages that the data cores sent right after DEBUG SLEEP have arrived.
     Awake,
     /// Execute this CLUSTER command; the sum is the number of keys it depends on.
     Cluster(ClusterCall),
-    /// Writes are paused and drained.
+    /// Record that writes are paused and none is in flight, and continue a reload or shutdown that was waiting for this.
     WritesDrained,
-    /// Answer CLIENT PAUSE: the primary's stream is drained.
+    /// Answer CLIENT PAUSE, because no commands from the primary are in flight any more.
     StreamDrained(Requester),
-    /// Let a core that was suspended resume writes.
-    StopNoticed(ThreadId, u64),
-    /// The cores have applied the new node state.
+    /// Acknowledge a data core's report that its thread was suspended, so that the core resumes writes.
+    AckSuspension(ThreadId, u64),
+    /// Notify replication that the data cores have applied the new node state.
     StateApplied,
     /// The data cores have flushed their stores, so the data loaded by a full sync can now be installed.
     Emptied,
     Wait(u64, DiskWait),
     WaitForDisks(u64, DiskWait),
-    /// Fsync the AOF, which has the primary's stream up to this offset.
+    /// Fsync the AOF, whose writer has received the primary's stream up to this offset.
     SyncLog(u64),
-    /// The cores now reject writes, so release the replies withheld for failed AOF appends up to this number.
+    /// Release the replies that were withheld for failed AOF appends, up to the append with this number. The data cores are
+    /// rejecting further writes by this time.
     Unwritten(u64),
     /// Check the save points; the sum is the change count.
     SavePoint,
-    /// Start this snapshot; the sum is the change count.
+    /// Start the snapshot with this number; the sum is the change count.
     Save(u64),
     /// Report the key count to replication.
     Counted,
-    /// Record the key count of this snapshot.
+    /// Record the key count of the save with this number, for INFO.
     Keys(u64),
-    /// Record the key count of this snapshot, for its progress reports.
+    /// Record the key count of the snapshot with this number, for the progress messages in the server log.
     SnapshotKeys(u64),
     /// Reconcile the populated slots with nodes.conf at startup.
     Populated,
@@ -63,7 +64,7 @@ pub(crate) enum Then {
     Loaded,
     Import(u64, ImportStep),
     Export(u64, ExportStep),
-    /// The slots imported over this connection are now served.
+    /// Complete a slot import and close its connection, because this node has claimed the slots.
     Arrived(Option<LinkId>),
     LostSlotsDropped,
     /// Look for keys in unowned slots after a promotion.
@@ -91,7 +92,7 @@ impl Controller {
             }
             Then::Awake => outgoing.streams.push(StreamCommand::HoldAll(false)),
             Then::Cluster(call) => self.cluster_command(ClusterCall { keys: sum, ..call }, outgoing),
-            Then::StopNoticed(core, number) => outgoing.notify(core, Notice::WasStopped(number)),
+            Then::AckSuspension(core, number) => outgoing.notify(core, Notice::WasStopped(number)),
             Then::WritesDrained => {
                 self.pause.mark_drained();
                 self.continue_reload(outgoing);
@@ -171,8 +172,8 @@ impl Controller {
         }
     }
 
-    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. It is paused on the bus core rather than on the data cores,
-    /// because snapshots, role changes and shutdown wait for the data cores to apply everything sent to them.
+    /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is paused on the bus core rather than on the data
+    /// cores, because snapshots, role changes and shutdown wait for the data cores to apply everything sent to them.
     pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.stream_paused_until = until;
         self.throttle_streams(outgoing);

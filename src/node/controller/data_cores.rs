@@ -1,7 +1,8 @@
 //! `CONFIG SET data-cores` and the balancer. Slots move between cores during a *halt*, a short pause of all data cores
 //! ([`reassign`](crate::data::plane::reassign)).
 //!
-//! A retired core gives up its slots and accepts no new clients. Its thread keeps serving the existing ones.
+//! When `data-cores` is lowered, each surplus core gives up its slots and accepts no new clients. Its thread keeps serving its
+//! existing clients.
 
 pub mod starter;
 mod state;
@@ -22,7 +23,7 @@ impl Controller {
         }
     }
 
-    /// Returns whether no long-running operation depends on which core owns a slot.
+    /// Returns whether a halt is allowed. It is not allowed during long-running operations that depend on which core owns a slot.
     pub(super) fn may_halt(&self) -> bool {
         !self.is_snapshotting()
             && !self.loading.is_loading()

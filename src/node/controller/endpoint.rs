@@ -1,4 +1,4 @@
-//! The bus core's part of INFO, and requests from the [HTTP endpoint](crate::node::http).
+//! Builds the bus core's part of INFO, and serves requests from the [HTTP endpoint](crate::node::http).
 
 use super::{Controller, Then, now, watchdog};
 use crate::base::ids::DbContext;
@@ -43,8 +43,8 @@ impl Controller {
         }
     }
 
-    /// Checks readiness. A replica is ready only if it can take over, so that a rolling restart never leaves a shard without
-    /// data.
+    /// Checks whether the node is ready, and returns the reason if not. A replica is ready only if it could take over from its
+    /// primary, so that a rolling restart never leaves a cluster shard without data.
     fn readiness(&self) -> Result<(), &'static str> {
         if self.shutdown.is_active() {
             Err("The node is shutting down.")
@@ -63,7 +63,7 @@ impl Controller {
         self.sample_buffers();
         let log = self.aof.report(!self.is_snapshotting() && !self.loading.is_loading());
         let mut saves = SaveFacts { log, loading: self.loading.facts(), ..self.rdb.facts() };
-        // A snapshot for replicas counts as a background save.
+        // INFO reports the snapshot of a full sync as a background save.
         saves.in_progress |= self.replication.has_snapshot();
         Answer::Replication(Box::new((self.node_report(), saves)))
     }
@@ -109,15 +109,15 @@ impl Controller {
     /// Collects the metrics that the user's ACL permissions allow. A user who may not run INFO gets none.
     fn scrape(&mut self, scrape: Scrape, outgoing: &mut Outgoing) {
         let Some(user) = authenticate(&scrape, &self.users, &self.config) else { return };
-        let may = |args: &[&[u8]]| {
+        let may_run = |args: &[&[u8]]| {
             spec::lookup(args).is_some_and(|spec| user.check(spec, args, DbContext::default()).is_ok())
         };
-        if !may(&[b"info", b"everything"]) {
+        if !may_run(&[b"info", b"everything"]) {
             return;
         }
         let mut ask = |subcommand: &str, is_wanted: bool| {
             let (args, mut bytes) = (["cluster", subcommand].map(str::as_bytes), Vec::new());
-            if is_wanted && may(&args) {
+            if is_wanted && may_run(&args) {
                 let mut reply = Reply::new(&mut bytes, Proto::Resp2);
                 self.with_cluster(outgoing, |cluster| {
                     cluster.command(&args, now(), Facts::default(), &mut reply).unwrap_or_default()
@@ -131,7 +131,7 @@ impl Controller {
             answers: [(ThreadId::BUS, self.report())].into(),
             cluster,
             topology: Box::new(Topology { nodes, slots }),
-            with_slow_log: may(&[b"slowlog", b"get"]),
+            with_slow_log: may_run(&[b"slowlog", b"get"]),
         };
         self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, metrics), outgoing);
     }

@@ -1,14 +1,16 @@
-//! Broadcasts to the data cores, and barriers: the one way in which the bus core waits for in-flight work.
+//! Sends broadcasts to the data cores, and tracks barriers. Barriers are the bus core's only mechanism for waiting for in-flight
+//! work.
 //!
-//! A barrier holds a continuation until its conditions have been met, in this order:
+//! A barrier holds a continuation until its conditions have been met, from left to right. There are three kinds:
 //!
 //! ```text
 //! ask_all:       every core answers the query
 //! drain:         every core answers each query in turn -> every core flushes its log -> the sequencer releases those batches
-//! drain_stream:  the cores have applied what they received of the primary's stream
+//! drain_stream:  the cores have applied all commands sent to them from the primary's stream
 //! ```
 //!
-//! Continuations are returned to the caller, never run here. Those that wait for the sequencer or the stream are returned FIFO.
+//! This module never runs a continuation, but returns it to the caller. Continuations that wait for the sequencer or the stream
+//! are returned in FIFO order.
 
 use crate::base::ids::QueryId;
 use crate::cores::bus::driver::Outgoing;
@@ -41,13 +43,13 @@ struct Barrier<T> {
 /// The result of recording an answer.
 pub enum BarrierStatus<T> {
     Waiting,
-    /// All cores have answered, so the barrier now waits only for the sequencer. That may have caught up already, so the caller
-    /// must poll [`FanOut::pop_sequenced`].
+    /// All cores have answered, so the barrier waits only for the sequencer. The sequencer may have caught up already, so the
+    /// caller must poll [`FanOut::pop_sequenced`].
     Flushed,
     Complete(T, Answers),
 }
 
-/// The data cores and the open barriers, with continuations of type `T`.
+/// Sends messages to the data cores and tracks the open barriers, whose continuations have type `T`.
 pub struct FanOut<T> {
     count: usize,
     /// The core that got the last routing task.
@@ -79,7 +81,7 @@ impl<T: Default> FanOut<T> {
         (0..self.count as u16).map(ThreadId)
     }
 
-    /// Returns the first position of the commit log that a barrier waits for.
+    /// Returns the lowest commit log position that any barrier is waiting for.
     pub fn awaited_position(&self) -> Option<u64> {
         if let Condition::Sequenced(position) = self.barriers.first_key_value()?.0.0 { Some(position) } else { None }
     }
@@ -125,12 +127,14 @@ impl<T: Default> FanOut<T> {
         self.ask_all(&Query::Stats(StatsQuery::Changes), then, outgoing);
     }
 
-    /// Waits until all cores but `except` have processed every earlier message. There must be such a core.
+    /// Continues with `then` once every core other than `except` has processed all earlier messages. There must be at least one
+    /// other core.
     pub fn sync_others(&mut self, except: ThreadId, then: T, outgoing: &mut Outgoing) {
         self.ask(Some(except), &Query::Barrier, Barrier::new(then), outgoing);
     }
 
-    /// Runs `queries` in turn, then waits until all writes so far have reached the replication stream and the AOF's queue.
+    /// Runs `queries` on all cores, one query after another. Continues with `then` once all writes up to that point have reached
+    /// the replication stream and the AOF's queue.
     ///
     /// A transaction must not wait for this barrier: the sequencer may be waiting for work on the shards that the transaction has
     /// locked.
@@ -140,7 +144,7 @@ impl<T: Default> FanOut<T> {
         self.ask(None, first, Barrier { queries, drains_log: true, ..Barrier::new(then) }, outgoing);
     }
 
-    /// Holds `then` for [`Self::pop_stream_waiter`].
+    /// Queues `then` until the primary's stream is idle. The caller retrieves it with [`Self::pop_stream_waiter`].
     pub fn drain_stream(&mut self, then: T) {
         self.insert(Condition::StreamIdle, Barrier::new(then));
     }
@@ -180,7 +184,8 @@ impl<T: Default> FanOut<T> {
         }
     }
 
-    /// Returns the next continuation that is due once the sequencer has released `released` batches.
+    /// Returns the next continuation whose wait for the sequencer is over. `released` is the number of batches that the sequencer
+    /// has released.
     pub fn pop_sequenced(&mut self, released: u64) -> Option<T> {
         let first = self.barriers.first_entry()?;
         (first.key().0 <= Condition::Sequenced(released)).then(|| first.remove().then)

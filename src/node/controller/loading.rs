@@ -1,14 +1,16 @@
 //! Loading from disk: at startup, and for DEBUG RELOAD and DEBUG LOADAOF.
 //!
 //! ```text
-//! RDB: a thread builds new stores -> they replace the old ones
-//! AOF: the same for the base      -> a bounded number of command windows in flight, as from a primary
+//! RDB: a thread builds new stores  -> they replace the old ones
+//! AOF: the base is loaded likewise -> the commands are applied like a primary's stream, a bounded number of windows at a time
 //! ```
 //!
-//! Clients get LOADING meanwhile. DEBUG RELOAD pauses writes instead, and serves reads from the old data. The primary's
-//! stream, full syncs, slot imports and the deletion of lost slots also wait, because the load would undo their changes.
+//! During a load, clients get the LOADING error. DEBUG RELOAD pauses writes instead, and serves reads from the old data. The
+//! primary's stream, full syncs, slot imports and the deletion of keys in lost slots all wait for a load, because it would undo
+//! their changes.
 //!
-//! After the initial load, startup reconciles slots, compares offsets with the replicas, and assumes the node's role.
+//! After the initial load, the node checks the slots of the loaded keys against nodes.conf and compares replication offsets with
+//! its replicas. It then starts as a primary or a replica.
 
 pub(super) mod state;
 
@@ -30,7 +32,8 @@ use crate::slot::Slot;
 use state::{LoadStep, Phase, Startup};
 
 impl Controller {
-    /// Starts DEBUG RELOAD or LOADAOF. Writes pause first: otherwise one core could acknowledge a write that another no longer logs.
+    /// Starts DEBUG RELOAD or LOADAOF. Writes are paused first. Otherwise one core could acknowledge a write that was executed by
+    /// another core, which has already stopped logging for the load.
     pub(super) fn begin_reload(&mut self, reload: Reload, requester: Requester, outgoing: &mut Outgoing) -> Handled {
         const IMPORTING: &str = "ERR Slots are being imported: try again when they have arrived";
         let emptied = self.replication.is_emptied().then_some(NO_DATA_YET);
@@ -57,7 +60,7 @@ impl Controller {
         }
     }
 
-    /// Resumes normal operation, and sends `reply` if there is one.
+    /// Resumes normal operation after a reload. Sends `reply`, if there is one, to the client that requested the reload.
     pub(super) fn end_reload(&mut self, reply: Option<Handled>, outgoing: &mut Outgoing) {
         let requester = self.loading.end_reload();
         self.publish_disk_state(outgoing);
@@ -85,8 +88,8 @@ impl Controller {
         }
     }
 
-    /// Suspends the deletion of keys in slots that this node has lost while a load runs. Resumes it once the data cores log
-    /// writes again.
+    /// Suspends or resumes the deletion of keys in slots that this node no longer owns. Deletion is suspended from the start of a
+    /// load until the data cores log writes again.
     pub(super) fn schedule_slot_deletions(&mut self, outgoing: &mut Outgoing) {
         if self.loading.is_loading() || self.loading.reload().is_some() {
             self.migrations.imports.lost.suspend();
@@ -103,8 +106,8 @@ impl Controller {
         match self.loading.reload() {
             // Let a snapshot of the old data finish.
             Some((Reload::Aof, _)) if self.is_snapshotting() => {}
-            // Flush the AOF writer before its files are read. The cores no longer log, but it may still have writes queued, or a
-            // new base file to install even if the AOF is off.
+            // Flush the AOF writer before its files are read. Although the cores have stopped logging, the writer may still have
+            // queued writes. It may also have a new base file to install, even if the AOF is off.
             Some((Reload::Aof, _)) => {
                 self.loading.wait_for(Phase::Flushing);
                 self.aof.flush();
@@ -196,8 +199,8 @@ impl Controller {
         slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // An AOF without a replication offset has either lost it, or was written before the shard required confirmed writes.
-        // Treat it as offset 0, unless `appendfsync always` means that it is complete.
+        // If the AOF has no replication offset, either the offset was lost, or the AOF predates this cluster shard's use of
+        // confirmed writes. Assume offset 0. Under `appendfsync always` the AOF is complete, so skip the comparison instead.
         let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
         let (has_log, log_offset) =
             (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));
@@ -227,7 +230,8 @@ impl Controller {
         self.cores.count_keys(Then::StartupKeys, outgoing);
     }
 
-    /// Marks the first `changed` changes as saved. The first call announces readiness.
+    /// Handles the end of a load: records the current change count, `changed`, as saved. The first call also announces that the
+    /// node is ready.
     pub(crate) fn on_loaded(&mut self, changed: u64) {
         self.rdb.mark_clean(changed);
         if self.loading.mark_ready() {
@@ -238,7 +242,7 @@ impl Controller {
         }
     }
 
-    /// Logs `reason` and exits, because the node would otherwise serve wrong data.
+    /// Logs `reason` and exits the process. Used for errors after which the node would serve wrong data.
     pub(crate) fn fatal(&self, reason: &str) -> ! {
         self.log_drain.drain();
         last_words(reason);

@@ -5,9 +5,9 @@ use crate::data::plane::message::stats::{NodeReport, ProcessFacts};
 use crate::node::memory_monitor::resident;
 
 pub struct ProcessMemory {
-    /// Resident bytes of the process before it had data.
+    /// The resident size of the process in bytes, before any data was loaded.
     baseline: u64,
-    /// The peak total of the replication, AOF and cluster bus buffers.
+    /// The peak combined size of the replication, AOF and cluster bus buffers, in bytes.
     peak: u64,
     heap: HeapGauge,
 }
@@ -28,7 +28,7 @@ impl ProcessMemory {
         self.peak = self.peak.max(bytes);
     }
 
-    /// Returns a report with only the process's statistics. Those that /proc does not provide are 0.
+    /// Returns a report in which only the process statistics are filled in. A statistic that /proc does not provide is 0.
     pub fn report(&self) -> NodeReport {
         let main_thread = cpu_seconds(&format!("/proc/self/task/{}/stat", std::process::id()));
         NodeReport {
@@ -42,9 +42,9 @@ impl ProcessMemory {
     }
 }
 
-/// Reads the system and user time of a process or thread.
+/// Returns the system and user CPU time in seconds, from the /proc `stat` file of a process or thread.
 fn cpu_seconds(path: &str) -> (f64, f64) {
-    // Fields 15 and 14, in ticks of 10 ms. Skip the process name first, because it may contain spaces.
+    // The times are fields 15 and 14, in ticks of 10 ms. Skip the process name first, because it may contain spaces.
     let stat = std::fs::read_to_string(path).unwrap_or_default();
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let seconds = |index: usize| {

@@ -65,11 +65,11 @@ impl Controller {
                 }
             }
             Notice::FlushedAll => self.on_flushall(outgoing),
-            Notice::ResetChangeCount(owed) => self.rdb.reset_changes(from, owed, outgoing),
+            Notice::ResetChangeCount(pending_reply) => self.rdb.reset_changes(from, pending_reply, outgoing),
             Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),
             // The answer can be queued at once, because `before_sending` flushes the server log before any message goes out.
             Notice::LogBarrier(number) => outgoing.notify(from, Notice::Written(number)),
-            Notice::WasStopped(number) => self.was_stopped(from, number, outgoing),
+            Notice::WasStopped(number) => self.on_core_suspended(from, number, outgoing),
             Notice::PauseCron(on) => self.shutdown.defer_signals(on),
             Notice::CannotApply(window, name, error) => self.on_apply_error(window, &name, &error, outgoing),
             Notice::SkippedWrite(name) => apply_errors::write_skipped(&name, &mut self.replication),

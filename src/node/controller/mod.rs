@@ -1,8 +1,8 @@
 //! The controller executes node-wide commands and routes events between the subsystems of the bus core. A command that
 //! changes the node is answered only after every data core has applied the change.
 //!
-//! Each subsystem is a type with private state that never sees the [`Controller`]. It takes its inputs as arguments, writes
-//! its messages to [`Outgoing`], and returns the next step. The `impl Controller` blocks connect the subsystems.
+//! Each subsystem is a type with private state and no access to the [`Controller`]. It takes its inputs as arguments, writes its
+//! messages to [`Outgoing`], and returns what the controller must do next. The `impl Controller` blocks connect the subsystems.
 //!
 //! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `windows`.
 //! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
@@ -103,7 +103,7 @@ pub struct Resources {
     pub registry: &'static Registry,
     /// The key hasher of all shards.
     pub hasher: KeyHasher,
-    /// The source of replication ids.
+    /// The random number generator for replication IDs.
     pub random: Xoshiro256PlusPlus,
     /// Wakes the bus core.
     pub waker: Waker,
@@ -122,7 +122,7 @@ pub struct Resources {
 /// The result of a command handler. On `Ok` the handler has replied or will reply; on `Err` the caller sends the error.
 type Handled = Result<(), Error>;
 
-/// The event handler of the bus core, which owns its subsystems.
+/// The event handler of the bus core. It owns the subsystems that run on that core.
 pub struct Controller {
     broadcasts: cluster::Broadcasts,
     config: Config,
@@ -152,7 +152,7 @@ pub struct Controller {
     cores: FanOut<Then>,
     resizer: CoreResizer,
     pause: WritePause,
-    /// The end of CLIENT PAUSE, in monotonic ms.
+    /// When the current CLIENT PAUSE expires, in monotonic ms. The primary's replication stream is not applied until then.
     stream_paused_until: Option<u64>,
     chunks: ChunkQueue,
     snapshot: rdb::monitor::SnapshotMonitor,
@@ -259,8 +259,9 @@ impl Controller {
                 self.run_replication(outgoing);
                 requester.finish(result, outgoing);
             }
-            // Start waiting once the client's writes have passed the sequencer. A transaction (`keys` is set) holds shard locks
-            // that the sequencer may be waiting for, so it waits only for the data cores to answer.
+            // Normally, the wait starts once the client's writes have passed the sequencer. Inside a transaction (`keys` is set)
+            // that could deadlock, because the sequencer may be waiting for the shards that the transaction has locked. In that
+            // case, start as soon as the data cores have answered.
             b"wait" | b"waitaof" => match self.waits.begin(requester, &command, self.aof.is_off())? {
                 then if command.keys.is_some() => self.cores.ask_all(&Query::Barrier, then, outgoing),
                 then => self.cores.drain(&[], then, outgoing),
@@ -308,7 +309,7 @@ impl Controller {
         }
     }
 
-    /// Panics if the subsystems disagree. Debug builds call it on every tick.
+    /// Panics if the states of the subsystems are inconsistent. Debug builds call this on every tick.
     fn check_invariants(&self) {
         assert_eq!(self.cores.count(), self.owners.cores().count());
         assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
@@ -435,7 +436,7 @@ impl ControlPlane for Controller {
                 self.poll_export(link, outgoing);
             }
             Some(LinkOwner::Import(import)) => {
-                debug_assert!(bytes.is_empty(), "an import comes in frames");
+                debug_assert!(bytes.is_empty(), "import data must arrive as frames");
                 import.receive(None);
             }
             Some(LinkOwner::Request(request)) => {
@@ -555,7 +556,8 @@ fn cluster_disabled() -> Error {
     Error::new("ERR This instance has cluster support disabled")
 }
 
-/// Returns the query for the key count that a CLUSTER command needs, unless its transaction has supplied the count.
+/// Returns the query that counts keys for a CLUSTER command. Returns `None` if the command needs no count, or runs in a
+/// transaction that has already supplied one.
 fn key_count_query(command: &BusCommand) -> Option<StoreQuery> {
     let args = borrowed(&command.args);
     match command.keys.is_none().then(|| KeyCount::of(&args))? {

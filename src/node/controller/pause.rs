@@ -1,4 +1,5 @@
-//! Internal write pauses. Writes resume when the last holder has released the pause.
+//! Pauses client writes for a failover, reload or shutdown. Each of these is a *holder* of the pause, and writes resume when the
+//! last holder has released it.
 
 use super::{FanOut, Then, now};
 use crate::cores::bus::driver::Outgoing;
@@ -31,7 +32,7 @@ impl WritePause {
         self.until().is_some_and(|until| until > now().mono_ms)
     }
 
-    /// Returns whether writes are paused and all earlier ones are sequenced.
+    /// Returns whether writes are paused and all earlier writes have passed the sequencer.
     pub fn is_drained(&self) -> bool {
         self.is_drained && self.is_active()
     }
@@ -40,8 +41,8 @@ impl WritePause {
         self.deadlines[holder as usize].is_some()
     }
 
-    /// Sets or clears `holder`'s deadline. If writes are then paused, restarts the wait for the writes in flight, which ends in
-    /// [`Then::WritesDrained`].
+    /// Sets or clears `holder`'s deadline. If writes are paused afterwards, restarts the wait for in-flight writes.
+    /// [`Then::WritesDrained`] runs when that wait completes.
     pub fn set(&mut self, holder: Holder, until: Option<u64>, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         self.deadlines[holder as usize] = until;
         self.is_drained = false;

@@ -1,4 +1,4 @@
-//! Snapshots to files: SAVE, BGSAVE, save points, the final save, and AOF bases.
+//! Writes snapshots to files, for SAVE, BGSAVE, save points, the final save at shutdown, and AOF rewrites.
 //!
 //! ```text
 //! count changes -> cut on all cores -> write chunks, a few per core in flight -> rename the file
@@ -103,7 +103,7 @@ impl Controller {
         !self.is_snapshotting() && !self.loading.is_loading() && !self.replication.is_emptied()
     }
 
-    /// Returns whether the AOF or a snapshot makes writes wait.
+    /// Returns whether client writes are being delayed because the AOF writer or a snapshot has fallen behind.
     pub(super) fn applies_backpressure(&self) -> bool {
         self.aof.applies_backpressure() || self.snapshot.applies_backpressure()
     }
@@ -144,7 +144,7 @@ impl Controller {
         self.rdb.begin(purpose, &mut self.cores, outgoing);
     }
 
-    /// Opens the file when the log reaches the snapshot's cut.
+    /// Opens the output file of snapshot `number`. Called when the commit log reaches that snapshot's cut.
     pub(crate) fn on_cut(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(save) = self.rdb.current().filter(|save| save.number == number) else {
             if number & (FOR_FILE | FOR_SLOTS) != 0 {
@@ -168,7 +168,7 @@ impl Controller {
         Some(save)
     }
 
-    /// Restarts a snapshot that a core had to drop, or fails it after repeated attempts.
+    /// Restarts a save whose snapshot has stalled or was aborted by a data core. The save fails after too many restarts.
     fn restart_save(&mut self, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
             return self.postpone_rewrite("the data was replaced, or the disk has stalled", outgoing);

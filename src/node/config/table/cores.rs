@@ -1,4 +1,4 @@
-//! Our own directives: how the machine's CPUs are used.
+//! Directives specific to coreslot that control how it uses the machine's CPUs.
 
 use super::{INT, PORT};
 use crate::base::limits::MAX_CORES;

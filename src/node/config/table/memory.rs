@@ -1,6 +1,6 @@
 //! Memory limits, eviction, expiry and freeing.
 
-use super::{FREED_IN_STEPS, INT, LONG, OWN_TABLES};
+use super::{FREED_IN_STEPS, INT, LONG, OWN_SCHEDULING};
 use crate::node::config::directive::{Directive, choice, flag, memory, number, special};
 use crate::node::config::value::Kind;
 
@@ -31,7 +31,8 @@ pub(super) const ROWS: &[Directive] = &[
     number("lfu-log-factor", 0, INT, "10", "How slowly the access counter of LFU grows."),
     number("lfu-decay-time", 0, INT, "1", "Minutes after which the access counter of LFU is lowered."),
     number("hz", 0, INT, "10", "How many times a second background work runs, 1 to 500.").clamped(1, 500),
-    flag("dynamic-hz", "yes", "Run background work more often when there are many clients.").without_effect(OWN_TABLES),
+    flag("dynamic-hz", "yes", "Run background work more often when there are many clients.")
+        .without_effect(OWN_SCHEDULING),
     number("active-expire-effort", 1, 10, "1", "How many expired keys are deleted per step, 1 to 10."),
     flag("lazyfree-lazy-eviction", "no", "Free evicted values in the background.").always(FREED_IN_STEPS),
     flag("lazyfree-lazy-expire", "no", "Free expired values in the background.").always(FREED_IN_STEPS),
@@ -39,7 +40,7 @@ pub(super) const ROWS: &[Directive] = &[
         .always(FREED_IN_STEPS),
     flag("lazyfree-lazy-user-del", "no", "Make DEL behave like UNLINK.").always(FREED_IN_STEPS),
     flag("lazyfree-lazy-user-flush", "no", "Make FLUSHALL and FLUSHDB default to ASYNC.").always(FREED_IN_STEPS),
-    flag("activerehashing", "yes", "Use idle time to resize hash tables.").without_effect(OWN_TABLES),
+    flag("activerehashing", "yes", "Use idle time to resize hash tables.").without_effect(OWN_SCHEDULING),
     flag("jemalloc-bg-thread", "yes", "Return freed memory to the system in the background, on the bus core's CPU."),
     flag("activedefrag", "yes", "Move values in the background to release fragmented memory."),
     memory("active-defrag-ignore-bytes", 1, LONG, "1mb", "Minimum fragmented bytes to start defragmentation."),

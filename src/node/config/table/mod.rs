@@ -21,15 +21,15 @@ mod tls;
 
 use super::directive::Directive;
 
-/// Rows that belong together.
+/// The directives on one topic.
 pub struct Group {
     /// The group's heading.
     pub title: &'static str,
-    /// The rows.
+    /// The group's directives.
     pub rows: &'static [Directive],
 }
 
-/// All rows, in the order of help and reference.
+/// All groups, in the order in which the help text and the reference list them.
 pub static GROUPS: [Group; 14] = [
     Group { title: "Cores", rows: cores::ROWS },
     Group { title: "Network", rows: network::ROWS },
@@ -47,7 +47,7 @@ pub static GROUPS: [Group; 14] = [
     Group { title: "Newer Redis and Valkey versions", rows: newer::ROWS },
 ];
 
-/// Every row.
+/// Returns the rows of all groups.
 pub fn all() -> impl Iterator<Item = &'static Directive> {
     GROUPS.iter().flat_map(|group| group.rows)
 }
@@ -86,7 +86,7 @@ const FREED_IN_STEPS: &str = "coreslot always frees memory incrementally";
 const NO_MODULES: &str = "coreslot has no modules";
 const NO_FORK: &str = "coreslot never forks";
 const OWN_THREADS: &str = "coreslot has its own threads; see data-cores, cpu-list and bus-cpu";
-const OWN_TABLES: &str = "coreslot schedules its own background work";
+const OWN_SCHEDULING: &str = "coreslot schedules its own background work";
 
 #[cfg(test)]
 mod tests {
@@ -95,7 +95,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn no_name_is_taken_twice() {
+    fn names_are_unique() {
         let mut seen = HashSet::new();
         for name in all().flat_map(Directive::names) {
             assert!(seen.insert(name.to_lowercase()), "{name}");
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn every_default_is_a_value_of_its_row() {
+    fn every_default_is_valid() {
         for row in all().filter(|row| row.is_parameter()) {
             let value = row.default_value();
             if !matches!(row.kind, Kind::Directory | Kind::Memory(..) | Kind::OutputLimits) {
@@ -131,9 +131,9 @@ mod tests {
         assert_eq!(nearest(&vec![b'a'; 50_000_000]), None);
     }
 
-    /// Compares with the reply of redis-server 7.0.15 to CONFIG GET '*'.
+    /// The expected defaults are the reply of redis-server 7.0.15 to `CONFIG GET *`.
     #[test]
-    fn every_parameter_of_redis_has_its_default_here() {
+    fn defaults_match_redis() {
         let redis = include_str!("../testdata/redis-7.0.15.txt");
         for line in redis.lines() {
             let (name, default) = line.split_once(' ').unwrap_or((line, ""));

@@ -1,6 +1,7 @@
-//! Directives of Valkey and of Redis since 7.2 that have no effect here. They are accepted so that existing files load.
+//! Directives from Valkey and from Redis 7.2 or later that have no effect in coreslot. They are accepted so that existing
+//! configuration files load.
 
-use super::{OWN_TABLES, OWN_THREADS};
+use super::{OWN_SCHEDULING, OWN_THREADS};
 use crate::node::config::directive::{Directive, text};
 
 const OWN_IO: &str = "coreslot sizes its own I/O batches and buffers";
@@ -14,9 +15,9 @@ pub(super) const ROWS: &[Directive] = &[
     newer("replica-full-sync-buffer-limit", "0", "Stream bytes buffered during a full synchronization.")
         .without_effect(ONE_LINK),
     newer("max-new-connections-per-cycle", "10", "Connections accepted per event loop iteration.")
-        .without_effect(OWN_TABLES),
+        .without_effect(OWN_SCHEDULING),
     newer("max-new-tls-connections-per-cycle", "1", "TLS connections accepted per event loop iteration.")
-        .without_effect(OWN_TABLES),
+        .without_effect(OWN_SCHEDULING),
     newer("array-slice-size", "4096", "Elements per array slice.").without_effect(NO_TYPE),
     newer("array-sparse-kmax", "10", "Size at which an array slice becomes dense.").without_effect(NO_TYPE),
     newer("array-sparse-kmin", "5", "Size at which an array slice becomes sparse.").without_effect(NO_TYPE),
@@ -42,7 +43,8 @@ pub(super) const ROWS: &[Directive] = &[
         .always("coreslot always identifies as Redis"),
 ];
 
-/// Creates a hidden directive of a newer Redis or Valkey version, which accepts any value and has no effect.
+/// Creates the row for a directive from a newer Redis or Valkey version. The directive is hidden, accepts any value and has no
+/// effect.
 pub(super) const fn newer(name: &'static str, default: &'static str, doc: &'static str) -> Directive {
     text(name, default, doc).hidden().without_effect("it belongs to a version after Redis 7.0")
 }

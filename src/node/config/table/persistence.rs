@@ -77,11 +77,11 @@ fn log_directory(value: &Value) -> Result<(), &'static str> {
     base_name(value, "appenddirname can't be a path, just a dirname")
 }
 
-fn base_name(value: &Value, otherwise: &'static str) -> Result<(), &'static str> {
+fn base_name(value: &Value, error: &'static str) -> Result<(), &'static str> {
     let is_path = value.bytes().iter().any(|byte| matches!(byte, b'/' | b'\\'));
-    if is_path { Err(otherwise) } else { Ok(()) }
+    if is_path { Err(error) } else { Ok(()) }
 }
 
-fn not_empty(value: &Value, otherwise: &'static str) -> Result<(), &'static str> {
-    if value.bytes().is_empty() { Err(otherwise) } else { Ok(()) }
+fn not_empty(value: &Value, error: &'static str) -> Result<(), &'static str> {
+    if value.bytes().is_empty() { Err(error) } else { Ok(()) }
 }

@@ -1,4 +1,4 @@
-//! The process, its log and its place in the operating system.
+//! Process management, logging and operating system settings.
 
 use super::{INT, NO_FORK, OWN_THREADS};
 use crate::node::config::directive::{Directive, choice, flag, number, special, text};
@@ -83,19 +83,19 @@ fn save_or_nosave(value: &Value) -> Result<(), &'static str> {
     }
 }
 
-/// Checks that a template uses only Redis's variables, and is not blank without `{title}`.
+/// Checks that a process title template uses only Redis's variables, and contains more than just `{title}` and whitespace.
 fn title_template(value: &Value) -> Result<(), &'static str> {
     const VARIABLES: [&str; 7] =
         ["title", "listen-addr", "server-mode", "port", "tls-port", "unixsocket", "config-file"];
-    const WRONG: &str = "template format is invalid or contains unknown variables";
+    const INVALID: &str = "template format is invalid or contains unknown variables";
     let template = String::from_utf8_lossy(value.bytes());
     let mut rest = template.as_ref();
     while let Some((_, variable)) = rest.split_once('{') {
-        let (name, after) = variable.split_once('}').ok_or(WRONG)?;
+        let (name, after) = variable.split_once('}').ok_or(INVALID)?;
         if !VARIABLES.contains(&name) {
-            return Err(WRONG);
+            return Err(INVALID);
         }
         rest = after;
     }
-    if template.replace("{title}", "").trim().is_empty() { Err(WRONG) } else { Ok(()) }
+    if template.replace("{title}", "").trim().is_empty() { Err(INVALID) } else { Ok(()) }
 }

@@ -1,11 +1,11 @@
-//! Replication, both sides of it.
+//! Replication settings for primaries and replicas.
 
 use super::{FREED_IN_STEPS, INT, LONG, PORT};
 use crate::base::limits;
 use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};
 use crate::node::config::value::Kind;
 
-const LOADS: &[&str] = &["disabled", "on-empty-db", "swapdb"];
+const DISKLESS_LOAD_MODES: &[&str] = &["disabled", "on-empty-db", "swapdb"];
 const ON_ERROR: &[&str] = &["ignore", "panic", "panic-on-replicas"];
 
 pub(super) const ROWS: &[Directive] = &[
@@ -72,8 +72,13 @@ pub(super) const ROWS: &[Directive] = &[
         "0",
         "Start the transfer early once this many replicas are waiting.",
     ),
-    choice("repl-diskless-load", LOADS, "disabled", "When a replica loads a snapshot straight from the socket.")
-        .not_while_loading(),
+    choice(
+        "repl-diskless-load",
+        DISKLESS_LOAD_MODES,
+        "disabled",
+        "When a replica loads a snapshot straight from the socket.",
+    )
+    .not_while_loading(),
     choice("propagation-error-behavior", ON_ERROR, "ignore", "What a replica does when a replicated command fails."),
     flag("import-mode", "no", "Suspend expiry and eviction while a tool copies data to this primary."),
 ];

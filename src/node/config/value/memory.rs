@@ -1,4 +1,4 @@
-//! Numbers of bytes with units.
+//! Parses and formats memory sizes with unit suffixes.
 
 /// The unit suffixes and their sizes in bytes. As in Redis, `kb` is 1024 and `k` is 1000.
 const UNITS: [(&str, u64); 8] = [
@@ -24,7 +24,7 @@ pub fn read(text: &[u8]) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(*factor)
 }
 
-/// Writes `bytes` with the largest unit that divides it.
+/// Formats `bytes` with the largest binary unit that divides it evenly.
 pub fn show(bytes: i128) -> String {
     let unit = [("gb", 1 << 30), ("mb", 1 << 20), ("kb", 1 << 10)].into_iter().find(|(_, size)| bytes % size == 0);
     match unit {

@@ -13,18 +13,18 @@ use std::path::Path;
 /// The reason why a value was rejected, using Redis's message if there is one.
 pub type Refusal = Cow<'static, str>;
 
-/// A value. Which variant belongs to a directive follows from its [`Kind`].
+/// The value of a directive. The directive's [`Kind`] determines the variant.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// `yes` or `no`.
     Bool(bool),
-    /// A number, in bytes where it is memory.
+    /// An integer. Memory sizes are in bytes.
     Number(i128),
     /// A number that is written in octal.
     Octal(i128),
     /// A percentage, in place of a number of bytes.
     Percent(u8),
-    /// A text, a directory, or a list of CPUs.
+    /// A string, a directory, or a list of CPUs.
     Text(Vec<u8>),
     /// One of the directive's keywords.
     Choice(&'static str),
@@ -32,7 +32,7 @@ pub enum Value {
     Choices(Vec<&'static str>),
     /// The save points, each a number of seconds and a minimum number of changes.
     Save(Vec<(i64, i64)>),
-    /// Limits of normal clients, replicas and subscribers.
+    /// The output buffer limits for normal clients, replicas and pub/sub clients, in that order.
     OutputLimits([OutputLimit; 3]),
     /// The OOM score adjustments for a primary, a replica and a child process. The third is unused.
     OomScores([i64; 3]),
@@ -42,59 +42,59 @@ pub enum Value {
     Bind(Vec<Vec<u8>>),
     /// Host and port of the primary, if there is one.
     ReplicaOf(Option<(Vec<u8>, u16)>),
-    /// Percentages.
+    /// A list of percentiles, each from 0 to 100.
     Percentiles(Vec<f64>),
     /// The acknowledgements that a write needs before its reply is sent.
     AckPolicy(AckPolicy),
 }
 
 impl Value {
-    /// Parses a value from `words`. `old` is the previous value, for kinds that are updated incrementally.
-    pub fn read_kind(kind: Kind, words: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
+    /// Parses a value from `args`. `old` is the previous value, for kinds that are updated incrementally.
+    pub fn read_kind(kind: Kind, args: &[&[u8]], old: Option<&Value>) -> Result<Value, Refusal> {
         use special::*;
         match kind {
-            Kind::Choices(known) => choices(words, known),
-            Kind::Save => save(words, old),
-            Kind::OutputLimits => output_limits(words, old),
-            Kind::OomScores => oom_scores(words),
-            Kind::Bind => bind(words),
-            Kind::ReplicaOf => replica_of(words),
-            Kind::Percentiles => percentiles(words),
-            Kind::AckPolicy => AckPolicy::parse(words).map(Value::AckPolicy).ok_or(AckPolicy::USAGE.into()),
+            Kind::Choices(known) => choices(args, known),
+            Kind::Save => save(args, old),
+            Kind::OutputLimits => output_limits(args, old),
+            Kind::OomScores => oom_scores(args),
+            Kind::Bind => bind(args),
+            Kind::ReplicaOf => replica_of(args),
+            Kind::Percentiles => percentiles(args),
+            Kind::AckPolicy => AckPolicy::parse(args).map(Value::AckPolicy).ok_or(AckPolicy::USAGE.into()),
             _ => {
-                let [word] = words else { return Err("wrong number of arguments".into()) };
-                Value::read_single(kind, word, old)
+                let [arg] = args else { return Err("wrong number of arguments".into()) };
+                Value::read_single(kind, arg, old)
             }
         }
     }
 
-    fn read_single(kind: Kind, word: &[u8], old: Option<&Value>) -> Result<Value, Refusal> {
+    fn read_single(kind: Kind, arg: &[u8], old: Option<&Value>) -> Result<Value, Refusal> {
         use special::*;
         match kind {
-            Kind::Bool => yes_or_no(word),
+            Kind::Bool => yes_or_no(arg),
             Kind::Number(min, max) => {
-                let number = integer(word).ok_or("argument couldn't be parsed into an integer")?;
+                let number = integer(arg).ok_or("argument couldn't be parsed into an integer")?;
                 within(number.into(), min, max).map(Value::Number)
             }
             Kind::Memory(min, max) => {
-                let bytes = memory::read(word).ok_or("argument must be a memory value")?;
+                let bytes = memory::read(arg).ok_or("argument must be a memory value")?;
                 within(bytes.into(), min, max).map(Value::Number)
             }
-            Kind::MemoryLimit if word.ends_with(b"%") || memory::read(word).is_some() => {
-                memory_or_percent(word, u64::MAX.into())
+            Kind::MemoryLimit if arg.ends_with(b"%") || memory::read(arg).is_some() => {
+                memory_or_percent(arg, u64::MAX.into())
             }
             Kind::MemoryLimit => Err("argument must be a memory value".into()),
-            Kind::MemoryOrPercent(max) => memory_or_percent(word, max),
-            Kind::Octal(min, max) => octal(word, min, max),
-            Kind::Choice(known) => choice(word, known).map(Value::Choice),
-            Kind::OomScoreAdj => match choice(word, &["no", "yes", "relative", "absolute"])? {
+            Kind::MemoryOrPercent(max) => memory_or_percent(arg, max),
+            Kind::Octal(min, max) => octal(arg, min, max),
+            Kind::Choice(known) => choice(arg, known).map(Value::Choice),
+            Kind::OomScoreAdj => match choice(arg, &["no", "yes", "relative", "absolute"])? {
                 "relative" => Ok(Value::Choice("yes")),
-                word => Ok(Value::Choice(word)),
+                keyword => Ok(Value::Choice(keyword)),
             },
-            Kind::Directory => directory(word, old),
-            Kind::Notify => notify(word),
-            Kind::CpuList => cpu_list(word).map(|_| Value::Text(word.into())),
-            _ => Ok(Value::Text(word.into())),
+            Kind::Directory => directory(arg, old),
+            Kind::Notify => notify(arg),
+            Kind::CpuList => cpu_list(arg).map(|_| Value::Text(arg.into())),
+            _ => Ok(Value::Text(arg.into())),
         }
     }
 
@@ -106,8 +106,8 @@ impl Value {
             Value::Octal(number) => format!("{number:o}").into(),
             Value::Percent(percent) => format!("{percent}%").into(),
             Value::Text(text) => text.clone(),
-            Value::Choice(word) => (*word).into(),
-            Value::Choices(words) => words.join(" ").into(),
+            Value::Choice(keyword) => (*keyword).into(),
+            Value::Choices(keywords) => keywords.join(" ").into(),
             Value::Save(points) => joined(points.iter().map(|(seconds, changes)| format!("{seconds} {changes}"))),
             Value::OutputLimits(limits) => joined(
                 special::CLASSES
@@ -125,7 +125,8 @@ impl Value {
         }
     }
 
-    /// The value as lines of redis.conf, without the directive's name; none if it needs no line.
+    /// Formats the value for redis.conf. Returns the arguments of each line, without the directive's name. The result is empty if
+    /// the value needs no line.
     pub fn lines(&self, kind: Kind) -> Vec<Vec<u8>> {
         match self {
             Value::Number(bytes) if matches!(kind, Kind::Memory(..) | Kind::MemoryOrPercent(_) | Kind::MemoryLimit) => {
@@ -187,7 +188,7 @@ impl Value {
     }
 }
 
-/// The CPUs that a list such as `0-3,6` names, in its order; `None` if it is not such a list.
+/// Parses a CPU list such as `0-3,6` into CPU numbers, in the order given. Returns `None` if the list is invalid.
 pub fn cpus(list: &[u8]) -> Option<Vec<usize>> {
     special::cpu_list(list).ok()
 }
@@ -204,13 +205,13 @@ pub(super) fn enterable(path: &Path) -> Result<(), Refusal> {
 pub(super) fn os_message(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.split_once(" (os error") {
-        Some((words, _)) => words.to_owned(),
+        Some((message, _)) => message.to_owned(),
         None => text,
     }
 }
 
-fn joined(words: impl Iterator<Item = String>) -> Vec<u8> {
-    words.collect::<Vec<_>>().join(" ").into()
+fn joined(parts: impl Iterator<Item = String>) -> Vec<u8> {
+    parts.collect::<Vec<_>>().join(" ").into()
 }
 
 /// The type of a directive's value.
@@ -228,29 +229,29 @@ pub enum Kind {
     MemoryLimit,
     /// An octal integer within bounds.
     Octal(i128, i128),
-    /// Any text; empty for none.
+    /// Any string. An empty string means that the parameter is unset.
     Text,
     /// One of these keywords.
     Choice(&'static [&'static str]),
-    /// A subset of these keywords. The first one stands for the empty set.
+    /// A subset of these keywords. The first keyword represents the empty set.
     Choices(&'static [&'static str]),
-    /// `oom-score-adj`: a choice where `relative` is another word for `yes`.
+    /// The keywords of `oom-score-adj`, where `relative` is a synonym for `yes`.
     OomScoreAdj,
     /// A directory that exists.
     Directory,
-    /// Pairs of seconds and changes.
+    /// Save points, each a number of seconds and a minimum number of changes.
     Save,
     /// Quadruples of client class, hard limit, soft limit, soft seconds.
     OutputLimits,
-    /// Three scores: primary, replica, child.
+    /// Three OOM score adjustments: for a primary, a replica and a child process.
     OomScores,
-    /// Letters of event classes.
+    /// Keyspace event classes, one letter each.
     Notify,
     /// Addresses to listen on.
     Bind,
     /// Host and port, or `no one`.
     ReplicaOf,
-    /// Percentages.
+    /// A list of percentiles, each from 0 to 100.
     Percentiles,
     /// An acknowledgement policy and its replica count.
     AckPolicy,
@@ -261,14 +262,14 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns whether the value can have several words. If so, a single argument, in CONFIG SET or in a file, is split at
-    /// spaces.
+    /// Returns whether the value can consist of several arguments. If so, a value given as a single argument, in CONFIG SET or in
+    /// a file, is split at spaces.
     pub fn is_multi(self) -> bool {
         use Kind::*;
         matches!(self, Choices(_) | Save | OutputLimits | OomScores | Bind | ReplicaOf | Percentiles | AckPolicy)
     }
 
-    /// The value's shape, for help texts.
+    /// Returns a summary of the value's syntax, for help texts.
     pub fn shape(self) -> String {
         match self {
             Kind::Bool => "yes|no".into(),
@@ -278,8 +279,8 @@ impl Kind {
             Kind::MemoryOrPercent(_) | Kind::MemoryLimit => "bytes|percent%".into(),
             Kind::Octal(..) => "octal".into(),
             Kind::Text => "text".into(),
-            Kind::Choice(words) => words.join("|"),
-            Kind::Choices(words) => words.join(" "),
+            Kind::Choice(keywords) => keywords.join("|"),
+            Kind::Choices(keywords) => keywords.join(" "),
             Kind::OomScoreAdj => "no|yes|relative|absolute".into(),
             Kind::Directory => "directory".into(),
             Kind::Save => "seconds changes".into(),
@@ -324,11 +325,11 @@ mod tests {
     use crate::node::config::table;
     use proptest::prelude::*;
 
-    fn read(name: &str, words: &[&str]) -> Result<String, String> {
+    fn read(name: &str, args: &[&str]) -> Result<String, String> {
         let row = table::find(name.as_bytes()).unwrap();
-        let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+        let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
         let old = row.default_value();
-        match row.read_value(&words, Some(&old)) {
+        match row.read_value(&args, Some(&old)) {
             Ok(value) => Ok(String::from_utf8(value.show()).unwrap()),
             Err(refusal) => Err(refusal.into_owned()),
         }
@@ -383,12 +384,12 @@ mod tests {
             read("client-output-buffer-limit", &["replica", "1mb", "2k", "3"]).unwrap(),
             "normal 0 0 0 slave 1048576 2000 3 pubsub 33554432 8388608 60"
         );
-        for (words, refusal) in [
+        for (args, refusal) in [
             (&["normal", "1", "2"][..], "Wrong number of arguments in buffer limit configuration."),
             (&["master", "1", "2", "3"], "Invalid client class specified in buffer limit configuration."),
             (&["normal", "0", "0", "x"], "Error in hard, soft or soft_seconds setting in buffer limit configuration."),
         ] {
-            assert_eq!(read("client-output-buffer-limit", words).unwrap_err(), refusal);
+            assert_eq!(read("client-output-buffer-limit", args).unwrap_err(), refusal);
         }
     }
 
@@ -423,11 +424,11 @@ mod tests {
         #[test]
         fn reading_never_panics(
             row in 0..table::all().count(),
-            words in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..12), 0..6),
+            args in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..12), 0..6),
         ) {
             let row = table::all().nth(row).unwrap();
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let _ = row.read_value(&words, None);
+            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let _ = row.read_value(&args, None);
         }
 
         #[test]

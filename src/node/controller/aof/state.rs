@@ -17,7 +17,8 @@ use crate::replication::commit::SharedLog;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The ticket with which a replica requests an fsync of the replication stream that it has applied. It never equals a client ID.
+/// The ticket (fsync request ID) that a replica uses to fsync the replicated writes it has applied. It cannot collide with the
+/// client IDs that WAITAOF uses as tickets.
 pub const OWN_STREAM: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +31,11 @@ enum State {
 
 pub struct AofState {
     writer: LogWriter,
-    /// The commit log. It passes commands to the writer once the AOF is open or its first rewrite has reached its snapshot point.
+    /// The commit log. It passes commands to the writer once an existing AOF has been opened or, for a newly enabled AOF, from
+    /// the snapshot cut of the first rewrite onward.
     log: SharedLog,
     state: State,
-    /// Whether the cores are holding writes because the writer lags.
+    /// Whether the data cores are delaying client writes because the AOF writer has fallen behind.
     backpressure: bool,
     write_error: Option<String>,
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
@@ -41,16 +43,18 @@ pub struct AofState {
     facts: LogFacts,
     /// Whether the AOF was enabled or disabled while the writer was installing a new base. That rewrite's result is then ignored.
     outdated: bool,
-    /// The AOF's location now and after the running rewrite.
+    /// The AOF's current location.
     names: Option<Names>,
+    /// The location that the AOF will have once the running rewrite completes.
     next_names: Option<Names>,
-    /// The rewrite backoff: its end in monotonic seconds, and its length in minutes.
+    /// When the backoff after failed rewrites ends, in monotonic seconds, or 0 if none is in effect.
     retry_at: u64,
+    /// The length of the latest backoff, in minutes.
     backoff: u64,
     configured: Option<(Fsync, bool, bool)>,
-    /// The replication offset that the last requested sync covers.
+    /// The replication offset that the last `OWN_STREAM` fsync request covers.
     stream_offset: Option<u64>,
-    /// Whether the AOF is closed for shutdown. Later batches are never acknowledged.
+    /// Whether the AOF has been closed for shutdown. Writes logged after that are never acknowledged.
     closed: bool,
 }
 
@@ -100,12 +104,13 @@ impl AofState {
         self.state == State::Waiting
     }
 
-    /// Returns whether the AOF is outside `dir`.
+    /// Returns whether the AOF is outside the configured `dir`.
     fn must_move(&self, config: &Config) -> bool {
         self.state == State::On && self.names.as_ref().is_some_and(|names| names.dir != config.dir())
     }
 
-    /// Returns whether the AOF is outside `dir`, where a restart would not find it, and no rewrite has failed to move it yet.
+    /// Returns whether a rewrite still has to move the AOF into the configured `dir`, so that a restart can find it. Returns
+    /// false once an attempt to move it has failed.
     pub fn is_misplaced(&self, config: &Config) -> bool {
         self.must_move(config) && self.facts.failures == 0
     }
@@ -120,7 +125,7 @@ impl AofState {
         self.writer.give(Task::Renamed(old, new));
     }
 
-    /// Makes `path` durable before anything that is appended later.
+    /// Asks the writer to fsync the file at `path` before it appends any further commands.
     pub fn sync_file_first(&self, path: PathBuf) {
         self.writer.give(Task::Keep(path));
     }
@@ -130,10 +135,10 @@ impl AofState {
         self.writer.give(Task::Sync(ticket));
     }
 
-    /// Tells the commit log that a new AOF file begins. It passes later commands to the writer if `accepts`, and drops them if
-    /// not.
-    fn feed(&self, accepts: bool) {
-        lock(&self.log).disk().begin_file(accepts.then(|| self.writer.sink()));
+    /// Notifies the commit log that a new AOF file begins. If `accepts_writes` is set, the log passes later commands to the
+    /// writer. Otherwise they are not written to the AOF.
+    fn begin_file(&self, accepts_writes: bool) {
+        lock(&self.log).disk().begin_file(accepts_writes.then(|| self.writer.sink()));
     }
 
     pub fn applies_backpressure(&self) -> bool {
@@ -151,7 +156,7 @@ impl AofState {
         }
         (self.state, self.outdated) = (State::Waiting, self.facts.placing);
         self.facts.scheduled = true;
-        self.feed(false);
+        self.begin_file(false);
     }
 
     pub fn disable(&mut self) {
@@ -161,13 +166,13 @@ impl AofState {
         (self.facts.scheduled, self.write_error, self.damaged) = (false, None, false);
     }
 
-    /// Opens the AOF at startup, with an empty base if there is none.
+    /// Opens the AOF at startup. Creates an empty base file if there is no AOF yet.
     pub fn open(&mut self, config: &Config) {
         let snapshot = config.flag(key!("aof-use-rdb-preamble"));
         self.writer.give(Task::Start(snapshot, if snapshot { empty_snapshot(config) } else { Vec::new() }));
     }
 
-    /// Applies the writer's events until one needs the controller, and returns that one.
+    /// Processes the writer's pending events, and returns the first one that the controller must handle.
     pub fn poll(&mut self, config: &Config) -> Option<Event> {
         loop {
             let event = self.writer.event()?;
@@ -189,7 +194,7 @@ impl AofState {
                 }
                 Event::Started(Ok(sizes)) => {
                     (self.state, self.facts.base) = (State::On, sizes.base);
-                    self.feed(true);
+                    self.begin_file(true);
                     self.names = Some(names(config));
                     return Some(event);
                 }
@@ -203,8 +208,8 @@ impl AofState {
         self.stream_offset.take()
     }
 
-    /// Requests an fsync of the primary's stream up to `offset`. Under `appendfsync no`, the answer waits for a policy
-    /// change.
+    /// Requests an fsync of the writes replicated from the primary, up to `offset`. Under `appendfsync no`, the request stays
+    /// pending until that setting changes.
     pub fn sync_stream(&mut self, offset: u64) {
         if !self.is_off() {
             self.stream_offset = Some(offset);
@@ -216,19 +221,19 @@ impl AofState {
         lock(&self.log).disk().set_clock(config.flag(key!("aof-timestamp-enabled")).then_some(seconds));
         let policy = config.settings().appendfsync;
         let skips_fsync = config.flag(key!("no-appendfsync-on-rewrite")) && is_saving;
-        let collects = !config.flag(key!("aof-disable-auto-gc"));
-        let wanted = Some((policy, skips_fsync, collects));
+        let auto_gc = !config.flag(key!("aof-disable-auto-gc"));
+        let wanted = Some((policy, skips_fsync, auto_gc));
         if self.configured != wanted {
-            let collected = self.configured.is_none_or(|(.., collected)| collected);
+            let had_auto_gc = self.configured.is_none_or(|(.., had_auto_gc)| had_auto_gc);
             self.configured = wanted;
             self.writer.give(Task::Configure(policy, skips_fsync));
-            if collected != collects {
-                self.writer.give(Task::Collect(collects));
+            if had_auto_gc != auto_gc {
+                self.writer.give(Task::Collect(auto_gc));
             }
         }
     }
 
-    /// Tells the data cores to hold or resume client writes, depending on how much AOF data is still unwritten.
+    /// Makes the data cores delay or resume client writes, depending on how much AOF data is still unwritten.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
         let backpressure = !self.is_off() && self.writer.is_behind();
         if backpressure != self.backpressure {
@@ -238,13 +243,13 @@ impl AofState {
         }
     }
 
-    /// Continues the AOF that was loaded from `directory`.
+    /// Passes the `directory` of a loaded AOF to the writer, so that new commands are appended to that AOF.
     pub fn adopt(&mut self, directory: Box<Directory>) {
         lock(&self.log).disk().forget_db();
         self.writer.give(Task::Adopt(directory));
     }
 
-    /// Writes everything so far. The writer answers with [`Event::Flushed`].
+    /// Asks the writer to write all queued commands. It answers with [`Event::Flushed`].
     pub fn flush(&mut self) {
         self.writer.give(Task::Flush);
     }

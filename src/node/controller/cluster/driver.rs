@@ -1,4 +1,4 @@
-//! Orders the control plane's actions after the writes of nodes.conf that they depend on.
+//! Delays the control plane's actions until the writes of nodes.conf that they depend on have completed.
 
 use crate::cluster::command::Facts;
 use crate::cluster::{Action, Cluster, Replication as Status};
@@ -23,13 +23,13 @@ pub struct ClusterDriver {
     unsaved: Option<Outlives>,
     /// The number of the last action list that the running write of nodes.conf covers, and that write's durability.
     saving: Option<(u64, Outlives)>,
-    /// The last list covered by a completed write(2).
+    /// The number of the last action list whose changes have been written to nodes.conf, though not necessarily fsynced.
     written: u64,
-    /// The last list covered by an fsync.
+    /// The number of the last action list whose changes have been fsynced.
     saved: u64,
     /// The time in ms at which a failed write of nodes.conf was last logged. A successful write clears it.
     warned_at: Option<u64>,
-    /// Commands that wait for other nodes, with their deadlines. There is at most one per client.
+    /// Commands that await a confirmation from other nodes, with their deadlines. There is at most one per client.
     postponed: Vec<(ClusterCall, u64)>,
 }
 
@@ -70,10 +70,11 @@ impl ClusterDriver {
         }
     }
 
-    /// Returns the state of replication as the control plane needs it.
+    /// Returns the replication status to pass to the control plane.
     pub(crate) fn status(&self, replication: &Replication, writes_paused: bool) -> Status {
         let upstream = replication.upstream();
-        // An operator who chose to skip keys and then runs CLUSTER FAILOVER accepts losing them.
+        // A replica that skipped unsupported keys reports its real offset only during a manual failover. By running CLUSTER
+        // FAILOVER, the operator accepts the loss of those keys.
         let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
         let accepts_loss = has_skipped && self.cluster.is_in_manual_failover();
         if writes_paused {
@@ -91,7 +92,8 @@ impl ClusterDriver {
         if wanted.is_none() || wanted == current_primary(replication) { status } else { status.without_link() }
     }
 
-    /// Executes a command, and the following pipelined commands that `may_follow` accepts. Returns the actions and the reply.
+    /// Executes a CLUSTER command together with the commands pipelined after it, stopping before the first one that `may_follow`
+    /// rejects. Returns the actions and the encoded replies.
     pub(crate) fn execute(
         &mut self,
         &ClusterCall { ref command, keys, .. }: &ClusterCall,
@@ -159,10 +161,11 @@ impl ClusterDriver {
         std::mem::take(&mut self.postponed)
     }
 
-    /// Collects the result of a write. If it failed, returns the last list that it covered.
+    /// Collects the result of a finished write of nodes.conf. If the write failed, returns the number of the last action list
+    /// that it covered.
     fn collect_result(&mut self) -> Option<u64> {
         let result = self.saver.result()?.inspect_err(|error| self.log_write_error(error));
-        let (through, outlives) = self.saving.take()?;
+        let (through, durability) = self.saving.take()?;
         if result.is_err() {
             return Some(through);
         }
@@ -171,7 +174,7 @@ impl ClusterDriver {
             log::info!("Writing the cluster configuration file succeeded again");
         }
         self.written = through;
-        if outlives == Outlives::Machine {
+        if durability == Outlives::Machine {
             self.saved = through;
         }
         None
@@ -187,16 +190,16 @@ impl ClusterDriver {
         }
     }
 
-    /// Starts a write that covers all lists so far, if one is due.
+    /// Starts a write of nodes.conf if a queued action list needs one. The write covers all lists queued so far.
     pub(crate) fn save_pending(&mut self) {
-        if let Some(outlives) = self.unsaved.take() {
+        if let Some(durability) = self.unsaved.take() {
             let text = self.cluster.nodes_conf();
-            if outlives == Outlives::Process && self.saving.is_none() && self.saver.overwrite(&text) {
+            if durability == Outlives::Process && self.saving.is_none() && self.saver.overwrite(&text) {
                 self.cluster.saved();
                 self.written = self.last;
             } else {
-                self.saver.save(text, outlives);
-                self.saving = Some((self.last, outlives));
+                self.saver.save(text, durability);
+                self.saving = Some((self.last, durability));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Starts data core threads, at startup or on a resize.
 //!
-//! A thread first acquires every resource that can fail, then waits. Joining the mesh afterwards cannot fail.
+//! A core starts in two steps. `prepare` spawns its thread and acquires its resources, which can fail. The thread then waits
+//! until `launch` connects it to the mesh, which cannot fail.
 
 use crate::base::ids::CoreId;
 use crate::base::limits;
@@ -33,7 +34,7 @@ pub type CoreThread = JoinHandle<Result<(), String>>;
 
 /// The settings and resources common to all data cores.
 pub struct CoreTemplate {
-    /// The options of core 0.
+    /// The options of core 0, from which the other cores' options are derived.
     pub options: PlaneOptions,
     /// The command table.
     pub registry: &'static Registry,
@@ -41,7 +42,7 @@ pub struct CoreTemplate {
     pub identity: Identity,
     /// The socket limit per core.
     pub sockets: u32,
-    /// The preferred I/O backend. All data cores use the same, because they wake each other through it.
+    /// The preferred I/O backend. All data cores must use the same backend, because they wake each other through it.
     pub backend: Backend,
     /// Whether to use epoll if io_uring cannot be set up at startup.
     pub may_fall_back: bool,
@@ -61,7 +62,7 @@ pub struct CoreTemplate {
 pub struct Starter {
     template: CoreTemplate,
     pub(super) mesh: Mesh,
-    /// The rings of all threads, in the order of their cores.
+    /// The ring file descriptor of each spawned thread, indexed by core.
     pub(super) rings: Vec<RawFd>,
     /// Threads that are spawned but not launched yet.
     waiting: VecDeque<(CoreThread, Waker, mpsc::Sender<Launch>)>,
@@ -77,11 +78,11 @@ struct Launch {
 }
 
 impl Starter {
-    /// Starts one data core per set of listening sockets in `shares`. Also returns the bus core's mesh endpoint and the cores'
-    /// wakers.
+    /// Starts one data core per set of listening sockets in `shares`. Returns the starter, the bus core's mesh endpoint and the
+    /// data cores' wakers.
     ///
     /// # Errors
-    /// Names the resource that is unavailable.
+    /// Fails if a resource cannot be acquired. The error names the resource.
     pub fn begin(
         template: CoreTemplate,
         shares: Vec<Share>,
@@ -114,7 +115,7 @@ impl Starter {
         &self.template.options.common
     }
 
-    /// Spawns threads until there are `cores`. On an error, discards the new ones.
+    /// Spawns threads until their total number is `cores`. On an error, discards the threads that this call spawned.
     pub(super) fn prepare(&mut self, cores: usize) -> Result<(), StartError> {
         let (threads, waiting) = (self.rings.len(), self.waiting.len());
         (threads..cores).try_for_each(|core| self.spawn(core, cores)).inspect_err(|_| {

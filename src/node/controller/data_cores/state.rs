@@ -33,11 +33,11 @@ pub struct CoreResizer {
     /// The requested core count, until the resize completes.
     resizing: Option<usize>,
     moves: VecDeque<(Slot, CoreId)>,
-    /// The halt in progress, and its start in ns.
+    /// The halt in progress, and its start time in monotonic ns.
     halt: Option<(Halt, u64)>,
-    /// When the next halt is due, in ms.
+    /// The earliest time for the next halt, in monotonic ms.
     next_at: Option<u64>,
-    /// Consecutive aborted halts.
+    /// The number of consecutive aborted halts.
     failures: u64,
     balancer: Balancer,
     balanced_at: u64,
@@ -94,7 +94,7 @@ impl CoreResizer {
         &mut self.balancer
     }
 
-    /// Returns the slots still to move, the slots moved, and the longest halt in ns.
+    /// Returns the number of slots still to move, the number already moved, and the duration of the longest halt in ns.
     pub(crate) fn stats(&self) -> (usize, u64, u64) {
         (self.moves.len(), self.moved, self.longest_halt_ns)
     }
@@ -103,7 +103,8 @@ impl CoreResizer {
         (self.moved, self.longest_halt_ns) = (0, 0);
     }
 
-    /// Consults the balancer once per second. Its moves are dropped unless `may_move`.
+    /// Runs the balancer, at most once per second. The slot moves that it proposes are queued only if `may_move` is set and no
+    /// resize is in progress.
     pub(crate) fn rebalance(&mut self, owners: &OwnerMap, may_move: bool, now: u64) {
         if now >= self.balanced_at + 1000 {
             self.balanced_at = now;

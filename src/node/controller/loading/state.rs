@@ -35,7 +35,8 @@ pub enum Phase {
     Idle,
     /// Waiting for in-flight writes, before a reload.
     Draining,
-    /// Waiting for the AOF writer to commit the drained writes. Loading stops logging, which would release their replies early.
+    /// Waiting for the AOF writer to commit the writes that were in flight. A load turns logging off, which would otherwise
+    /// release their replies before they are committed.
     Committing,
     /// Waiting for all data cores to apply the loading state.
     Requested,
@@ -53,17 +54,17 @@ pub enum MergeMode {
     Overwrite,
 }
 
-/// The stage of startup. Clients wait or get LOADING until it is over: a write accepted before the node knows its role and
-/// replication offset would never reach other nodes.
+/// The stage of startup. Until startup is over, clients wait or get the LOADING error, because a write accepted before the node
+/// knows its role and replication offset would never reach other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Startup {
     #[default]
     Data,
     /// The loaded AOF is being opened.
     Log,
-    /// The cluster's configuration is compared with the keys that were loaded.
+    /// The slots of the loaded keys are being checked against nodes.conf.
     Slots,
-    /// A primary checks whether a replica has newer data and should replace it.
+    /// This primary is checking whether one of its replicas has newer data and should take over.
     Replicas,
     Over,
 }
@@ -83,7 +84,7 @@ pub enum LoadStep {
     Apply(u64, Window),
     /// Replace the stores.
     Install(Box<Loaded>),
-    /// The load is complete. This carries an AOF's directory, and the duration in seconds.
+    /// The load is complete. Holds the AOF's directory, if an AOF was loaded, and the duration in seconds.
     Finish(Option<Box<Directory>>, f64),
     Fail(String),
 }
@@ -105,7 +106,7 @@ pub struct LoadState {
     has_log: bool,
     /// The last replication offset recorded in the loaded AOF.
     log_offset: Option<u64>,
-    /// The reload in progress. A load without one is the initial load.
+    /// The reload in progress, and the client that requested it. `None` during the initial load.
     reload: Option<(Reload, Requester)>,
     /// The replication state from the RDB file loaded at startup. It is kept until replication begins.
     resumption: Option<Resumption>,
@@ -120,14 +121,14 @@ struct Load {
     facts: LoadFacts,
     began_ns: u64,
     progress: ProgressLog,
-    /// The global operation that installs the new stores.
+    /// The ID of the global operation that installs the new stores, while it is in flight.
     replacing: Option<QueryId>,
     queue: ApplyQueue,
     router: Arc<Router>,
     in_flight: HashSet<u64>,
     /// Whether the window in flight locks all shards.
     together: bool,
-    /// Set at the end of input, with the directory of an AOF.
+    /// `Some` once all input has been read. The inner value is the AOF's directory, or `None` for an RDB file.
     ended: Option<Option<Box<Directory>>>,
 }
 
@@ -161,7 +162,7 @@ impl LoadState {
         LoadState { phase, had_data: begins, ..LoadState::default() }
     }
 
-    /// Returns whether clients are accepted and get LOADING instead of waiting.
+    /// Returns whether the load is considered slow. Clients then get the LOADING error instead of waiting for it to finish.
     pub fn is_slow(&self) -> bool {
         self.is_slow
     }
@@ -209,7 +210,7 @@ impl LoadState {
         self.is_slow = true;
     }
 
-    /// Returns true once, when a load turns out to be slow.
+    /// Marks the running load as slow if it has taken too long. Returns true only on the call that marks it.
     pub fn became_slow(&mut self, min_bytes: u64) -> bool {
         let became_slow = !self.is_slow && self.load.as_ref().is_some_and(|load| load.is_slow(min_bytes));
         self.is_slow |= became_slow;
@@ -220,12 +221,13 @@ impl LoadState {
         self.reload.is_some()
     }
 
-    /// Holds a reload until writes are drained.
-    pub fn queue_reload(&mut self, reload: Reload, requester: Requester, obstacle: Option<&'static str>) -> Handled {
+    /// Queues a reload, to start once the in-flight writes have completed. Fails if another load is pending or running, or with
+    /// the message `rejection` if one is given.
+    pub fn queue_reload(&mut self, reload: Reload, requester: Requester, rejection: Option<&'static str>) -> Handled {
         if self.is_loading() || self.is_reloading() {
             return Err(Error::new("ERR Background save already in progress"));
         }
-        obstacle.map_or(Ok(()), |text| Err(Error::new(text)))?;
+        rejection.map_or(Ok(()), |text| Err(Error::new(text)))?;
         (self.phase, self.reload) = (Phase::Draining, Some((reload, requester)));
         Ok(())
     }
@@ -265,8 +267,8 @@ impl LoadState {
         waker: &Waker,
     ) -> io::Result<()> {
         let reload = self.reload.map(|(reload, _)| reload);
-        // A reloading node must propagate each expiry: if the key just vanished, replicas and the AOF would apply later
-        // writes to the old value.
+        // Keep expired keys during DEBUG RELOAD, so that they expire normally and the deletions are propagated. If the load just
+        // dropped a key, the replicas and the AOF would apply later writes to its old value.
         plan.keep_expired |= matches!(reload, Some(Reload::Rdb { .. }));
         let (settings, waker) = (Arc::new(config.settings()), waker.try_clone()?);
         let router = Arc::new(router(registry, plan.owners.clone()));
@@ -298,7 +300,7 @@ impl LoadState {
         Ok(())
     }
 
-    /// Returns the next step, unless the reader or the data cores have to catch up.
+    /// Returns the next step of the load, or `None` if it has to wait for the reader or the data cores.
     pub fn poll(&mut self) -> Option<LoadStep> {
         let load = self.load.as_mut()?;
         loop {
@@ -360,8 +362,10 @@ impl LoadState {
     /// Sends the loaded stores to the data cores.
     pub fn install(&mut self, loaded: Loaded, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         let Loaded { keys, expired, empty, skipped, functions, stores, mut facts } = loaded;
-        let dead = expired.len();
-        log::info!("Done loading RDB, keys loaded: {keys}, keys expired: {dead}, empty keys skipped: {empty}.");
+        let expired_count = expired.len();
+        log::info!(
+            "Done loading RDB, keys loaded: {keys}, keys expired: {expired_count}, empty keys skipped: {empty}."
+        );
         if skipped > 0 {
             log::warn!("{skipped} keys were left out: their types are unsupported.");
             facts.diverged = true;
@@ -393,7 +397,8 @@ impl LoadState {
         }
     }
 
-    /// Logs a failed load. Returns the reply to a reload or, as `Err`, the message with which startup fails.
+    /// Describes a failed load. For a reload, logs the failure and returns `Ok` with the error reply for the client. For the
+    /// initial load, returns `Err` with the message to log before exiting.
     pub fn explain_failure(&self, reason: &str, config: &Config) -> Result<Error, String> {
         const FATAL: &str = "Fatal error loading the DB, check server logs. Exiting.";
         let text = match self.reload {
@@ -415,8 +420,8 @@ impl LoadState {
     }
 }
 
-/// Uses the RDB file as the base of an AOF that was enabled while the node was down. Redis would ignore that file, and
-/// overwrite it with an empty one at shutdown.
+/// Uses the RDB file as the AOF's base if there is no AOF, as happens when `appendonly` is enabled while the node is down. Redis
+/// would ignore the RDB file, and overwrite it with an empty one at shutdown.
 fn seed_aof_from_rdb(config: &Config) -> Result<(), String> {
     let (mut directory, path) = (Directory::open(log_names(config))?, snapshot_path(config));
     if directory.has_log() || !folder::is_file(&path)? {

@@ -6,7 +6,8 @@ use crate::node::config::{Config, key};
 use crate::node::controller::seconds;
 use crate::replication::SnapshotFacts;
 
-/// Encodes the header for `rdb-version`, with the replication position in `facts`.
+/// Encodes the RDB header and auxiliary fields. `version` is the value of `rdb-version`, `facts` is the replication position to
+/// record, and `base` marks the file as an AOF base.
 pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) -> Vec<u8> {
     let mut bytes = Vec::new();
     write::header(&mut bytes, version);
@@ -17,7 +18,8 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     if let Some(SnapshotFacts { db, id, offset, diverged }) = facts {
         aux("repl-stream-db", &db.to_string());
         if *diverged {
-            // Without an id and an offset, no server attempts a partial resynchronization from this data.
+            // Omit the replication ID and offset, so that a server that loads this data cannot attempt a partial
+            // resynchronization.
             aux("repl-diverged", "1");
         } else {
             aux("repl-id", id);
@@ -28,7 +30,8 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     bytes
 }
 
-/// Returns the header encoder for full syncs. Without a configured version, it depends on whether the replica is Valkey.
+/// Returns the header encoder for full syncs. The encoder's second argument selects Valkey's RDB version, and is ignored if
+/// `version` is 11, 12 or 80.
 pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> Vec<u8> {
     match version {
         11 => |facts, _| header(11, Some(facts), false),

@@ -1,4 +1,4 @@
-//! Watches the running snapshot, whether it is for a file, a replica or a slot export: its progress and its backpressure.
+//! Tracks the progress and backpressure of the running snapshot, which may be for a file, a replica or a slot export.
 
 use crate::base::simulation::RarePath;
 use crate::data::plane::message::ThreadId;

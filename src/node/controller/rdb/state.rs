@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
-/// Set in the numbers of snapshots that go to a file.
+/// The bit that is set in a snapshot's number if the snapshot is written to a file.
 pub const FOR_FILE: u64 = 1 << 63;
 
 /// The delay before a save point retries a failed save. Source: Redis 7.0 `CONFIG_BGSAVE_RETRY_DELAY`.
@@ -38,36 +38,38 @@ pub struct RdbState {
     facts: SaveFacts,
     save: Option<Save>,
     waiting: VecDeque<Purpose>,
-    /// Clients whose FLUSHALL waits for the save, with their reply slots.
+    /// The clients whose FLUSHALL reply waits for the save that follows it. Each entry holds the client's core, the client, and
+    /// the number of its placeholder reply.
     flushall_clients: Vec<(ThreadId, ClientRef, u32)>,
     bgsave_clients: Vec<Requester>,
     /// The number of consecutive times that a save was restarted because its snapshot was lost or had stalled.
     restarts: u8,
     last: u64,
-    /// The last save, the last attempt and the last save point check, in monotonic seconds.
+    /// The times of the last successful save, the last attempt and the last save point check, in monotonic seconds.
     saved_at: u64,
     attempted_at: u64,
     checked_at: u64,
 }
 
-/// The error of a replica that has flushed its data for a full sync.
+/// The error reply to a save or reload on a replica that has flushed its data for a full sync.
 pub const NO_DATA_YET: &str = "ERR This replica has no data to save: the full sync with its master is incomplete";
 
 #[derive(Default)]
 pub struct Save {
     pub number: u64,
     pub purpose: Purpose,
-    /// Unix time in seconds.
+    /// When the save started, as Unix time in seconds.
     pub began: u64,
-    /// The change count at the start.
+    /// The data cores' total change count when the save started.
     changed: u64,
     writer: Option<SnapshotWriter>,
     pub path: PathBuf,
     pub is_snapshot: bool,
-    /// Cores that have not sent their last chunk.
+    /// The number of cores that have not sent their last chunk.
     missing: usize,
-    /// For each queued write, its size, and the core to ask for another chunk when it completes.
-    written: VecDeque<(usize, Option<CoreId>)>,
+    /// The chunks that the writer thread has not written yet. Each entry holds the chunk's size, and the core, if any, to ask for
+    /// another chunk once this one is written.
+    pending_writes: VecDeque<(usize, Option<CoreId>)>,
     keys: u64,
     total_keys: u64,
     position: Option<SnapshotFacts>,
@@ -81,11 +83,11 @@ pub enum Purpose {
     Background,
     /// SAVE.
     Command(Requester),
-    /// After FLUSHALL. Earlier changes still count as unsaved.
+    /// The save that follows FLUSHALL. It does not reset the count of unsaved changes.
     FlushAll,
     Reload,
     Shutdown,
-    /// The base of the AOF. All others write the RDB file.
+    /// An AOF rewrite, which writes a base file. All other purposes write the RDB file.
     Rewrite,
 }
 
@@ -155,7 +157,8 @@ impl RdbState {
         Ok(None)
     }
 
-    /// BGSAVE CANCEL: removes queued background saves, and returns the status. The caller ends a running one.
+    /// Executes BGSAVE CANCEL: removes queued background saves, and returns the status reply. The caller must cancel a background
+    /// save that is already running.
     pub fn cancel_bgsave(&mut self, outgoing: &mut Outgoing) -> Result<&'static str, Error> {
         let status = match self.purpose() {
             Some(Purpose::Background) => "Background saving cancelled",
@@ -189,19 +192,19 @@ impl RdbState {
         self.facts.loaded = (loaded.keys, loaded.expired.len() as u64);
     }
 
-    /// Records that the first `changes` changes are on disk.
+    /// Records that the data on disk is current as of the change count `changes`.
     pub fn mark_clean(&mut self, changes: u64) {
         self.facts.changed = changes;
     }
 
-    /// Requests the change count for the save points, at most once per second.
+    /// Requests the change count from the data cores in order to check the save points, at most once per second.
     pub fn poll_save_points(&mut self, now: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         if std::mem::replace(&mut self.checked_at, now) != now {
             cores.count_changes(Then::SavePoint, outgoing);
         }
     }
 
-    /// Returns whether the unsaved changes reach a save point, and logs it if so.
+    /// Returns whether a save point has been reached, and logs a message if so. `changed` is the current change count.
     pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> bool {
         let (age, changes) = (now.saturating_sub(self.saved_at), changed.saturating_sub(self.facts.changed));
         let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
@@ -244,7 +247,8 @@ impl RdbState {
         }
     }
 
-    /// Starts the writer thread and requests the first chunks. `imports` are the slots that are only partly present.
+    /// Starts the writer thread and requests the first chunks. `imports` are the slots that are still being imported. They are
+    /// listed in the header, because the snapshot has only some of their keys.
     pub fn open(
         &mut self,
         config: &Config,
@@ -267,7 +271,7 @@ impl RdbState {
         if let Some(slots) = imports {
             write::aux(&mut bytes, "slot-imports", slots.to_string().as_bytes());
         }
-        save.written.push_back((bytes.len(), None));
+        save.pending_writes.push_back((bytes.len(), None));
         writer.push(bytes);
         let cores =
             (0..save.missing as u16).flat_map(|core| std::iter::repeat_n(ThreadId(core), Threshold::PartsAhead.get()));
@@ -281,7 +285,7 @@ impl RdbState {
         let (writer, progress) = (save.writer.as_ref()?, chunk.step.progress);
         if progress != Progress::Lost {
             save.keys += chunk.step.keys as u64;
-            save.written.push_back((chunk.bytes.len(), (progress == Progress::More).then_some(chunk.core)));
+            save.pending_writes.push_back((chunk.bytes.len(), (progress == Progress::More).then_some(chunk.core)));
             writer.push(chunk.bytes);
         }
         if progress == Progress::Complete {
@@ -299,7 +303,7 @@ impl RdbState {
         loop {
             match save.writer.as_ref()?.result()? {
                 Ok(Written::Piece) => {
-                    if let Some((_, Some(core))) = save.written.pop_front() {
+                    if let Some((_, Some(core))) = save.pending_writes.pop_front() {
                         outgoing.notify(core.into(), Notice::MakePart(save.number));
                     }
                 }
@@ -309,14 +313,14 @@ impl RdbState {
         }
     }
 
-    /// Counts a snapshot that was lost or has stalled, and returns whether the save may be restarted.
+    /// Increments the restart count after a snapshot was lost or has stalled. Returns whether the save may be restarted.
     pub fn may_restart(&mut self) -> bool {
         self.restarts += 1;
         self.restarts <= MAX_RESTARTS
     }
 
     pub fn unwritten_bytes(&self) -> usize {
-        self.save.iter().flat_map(|save| &save.written).map(|(size, _)| size).sum()
+        self.save.iter().flat_map(|save| &save.pending_writes).map(|(size, _)| size).sum()
     }
 
     pub fn discard(&mut self) -> Option<Save> {
@@ -328,7 +332,7 @@ impl RdbState {
         let save = self.save.take()?;
         cores.notify(|| Notice::EndSnapshot(save.number), outgoing);
         if save.purpose == Purpose::Background {
-            // Reply that BGSAVE started, even if it ended before reaching its snapshot point.
+            // Reply that BGSAVE started, even if it ended before reaching its cut.
             self.reply_to_bgsave(outgoing);
         }
         Some(save)
@@ -356,14 +360,15 @@ impl RdbState {
         self.bgsave_clients.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
     }
 
-    /// Resets the change count after FLUSHALL. `owed` identifies the client that awaits the reply.
-    pub fn reset_changes(&mut self, from: ThreadId, owed: Option<(ClientRef, u32)>, outgoing: &mut Outgoing) {
+    /// Resets the change count after FLUSHALL. `pending_reply` identifies the waiting client, if any, and its placeholder reply.
+    pub fn reset_changes(&mut self, from: ThreadId, pending_reply: Option<(ClientRef, u32)>, outgoing: &mut Outgoing) {
         self.facts.changed = 0;
-        self.flushall_clients.extend(owed.map(|(client, number)| (from, client, number)));
+        self.flushall_clients.extend(pending_reply.map(|(client, number)| (from, client, number)));
         self.reply_to_flushall(outgoing);
     }
 
-    /// Replies to FLUSHALL unless its save is running. A save that is only queued is not waited for.
+    /// Replies to the clients that are waiting in FLUSHALL, unless the save that FLUSHALL triggered is running. If that save is
+    /// still queued, the replies do not wait for it.
     pub fn reply_to_flushall(&mut self, outgoing: &mut Outgoing) {
         if self.is_flush_save() {
             return;

@@ -1,7 +1,8 @@
 //! Scheduling, backoff and completion of AOF rewrites.
 //!
 //! ```text
-//! snapshot point -> new incremental file for later writes; snapshot chunks -> base file -> manifest
+//! writes after the snapshot's cut -> new incremental file
+//! snapshot chunks                 -> new base file -> manifest update
 //! ```
 
 use super::{AofState, State, names};
@@ -18,11 +19,11 @@ use crate::resp::Error;
 /// `aofRewriteLimited`.
 const BACKOFF_THRESHOLD: u64 = 3;
 const MAX_BACKOFF_MINUTES: u64 = 60;
-/// The backoff while the AOF on disk is incomplete.
+/// The shorter backoff that applies while the AOF on disk is incomplete.
 const URGENT_BACKOFF_SECS: u64 = 5;
 
 impl AofState {
-    /// Returns the status for INFO. A scheduled rewrite that nothing blocks is reported as running.
+    /// Returns the AOF status for INFO. A scheduled rewrite is reported as already running if nothing prevents it from starting.
     pub fn report(&self, may_rewrite: bool) -> LogFacts {
         let facts = self.facts();
         let begins = facts.scheduled && may_rewrite && self.retry_at == 0;
@@ -43,7 +44,7 @@ impl AofState {
         self.facts.failures = 0;
     }
 
-    /// Schedules rewrites until one succeeds, because the files may be incomplete.
+    /// Records that the AOF files may be incomplete. Rewrites are then scheduled until one succeeds.
     pub fn mark_damaged(&mut self) {
         if self.state != State::Off {
             (self.damaged, self.facts.scheduled) = (true, true);
@@ -51,12 +52,12 @@ impl AofState {
         }
     }
 
-    /// Returns whether the disk lacks data until a rewrite succeeds.
+    /// Returns whether the AOF on disk is incomplete, which only a successful rewrite can fix.
     fn needs_rewrite(&self) -> bool {
         self.damaged || self.state == State::Waiting
     }
 
-    pub fn is_limited(&mut self, now: u64) -> bool {
+    pub fn is_in_backoff(&mut self, now: u64) -> bool {
         if self.facts.failures < BACKOFF_THRESHOLD {
             (self.backoff, self.retry_at) = (0, 0);
             return false;
@@ -79,7 +80,7 @@ impl AofState {
         true
     }
 
-    /// Starts the incremental file for the writes after snapshot `number`.
+    /// Starts a new incremental file for the writes that follow the cut of snapshot `number`.
     pub fn begin_incr(&mut self, config: &Config, number: u64) {
         let names = names(config);
         self.next_names = Some(names.clone());
@@ -90,8 +91,8 @@ impl AofState {
             State::Waiting => Incr::Temporary,
             State::On => Incr::Listed,
         };
-        // The commit log is paused at the snapshot point, so nothing is appended between these two calls.
-        self.feed(incr != Incr::None);
+        // The commit log is paused at the snapshot's cut, so nothing is appended between these two calls.
+        self.begin_file(incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
     }
 
@@ -120,18 +121,18 @@ impl AofState {
         self.abort_rewrite(false);
     }
 
-    /// Cleans up after an unfinished rewrite, and schedules another on `retry` or if the AOF is incomplete.
+    /// Cleans up after an unfinished rewrite. Schedules another one if `retry` is set or the AOF is incomplete.
     pub fn abort_rewrite(&mut self, retry: bool) {
         self.facts.scheduled |= retry || self.needs_rewrite();
         if self.state == State::Waiting {
-            self.feed(false);
+            self.begin_file(false);
         }
         if self.state != State::Off {
             self.writer.give(Task::GiveUp);
         }
     }
 
-    /// Schedules a rewrite if the AOF has grown enough or has to move.
+    /// Schedules a rewrite if the AOF has reached the `auto-aof-rewrite-*` thresholds, or must be moved because `dir` changed.
     pub fn check_auto_rewrite(&mut self, config: &Config) {
         let percentage: u64 = config.number(key!("auto-aof-rewrite-percentage"));
         let min_size: u64 = config.number(key!("auto-aof-rewrite-min-size"));
@@ -140,7 +141,7 @@ impl AofState {
         let due = self.state == State::On && percentage > 0 && facts.current > min_size && grown >= percentage;
         let must_move = self.must_move(config);
         let free = !facts.scheduled && !facts.placing;
-        if (due || must_move) && free && !self.is_limited(now) {
+        if (due || must_move) && free && !self.is_in_backoff(now) {
             match must_move {
                 true => log::info!("Starting an AOF rewrite to move it to the new directory"),
                 false => log::info!("Starting automatic rewriting of AOF on {grown}% growth"),
@@ -153,7 +154,7 @@ impl AofState {
         RarePath::AofRewriteFinished.reached();
         self.facts.base = self.facts().current;
         (self.facts.failed, self.facts.failures) = (false, 0);
-        // If the AOF was damaged after the snapshot point, another rewrite is scheduled and the flag stays set.
+        // If the AOF was damaged after the snapshot's cut, another rewrite is scheduled and the flag stays set.
         self.damaged &= self.facts.scheduled;
         self.names = self.next_names.take();
         if self.state == State::Waiting {
