@@ -1,7 +1,8 @@
 //! Deterministic simulations, in virtual time and from a seed. `docs/testing.md` explains how to run and replay them.
 //!
-//! [`nodes`] runs whole nodes on the simulated [`kernel`]. The other modules are a light model for large clusters and long runs,
-//! in which only `Cluster` is real; its trials are in this file.
+//! [`nodes`] runs whole nodes on the simulated [`kernel`]. The other modules form a lightweight model for large clusters and long
+//! runs, in which only `Cluster` is production code. A *trial* runs one scenario on that model with one seed. This file contains
+//! the main scenarios.
 
 mod availability;
 mod chance;
@@ -43,7 +44,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// The number of trials between progress reports.
 const REPORT_EVERY: u64 = 250;
 
-/// A local network.
+/// The latencies of a local network and of local disks.
 const QUICK: Delays = Delays { usual: 1, jitter: 2, long_once_in: 1000, long: 50, disk: 10, slow_disk_once_in: 50 };
 
 /// Totals over one or more trials.
@@ -108,7 +109,7 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}")))
 }
 
-/// Fails a trial. When a single seed is replayed, also prints the state of every host.
+/// Returns the outcome of a failed trial. When a single seed is replayed, also prints the state of every host.
 fn failed(world: &World, problem: &str) -> Outcome {
     for host in world.hosts.iter().filter(|_| number("SIM_SEED").is_some()) {
         let nodes = host.cluster.as_ref().map(|cluster| cluster.nodes_conf()).unwrap_or_default();
@@ -131,24 +132,24 @@ fn random_faults(seed: u64) -> Outcome {
         ack_replicas: chance.once_in(2).into(),
         ..Options::default()
     };
-    let settled = 10 * options.node_timeout_ms;
+    let convergence_ms = 10 * options.node_timeout_ms;
     let slow_once_in = chance.pick(&[0, 0, 2]);
     let shape = Shape { primaries, replicas, spares: 0, options, delays: QUICK, slow_once_in };
     let mut world = World::new(&shape, seed);
     let mut faults = Faults::default();
     while world.time < HOUR_MS {
-        let end = world.time + HOUR_MS / 4 - settled;
-        let pace = world.chance.pick(&[20_000, 60_000, 150_000]);
+        let end = world.time + HOUR_MS / 4 - convergence_ms;
+        let max_fault_gap_ms = world.chance.pick(&[20_000, 60_000, 150_000]);
         while world.time < end {
-            let calm = world.chance.below(pace);
-            faults.run_for(&mut world, calm);
+            let fault_gap_ms = world.chance.below(max_fault_gap_ms);
+            faults.run_for(&mut world, fault_gap_ms);
             faults.inject_any(&mut world);
             if let Some(violation) = &world.checker.violation {
                 return failed(&world, violation);
             }
         }
         faults.repair_all(&mut world);
-        world.run_for(settled);
+        world.run_for(convergence_ms);
         let violation = world.checker.violation.clone();
         if let Some(problem) = violation.or_else(|| world.checker.disagreement(&world.hosts)) {
             return failed(&world, &problem);
@@ -170,7 +171,7 @@ fn false_alarms(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let options = Options { node_timeout_ms: 5000, ..Options::default() };
     let timeout = options.node_timeout_ms;
-    // A ping's round trip, including queueing on the connection, stays within the node timeout.
+    // These delays keep a ping's round trip, including queueing on the connection, within the node timeout.
     let slow = Delays { usual: chance.below(100), jitter: chance.below(400), long_once_in: 20, long: 1500, ..QUICK };
     let delays = if chance.once_in(2) { slow } else { QUICK };
     let shape = Shape { primaries: chance.pick(&[3, 5]), replicas: 1, spares: 0, options, delays, slow_once_in: 0 };
@@ -206,12 +207,12 @@ fn moving_slots(seed: u64, is_atomic: bool) -> Outcome {
         allow_replica_migration: chance.once_in(2),
         ..Options::default()
     };
-    let settled = 10 * options.node_timeout_ms;
+    let convergence_ms = 10 * options.node_timeout_ms;
     let spares = chance.below(2) as usize;
     let replicas = [1, 0, 1, 2][seed as usize % 4];
     let shape = Shape { primaries: 3, replicas, spares, options, delays: QUICK, slow_once_in: 0 };
     let mut world = World::new(&shape, seed);
-    world.run_for(settled);
+    world.run_for(convergence_ms);
     let (mut faults, mut moves) = (Faults::default(), moves::Moves::default());
     let mut handovers = whole::Handovers::default();
     let slots = world.moving_slots();
@@ -236,7 +237,7 @@ fn moving_slots(seed: u64, is_atomic: bool) -> Outcome {
         }
         moves.stop();
         faults.repair_all(&mut world);
-        let end = world.time + settled;
+        let end = world.time + convergence_ms;
         while world.time < end {
             handovers.advance(&mut world);
             world.run_for(10);
@@ -276,8 +277,8 @@ fn atomic_migration_loses_no_keys_and_resumes_writes() {
     trials(times * TRIAL_MS, |seed| moving_slots(seed, true));
 }
 
-/// Runs clients with strict policies under faults that mostly hit their primary. A trial ends early if more replicas are lost at
-/// a failover than the policy tolerates.
+/// Runs clients that use `ack-policy replicas` and `read-policy lease`, under faults that mostly hit their primary. The trial
+/// stops early if, at a failover, more replicas are lost than the `ack-policy` tolerates.
 fn strict_clients(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let node_timeout_ms = chance.pick(&[2000, 15_000]);
@@ -287,7 +288,7 @@ fn strict_clients(seed: u64) -> Outcome {
         allow_replica_migration: false,
         ..Options::default()
     };
-    let (replicas, wanted) = chance.pick(&[(1, 1), (2, 1), (2, 1), (2, 2), (3, 2)]);
+    let (replicas, required_acks) = chance.pick(&[(1, 1), (2, 1), (2, 1), (2, 2), (3, 2)]);
     let mut world =
         World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
     let (mut faults, mut history) = (Faults::default(), strict::History::default());
@@ -304,8 +305,8 @@ fn strict_clients(seed: u64) -> Outcome {
             return failed(&world, "nothing is confirmed any more");
         }
         faults.run_for(&mut world, chance.below(100));
-        history.access(&mut world, wanted);
-        if wanted < replicas && world.ledger.most_lost >= wanted {
+        history.access(&mut world, required_acks);
+        if required_acks < replicas && world.ledger.most_lost >= required_acks {
             break;
         }
         if let Some(problem) = history.confirm(&mut world).err().or(world.checker.violation.clone()) {

@@ -4,7 +4,7 @@
 //! trial for each PRIMARIES:PERCENT. Every primary has one replica. `SIM_SEED` selects another seed.
 //!
 //! To fit 2000 nodes in one process, the world is [lean](World::lean), the crashes are spread over [`SPREAD_MS`], and periodic
-//! pings are rare. Processing takes no virtual time, so the result counts only timers, network latency and fsync.
+//! pings are rare. Processing takes no virtual time, so the result includes only timers, network latency and fsync.
 
 use crate::host::Host;
 use crate::large::DELAYS;
@@ -57,7 +57,7 @@ fn step(world: &mut World, started: Instant) {
     }
 }
 
-/// Returns whether the host routes each slot to the given owner, and has no save outstanding.
+/// Returns whether the host routes each slot in `owners` to its listed owner, and has no nodes.conf save pending.
 fn has_recovered(host: &Host, owners: &[(Slot, NodeId)]) -> bool {
     let cluster = host.cluster.as_ref().expect("a running host has a node");
     !cluster.is_down()

@@ -1,7 +1,8 @@
 //! Measures the CPU time of the control plane and the packet codec, and the bytes sent.
 //!
-//! Wall time overestimates on a busy machine, and the thread's CPU clock is too expensive to read twice per short call. Calls are
-//! therefore timed with the wall clock, then scaled by the ratio of CPU time to wall time over the whole measurement.
+//! Wall time overestimates CPU time on a busy machine, but the thread's CPU clock is too expensive to read twice per short call.
+//! Calls are therefore timed with the wall clock. The totals are then scaled by the ratio of CPU time to wall time over the whole
+//! measurement.
 
 use coreslot::cluster::wire::{Body, Packet, codec};
 use std::time::{Duration, Instant};
@@ -27,8 +28,8 @@ fn thread_time() -> Duration {
     Duration::from_nanos(text.split(' ').next().and_then(|ns| ns.parse().ok()).expect("a number"))
 }
 
-/// Only one in this many packets is encoded.
-const SAMPLED: u64 = 16;
+/// The sampling interval: only one in this many packets is encoded and decoded.
+const SAMPLE_INTERVAL: u64 = 16;
 
 /// Returns the encoded size of a packet, without gossip extensions.
 fn length(packet: &Packet) -> u64 {
@@ -57,12 +58,12 @@ impl Meter {
         Meter { packets: 0, bytes: 0, planes: zero, saves: 0, codec: zero, scratch: Vec::new(), began }
     }
 
-    /// Ends the measurement.
+    /// Stops the measurement, and converts the measured wall times to CPU times.
     pub fn stop(&mut self) {
         let (wall, thread) = self.began;
-        let ran = (thread_time() - thread).as_secs_f64() / wall.elapsed().as_secs_f64();
-        self.planes = self.planes.mul_f64(ran.min(1.0));
-        self.codec = self.codec.mul_f64(ran.min(1.0));
+        let cpu_share = (thread_time() - thread).as_secs_f64() / wall.elapsed().as_secs_f64();
+        self.planes = self.planes.mul_f64(cpu_share.min(1.0));
+        self.codec = self.codec.mul_f64(cpu_share.min(1.0));
     }
 
     /// Times a call into a control plane.
@@ -84,20 +85,20 @@ impl Meter {
         self.planes + self.codec
     }
 
-    /// Counts a packet. Estimates the codec's time and the size of extensions from one packet in `SAMPLED`.
+    /// Counts a packet. Estimates the codec's time and the size of extensions from one packet in `SAMPLE_INTERVAL`.
     pub fn sent(&mut self, packet: &Packet) {
         self.packets += 1;
         self.bytes += length(packet);
-        if !self.packets.is_multiple_of(SAMPLED) {
+        if !self.packets.is_multiple_of(SAMPLE_INTERVAL) {
             return;
         }
         self.scratch.clear();
         let began = Instant::now();
         codec::encode(packet, &mut self.scratch);
         let read = codec::decode(&self.scratch);
-        self.codec += began.elapsed() * SAMPLED as u32;
+        self.codec += began.elapsed() * SAMPLE_INTERVAL as u32;
         assert!(read.is_ok(), "an encoded packet must decode");
         let extensions = (self.scratch.len() as u64).checked_sub(length(packet)).expect("the length is a lower bound");
-        self.bytes += extensions * SAMPLED;
+        self.bytes += extensions * SAMPLE_INTERVAL;
     }
 }

@@ -1,5 +1,5 @@
 //! Key-by-key slot migration under faults. Models `redis-cli --cluster reshard`, whose steps may be interrupted, repeated or
-//! reordered, and `redis-cli --cluster fix`, which closes the slots left open.
+//! reordered, and `redis-cli --cluster fix`, which repairs the slots that were left *open* (importing or migrating).
 
 use crate::clients::{importing, is_mine, migrating};
 use crate::net::HostIx;
@@ -9,10 +9,10 @@ use coreslot::contract::topology::Topology;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The maximum delay between a reply and the resharding tool's next command.
-const NEXT_WITHIN_MS: u64 = 20;
+const MAX_STEP_DELAY_MS: u64 = 20;
 
 /// The maximum number of `fix` runs needed to close all slots.
-const FIXES: usize = 12;
+const MAX_FIX_RUNS: usize = 12;
 
 /// The time for a command's effect to reach all nodes.
 const PROPAGATION_MS: u64 = 3000;
@@ -29,12 +29,12 @@ enum Step {
     Arrived,
     /// SETSLOT NODE at the source.
     Left,
-    /// SETSLOT NODE at all others.
+    /// SETSLOT NODE at all other nodes.
     Known,
 }
 
-/// A command awaiting its reply. `host` and `incarnation` identify the process that received it. `list` is the sequence number
-/// of the list of cluster actions that the process must finish before it replies.
+/// A command awaiting its reply. `host` and `incarnation` identify the process that received it. The process replies once it has
+/// executed the command's action list, whose sequence number is `list`.
 #[derive(Clone, Copy, Debug)]
 struct PendingCommand {
     host: HostIx,
@@ -49,7 +49,7 @@ struct Move {
     source: HostIx,
     target: HostIx,
     steps: VecDeque<Step>,
-    asked: Option<PendingCommand>,
+    pending: Option<PendingCommand>,
     next: u64,
     /// When the next step started waiting for replica confirmation.
     waits_since: Option<u64>,
@@ -60,11 +60,12 @@ struct Move {
 pub struct Moves {
     in_progress: Vec<Move>,
     /// Slots that `fix` assigned or closed based on possibly stale views. Their keys may be on any node until `fix` runs again.
-    overruled: BTreeSet<u16>,
+    force_fixed: BTreeSet<u16>,
 }
 
 impl Moves {
-    /// Starts migrating a slot, or fixes it first if it was left open. Like redis-cli, does nothing unless all nodes are running.
+    /// Starts migrating a slot, or performs a repair step instead if the slot needs one. Like redis-cli, does nothing unless all
+    /// nodes are running.
     pub fn begin(&mut self, world: &mut World, slot: u16) {
         if self.is_in_progress(slot) || world.hosts.iter().any(|host| !host.is_running() || host.topology.is_none()) {
             return;
@@ -80,7 +81,7 @@ impl Moves {
 
     fn add(&mut self, world: &World, slot: u16, source: HostIx, target: HostIx, steps: VecDeque<Step>) {
         crate::trace::fault(world.time, format_args!("slot {slot}: {source} to {target}: {steps:?}"));
-        self.in_progress.push(Move { slot, source, target, steps, asked: None, next: world.time, waits_since: None });
+        self.in_progress.push(Move { slot, source, target, steps, pending: None, next: world.time, waits_since: None });
     }
 
     fn is_in_progress(&self, slot: u16) -> bool {
@@ -90,10 +91,10 @@ impl Moves {
     /// Executes the steps that are due.
     pub fn advance(&mut self, world: &mut World) {
         let now = world.time;
-        self.in_progress.retain_mut(|one| {
-            one.next > now || {
-                one.next = now + world.chance.below(NEXT_WITHIN_MS);
-                one.advance(world)
+        self.in_progress.retain_mut(|migration| {
+            migration.next > now || {
+                migration.next = now + world.chance.below(MAX_STEP_DELAY_MS);
+                migration.advance(world)
             }
         });
     }
@@ -104,7 +105,7 @@ impl Moves {
     }
 }
 
-/// The steps of redis-cli.
+/// The steps of a migration, in the order in which redis-cli performs them.
 const STEPS: [Step; 6] = [Step::Importing, Step::Migrating, Step::Keys, Step::Arrived, Step::Left, Step::Known];
 
 /// Returns the steps of one migration, randomly reordered, repeated or truncated.
@@ -129,29 +130,30 @@ fn steps(world: &mut World) -> VecDeque<Step> {
 impl Move {
     /// Executes the next step once the previous one has been answered. Returns whether the migration continues.
     fn advance(&mut self, world: &mut World) -> bool {
-        if let Some(asked) = self.asked {
-            let host = &world.hosts[asked.host];
-            match if host.incarnation == asked.incarnation { host.driver.has_done(asked.list) } else { Some(false) } {
+        if let Some(pending) = self.pending {
+            let host = &world.hosts[pending.host];
+            match if host.incarnation == pending.incarnation { host.driver.has_done(pending.list) } else { Some(false) }
+            {
                 None => return true,
                 Some(true) => {}
                 Some(false) => return false,
             }
         }
-        self.asked = None;
+        self.pending = None;
         let Some(step) = self.steps.front().copied() else { return false };
         let (source, target) = (self.source, self.target);
         let done = match step {
-            Step::Importing => self.ask(world, target, "IMPORTING", source),
-            Step::Migrating => self.ask(world, source, "MIGRATING", target),
+            Step::Importing => self.send_setslot(world, target, "IMPORTING", source),
+            Step::Migrating => self.send_setslot(world, source, "MIGRATING", target),
             Step::Keys => match world.migrate(self.slot, source, target) {
                 Some(false) => return true,
                 all => all.is_some(),
             },
-            Step::Arrived => self.ask(world, target, "NODE", target),
-            Step::Left => self.ask(world, source, "NODE", target),
+            Step::Arrived => self.send_setslot(world, target, "NODE", target),
+            Step::Left => self.send_setslot(world, source, "NODE", target),
             Step::Known => {
                 let others = (0..world.hosts.len()).filter(|host| ![source, target].contains(host));
-                others.for_each(|host| _ = self.ask(world, host, "NODE", target));
+                others.for_each(|host| _ = self.send_setslot(world, host, "NODE", target));
                 true
             }
         };
@@ -161,7 +163,7 @@ impl Move {
         done
     }
 
-    fn ask(&mut self, world: &mut World, host: HostIx, what: &str, other: HostIx) -> bool {
+    fn send_setslot(&mut self, world: &mut World, host: HostIx, what: &str, other: HostIx) -> bool {
         if !world.hosts[host].is_running() {
             return false;
         }
@@ -172,7 +174,8 @@ impl Move {
         self.waits_since = None;
         if done {
             let receiver = &world.hosts[host];
-            self.asked = Some(PendingCommand { host, incarnation: receiver.incarnation, list: receiver.driver.last() });
+            self.pending =
+                Some(PendingCommand { host, incarnation: receiver.incarnation, list: receiver.driver.last() });
         }
         done
     }
@@ -184,7 +187,7 @@ impl World {
         (0..self.checker.primaries).map(|part| share(part, self.checker.primaries).1 as u16).collect()
     }
 
-    fn seen_by(&self, wanted: impl Fn(&Topology) -> bool) -> Vec<HostIx> {
+    fn hosts_with_view(&self, wanted: impl Fn(&Topology) -> bool) -> Vec<HostIx> {
         let sees = |host: &HostIx| {
             let host = &self.hosts[*host];
             host.is_running() && host.topology.as_deref().is_some_and(&wanted)
@@ -194,14 +197,14 @@ impl World {
 
     /// Returns the running hosts that claim `slot`.
     pub fn owners(&self, slot: u16) -> Vec<HostIx> {
-        self.seen_by(|seen| is_mine(seen, slot))
+        self.hosts_with_view(|seen| is_mine(seen, slot))
     }
 
     pub fn primaries(&self) -> Vec<HostIx> {
-        self.seen_by(|seen| !seen.myself().is_replica())
+        self.hosts_with_view(|seen| !seen.myself().is_replica())
     }
 
-    fn own(&mut self, host: HostIx, slot: u16) {
+    fn force_claim(&mut self, host: HostIx, slot: u16) {
         let text = slot.to_string();
         self.setslot(host, slot.into(), "STABLE", None);
         self.command(host, &["CLUSTER", "DELSLOTS", &text]);
@@ -211,7 +214,8 @@ impl World {
 }
 
 impl Moves {
-    /// Returns any inconsistency of `slot` after the cluster has converged, but before `fix` has run.
+    /// Describes an inconsistency of `slot`, if there is one. Call this after the cluster has converged, but before `fix` has
+    /// run.
     pub fn check_slot(&self, world: &World, slot: u16) -> Option<String> {
         if world.is_held(slot) {
             return Some("still rejects writes".to_owned());
@@ -224,26 +228,26 @@ impl Moves {
         let id = world.hosts[owner].id;
         let owner_in =
             |seen: &Topology| seen.nodes.get(usize::from(seen.owners[usize::from(slot)])).map(|node| node.id);
-        if let Some(host) = world.seen_by(|seen| owner_in(seen) != Some(id)).first() {
+        if let Some(host) = world.hosts_with_view(|seen| owner_in(seen) != Some(id)).first() {
             return Some(format!("is owned by host {owner}, but host {host} disagrees"));
         }
-        let is_whole = !world.seen_by(|seen| migrating(seen, slot).is_some()).contains(&owner);
-        let lost = world.missing(slot, owner).filter(|_| is_whole && !self.overruled.contains(&slot));
+        let is_stable = !world.hosts_with_view(|seen| migrating(seen, slot).is_some()).contains(&owner);
+        let lost = world.missing(slot, owner).filter(|_| is_stable && !self.force_fixed.contains(&slot));
         lost.map(|lost| format!("is served by host {owner} without {lost}"))
     }
 
     /// Repeats `redis-cli --cluster fix` until nothing is left to fix. All nodes must be up. Returns the owners of `slots`.
     pub fn fix(&mut self, world: &mut World, slots: &[u16]) -> Result<Vec<HostIx>, String> {
-        for _ in 0..FIXES {
+        for _ in 0..MAX_FIX_RUNS {
             let owners: Vec<Option<HostIx>> = slots.iter().map(|slot| self.fix_once(world, *slot)).collect();
             if let Some(owners) = owners.into_iter().collect() {
-                self.overruled.clear();
+                self.force_fixed.clear();
                 return Ok(owners);
             }
             let end = world.time + PROPAGATION_MS;
             while world.time < end || !self.in_progress.is_empty() {
                 self.advance(world);
-                world.run_for(NEXT_WITHIN_MS);
+                world.run_for(MAX_STEP_DELAY_MS);
             }
         }
         Err("the slots can't be fixed".to_owned())
@@ -257,8 +261,8 @@ impl Moves {
         let Some(owner) = fullest(world, &owners) else {
             // The slot is unassigned: give it to the primary with the most keys.
             let owner = fullest(world, &world.primaries())?;
-            world.own(owner, slot);
-            self.overruled.insert(slot);
+            world.force_claim(owner, slot);
+            self.force_fixed.insert(slot);
             return None;
         };
         if owners.len() > 1 {
@@ -267,11 +271,11 @@ impl Moves {
                 world.setslot(other, slot.into(), "IMPORTING", Some(world.hosts[owner].id));
             }
             world.command(owner, &["CLUSTER", "BUMPEPOCH"]);
-            self.overruled.insert(slot);
+            self.force_fixed.insert(slot);
             return None;
         }
-        let from = world.seen_by(|seen| migrating(seen, slot).is_some());
-        let mut to = world.seen_by(|seen| importing(seen, slot).is_some() && migrating(seen, slot).is_none());
+        let from = world.hosts_with_view(|seen| migrating(seen, slot).is_some());
+        let mut to = world.hosts_with_view(|seen| importing(seen, slot).is_some() && migrating(seen, slot).is_none());
         let holds =
             |host: &HostIx| *host != owner && !from.contains(host) && !to.contains(host) && keys(world, *host) > 0;
         let others: Vec<HostIx> = world.primaries().into_iter().filter(holds).collect();
@@ -289,7 +293,7 @@ impl Moves {
             }
             _ => {
                 from.into_iter().for_each(|host| _ = world.setslot(host, slot.into(), "STABLE", None));
-                self.overruled.insert(slot);
+                self.force_fixed.insert(slot);
             }
         }
         None

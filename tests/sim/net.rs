@@ -1,4 +1,4 @@
-//! The network: connections between hosts that deliver in order, late, or not at all.
+//! The simulated network. A connection delivers its packets in order, but may delay or lose them.
 //!
 //! A connection behaves as TCP does. Data that is not acknowledged waits, and is retransmitted with exponential backoff, so it
 //! can arrive long after a partition has healed. A process that exits closes its connections; a machine that loses power does
@@ -19,7 +19,7 @@ pub enum Item {
     Packet(Arc<Packet>),
     /// The sender has closed its side.
     Fin,
-    /// There is no such connection.
+    /// A TCP reset: the sender has no such connection.
     Reset,
 }
 
@@ -31,7 +31,7 @@ pub enum Verdict {
     Reject,
 }
 
-/// Linux's bounds for the retransmission timeout, and the time after which it drops the connection.
+/// Linux's bounds for the retransmission timeout. Linux drops a connection after retransmitting for `GIVE_UP_MS`.
 const MIN_RTO_MS: u64 = 200;
 const MAX_RTO_MS: u64 = 120_000;
 const GIVE_UP_MS: u64 = 924_000;
@@ -52,7 +52,7 @@ pub struct Side {
     /// The host's ID for the connection; `None` until it is accepted.
     pub link: Option<LinkId>,
     pub open: bool,
-    /// The latest arrival time scheduled for this side, which keeps delivery in order.
+    /// The latest arrival time scheduled for this side. No later item may arrive before it, which keeps delivery in order.
     last_arrival: u64,
 }
 
@@ -67,7 +67,7 @@ pub struct Conn {
 /// A connection handle, which is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnIx {
-    place: u32,
+    index: u32,
     serial: u32,
 }
 
@@ -86,7 +86,7 @@ pub struct InTransit {
 pub struct Delays {
     pub usual: u64,
     pub jitter: u64,
-    /// One in this many packets is delayed by up to `long` more.
+    /// One in this many packets is delayed by up to `long` additional milliseconds.
     pub long_once_in: u64,
     pub long: u64,
     /// The maximum fsync latency. One fsync in `slow_disk_once_in` takes up to twenty times as long.
@@ -99,7 +99,7 @@ pub struct Net {
     conns: Vec<(u32, Option<Conn>)>,
     free: Vec<u32>,
     blocked: BTreeSet<(HostIx, HostIx)>,
-    /// Rules for the bus connections that one host makes to another.
+    /// Firewall rules for bus connections, keyed by the connecting host and the listening host.
     pub firewall: BTreeMap<(HostIx, HostIx), Verdict>,
     /// Machines without power.
     pub unplugged: BTreeSet<HostIx>,
@@ -124,7 +124,7 @@ impl Net {
     }
 
     pub fn conn(&mut self, ix: ConnIx) -> Option<&mut Conn> {
-        let (serial, conn) = &mut self.conns[ix.place as usize];
+        let (serial, conn) = &mut self.conns[ix.index as usize];
         if *serial == ix.serial { conn.as_mut() } else { None }
     }
 
@@ -152,20 +152,21 @@ impl Net {
         let sides = [side(host, incarnation, Some(link), true), side(to, 0, None, false)];
         let conn = Conn { sides, stalled: Default::default() };
         match self.free.pop() {
-            Some(place) => {
-                let (serial, slot) = &mut self.conns[place as usize];
+            Some(index) => {
+                let (serial, slot) = &mut self.conns[index as usize];
                 *serial += 1;
                 *slot = Some(conn);
-                ConnIx { place, serial: *serial }
+                ConnIx { index, serial: *serial }
             }
             None => {
                 self.conns.push((0, Some(conn)));
-                ConnIx { place: self.conns.len() as u32 - 1, serial: 0 }
+                ConnIx { index: self.conns.len() as u32 - 1, serial: 0 }
             }
         }
     }
 
-    /// Returns what stops a round trip on a connection, if anything does.
+    /// Returns whether traffic on a connection from `dialer` to `listener` is dropped or rejected, or `None` if it passes in both
+    /// directions.
     pub fn obstacle(&self, dialer: HostIx, listener: HostIx) -> Option<Verdict> {
         let is_cut = self.is_blocked(dialer, listener) || self.is_blocked(listener, dialer);
         let is_gone = self.unplugged.contains(&dialer) || self.unplugged.contains(&listener);
@@ -249,8 +250,8 @@ impl Net {
     /// Frees a connection if both sides are closed.
     pub fn reap(&mut self, ix: ConnIx) {
         if self.conn(ix).is_some_and(|conn| !conn.sides[0].open && !conn.sides[1].open) {
-            self.conns[ix.place as usize].1 = None;
-            self.free.push(ix.place);
+            self.conns[ix.index as usize].1 = None;
+            self.free.push(ix.index);
         }
     }
 }

@@ -12,7 +12,8 @@ impl World {
         self.command(host, &["CLUSTER", "FAILOVER", "TAKEOVER"]);
     }
 
-    /// Starts migrating the last slot of initial range `part` to the owner of range `other`. Returns the slot.
+    /// Starts migrating the last slot of range `part` to the owner of range `other`, and returns that slot. Both arguments are
+    /// indexes into the primaries' initial slot ranges.
     pub fn open_slot(&mut self, part: usize, other: usize) -> Option<u16> {
         let (start, slot) = share(part, self.checker.primaries);
         let seen = self.hosts.iter().find(|host| host.is_running())?.topology.clone()?;
@@ -58,8 +59,8 @@ impl World {
         self.command(host, &args)
     }
 
-    /// Removes a replica: resets it and makes some peers forget it. Returns whether it was removed. Does nothing while any node
-    /// table is incomplete, because this replica may be the only one that knows the missing node.
+    /// Removes a replica: resets it and makes some peers forget it. Returns whether it was removed. Does nothing while any host
+    /// is missing a node from its topology, because the replica may be the only host that knows the missing node.
     pub fn remove_node(&mut self, host: HostIx) -> bool {
         let lacks_some = |seen: &Topology| seen.nodes.len() < self.hosts.len();
         if self.hosts.iter().any(|host| host.topology.as_deref().is_some_and(lacks_some)) {
@@ -93,8 +94,8 @@ impl World {
             return true;
         };
         if cluster.is_replica() || seen.owners.contains(&seen.me) {
-            // Repeat the MEET if no peer knows the node. A peer forgets it again if the peer restarts, or learns of the CLUSTER
-            // FORGET only after the MEET (docs/cluster.md).
+            // Repeat the MEET if no peer knows the node. A MEET can be undone if the peer restarts, or if the peer learns of the
+            // CLUSTER FORGET only after the MEET (docs/cluster.md).
             let views = self.hosts.iter().filter_map(|other| other.topology.as_ref());
             let known_by = views.filter(|view| view.nodes.iter().any(|node| node.id == self.hosts[host].id)).count();
             if known_by == 1 {

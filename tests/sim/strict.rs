@@ -1,5 +1,5 @@
-//! Clients with `ack-policy replicas N` and `read-policy lease`. Checks that a confirmed read sees every write that any node
-//! confirmed before the read began.
+//! Clients with `ack-policy replicas N` and `read-policy lease`. Checks that each confirmed read sees all writes that were
+//! confirmed, on any node, before the read began.
 //!
 //! The control plane is the real one. Replies are confirmed as in `node/controller/replication/confirmations.rs`.
 

@@ -21,7 +21,7 @@ impl log::Log for Printer {
     fn flush(&self) {}
 }
 
-/// Prints what the nodes log from now on.
+/// Installs a logger that prints the nodes' log lines.
 pub fn begin() {
     static PRINTER: Printer = Printer;
     if log::set_logger(&PRINTER).is_ok() {

@@ -19,13 +19,13 @@ const MESSAGE_DELAY_MS: u64 = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// The source pauses writes once its offer is persisted. The target then has all keys.
-    Hold,
+    PauseWrites,
     /// The target requests the slot.
-    Ask,
+    Request,
     /// The source grants the slot.
     Grant,
     /// The target claims the slot.
-    Take,
+    Claim,
 }
 
 /// An atomic migration in progress.
@@ -41,8 +41,8 @@ struct Handover {
     keys: Arc<BTreeSet<u32>>,
     step: Step,
     next: u64,
-    /// When the target requested the slot, on its monotonic clock.
-    asked: u64,
+    /// When the target requested the slot, according to the target's monotonic clock.
+    requested_at: u64,
 }
 
 /// All atomic migrations in progress.
@@ -71,17 +71,17 @@ impl Handovers {
         let offer = world.hosts[source].driver.last();
         let incarnations = [world.hosts[source].incarnation, world.hosts[target].incarnation];
         crate::trace::fault(world.time, format_args!("slot {slot}: {source} to {target} as a whole"));
-        let (keys, step, next, asked) = (Arc::default(), Step::Hold, world.time, 0);
-        self.in_progress.push(Handover { slot, source, target, incarnations, offer, keys, step, next, asked });
+        let (keys, step, next, requested_at) = (Arc::default(), Step::PauseWrites, world.time, 0);
+        self.in_progress.push(Handover { slot, source, target, incarnations, offer, keys, step, next, requested_at });
     }
 
     /// Executes the steps that are due.
     pub fn advance(&mut self, world: &mut World) {
         let (now, mut taken) = (world.time, 0);
-        self.in_progress.retain_mut(|one| {
-            one.next > now || {
-                one.next = now + 1 + world.message_delay();
-                one.advance(world, &mut taken)
+        self.in_progress.retain_mut(|handover| {
+            handover.next > now || {
+                handover.next = now + 1 + world.message_delay();
+                handover.advance(world, &mut taken)
             }
         });
         self.taken += taken;
@@ -93,47 +93,47 @@ impl Handover {
     fn advance(&mut self, world: &mut World, taken: &mut u64) -> bool {
         let (source, target) = (self.source, self.target);
         if [world.hosts[source].incarnation, world.hosts[target].incarnation] != self.incarnations {
-            return self.give_up(world);
+            return self.abort(world);
         }
         let is_cut = world.net.is_blocked(source, target) || world.net.is_blocked(target, source);
-        let actor = if matches!(self.step, Step::Hold | Step::Grant) { source } else { target };
+        let actor = if matches!(self.step, Step::PauseWrites | Step::Grant) { source } else { target };
         if is_cut || !world.hosts[actor].is_running() {
             // The message is delivered after the fault ends, unless the connection breaks first.
-            return !world.chance.once_in(50) || self.give_up(world);
+            return !world.chance.once_in(50) || self.abort(world);
         }
         let slots: SlotSet = Slot::new(self.slot).into_iter().collect();
         let (source_id, target_id) = (world.hosts[source].id, world.hosts[target].id);
         let now = world.hosts[actor].now(world.time);
         crate::trace::set(world.time, actor);
-        let Some(cluster) = world.hosts[actor].cluster.as_mut() else { return self.give_up(world) };
+        let Some(cluster) = world.hosts[actor].cluster.as_mut() else { return self.abort(world) };
         match self.step {
-            Step::Hold if cluster.check_offer(now).is_err() => !world.chance.once_in(50) || self.give_up(world),
-            Step::Hold => {
+            Step::PauseWrites if cluster.check_offer(now).is_err() => !world.chance.once_in(50) || self.abort(world),
+            Step::PauseWrites => {
                 match world.hosts[source].driver.has_done(self.offer) {
                     None => return true,
                     Some(true) if !world.hosts[source].data.paused => {}
-                    Some(_) => return self.give_up(world),
+                    Some(_) => return self.abort(world),
                 }
                 let data = &mut world.hosts[source].data;
                 data.paused = true;
                 self.keys = data.keys.get(&self.slot).cloned().unwrap_or_default();
-                self.step = Step::Ask;
+                self.step = Step::Request;
                 true
             }
-            Step::Ask => {
-                (self.asked, self.step) = (now.mono_ms, Step::Grant);
+            Step::Request => {
+                (self.requested_at, self.step) = (now.mono_ms, Step::Grant);
                 true
             }
             Step::Grant => {
                 let is_granted = cluster.grant(target_id, now).is_ok();
                 if !is_granted || !world.hosts[source].data.paused {
-                    return self.give_up(world);
+                    return self.abort(world);
                 }
-                self.step = Step::Take;
+                self.step = Step::Claim;
                 true
             }
-            Step::Take => {
-                if now.mono_ms > self.asked + LEASE_MS {
+            Step::Claim => {
+                if now.mono_ms > self.requested_at + LEASE_MS {
                     return false;
                 }
                 let taken_now = cluster.take(&slots, source_id, now);
@@ -153,12 +153,13 @@ impl Handover {
         }
     }
 
-    /// Handles a lost connection. The source resumes writes, unless it has granted the slot and must wait for the outcome.
-    fn give_up(&self, world: &mut World) -> bool {
+    /// Handles a lost connection. The source resumes writes, unless it has granted the slot and must wait for the outcome. Always
+    /// returns false, so that `advance` stops the handover.
+    fn abort(&self, world: &mut World) -> bool {
         let host = &mut world.hosts[self.source];
         let hands_over = host.cluster.as_ref().is_some_and(|cluster| cluster.hands_over());
         if host.incarnation == self.incarnations[0] && !hands_over {
-            host.data.paused &= self.step == Step::Hold;
+            host.data.paused &= self.step == Step::PauseWrites;
             host.cluster.iter_mut().for_each(Cluster::withdraw);
         }
         false

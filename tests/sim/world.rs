@@ -83,9 +83,9 @@ impl Ord for Due {
 #[derive(Clone, Debug)]
 pub struct Shape {
     pub primaries: usize,
-    /// Replicas of each primary.
+    /// The number of replicas of each primary.
     pub replicas: usize,
-    /// Primaries that have no slots yet.
+    /// The number of additional primaries that have no slots yet.
     pub spares: usize,
     pub options: Options,
     pub delays: Delays,
@@ -97,7 +97,7 @@ pub struct Shape {
 pub struct World {
     pub time: u64,
     pub hosts: Vec<Host>,
-    /// For each host, the host whose initial address it has now.
+    /// The current address of each host, given as the index of the host that initially had that address.
     pub addresses: Vec<HostIx>,
     pub net: Net,
     pub chance: Chance,
@@ -109,7 +109,7 @@ pub struct World {
     order: u64,
     /// Measures the nodes' resource usage, if set.
     pub meter: Option<Meter>,
-    /// See [`World::lean`].
+    /// Whether the costliest bookkeeping is omitted. See [`World::lean`].
     pub is_lean: bool,
 }
 
@@ -119,8 +119,8 @@ impl World {
         World::create(shape, seed, false)
     }
 
-    /// Creates a cluster that omits the costliest bookkeeping. Saves take time but store nothing, so nodes cannot restart. A host's
-    /// topology is current only for its own role and the cluster state.
+    /// Creates a cluster that omits the costliest bookkeeping. Saves of nodes.conf take time but store nothing, so nodes cannot
+    /// restart. A node publishes a new topology only when its primary or the cluster state changes.
     pub fn lean(shape: &Shape, seed: u64) -> World {
         World::create(shape, seed, true)
     }
@@ -201,7 +201,7 @@ impl World {
         let random = self.chance.fork();
         let at = self.time + self.chance.below(TICK_MS);
         self.net.unplugged.remove(&host);
-        // Replication links to the previous process are closed, however quick the restart.
+        // Close the replication links to the previous process, even if the restart was too quick for the replicas to notice.
         let replicas = self.hosts.iter_mut().filter(|other| other.data.following.is_some_and(|it| it.primary == host));
         replicas.for_each(|replica| replica.data.sync_from(None, self.time, 0));
         self.hosts[host].postponed.clear();
@@ -243,25 +243,27 @@ impl World {
         }
     }
 
-    /// Resets a host's outbound connections at its own end only. After it reconnects, each peer has two connections from it, and
-    /// packets in flight on the old one arrive late.
+    /// Resets a host's outbound connections without notifying the peers. After the host reconnects, each peer has two connections
+    /// from it, and packets in flight on the old connection arrive late.
     pub fn leave_links_half_open(&mut self, host: HostIx) {
         for (conn, side) in self.hosts[host].outbound() {
             self.handle_event(host, Event::Arrival(conn, side, Item::Reset));
         }
     }
 
-    /// Closes, at both ends, the bus connections that the firewall rejects, as a proxy does when it exits.
+    /// Closes both ends of each bus connection that the firewall rejects. This simulates the exit of a TCP proxy between nodes.
     pub fn close_rejected(&mut self) {
         for (conn, _) in self.hosts.iter().flat_map(Host::outbound).collect::<Vec<_>>() {
             let sides = self.net.conn(conn).expect("a link has a connection").sides;
             if self.net.obstacle(sides[0].host, sides[1].host) == Some(Verdict::Reject) {
-                (0..2).for_each(|side| self.travel(InTransit { at: self.time, conn, side, item: Some(Item::Fin) }));
+                (0..2).for_each(|side| {
+                    self.schedule_transit(InTransit { at: self.time, conn, side, item: Some(Item::Fin) })
+                });
             }
         }
     }
 
-    fn travel(&mut self, InTransit { at, conn, side, item }: InTransit) {
+    fn schedule_transit(&mut self, InTransit { at, conn, side, item }: InTransit) {
         if let Some(receiver) = self.net.conn(conn).map(|conn| conn.sides[side].host) {
             self.schedule(
                 at,
@@ -272,8 +274,8 @@ impl World {
     }
 
     fn send(&mut self, conn: ConnIx, side: usize, item: Item) {
-        for travelling in self.net.send(conn, side, item, self.time, &mut self.chance).into_iter().flatten() {
-            self.travel(travelling);
+        for in_transit in self.net.send(conn, side, item, self.time, &mut self.chance).into_iter().flatten() {
+            self.schedule_transit(in_transit);
         }
     }
 
@@ -290,7 +292,10 @@ impl World {
         match (self.hosts[host].condition, event) {
             (_, Event::Retransmit(conn, side)) => {
                 let timeout = self.hosts[host].options.stall_timeout_ms();
-                self.net.retransmit(conn, side, self.time, timeout).into_iter().for_each(|next| self.travel(next));
+                self.net
+                    .retransmit(conn, side, self.time, timeout)
+                    .into_iter()
+                    .for_each(|next| self.schedule_transit(next));
             }
             (_, Event::Redial(conn)) => self.send_syn(conn),
             (Condition::Gone, _) => {}
@@ -303,7 +308,7 @@ impl World {
             (Condition::Running, Event::Saved) => self.saved(host),
             (Condition::Running, Event::Synced) => self.synced(host),
             (Condition::Running, Event::Dialed(conn)) => self.accept(host, conn),
-            (Condition::Running, Event::Answer(conn, is_open)) => self.answered(host, conn, is_open),
+            (Condition::Running, Event::Answer(conn, is_open)) => self.finish_connect(host, conn, is_open),
             (Condition::Running, Event::Arrival(conn, side, item)) => self.arrived(host, conn, side, item),
         }
     }
@@ -334,10 +339,10 @@ impl World {
             link_up: data.link_up || data.following.is_none() && data.acks.keys().any(is_replica_online),
             writes_paused: data.paused,
         };
-        let copied = data.following.map(|following| self.addresses[following.primary]);
+        let upstream = data.following.map(|following| self.addresses[following.primary]);
         self.feed(host, |cluster, now| {
-            let is_former = cluster.primary_address().is_some_and(|(ip, _)| Some(host_at(&ip)) != copied);
-            cluster.replication(if is_former { replication.without_link() } else { replication });
+            let follows_old_primary = cluster.primary_address().is_some_and(|(ip, _)| Some(host_at(&ip)) != upstream);
+            cluster.replication(if follows_old_primary { replication.without_link() } else { replication });
             cluster.tick(now)
         });
     }
@@ -363,8 +368,8 @@ impl World {
         let topology = self.hosts[host].topology.as_ref();
         let expected = topology.and_then(|topology| topology.nodes.get(usize::from(topology.myself().replicaof)));
         let is_verified = expected.map(|node| node.id) == seen.cluster.as_ref().map(Cluster::my_id);
-        let leads = reachable && is_verified && seen.data.following.is_none();
-        let primary = leads.then(|| (seen.data.offset, seen.data.keys.clone()));
+        let can_sync = reachable && is_verified && seen.data.following.is_none();
+        let primary = can_sync.then(|| (seen.data.offset, seen.data.keys.clone()));
         let copy_ms = self.chance.within(50..=3000);
         self.hosts[host].data.sync_from(primary, self.time, copy_ms);
         let Host { data, cluster, .. } = &self.hosts[host];
@@ -374,7 +379,7 @@ impl World {
         }
     }
 
-    /// Writes the stream to the replicas' sockets, which a primary does before it reports the offset.
+    /// Writes the replication stream to the replicas' sockets. A real primary does this before it reports its new offset.
     fn feed_replicas(&mut self, primary: HostIx) {
         for host in 0..self.hosts.len() {
             let Data { following, link_up, link_fault, .. } = self.hosts[host].data;
@@ -424,7 +429,7 @@ impl World {
         self.send(conn, side, Item::Reset);
     }
 
-    fn answered(&mut self, host: HostIx, conn: ConnIx, is_open: bool) {
+    fn finish_connect(&mut self, host: HostIx, conn: ConnIx, is_open: bool) {
         let Some(side) = self.net.conn(conn).map(|conn| conn.sides[0]) else { return };
         if !side.open || side.incarnation != self.hosts[host].incarnation {
             return;
@@ -435,13 +440,13 @@ impl World {
             let ip = self.address_of(peer);
             self.feed(host, |cluster, now| cluster.opened(link, &ip, now));
         } else {
-            self.lose(host, conn, 0, link);
+            self.close_silently(host, conn, 0, link);
             self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Refused, now));
         }
     }
 
     /// Closes one side of a connection without notifying the peer.
-    fn lose(&mut self, host: HostIx, conn: ConnIx, side: usize, link: LinkId) {
+    fn close_silently(&mut self, host: HostIx, conn: ConnIx, side: usize, link: LinkId) {
         self.hosts[host].links.remove(&link);
         self.net.conn(conn).expect("the connection exists").sides[side].open = false;
         self.net.reap(conn);
@@ -450,8 +455,8 @@ impl World {
     fn arrived(&mut self, host: HostIx, conn: ConnIx, side: usize, item: Item) {
         let Some(sides) = self.net.conn(conn).map(|conn| conn.sides) else { return };
         let (mine, other) = (sides[side], sides[1 - side]);
-        let is_here = mine.open && mine.incarnation == self.hosts[host].incarnation;
-        let Some(link) = mine.link.filter(|_| is_here) else {
+        let is_open = mine.open && mine.incarnation == self.hosts[host].incarnation;
+        let Some(link) = mine.link.filter(|_| is_open) else {
             if matches!(item, Item::Packet(_)) {
                 self.reset(conn, side);
             }
@@ -464,11 +469,11 @@ impl World {
                 self.feed(host, |cluster, now| cluster.received(link, packet, &ip, now));
             }
             Item::Fin => {
-                self.lose(host, conn, side, link);
+                self.close_silently(host, conn, side, link);
                 self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Closed, now));
             }
             Item::Reset => {
-                self.lose(host, conn, side, link);
+                self.close_silently(host, conn, side, link);
                 self.feed(host, |cluster, now| cluster.closed(link, LinkEnd::Lost, now));
             }
         }
@@ -488,11 +493,11 @@ impl World {
             Some(Verdict::Reject) => return self.refuse(conn),
             None => {}
         }
-        let there = self.time + self.net.delay(&mut self.chance);
-        let back = there + self.net.delay(&mut self.chance);
-        self.schedule(there, to, Event::Dialed(conn));
+        let syn_at = self.time + self.net.delay(&mut self.chance);
+        let syn_ack_at = syn_at + self.net.delay(&mut self.chance);
+        self.schedule(syn_at, to, Event::Dialed(conn));
         if self.hosts[to].is_up() {
-            self.schedule(back, host, Event::Answer(conn, true));
+            self.schedule(syn_ack_at, host, Event::Answer(conn, true));
         }
     }
 

@@ -1,10 +1,10 @@
-//! Forbids direct and indirect import cycles between sibling modules. A module's imports include those of its descendants. A
-//! parent and its children may import from each other.
+//! Forbids direct and indirect import cycles between sibling modules. Imports in a module's descendants are attributed to the
+//! module. A parent and its children may import from each other.
 
 use super::{Source, blank, without_tests};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A module's path below the crate: `["data", "plane"]`.
+/// A module's path relative to the crate root, such as `["data", "plane"]`.
 type Path = Vec<String>;
 
 /// The import graph of the modules in each directory.
@@ -13,7 +13,7 @@ type Edges = BTreeMap<Path, BTreeMap<String, BTreeSet<String>>>;
 /// Adds a violation for each cycle.
 pub fn check(sources: &[Source], violations: &mut Vec<String>) {
     for (folder, edges) in imports_by_folder(sources) {
-        for cycle in circles(&edges) {
+        for cycle in find_cycles(&edges) {
             violations.push(format!(
                 "src/{}: {} import from each other. Fix: move what they share below them.",
                 folder.join("/"),
@@ -65,7 +65,7 @@ fn is_for_tests(module: &str) -> bool {
 fn named_paths(code: &str, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices("::") {
-        let head = word_before(code, at);
+        let head = identifier_before(code, at);
         let start = at - head.len();
         if code[..start].ends_with("::") || code[..start].ends_with('.') {
             continue;
@@ -92,7 +92,7 @@ fn named_paths(code: &str, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
     found
 }
 
-fn word_before(code: &str, end: usize) -> &str {
+fn identifier_before(code: &str, end: usize) -> &str {
     let is_part = |letter: char| letter.is_alphanumeric() || letter == '_';
     let start = code[..end].rfind(|letter| !is_part(letter)).map_or(0, |at| at + 1);
     &code[start..end]
@@ -130,8 +130,9 @@ fn expand<'c>(mut base: Path, mut rest: &'c str, found: &mut Vec<Path>) -> &'c s
 }
 
 /// Returns the groups of modules that form cycles (the strongly connected components).
-fn circles(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
-    let reached: BTreeMap<&String, BTreeSet<&String>> = edges.keys().map(|from| (from, reach(edges, from))).collect();
+fn find_cycles(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
+    let reached: BTreeMap<&String, BTreeSet<&String>> =
+        edges.keys().map(|from| (from, reachable_from(edges, from))).collect();
     let mut groups = BTreeSet::new();
     for (module, others) in &reached {
         if others.contains(module) {
@@ -142,7 +143,7 @@ fn circles(edges: &BTreeMap<String, BTreeSet<String>>) -> Vec<Vec<String>> {
     groups.into_iter().collect()
 }
 
-fn reach<'e>(edges: &'e BTreeMap<String, BTreeSet<String>>, from: &String) -> BTreeSet<&'e String> {
+fn reachable_from<'e>(edges: &'e BTreeMap<String, BTreeSet<String>>, from: &String) -> BTreeSet<&'e String> {
     let (mut reached, mut waiting) = (BTreeSet::new(), vec![from]);
     while let Some(module) = waiting.pop() {
         for next in edges.get(module).into_iter().flatten() {
@@ -166,6 +167,6 @@ fn detects_indirect_cycles() {
         source("src/d.rs", "use crate::a; #[cfg(test)]\nmod tests {\nuse crate::d; }"),
     ];
     let edges = imports_by_folder(&sources);
-    assert_eq!(circles(&edges[&Path::new()]), [["a", "b", "c"]]);
+    assert_eq!(find_cycles(&edges[&Path::new()]), [["a", "b", "c"]]);
     assert_eq!(edges.len(), 1, "a module and its children may import from each other");
 }

@@ -26,17 +26,17 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Identifiers that only certain modules may use outside tests.
-const OWNED: &[Owned] = &[
-    Owned { words: &["io_uring"], owners: &["ring"], fix: "go through `ring`, which owns io_uring" },
-    Owned { words: &["openssl"], owners: &["tls"], fix: "go through `tls`, which owns OpenSSL" },
-    Owned { words: &["glommio", "tokio"], owners: &["cores"], fix: "go through `cores::bus::runtime`" },
-    Owned {
-        words: &["atomic", "AtomicBool", "AtomicU64", "AtomicUsize"],
+const RESTRICTIONS: &[Restriction] = &[
+    Restriction { identifiers: &["io_uring"], owners: &["ring"], fix: "go through `ring`, which owns io_uring" },
+    Restriction { identifiers: &["openssl"], owners: &["tls"], fix: "go through `tls`, which owns OpenSSL" },
+    Restriction { identifiers: &["glommio", "tokio"], owners: &["cores"], fix: "go through `cores::bus::runtime`" },
+    Restriction {
+        identifiers: &["atomic", "AtomicBool", "AtomicU64", "AtomicUsize"],
         owners: &["mesh"],
         fix: "send a message over `mesh`, or list the file in ATOMICS_ALLOWED with the reason",
     },
-    Owned {
-        words: &["socket2", "TcpStream", "TcpListener", "UdpSocket", "UnixStream", "UnixListener"],
+    Restriction {
+        identifiers: &["socket2", "TcpStream", "TcpListener", "UdpSocket", "UnixStream", "UnixListener"],
         owners: &["ring", "cores", "node"],
         fix: "return an action; sockets belong to `cores`, `ring` and `node`",
     },
@@ -51,8 +51,8 @@ const ATOMICS_ALLOWED: &[(&str, &str)] = &[
 /// The maximum file length, so that a file can be read in one sitting.
 const MAX_LINES: usize = 620;
 
-struct Owned {
-    words: &'static [&'static str],
+struct Restriction {
+    identifiers: &'static [&'static str],
     owners: &'static [&'static str],
     fix: &'static str,
 }
@@ -62,7 +62,7 @@ struct Source {
     /// The path relative to the repository root.
     path: String,
     text: String,
-    /// `text` with comments and literals blanked. Line numbers are preserved.
+    /// `text` with comments and literals replaced by spaces. Line numbers are preserved.
     code: String,
 }
 
@@ -74,7 +74,7 @@ fn sources_follow_project_rules() {
         check_shape(source, &mut violations);
         if source.module().is_some() {
             check_imports(source, &mut violations);
-            check_owned_words(source, &mut violations);
+            check_restricted_identifiers(source, &mut violations);
             check_unfinished(source, &mut violations);
             check_descriptions(source, &mut violations);
         }
@@ -115,16 +115,16 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
     }
 }
 
-fn check_owned_words(source: &Source, violations: &mut Vec<String>) {
+fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {
     let Some(module) = source.module() else { return };
     if source.path.ends_with("/tests.rs") || source.path.contains("/tests/") {
         return;
     }
     let code = without_tests(&source.code);
-    for owned in OWNED.iter().filter(|owned| !owned.owners.contains(&module)) {
-        let excused = owned.owners == ["mesh"] && ATOMICS_ALLOWED.iter().any(|(path, _)| *path == source.path);
-        for (line, word) in words(code).filter(|(_, word)| owned.words.contains(word) && !excused) {
-            violations.push(format!("{}:{line}: names `{word}`. Fix: {}.", source.path, owned.fix));
+    for restriction in RESTRICTIONS.iter().filter(|restriction| !restriction.owners.contains(&module)) {
+        let is_exempt = restriction.owners == ["mesh"] && ATOMICS_ALLOWED.iter().any(|(path, _)| *path == source.path);
+        for (line, word) in identifiers(code).filter(|(_, word)| restriction.identifiers.contains(word) && !is_exempt) {
+            violations.push(format!("{}:{line}: names `{word}`. Fix: {}.", source.path, restriction.fix));
         }
     }
 }
@@ -246,10 +246,10 @@ fn identifier(text: &str) -> &str {
 }
 
 /// Returns all identifiers with their line numbers.
-fn words(code: &str) -> impl Iterator<Item = (usize, &str)> {
+fn identifiers(code: &str) -> impl Iterator<Item = (usize, &str)> {
     code.lines().enumerate().flat_map(|(index, line)| {
-        let words = line.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-        words.filter(|word| !word.is_empty()).map(move |word| (index + 1, word))
+        let identifiers = line.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
+        identifiers.filter(|word| !word.is_empty()).map(move |word| (index + 1, word))
     })
 }
 
@@ -258,7 +258,7 @@ fn without_tests(code: &str) -> &str {
     code.split_once("#[cfg(test)]\nmod tests {").map_or(code, |(before, _)| before)
 }
 
-/// Blanks comments, strings and character literals, and keeps line ends.
+/// Replaces comments, strings and character literals with spaces. Line breaks are preserved.
 fn blank(text: &str) -> String {
     let (mut code, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(letter) = rest.chars().next() {
@@ -284,7 +284,7 @@ fn blank(text: &str) -> String {
     code
 }
 
-/// The length of the literal at the start of `rest`, both quotes included.
+/// Returns the length of the literal at the start of `rest`, both quotes included.
 fn quoted_len(rest: &str, quote: char) -> usize {
     let mut escaped = false;
     for (at, letter) in rest.char_indices().skip(1) {
@@ -298,7 +298,7 @@ fn quoted_len(rest: &str, quote: char) -> usize {
     rest.len()
 }
 
-/// The length of the raw string at the start of `rest`; 0 if it is a raw identifier.
+/// Returns the length of the raw string at the start of `rest`, or 0 if `rest` starts with a raw identifier.
 fn raw_string_len(rest: &str) -> usize {
     let hashes = rest[1..].len() - rest[1..].trim_start_matches('#').len();
     let Some(body) = rest[1 + hashes..].strip_prefix('"') else { return 0 };
@@ -307,7 +307,7 @@ fn raw_string_len(rest: &str) -> usize {
 }
 
 impl Source {
-    /// The top-level module of a file below `src`: `data` for `src/data/key.rs`.
+    /// Returns the file's top-level module, such as `data` for `src/data/key.rs`, or `None` if the file is outside `src`.
     fn module(&self) -> Option<&str> {
         self.path.strip_prefix("src/").map(identifier)
     }
@@ -381,11 +381,11 @@ mod rule_tests {
     #[test]
     fn restricts_identifiers_to_owners_and_tests() {
         let text = "use std::sync::atomic::AtomicU64;";
-        assert_eq!(violations(check_owned_words, "src/data/key.rs", text), 2);
-        assert_eq!(violations(check_owned_words, "src/mesh/parker.rs", text), 0);
-        assert_eq!(violations(check_owned_words, "src/data/key/tests.rs", text), 0);
+        assert_eq!(violations(check_restricted_identifiers, "src/data/key.rs", text), 2);
+        assert_eq!(violations(check_restricted_identifiers, "src/mesh/parker.rs", text), 0);
+        assert_eq!(violations(check_restricted_identifiers, "src/data/key/tests.rs", text), 0);
         let in_tests = format!("#[cfg(test)]\nmod tests {{\n{text}\n}}");
-        assert_eq!(violations(check_owned_words, "src/data/key.rs", &in_tests), 0);
+        assert_eq!(violations(check_restricted_identifiers, "src/data/key.rs", &in_tests), 0);
     }
 
     #[test]

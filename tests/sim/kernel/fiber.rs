@@ -51,12 +51,12 @@ pub fn is_current() -> bool {
     !YIELDER.get().is_null()
 }
 
-/// Makes the caller's system calls real from now on.
+/// Directs the calling thread's later C library calls to the real library instead of the simulated kernel.
 pub fn leave_simulation() {
     YIELDER.set(null());
 }
 
-/// Returns to the scheduler.
+/// Suspends the current fiber, and returns control to the scheduler.
 pub fn suspend() {
     // SAFETY: the yielder lives on this fiber's stack until its body returns.
     unsafe { YIELDER.get().as_ref() }.expect("only a fiber can be suspended").suspend(());

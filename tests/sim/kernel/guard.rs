@@ -46,12 +46,13 @@ extern "C" fn report(_: c_int, info: *mut siginfo_t, _: *mut c_void) {
     );
 }
 
-/// Returns whether `SIM_BACKTRACE` is set. That turns the filter off, because a backtrace reads the executable.
+/// Returns whether `SIM_BACKTRACE` is set. Setting it disables the seccomp filter, because producing a backtrace requires reading
+/// the real executable file.
 pub fn wants_backtrace() -> bool {
     std::env::var_os("SIM_BACKTRACE").is_some()
 }
 
-/// Applies the filter to the calling thread.
+/// Applies the seccomp filter to the calling thread.
 pub fn install() {
     if wants_backtrace() {
         return;

@@ -1,10 +1,10 @@
 //! A deterministic kernel for many machines: clocks, threads, sockets, disks and randomness, on one thread and from one seed.
 //!
-//! The test binary defines the C library's functions itself ([`libc`](self::libc)). Calls from a simulated thread come here, and all
-//! others go to the real library. Unmodified programs can therefore run as simulated processes. A seccomp filter ([`guard`]) stops
-//! the run if a system call bypasses this kernel.
+//! The test binary defines the C library's functions itself ([`libc`](self::libc)). This kernel handles the calls from simulated
+//! threads, and all other calls go to the real library. Unmodified programs can therefore run as simulated processes. A seccomp
+//! filter ([`guard`]) stops the run if a system call bypasses this kernel.
 //!
-//! A real process can run one simulation, because killed processes leak their memory and threads.
+//! A real process can run only one simulation, because a simulated process leaks its memory and threads when it is killed.
 #![allow(unsafe_code)] // Replaces C functions, and switches stacks.
 
 pub mod disk;
@@ -29,7 +29,7 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
 
-/// Times are nanoseconds.
+/// One microsecond. All times in this kernel are in nanoseconds.
 pub const US: u64 = 1000;
 pub const MS: u64 = 1000 * US;
 pub const SECOND: u64 = 1000 * MS;
@@ -76,7 +76,7 @@ pub struct Kernel {
 
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
-/// Runs `main` as the first process of a simulation. It must exit the real process by calling [`finish`].
+/// Runs `main` as the first process of a simulation. `main` must exit the real process by calling [`finish`].
 pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) -> ! {
     let mut chance = Chance::new(seed);
     let mut kernel = Kernel {
@@ -126,7 +126,7 @@ fn print(line: &str) {
     }
 }
 
-/// Gives access to the kernel. `work` must make no system call.
+/// Runs `work` with the kernel locked. `work` must make no system call, because the lock is not reentrant.
 pub fn with<T>(work: impl FnOnce(&mut Kernel) -> T) -> T {
     let mut guard = KERNEL.try_lock().expect("the kernel is not reentrant");
     let kernel = guard.as_mut().expect("a simulation is running");
@@ -145,12 +145,12 @@ pub fn sleep(time: u64) {
     block(&[], Some(now() + time));
 }
 
-/// Records that the calling thread polls because it has work, and is not spinning.
+/// Records that the calling thread did useful work, so that the scheduler does not slow down its polls as if it were spinning.
 pub fn made_progress() {
     with(|kernel| kernel.scheduler.made_progress());
 }
 
-/// Adds a line to the trace, if that is on. It takes no simulated time, so a traced run equals an untraced one.
+/// Prints a line if tracing is enabled. This takes no simulated time, so tracing does not change the run.
 pub fn trace(line: fmt::Arguments<'_>) {
     if let Some(prefix) = with(|kernel| kernel.is_tracing.then(|| kernel.location())) {
         print(&format!("{prefix} {line}"));
@@ -162,7 +162,7 @@ pub fn location() -> String {
     KERNEL.try_lock().ok().and_then(|kernel| kernel.as_ref().map(Kernel::location)).unwrap_or_default()
 }
 
-/// Spends about `cost` of the calling thread's time.
+/// Charges the calling thread about `cost` nanoseconds of simulated time. Other threads may run meanwhile.
 fn spend(cost: u64) {
     if with(|kernel| kernel.scheduler.charge(cost, kernel.network.next_timer())) {
         fiber::suspend();
@@ -176,7 +176,7 @@ fn block(waits: &[Wait], deadline: Option<u64>) {
 
 /// Exits the calling thread's process.
 pub fn exit(status: i32) -> ! {
-    with(|kernel| kernel.end(kernel.scheduler.process(), status));
+    with(|kernel| kernel.terminate(kernel.scheduler.process(), status));
     fiber::suspend();
     unreachable!("a thread of a dead process was resumed")
 }
@@ -200,7 +200,7 @@ impl Kernel {
         self.hosts[host].clock_offset = offset;
     }
 
-    /// Starts a process that may open `open_files` descriptors, and powers on its machine. It exits when `main` returns.
+    /// Starts a process that may open `open_files` descriptors, and powers on its machine. The process exits when `main` returns.
     pub fn spawn(&mut self, host: HostId, open_files: usize, main: impl FnOnce() + Send + 'static) -> Pid {
         self.network.set_power(host, true);
         self.processes.push(Process::new(host, self.scheduler.now(), open_files));
@@ -226,7 +226,7 @@ impl Kernel {
 
     /// Sends SIGKILL.
     pub fn kill(&mut self, pid: Pid) {
-        self.end(pid, 128 + ::libc::SIGKILL);
+        self.terminate(pid, 128 + ::libc::SIGKILL);
     }
 
     /// Turns off a machine: its processes die without closing their connections, and its page cache is lost.
@@ -256,7 +256,7 @@ impl Kernel {
         self.scheduler.set_lag(pid, prefix, lag);
     }
 
-    /// Writes to a socket of another process, as its signal handler would.
+    /// Writes to the socket `fd` of process `pid`, as a signal handler in that process would.
     pub fn write_as(&mut self, pid: Pid, fd: i32, bytes: &[u8]) {
         if let Ok(Object::Socket(socket)) = self.processes[pid].object(fd) {
             self.network.send(socket, bytes).expect("room for a signal");
@@ -288,12 +288,13 @@ impl Kernel {
         (EPOCH + self.scheduler.now()).saturating_add_signed(self.hosts[host].clock_offset)
     }
 
-    fn end(&mut self, pid: Pid, status: i32) {
+    fn terminate(&mut self, pid: Pid, status: i32) {
         self.scheduler.kill(pid);
-        self.processes[pid].end(status).into_iter().for_each(|socket| self.network.close(socket));
+        self.processes[pid].terminate(status).into_iter().for_each(|socket| self.network.close(socket));
     }
 
-    /// Delivers packets until a thread is due. Also returns its stack size and body if it has not started yet.
+    /// Delivers packets until a thread is due to run, and returns that thread. If the thread has not started yet, also returns
+    /// its stack size and body.
     fn next_thread(&mut self) -> (ThreadId, Option<(usize, Body)>) {
         loop {
             let due = self.scheduler.next_due().expect("deadlock: every thread is blocked");

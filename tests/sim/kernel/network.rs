@@ -1,7 +1,8 @@
 //! TCP over IPv4, and Unix socket pairs.
 //!
-//! Streams have bounded buffers and arrive in arbitrary segments. Lost segments are retransmitted with Linux's backoff, so data can
-//! arrive long after a partition has healed. Closing a socket with unread input resets it. A machine that loses power sends nothing.
+//! Streams have bounded buffers and arrive in arbitrary segments. Lost segments are retransmitted with Linux's backoff, so data
+//! can arrive long after a partition has healed. Closing a socket with unread input resets the connection. A machine that loses
+//! power sends nothing.
 
 use super::poller::Events;
 use super::{Errno, HostId, MS, SECOND, US};
@@ -72,12 +73,12 @@ struct Socket {
     has_eof: bool,
     error: Option<Errno>,
     output: VecDeque<u8>,
-    /// Whether a FIN follows the output.
-    is_shut: bool,
+    /// Whether the socket is shut down for writing, so that a FIN follows the remaining output.
+    is_write_shut_down: bool,
     /// `Some` once the process has closed the socket. The value is true if a reset, instead of a FIN, follows the remaining
     /// output.
     closed: Option<bool>,
-    wants_room: bool,
+    awaits_writable: bool,
     is_transmitting: bool,
     /// The time of the first unacknowledged transmission, and the number of attempts since.
     stall: Option<(u64, u32)>,
@@ -137,7 +138,7 @@ impl Network {
         self.interfaces[host].address
     }
 
-    /// Gives a host that has no sockets another address.
+    /// Changes a host's address, and discards its remaining sockets. No process may have a socket open on the host.
     pub fn set_address(&mut self, host: HostId, address: Ipv4Addr) {
         self.sockets.retain(|_, socket| socket.host != host);
         self.interfaces[host].address = address;
@@ -163,13 +164,13 @@ impl Network {
         (self.jitter, self.loses_once_in) = (jitter, loses_once_in);
     }
 
-    /// Returns whether a connection is waiting to retransmit.
+    /// Returns whether any connection is waiting to retransmit.
     pub fn has_stalled_connections(&self) -> bool {
         let is_routed = |socket: &Socket| self.route(*socket.remote.ip()).is_some();
         self.sockets.values().any(|socket| socket.stall.is_some() && socket.state != State::Broken && is_routed(socket))
     }
 
-    /// Resets each of a host's connections with the given probability, as a firewall that loses its state does.
+    /// Resets each of a host's TCP connections with probability 1 / `once_in`. This simulates a firewall that loses its state.
     pub fn reset_connections(&mut self, host: HostId, once_in: u64) {
         let is_tcp = |socket: &Socket| socket.host == host && socket.state == State::Connected && !socket.is_pair;
         let ids: Vec<_> = self.sockets.iter().filter(|(_, socket)| is_tcp(socket)).map(|(id, _)| *id).collect();
@@ -203,9 +204,9 @@ impl Network {
             has_eof: false,
             error: None,
             output: VecDeque::new(),
-            is_shut: false,
+            is_write_shut_down: false,
             closed: None,
-            wants_room: false,
+            awaits_writable: false,
             is_transmitting: false,
             stall: None,
             missed_probes: 0,
@@ -282,12 +283,12 @@ impl Network {
         let socket = self.socket(id);
         socket.error.take().map_or(Ok(()), Err)?;
         match socket.state {
-            State::Connected if !socket.is_shut => {}
+            State::Connected if !socket.is_write_shut_down => {}
             State::Connecting => return Err(EAGAIN),
             _ => return Err(EPIPE),
         }
         let count = bytes.len().min(socket.capacity - socket.output.len());
-        socket.wants_room |= count < bytes.len();
+        socket.awaits_writable |= count < bytes.len();
         socket.output.extend(&bytes[..count]);
         self.start_transmitting(id);
         if count == 0 && !bytes.is_empty() { Err(EAGAIN) } else { Ok(count) }
@@ -312,7 +313,7 @@ impl Network {
             State::Listening => self.stop_listening(id),
             State::Connected => {
                 socket.has_eof |= how != libc::SHUT_WR;
-                socket.is_shut |= how != libc::SHUT_RD;
+                socket.is_write_shut_down |= how != libc::SHUT_RD;
                 self.start_transmitting(id);
             }
             _ => return Err(ENOTCONN),
@@ -331,7 +332,7 @@ impl Network {
 
     pub(super) fn close(&mut self, id: SocketId) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
-        (socket.closed, socket.is_shut) = (Some(!socket.input.is_empty()), true);
+        (socket.closed, socket.is_write_shut_down) = (Some(!socket.input.is_empty()), true);
         match socket.state {
             State::Connected => return self.transmit_soon(id),
             State::Listening => self.stop_listening(id),
@@ -351,7 +352,7 @@ impl Network {
             State::Connected => {
                 flag(!socket.input.is_empty(), EPOLLIN)
                     | flag(socket.has_eof, EPOLLIN | EPOLLRDHUP)
-                    | flag(socket.has_eof && socket.is_shut, EPOLLHUP)
+                    | flag(socket.has_eof && socket.is_write_shut_down, EPOLLHUP)
                     | flag(socket.output.len() < socket.capacity, EPOLLOUT)
             }
         }
@@ -402,7 +403,7 @@ impl Network {
         })
     }
 
-    /// Schedules a retransmission, unless the socket's timeout has expired.
+    /// Schedules a retransmission with exponential backoff. If `TCP_USER_TIMEOUT` has expired, fails the connection instead.
     fn back_off(&mut self, id: SocketId, timer: Timer, first: u64) {
         let now = self.now;
         let socket = self.socket(id);
@@ -443,7 +444,7 @@ impl Network {
     }
 
     fn start_transmitting(&mut self, id: SocketId) {
-        let has_output = |socket: &Socket| !socket.output.is_empty() || socket.is_shut;
+        let has_output = |socket: &Socket| !socket.output.is_empty() || socket.is_write_shut_down;
         if self.sockets.get(&id).is_some_and(|socket| socket.state == State::Connected && has_output(socket)) {
             self.transmit_soon(id);
         }
@@ -457,7 +458,7 @@ impl Network {
         }
     }
 
-    /// Returns the other end, unless it would answer new data with a reset.
+    /// Returns the peer socket, or `None` if the peer would answer this socket's next segment with a reset.
     fn live_peer(&self, id: SocketId) -> Option<SocketId> {
         let socket = &self.sockets[&id];
         let accepts =
@@ -512,8 +513,8 @@ impl Network {
         let sender = self.socket(from);
         let mut bytes = vec![0; count];
         std::io::Read::read_exact(&mut sender.output, &mut bytes).expect("enough bytes are buffered");
-        let has_fin = sender.is_shut && sender.output.is_empty() && sender.closed != Some(true);
-        if count > 0 && std::mem::take(&mut sender.wants_room) {
+        let has_fin = sender.is_write_shut_down && sender.output.is_empty() && sender.closed != Some(true);
+        if count > 0 && std::mem::take(&mut sender.awaits_writable) {
             self.edges.push((from, EPOLLOUT));
         }
         let receiver = self.socket(to);
@@ -539,7 +540,7 @@ impl Network {
         if *missed > KEEPALIVE_PROBES { self.fail(id, ETIMEDOUT) } else { self.set_timer(id, Timer::Keepalive, idle) }
     }
 
-    /// Breaks a connection, and sends the peer a reset.
+    /// Fails a socket with `error`, and sends its peer a reset.
     fn abort(&mut self, id: SocketId, error: Errno) {
         if let Some(peer) = self.sockets.get(&id).and_then(|socket| socket.peer)
             && self.verdicts(id)[0].is_none()
@@ -549,7 +550,7 @@ impl Network {
         self.fail(id, error);
     }
 
-    /// Breaks this end of a connection.
+    /// Fails a socket with `error`, without notifying its peer.
     fn fail(&mut self, id: SocketId, error: Errno) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         if socket.closed.is_some() {

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 /// A set of `EPOLL*` flags.
 pub type Events = i32;
 
-/// As in Linux, a registration belongs to a descriptor number and the object behind it, and lasts as long as the object.
+/// Identifies a registration by an object and its descriptor number. As in Linux, the registration lasts until the object's last
+/// descriptor is closed.
 type Key = (Object, i32);
 
 #[derive(Default)]
@@ -55,7 +56,7 @@ impl Poller {
         self.candidates.iter().any(|key| self.interests[key].0 & readiness(key.0) != 0)
     }
 
-    /// Returns up to `limit` events with their data.
+    /// Returns up to `limit` events, each with the user data of its registration.
     pub fn collect(&mut self, limit: usize, readiness: impl Fn(Object) -> Events) -> Vec<(Events, u64)> {
         let mut found = Vec::new();
         for _ in 0..self.candidates.len() {

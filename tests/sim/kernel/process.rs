@@ -1,4 +1,4 @@
-//! A process's descriptors, and the objects behind them that no other process sees.
+//! A process's file descriptor table, and the kernel objects that are private to the process.
 
 use super::disk::Inode;
 use super::network::SocketId;
@@ -21,7 +21,7 @@ pub struct Process {
     directory: PathBuf,
     open_files: usize,
     descriptors: BTreeMap<i32, Object>,
-    /// The number of descriptors of each object.
+    /// The number of descriptors that refer to each object.
     references: BTreeMap<Object, usize>,
     nonblocking: BTreeSet<Object>,
     /// The eventfds that have been written to.
@@ -63,8 +63,8 @@ impl Process {
         self.open_files
     }
 
-    /// Closes all descriptors, and returns the sockets among them.
-    pub fn end(&mut self, status: i32) -> Vec<SocketId> {
+    /// Records the exit status and closes all descriptors. Returns the sockets that were open, which the caller must close.
+    pub fn terminate(&mut self, status: i32) -> Vec<SocketId> {
         self.status.get_or_insert(status);
         self.descriptors.clear();
         let objects = std::mem::take(&mut self.references).into_keys();
@@ -84,7 +84,7 @@ impl Process {
         resolved
     }
 
-    /// Returns the lowest free descriptor from `first` on.
+    /// Returns the lowest free descriptor that is at least `first`.
     pub fn free_descriptor(&self, first: i32) -> Result<i32, Errno> {
         let mut used = self.descriptors.range(first..).map(|(fd, _)| *fd);
         (first..self.open_files as i32).find(|fd| used.next() != Some(*fd)).ok_or(EMFILE)

@@ -23,9 +23,9 @@ struct Thread {
     /// The thread's key in the run queue, if it is scheduled.
     queued: Option<(u64, u64)>,
     waits: Vec<Wait>,
-    /// Up to this much time is added to each call.
+    /// The maximum extra delay of each system call or clock reading, which simulates a slow thread.
     lag: u64,
-    /// Consecutive polls that found nothing.
+    /// The number of consecutive polls that found nothing.
     idle_polls: u32,
     has_exited: bool,
 }
@@ -39,9 +39,9 @@ pub struct Scheduler {
     queue: BTreeMap<(u64, u64), ThreadId>,
     insertions: u64,
     waiters: BTreeMap<Wait, Vec<ThreadId>>,
-    /// For each paused process, its threads that are due.
+    /// For each paused process, the threads that became runnable during the pause.
     paused: BTreeMap<Pid, BTreeSet<ThreadId>>,
-    /// A thread is preempted once in this many calls, on average.
+    /// The average number of calls between random stalls, which simulate a thread losing its CPU.
     preemption: u64,
 }
 
@@ -88,7 +88,8 @@ impl Scheduler {
         thread
     }
 
-    /// Charges the current thread about `cost`. Returns whether it must suspend, because another thread or the `timer` is due first.
+    /// Charges the current thread about `cost` nanoseconds. Returns whether the thread must suspend itself, because another
+    /// thread or the next network timer (`timer`) is due within that time.
     pub fn charge(&mut self, cost: u64, timer: Option<u64>) -> bool {
         let mut until = self.now + cost / 2 + self.chance.below(cost + self.threads[self.current].lag);
         if self.chance.once_in(self.preemption) {
@@ -124,7 +125,7 @@ impl Scheduler {
         self.threads[self.current].waits = waits.to_vec();
     }
 
-    /// Wakes up to `count` threads. Returns how many.
+    /// Wakes at most `count` of the threads that are blocked on `wait`. Returns the number of threads woken.
     pub fn wake(&mut self, wait: Wait, count: usize) -> usize {
         let woken: Vec<_> = self.waiters.get(&wait).into_iter().flatten().take(count).copied().collect();
         for thread in &woken {
@@ -134,7 +135,7 @@ impl Scheduler {
         woken.len()
     }
 
-    /// Ends a thread's waits, and sets when it runs next.
+    /// Removes a thread from all wait queues, and schedules it to run at `time`. If `time` is `None`, the thread is unscheduled.
     fn schedule(&mut self, id: ThreadId, time: Option<u64>) {
         let thread = &mut self.threads[id];
         for wait in thread.waits.drain(..) {
@@ -160,7 +161,7 @@ impl Scheduler {
         self.now = time;
     }
 
-    /// Advances to the thread that is due next. Returns it, unless its process is paused.
+    /// Advances the clock to when the next thread is due, and switches to that thread. Returns `None` if its process is paused.
     pub fn switch(&mut self) -> Option<ThreadId> {
         let (&(time, _), &thread) = self.queue.first_key_value().expect("deadlock: every thread is blocked");
         self.advance(time);
@@ -203,7 +204,7 @@ impl Scheduler {
         }
     }
 
-    /// Slows down the threads of a process whose name starts with `prefix`.
+    /// Slows down each thread of `process` that has a name starting with `prefix`.
     pub fn set_lag(&mut self, process: Pid, prefix: &str, lag: u64) {
         for id in self.threads_of(process) {
             if self.threads[id].name.starts_with(prefix) {

@@ -3,7 +3,7 @@
 use super::client::{self, Fields};
 use super::faults::Fault;
 use super::fleet::{Fleet, Node, eventually};
-use super::history::{Key, Promises, Values};
+use super::history::{Guarantees, Key, Values};
 use super::loss::Protection;
 use super::operator::Operation;
 use super::plan::Persistence;
@@ -13,7 +13,7 @@ use crate::chance::Chance;
 use crate::kernel::{self, MS};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With `appendfsync everysec`, everything is durable after this time.
+/// The time after which a write is durable under `appendfsync everysec`.
 const FSYNC_DELAY: u64 = 1300 * MS;
 
 /// The INFO command for checks. It omits the `server` section, whose length depends on the Git commit of the build and would
@@ -32,7 +32,7 @@ const IDLE_FIELDS: [&str; 8] = [
     "mem_snapshot",
 ];
 
-/// `INFO` fields that must be 0 when all clients have left.
+/// `INFO` fields that must be 0 when all clients have disconnected.
 const CLIENT_FIELDS: [&str; 10] = [
     "blocked_clients",
     "total_blocking_keys",
@@ -149,7 +149,7 @@ pub fn converge(fleet: &Fleet) -> Layout {
     })
 }
 
-/// Names the keys of database 0 in which two nodes differ.
+/// Returns a message that lists some keys of database 0 that differ between two nodes.
 fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
     let digests = |node| -> Result<BTreeMap<String, String>, String> {
         let mut client = fleet.connect(node)?.quiet();
@@ -199,12 +199,12 @@ impl Checkpoints {
         let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless() && !has_demotion;
         let is_leased =
             plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection { on_disk: true, on_replica: true });
-        let promises = Promises {
+        let guarantees = Guarantees {
             may_lose: &may_lose,
             has_fresh_reads: is_single_history || is_leased,
             is_sharded: plan.is_cluster,
         };
-        if let Err(violation) = round.history().check(&values, &promises) {
+        if let Err(violation) = round.history().check(&values, &guarantees) {
             panic!("round {}: {violation}\n{risks:?}", round.number);
         }
         for (number, settled) in self.settled.iter_mut().enumerate() {
@@ -249,7 +249,7 @@ fn check_clients_are_freed(fleet: &Fleet, node: Node) {
     });
 }
 
-/// Checks that no script is counted twice, although it may have been suspended, restarted or forwarded.
+/// Checks that `INFO commandstats` counts no `EVAL` twice, although a script may have been suspended, restarted or forwarded.
 fn check_call_counts(fleet: &Fleet) {
     let calls = |node| {
         let info = eventually("INFO answers", || Ok(fleet.connect(node)?.quiet().fields("INFO commandstats")?));
@@ -272,7 +272,8 @@ fn make_durable(fleet: &Fleet) {
     }
 }
 
-/// Starts an isolated copy of `node` from what a power loss would leave of its files. Asserts that the copy has the same data.
+/// Copies the disk of `node`, simulates a power loss on the copy, and starts an isolated node from it. Asserts that both nodes
+/// have the same data.
 fn check_files(fleet: &Fleet, node: Node) {
     use crate::kernel::network::Rule;
     let (spare, verdict) = (fleet.spare(), crate::net::Verdict::Drop);

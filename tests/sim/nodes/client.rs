@@ -49,7 +49,7 @@ impl Client {
         Ok(Client { stream, address, input: Vec::new(), framer: Framer::default(), is_quiet: false })
     }
 
-    /// Leaves this connection out of the trace.
+    /// Excludes this connection's requests and replies from the trace.
     pub fn quiet(self) -> Client {
         Client { is_quiet: true, ..self }
     }
@@ -107,7 +107,7 @@ impl Client {
     }
 }
 
-/// Splits a text reply, in which line ends are escaped.
+/// Splits a text reply into its non-empty lines. `Value` stores text in escaped form, so the line breaks are escaped too.
 pub fn lines(reply: &Value) -> impl Iterator<Item = &str> {
     reply.text().split("\\n").map(|line| line.trim_end_matches("\\r")).filter(|line| !line.is_empty())
 }

@@ -1,4 +1,4 @@
-//! Injects a round's faults, records what they put at risk, and removes them again.
+//! Injects a round's faults, records the data loss that they may cause, and removes the faults again.
 
 use super::client::{self, Client};
 use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
@@ -22,7 +22,7 @@ pub enum Fault {
     PowerLoss,
     CleanRestart,
     Pause,
-    /// The node returns at its address without any files.
+    /// The node restarts at the same address without any files.
     ReturnEmpty,
     /// Two nodes restart at each other's addresses.
     SwapAddresses,
@@ -42,7 +42,7 @@ pub enum Fault {
     SlowBusCore,
     /// Idle connections use up `maxclients` and the descriptors.
     ConnectionFlood,
-    /// A standalone replica is promoted, as by Sentinel.
+    /// A standalone replica is promoted, as Sentinel would do.
     Promote,
 }
 
@@ -88,7 +88,7 @@ pub struct Injector<'a> {
     /// Stopped nodes that are waiting to be restarted.
     stopped: BTreeSet<Node>,
     /// Processes that may exit by themselves, because their disk has returned errors.
-    doomed: BTreeSet<Pid>,
+    may_exit: BTreeSet<Pid>,
     broken_disks: BTreeSet<Node>,
     /// Nodes that have lost their files.
     erased: BTreeSet<Node>,
@@ -99,7 +99,7 @@ pub struct Injector<'a> {
 
 impl<'a> Injector<'a> {
     pub fn new(round: &'a Round, chance: Chance) -> Injector<'a> {
-        let [stopped, doomed, broken_disks, erased] = Default::default();
+        let [stopped, may_exit, broken_disks, erased] = Default::default();
         let (fleet, repairs, flood) = (&*round.fleet, Vec::new(), Vec::new());
         let (has_promoted, has_swapped) = (false, false);
         Injector {
@@ -108,7 +108,7 @@ impl<'a> Injector<'a> {
             chance,
             repairs,
             stopped,
-            doomed,
+            may_exit,
             broken_disks,
             erased,
             flood,
@@ -123,27 +123,28 @@ impl<'a> Injector<'a> {
             self.run_until(*time);
             let node = self.round.target(&mut self.chance);
             let longest = self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 3 * SECOND]);
-            let least = if self.round.escalates { self.round.end - time } else { 0 };
-            let duration = least + self.chance.within(MS..=longest);
+            let min_duration = if self.round.escalates { self.round.end - time } else { 0 };
+            let duration = min_duration + self.chance.within(MS..=longest);
             trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
             let repairs = self.inject(*fault, node);
             self.repairs.extend(repairs.into_iter().map(|repair| (kernel::now() + duration, repair)));
         }
         let last = self.repairs.iter().map(|(time, _)| *time).max().unwrap_or(0);
         self.run_until(last.clamp(self.round.end, self.round.end + 2 * SECOND));
-        // Repair the disks first, so that every start can succeed.
+        // Repair the disks first, so that the stopped nodes can restart.
         self.repairs.sort_by_key(|(_, repair)| matches!(repair, Repair::Start(_)));
         std::mem::take(&mut self.repairs).into_iter().for_each(|(_, repair)| self.repair(repair));
         self.restart_exited();
     }
 
-    /// Restores the deployment as an operator would.
+    /// Restores the deployment as an operator would: restarts exited nodes, reconfigures replication after a promotion, and
+    /// re-adds the nodes that lost their files.
     pub fn heal(&mut self) {
         // A process can take a while to exit after a disk error.
-        while !self.doomed.is_empty() {
+        while !self.may_exit.is_empty() {
             kernel::sleep(SECOND);
             if !self.restart_exited() {
-                self.doomed.clear();
+                self.may_exit.clear();
             }
         }
         self.restart_exited();
@@ -164,7 +165,7 @@ impl<'a> Injector<'a> {
         kernel::sleep(time.saturating_sub(kernel::now()));
     }
 
-    /// Returns whether the node was a replica at the start, and nothing can have promoted it.
+    /// Returns whether the node was a replica at the start of the round, and nothing can have promoted it.
     fn is_replica(&self, node: Node) -> bool {
         let may_fail_over = self.has_promoted || self.round.has_operation(Operation::Failover);
         !may_fail_over && !self.round.layout.primaries.contains(&node)
@@ -195,7 +196,8 @@ impl<'a> Injector<'a> {
                 kernel::with(|kernel| kernel.disk(host).erase());
                 repairs
             }
-            // Swap at most once per round. After a second swap, a node and its peers might know no valid address of each other.
+            // Swap at most once per round. After a second swap, a node and its peers might have only outdated addresses for each
+            // other.
             Fault::SwapAddresses if std::mem::replace(&mut self.has_swapped, true) => Vec::new(),
             Fault::SwapAddresses => {
                 let other = self.chance.pick(&others);
@@ -275,21 +277,21 @@ impl<'a> Injector<'a> {
         self.round.risks().stop(node, self.is_replica(node), stop, &self.fleet.plan, kernel::now());
     }
 
-    /// Records a process that has exited by itself, which only a disk error justifies.
+    /// Records a crash if the node's process has exited by itself. Panics unless a disk fault explains the exit.
     fn record_own_exit(&mut self, node: Node) {
         if let Some(status) = self.fleet.exit_status(node).filter(|_| !self.stopped.contains(&node)) {
-            assert!(self.doomed.contains(&self.fleet.pid(node)), "node{node} exited with status {status}");
+            assert!(self.may_exit.contains(&self.fleet.pid(node)), "node{node} exited with status {status}");
             self.record_stop(node, Stop::Crash);
         }
     }
 
-    /// Restarts the node if it is down. Returns whether it was.
+    /// Restarts the node if it is down. Returns whether it was restarted.
     fn start(&mut self, node: Node) -> bool {
         self.record_own_exit(node);
         let was_stopped = self.stopped.remove(&node);
         if was_stopped {
             self.fleet.launch(node);
-            self.doomed.extend(self.broken_disks.contains(&node).then(|| self.fleet.pid(node)));
+            self.may_exit.extend(self.broken_disks.contains(&node).then(|| self.fleet.pid(node)));
         }
         was_stopped
     }
@@ -334,7 +336,7 @@ impl<'a> Injector<'a> {
         self.disrupt(node);
         self.round.risks().impair_disk(node);
         if !matches!(health, Health::Slow { .. }) {
-            self.doomed.insert(self.fleet.pid(node));
+            self.may_exit.insert(self.fleet.pid(node));
             self.broken_disks.insert(node);
         }
         kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(health));
@@ -388,7 +390,8 @@ impl<'a> Injector<'a> {
         Vec::new()
     }
 
-    /// Adds a node that lost its files back as a replica, once its shard has another primary. Its peers first forget its old ID.
+    /// Re-adds a node that lost its files. Waits until its shard has another primary, makes the peers forget the node's old ID,
+    /// and then adds the node as a replica.
     fn readmit(&self, node: Node) {
         let (fleet, old_id) = (self.fleet, &self.round.layout.ids[node]);
         let primary = eventually("the shard of the empty node has a primary", || {

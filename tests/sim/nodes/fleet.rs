@@ -25,7 +25,7 @@ pub const PORT: u16 = 6379;
 pub const PROXY_PORT: u16 = 6380;
 pub const BUS_PORT: u16 = 16379;
 
-/// How long anything may take once the faults have stopped.
+/// The time limit for any awaited condition or reply, once all faults have been removed.
 pub const RECOVERY_TIMEOUT: u64 = 120 * SECOND;
 
 /// The index of a machine. Node `n` belongs to shard `n % shards`.
@@ -66,7 +66,7 @@ fn serve(config_text: &str) {
     }
 }
 
-/// Polls until `attempt` succeeds. Fails with its last error after [`RECOVERY_TIMEOUT`].
+/// Polls until `attempt` succeeds. Panics with its last error after [`RECOVERY_TIMEOUT`].
 pub fn eventually<T>(goal: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let (deadline, mut interval) = (kernel::now() + RECOVERY_TIMEOUT, 10 * MS);
     loop {
@@ -89,7 +89,7 @@ impl From<Lost> for String {
 pub struct Fleet {
     pub plan: Plan,
     pub grammar: Grammar,
-    /// One per node, and a spare one.
+    /// One host for each node, followed by a spare host.
     hosts: Vec<HostId>,
     /// The most recent process on each host.
     pids: Mutex<Vec<Pid>>,

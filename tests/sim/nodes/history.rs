@@ -1,8 +1,8 @@
 //! The history of the ledger workload, and its checker.
 //!
-//! Ledger keys only grow, and each append adds a unique ID. A key's final value is therefore the order of its writes, and every
-//! read shows how many of them it saw. That gives the dependencies between transactions directly, as in Jepsen's Elle. The
-//! history is serializable if the dependency graph has no cycle.
+//! Ledger keys only grow, and each append adds a unique ID. A key's final value therefore lists its writes in order, and every
+//! read shows how many of those writes it saw. That gives the dependencies between transactions directly, as in Jepsen's Elle.
+//! The history is serializable if the dependency graph has no cycle.
 
 use super::loss::Protection;
 use crate::kernel::Pid;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub type Id = u32;
 
-/// Names a ledger key within a round.
+/// Identifies a ledger key within a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     pub tag: usize,
@@ -19,9 +19,9 @@ pub struct Key {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// The append was acknowledged, and its reply reported this length.
+    /// The append was acknowledged. The last field is the key's new length according to the reply, as a number of IDs.
     Appended(Key, Id, usize),
-    /// There was no reply, or `UNCONFIRMED`.
+    /// The outcome of the append is unknown: there was no reply, or the reply was `UNCONFIRMED`.
     MayHaveAppended(Key, Id),
     /// The append was rejected without being executed.
     Rejected(Key, Id),
@@ -32,7 +32,7 @@ pub enum Op {
 #[derive(Clone, Debug)]
 pub struct Transaction {
     pub ops: Vec<Op>,
-    /// Transactions of one session take effect in the order in which they are recorded.
+    /// The ID of the client session. Transactions of one session must take effect in the order in which they are recorded.
     pub session: u64,
     /// The server process that executed it, if known. Transactions on one process must respect real-time order.
     pub server: Option<Pid>,
@@ -44,8 +44,8 @@ pub struct Transaction {
 }
 
 /// The guarantees that apply in this round.
-pub struct Promises<'a> {
-    /// Returns whether a write to a tag, acknowledged at some time, may be lost.
+pub struct Guarantees<'a> {
+    /// Returns whether a write may be lost, given its hash tag, the time of its acknowledgement and its promised durability.
     pub may_lose: &'a dyn Fn(usize, u64, Protection) -> bool,
     /// Whether primaries never return stale data.
     pub has_fresh_reads: bool,
@@ -83,8 +83,8 @@ impl History {
         self.transactions.push(transaction);
     }
 
-    /// Returns the first violation.
-    pub fn check(&self, values: &Values, promises: &Promises<'_>) -> Result<(), String> {
+    /// Checks the history against the keys' final `values`. Returns the first violation as an error.
+    pub fn check(&self, values: &Values, guarantees: &Guarantees<'_>) -> Result<(), String> {
         let appends =
             |index: usize| self.transactions[index].ops.iter().filter_map(Op::append).map(move |it| (it, index));
         let writers: BTreeMap<(Key, Id), usize> = (0..self.transactions.len()).flat_map(appends).collect();
@@ -99,7 +99,7 @@ impl History {
                 return Err(format!("{key:?} has {id} twice"));
             }
         }
-        let checker = Checker { transactions: &self.transactions, values, promises, writers, positions };
+        let checker = Checker { transactions: &self.transactions, values, guarantees, writers, positions };
         let mut survivors = Vec::new();
         for (index, transaction) in self.transactions.iter().enumerate() {
             let survives = checker.check_one(transaction).map_err(|error| format!("{error}: {transaction:?}"))?;
@@ -113,7 +113,7 @@ impl History {
 struct Checker<'a> {
     transactions: &'a [Transaction],
     values: &'a Values,
-    promises: &'a Promises<'a>,
+    guarantees: &'a Guarantees<'a>,
     writers: BTreeMap<(Key, Id), usize>,
     /// The index of each surviving append in its key's final value.
     positions: BTreeMap<(Key, Id), usize>,
@@ -124,7 +124,8 @@ impl Checker<'_> {
         op.append().is_some_and(|append| self.positions.contains_key(&append))
     }
 
-    /// Checks atomicity, durability and the replies. Returns whether the transaction belongs to the surviving history.
+    /// Checks atomicity, durability and the replies. Returns whether the transaction must be included in the ordering check: it
+    /// read or wrote something, and nothing that it read or wrote was lost.
     fn check_one(&self, transaction: &Transaction) -> Result<bool, String> {
         let appends: Vec<&Op> = transaction.ops.iter().filter(|op| op.append().is_some()).collect();
         let survivors = appends.iter().filter(|op| self.survives(op)).count();
@@ -138,7 +139,7 @@ impl Checker<'_> {
                     Some(position) if position + 1 != *length => {
                         return Err(format!("{id} is now at index {position}"));
                     }
-                    None if !(self.promises.may_lose)(
+                    None if !(self.guarantees.may_lose)(
                         key.tag,
                         transaction.completed.unwrap_or(0),
                         transaction.protection,
@@ -159,7 +160,7 @@ impl Checker<'_> {
         Ok(has_effect && survivors == appends.len() && !saw_lost_write)
     }
 
-    /// Returns whether a read saw writes that were lost later.
+    /// Checks a read against the key's final value. Returns whether the read saw writes that were lost later.
     fn check_read(&self, key: Key, ids: &[Id], reader: &Transaction) -> Result<bool, String> {
         let common = ids.iter().zip(&self.values[&key]).take_while(|(one, other)| one == other).count();
         for id in &ids[common..] {
@@ -168,25 +169,25 @@ impl Checker<'_> {
             if self.positions.contains_key(&(key, *id)) {
                 return Err(format!("read {id} at another index than its final one in {:?}", self.values[&key]));
             }
-            // Ask `may_lose` about the later of two times: the write's reply and the read's start. An unacknowledged write counts
-            // as arbitrarily recent, so it falls within every loss window.
+            // Ask `may_lose` about the later of two times: the write's reply and the read's start. An unacknowledged write is
+            // treated as arbitrarily recent, so it falls within every loss window.
             let time = self.transactions[*writer].completed.unwrap_or(u64::MAX).max(reader.invoked);
-            let is_confirmed = self.promises.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
+            let is_confirmed = self.guarantees.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
             let protection = Protection { on_disk: false, on_replica: is_confirmed };
-            if !(self.promises.may_lose)(key.tag, time, protection) {
+            if !(self.guarantees.may_lose)(key.tag, time, protection) {
                 return Err(format!("read {id}, which was lost later"));
             }
         }
         Ok(common < ids.len())
     }
 
-    /// Checks that data loss leaves a prefix of each session's acknowledged writes. Proxied sessions are exempt, because they
-    /// can continue after a node has lost data.
+    /// Checks that once a session's acknowledged write is lost, none of the session's later writes survives. Proxied sessions are
+    /// exempt, because they can continue after a node has lost data.
     fn check_prefixes(&self) -> Result<(), String> {
         let mut lost = BTreeMap::new();
         for transaction in self.transactions.iter().filter(|it| it.server.is_some()) {
             for op in &transaction.ops {
-                let scope = (transaction.session, if self.promises.is_sharded { op.key().tag } else { 0 });
+                let scope = (transaction.session, if self.guarantees.is_sharded { op.key().tag } else { 0 });
                 if let Some(earlier) = lost.get(&scope).filter(|_| self.survives(op)) {
                     return Err(format!("{op:?} survived, but the same client's earlier {earlier:?} did not"));
                 }
@@ -224,7 +225,7 @@ impl Checker<'_> {
         for server in servers {
             self.add_real_time(&mut graph, survivors, |it| it.server == Some(server));
         }
-        if self.promises.has_fresh_reads {
+        if self.guarantees.has_fresh_reads {
             self.add_real_time(&mut graph, survivors, |it| !it.may_be_stale);
         }
         let Some(cycle) = graph.find_cycle() else { return Ok(()) };
@@ -236,8 +237,8 @@ impl Checker<'_> {
         ))
     }
 
-    /// Adds real-time edges: each selected transaction precedes those invoked after its reply. The edges pass through a chain
-    /// of auxiliary vertices, one per completion.
+    /// Adds real-time edges: each selected transaction precedes the selected transactions that were invoked after its reply. The
+    /// edges pass through a chain of auxiliary vertices, one per completion.
     fn add_real_time(&self, graph: &mut Graph, survivors: &[usize], applies: impl Fn(&Transaction) -> bool) {
         let mut events = Vec::new();
         for (index, transaction) in
@@ -279,11 +280,11 @@ impl Graph {
         }
     }
 
-    /// Returns a short cycle, as each vertex with the reason for its edge.
+    /// Returns a short cycle, if there is one. Each element is a vertex and the label of its edge to the next vertex.
     fn find_cycle(&self) -> Option<Vec<(usize, &'static str)>> {
-        /// The maximum number of cycles from which the shortest is chosen. It counts cycles instead of start vertices, because
-        /// some candidate vertices are merely reachable from a cycle.
-        const SEARCHES: usize = 500;
+        /// The maximum number of cycles from which the shortest is chosen. The limit applies to cycles found instead of start
+        /// vertices tried, because a candidate vertex may be reachable from a cycle without being part of one.
+        const MAX_CYCLES: usize = 500;
         let mut predecessors = vec![0; self.0.len()];
         self.0.iter().flatten().for_each(|(to, _)| predecessors[*to] += 1);
         let mut free: Vec<usize> = (0..self.0.len()).filter(|vertex| predecessors[*vertex] == 0).collect();
@@ -294,7 +295,7 @@ impl Graph {
             }
         }
         let candidates = (0..self.0.len()).filter(|vertex| predecessors[*vertex] > 0);
-        let cycles = candidates.filter_map(|start| self.shortest_cycle(start)).take(SEARCHES);
+        let cycles = candidates.filter_map(|start| self.shortest_cycle(start)).take(MAX_CYCLES);
         cycles.min_by_key(|cycle| cycle.iter().filter(|(_, reason)| !reason.is_empty()).count())
     }
 
@@ -322,7 +323,7 @@ mod tests {
     const A: Key = Key { tag: 0, index: 0 };
     const B: Key = Key { tag: 0, index: 1 };
 
-    /// Checks concurrent transactions of the given sessions.
+    /// Checks a history of concurrent transactions, each given with its session ID. `a` and `b` are the keys' final values.
     fn check(transactions: &[(u64, &[Op])], a: &[Id], b: &[Id], may_lose: bool) -> Result<(), String> {
         let mut history = History::default();
         for (session, ops) in transactions {
@@ -337,8 +338,8 @@ mod tests {
                 protection,
             });
         }
-        let promises = Promises { may_lose: &|_, _, _| may_lose, has_fresh_reads: false, is_sharded: false };
-        history.check(&[(A, a.to_vec()), (B, b.to_vec())].into(), &promises)
+        let guarantees = Guarantees { may_lose: &|_, _, _| may_lose, has_fresh_reads: false, is_sharded: false };
+        history.check(&[(A, a.to_vec()), (B, b.to_vec())].into(), &guarantees)
     }
 
     #[test]

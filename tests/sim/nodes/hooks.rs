@@ -1,4 +1,5 @@
-//! The process-wide facilities of a simulation: thresholds, probes, the logger, and the result line that the runner reads.
+//! The process-wide facilities of a simulation: thresholds, rare path counters, the logger, and the result line that the runner
+//! reads.
 
 use super::plan::Plan;
 use crate::kernel;
@@ -62,7 +63,7 @@ pub fn install(plan: &Plan) {
     }));
 }
 
-/// Prints the fingerprint, the simulated time and the count of each rare path, and exits the process.
+/// Prints the scheduling fingerprint, the simulated time and the count of each rare path, and exits the process.
 pub fn succeed() -> ! {
     let counts: Vec<_> = REACHED.iter().map(|count| count.load(Ordering::Relaxed).to_string()).collect();
     let fingerprint = kernel::with(|kernel| kernel.fingerprint());

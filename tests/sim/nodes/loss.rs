@@ -1,6 +1,6 @@
-//! Which acknowledged writes a round may lose: `docs/guarantees.md` as code.
+//! Decides which acknowledged writes may be lost in a round, according to `docs/guarantees.md`.
 //!
-//! It is computed from the injected faults only, never from what the nodes report.
+//! The decision depends only on the injected faults, never on what the nodes report.
 
 use super::fleet::Node;
 use super::plan::{Persistence, Plan};
@@ -29,14 +29,14 @@ pub enum Stop {
     PowerLoss,
 }
 
-/// An event that can lose the writes acknowledged since some time.
+/// An event that can lose the writes acknowledged at or after the time `since`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Exposure {
-    /// A primary loaded its own files.
+    /// A primary restarted from its own files, which may lack recent writes.
     Restart { since: u64 },
     /// A replica may have been elected.
     Failover { since: u64 },
-    /// The operator bypassed all guarantees.
+    /// The operator forced a failover, so any write may be lost.
     Forced,
 }
 
@@ -49,7 +49,7 @@ pub struct Risks {
     bad_disks: BTreeSet<Node>,
     /// Whether replication offset reports on the cluster bus may have been delayed or lost.
     has_bus_trouble: bool,
-    /// Tags whose slot may have moved to another shard.
+    /// Hash tags whose slot may have moved to another shard.
     moved: BTreeSet<usize>,
 }
 
@@ -106,7 +106,8 @@ impl Risks {
         self.exposures.is_empty()
     }
 
-    /// Returns whether a write to `tag` may be lost. `acknowledged` is `None` if it was durable everywhere before this round.
+    /// Returns whether a write to hash tag `tag` may be lost. `acknowledged` is the time of the write's acknowledgement, or
+    /// `None` if the write was durable everywhere before this round.
     pub fn may_lose(&self, tag: usize, acknowledged: Option<u64>, protection: Protection, plan: &Plan) -> bool {
         let has_moved = self.moved.contains(&tag);
         // A migration rewrites the slot's data, which is then only as durable as the target's settings make it.

@@ -1,7 +1,8 @@
-//! Whole nodes on the simulated [`kernel`](crate::kernel): the production code from `boot::start` on, with clients, an operator
-//! and faults. `docs/testing.md` describes what is checked, and how to run it.
+//! Runs whole nodes on the simulated [`kernel`](crate::kernel), with clients, an operator and faults. Each node runs production
+//! code, starting at `boot::start`. `docs/testing.md` describes what is checked, and how to run the simulation.
 //!
-//! A seed chooses a [`plan`], starts a [`fleet`], and runs some [`round`]s. Each ends with a [`checkpoint`].
+//! A simulation derives a [`plan`] from its seed, starts a [`fleet`] of nodes, and runs several [`round`]s. Each round ends with
+//! a [`checkpoint`].
 
 /// Adds a line to the trace.
 macro_rules! trace {
@@ -46,8 +47,8 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
     let plan = Plan::choose(&mut chance);
     hooks::install(&plan);
     kernel::run(chance.below(u64::MAX), is_tracing, move || {
-        // The first call fixes the origin of `monotonic_ns` for all simulated nodes. Make it now, while the simulated clock is
-        // near zero, so that each node's clock counts from its own start, as in production.
+        // The first call fixes the origin of `monotonic_ns` for all simulated nodes. Make that call here, while the simulated
+        // clock is near zero, so that each node's clock counts from its own start, as in production.
         coreslot::cores::clock::monotonic_ns();
         trace!("{plan}");
         let fleet = Arc::new(Fleet::start(plan, &mut chance));
@@ -59,7 +60,7 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
             let operator = operator::start(&round, &mut chance);
             let mut faults = faults::Injector::new(&round, chance.split());
             faults.run();
-            operator.join().expect("a panic ends the process");
+            operator.join().expect("a panic exits the process");
             faults.heal();
             round.finish(clients);
             layout = checkpoints.check(&round, &mut chance);

@@ -1,6 +1,6 @@
 //! The operator, who saves, rewrites, reshards, fails over and changes settings while the clients run.
 //!
-//! Its commands may fail, because faults happen at the same time, but they must never lose data.
+//! The operator's commands may fail because of concurrent faults, but they must never lose data.
 
 use super::checkpoint;
 use super::client::args;
@@ -33,8 +33,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the operations that apply to a plan. Some are safe only if the round `is_gentle`: its only fault is a slow
-    /// thread.
+    /// Returns the operations that apply to a plan. Some are safe only if `is_gentle` is true, which means that the round's only
+    /// faults are slow threads.
     pub fn choices(plan: &Plan, is_gentle: bool) -> Vec<Operation> {
         use Operation::*;
         let mut choices =
@@ -72,8 +72,8 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::Save => run(chance.pick(&["BGSAVE", "BGSAVE SCHEDULE", "SAVE"])),
         Operation::Rewrite => run("BGREWRITEAOF"),
         Operation::Reload => {
-            // Use DEBUG LOADAOF only if the AOF is certain to be current. As in Redis, it would also load an outdated AOF, such
-            // as after a full sync or a disk error.
+            // Use DEBUG LOADAOF only if the AOF is certain to be current. As in Redis, the command loads the AOF even if it is
+            // outdated, which can happen after a full sync or a disk error.
             let is_current = fleet.plan.has_aof()
                 && fleet.plan.replicas == 0
                 && !round.has_operation(Operation::RestartAof)

@@ -4,7 +4,7 @@ use crate::chance::Chance;
 use coreslot::base::simulation::Threshold;
 use std::fmt;
 
-/// Longer than any round's faults, including TCP's backoff.
+/// A node timeout that outlasts the faults of any round, including the TCP backoff that follows them.
 const LONG_NODE_TIMEOUT_MS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,8 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"]),
 ];
 
-/// Settings that every simulated node needs. io_uring, pinning and jemalloc's thread exist only in the real kernel.
+/// Settings that every simulated node needs. io_uring, CPU pinning and jemalloc's background thread are disabled because the
+/// simulated kernel does not support them.
 const BASE: &str = "io-backend epoll\npin-cores no\njemalloc-bg-thread no\nbind 0.0.0.0\nprotected-mode no\ndir /data\n\
     enable-debug-command yes\ntcp-keepalive 3\nshutdown-timeout 1\nproto-max-bulk-len 1mb\nnotify-keyspace-events K$\n";
 
@@ -85,7 +86,7 @@ pub struct Plan {
     pub open_files: usize,
     pub socket_buffer: usize,
     pub rounds: usize,
-    /// Indexed by [`Threshold`].
+    /// The value of each threshold, indexed by [`Threshold`].
     pub thresholds: Vec<u64>,
     /// The configuration file of each node.
     configs: Vec<String>,
@@ -142,7 +143,8 @@ impl Plan {
         self.shards > 1 && self.replicas > 0
     }
 
-    /// Returns whether a round's faults can outlast the node timeout or the short lease.
+    /// Returns whether a round's faults can outlast the node timeout or, if the `ack-policy` waits for replicas, the primary's
+    /// short lease.
     pub fn times_out(&self) -> bool {
         self.node_timeout_ms < LONG_NODE_TIMEOUT_MS || self.ack_policy.waits_for_replicas()
     }
@@ -203,9 +205,9 @@ fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
             _ => {}
         }
-        let (least, standard) = (threshold.minimum(), threshold.standard());
-        let doublings = u64::from((standard / least).ilog2());
-        let value = least << chance.below(doublings + 1).min(chance.below(doublings + 1));
+        let (minimum, standard) = (threshold.minimum(), threshold.standard());
+        let doublings = u64::from((standard / minimum).ilog2());
+        let value = minimum << chance.below(doublings + 1).min(chance.below(doublings + 1));
         if chance.once_in(once_in) { chance.within(value..=2 * value).min(standard) } else { standard }
     };
     Threshold::ALL.iter().map(choose).collect()

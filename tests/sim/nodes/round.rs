@@ -1,7 +1,9 @@
-//! A round: some seconds of clients, faults and operator commands. This is the state that their threads share.
+//! A *round* is a few seconds of client traffic, faults and operator commands. This module holds the state shared by the threads
+//! that generate them.
 //!
-//! Each round enables only a few kinds of events, so that particular combinations occur often. Data is mostly lost when a
-//! node stops while something else is already wrong, so many rounds *escalate* in that way. Clients are busiest around the events.
+//! Each round enables only a few kinds of *events* (faults and operator commands), so that particular combinations occur often.
+//! Clients are busiest around the events. Data loss is most likely when a node stops during another fault, so many rounds
+//! *escalate*: they stop a node while the earlier faults are still active.
 
 use super::checkpoint::Layout;
 use super::faults::Fault;
@@ -15,7 +17,7 @@ use coreslot::slot::Slot;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
 
-/// Clients are busy from this long before an event, until this long after it.
+/// Clients send at their highest rate from `BUSY_BEFORE` before an event until `BUSY_AFTER` after it.
 const BUSY_BEFORE: u64 = 2 * MS;
 const BUSY_AFTER: u64 = 8 * MS;
 
@@ -29,31 +31,38 @@ pub fn slot_of(tag: usize) -> u16 {
 pub struct Round {
     pub number: usize,
     pub fleet: Arc<Fleet>,
-    /// The roles at the start.
+    /// The nodes' roles at the start of the round.
     pub layout: Layout,
     /// The faults and their injection times, in chronological order.
     pub faults: Vec<(u64, Fault)>,
     pub operations: Vec<(u64, Operation)>,
     /// The only node that faults are aimed at, if the round has one.
     pub victim: Option<Node>,
-    /// Whether the faults last until the final one, which stops the victim.
+    /// Whether all faults stay active until the round's final fault, which stops the victim.
     pub escalates: bool,
     pub end: u64,
     /// A multiplier for the clients' pauses between requests. Rounds with little traffic run faster, so more faults get tried.
-    slowness: u64,
+    think_time_factor: u64,
     /// When the last fault was removed.
     healed: OnceLock<u64>,
     is_stopping: OnceLock<()>,
-    /// The node that clients last found each tag on.
+    /// The clients' shared routing table: the last known owner of each hash tag.
     routes: Mutex<Vec<Node>>,
     history: Mutex<History>,
     risks: Mutex<Risks>,
 }
 
-/// Returns up to `most` events at random times, using at most `kinds` distinct entries of `choices`.
-fn schedule<T: Copy>(choices: &[T], kinds: u64, most: u64, start: u64, end: u64, chance: &mut Chance) -> Vec<(u64, T)> {
+/// Returns up to `max_events` events at random times, using at most `kinds` distinct entries of `choices`.
+fn schedule<T: Copy>(
+    choices: &[T],
+    kinds: u64,
+    max_events: u64,
+    start: u64,
+    end: u64,
+    chance: &mut Chance,
+) -> Vec<(u64, T)> {
     let kinds: Vec<T> = (0..chance.within(1..=kinds)).map(|_| chance.pick(choices)).collect();
-    let count = chance.within(kinds.len() as u64..=most) as usize;
+    let count = chance.within(kinds.len() as u64..=max_events) as usize;
     let mut events: Vec<_> = kinds.iter().cycle().take(count).map(|kind| (chance.within(start..=end), *kind)).collect();
     events.sort_by_key(|(time, _)| *time);
     events
@@ -102,7 +111,7 @@ impl Round {
             victim,
             escalates,
             end,
-            slowness: chance.pick(&[1, 4, 8, 8]),
+            think_time_factor: chance.pick(&[1, 4, 8, 8]),
             healed: OnceLock::new(),
             is_stopping: OnceLock::new(),
             routes: Mutex::new(layout.owners.clone()),
@@ -129,15 +138,15 @@ impl Round {
         self.routes.lock().unwrap()[tag] = node;
     }
 
-    pub fn has_fault(&self, is_meant: impl Fn(Fault) -> bool) -> bool {
-        self.faults.iter().any(|(_, fault)| is_meant(*fault))
+    pub fn has_fault(&self, predicate: impl Fn(Fault) -> bool) -> bool {
+        self.faults.iter().any(|(_, fault)| predicate(*fault))
     }
 
     pub fn has_operation(&self, operation: Operation) -> bool {
         self.operations.iter().any(|(_, other)| *other == operation)
     }
 
-    /// Returns the victim, or else any node.
+    /// Returns the round's victim, or a random node if there is no victim.
     pub fn target(&self, chance: &mut Chance) -> Node {
         self.victim.unwrap_or_else(|| chance.below(self.fleet.plan.nodes() as u64) as Node)
     }
@@ -147,15 +156,16 @@ impl Round {
         let now = kernel::now();
         let times = self.faults.iter().map(|(time, _)| *time).chain(self.operations.iter().map(|(time, _)| *time));
         let next_burst = times.filter(|time| time + BUSY_AFTER > now).min().map_or(u64::MAX, |time| time - BUSY_BEFORE);
-        let idle = if now > self.end { SECOND } else { chance.pick(&[MS, 100 * MS, 100 * MS * self.slowness]) };
-        chance.below(idle).min(next_burst.saturating_sub(now)) + chance.below(1500 * US * self.slowness)
+        let idle =
+            if now > self.end { SECOND } else { chance.pick(&[MS, 100 * MS, 100 * MS * self.think_time_factor]) };
+        chance.below(idle).min(next_burst.saturating_sub(now)) + chance.below(1500 * US * self.think_time_factor)
     }
 
     pub fn mark_healed(&self) {
         self.healed.get_or_init(kernel::now);
     }
 
-    /// Returns for how long there has been no fault.
+    /// Returns the time since the last fault was removed, or 0 if faults are still active.
     pub fn time_since_healed(&self) -> u64 {
         self.healed.get().map_or(0, |healed| kernel::now() - healed)
     }
@@ -168,7 +178,7 @@ impl Round {
     pub fn finish(&self, clients: Vec<JoinHandle<()>>) {
         kernel::sleep(200 * MS);
         self.is_stopping.get_or_init(|| ());
-        clients.into_iter().for_each(|client| client.join().expect("a panic ends the process"));
+        clients.into_iter().for_each(|client| client.join().expect("a panic exits the process"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The tests: they run each seed in a child process, and sum up the results.
+//! The whole-node tests. They run each seed in a child process, and summarize the results.
 
 use super::hooks::{FAILED, PASSED};
 use crate::kernel::SECOND;
@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 /// The seeds of a run without `SIM_FIRST` and `SIM_MINUTES`. They were picked to reach every rare path.
 const FIXED_SEEDS: &[u64] = &[790_231, 800_006, 800_002, 790_331, 800_005, 790_093, 790_241];
-/// The maximum number of further seeds to run until every rare path is reached. Code changes can make the fixed seeds miss some.
+/// The maximum number of further seeds to run until every rare path is reached. Code changes can make the fixed seeds miss some
+/// paths.
 const EXTRA_SEEDS: u64 = 100;
 /// Seeds with short runs, because the determinism test runs each three times.
 const DETERMINISM_SEEDS: [u64; 2] = [790_241, 790_093];
 /// The CPU time limit for one seed. A run that exceeds it is assumed to be in a livelock, and is killed.
 const CPU_SECONDS: u64 = 300;
 /// A run stops after this many failures.
-const ENOUGH_FAILURES: usize = 10;
+const MAX_FAILURES: usize = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs a seed in a new process, and returns its output.
@@ -39,7 +40,8 @@ fn run_child(seed: u64, is_tracing: bool) -> String {
     if status.code().is_some() { output.into_owned() } else { format!("{output}{FAILED} {status}\n") }
 }
 
-/// Returns the fingerprint, the simulated time and the counts of a seed that passed, or else the failure.
+/// Parses a child's output. If the seed passed, returns the scheduling fingerprint, the simulated time and the count of each rare
+/// path. Otherwise returns the failure message.
 fn parse(output: &str) -> Result<Vec<u64>, &str> {
     match output.rsplit_once(PASSED) {
         Some((_, numbers)) => Ok(numbers.split_whitespace().map(|number| number.parse().unwrap()).collect()),
@@ -98,7 +100,7 @@ fn whole_nodes_keep_their_guarantees() {
     let others = (first.unwrap_or(1)..).filter(|seed| !fixed.contains(seed)).take(count);
     let (seeds, summary) = (Mutex::new(fixed.iter().copied().chain(others)), Mutex::new(Summary::default()));
     let is_over = |summary: &Summary| match duration {
-        _ if summary.failures.len() >= ENOUGH_FAILURES => true,
+        _ if summary.failures.len() >= MAX_FAILURES => true,
         Some(duration) => began.elapsed() > duration,
         None => summary.missed().is_empty() || !summary.failures.is_empty(),
     };

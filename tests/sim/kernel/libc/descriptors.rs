@@ -57,7 +57,7 @@ pub unsafe fn gather(vectors: *const iovec, count: usize) -> Vec<u8> {
     (0..count).map(part).collect::<Vec<_>>().concat()
 }
 
-/// Repeats `attempt` after each event of `objects`, until it does not fail with `EAGAIN` or the `timeout` expires.
+/// Runs `attempt`. While it fails with `EAGAIN`, waits for an event on one of `objects` and retries, until `timeout` expires.
 pub fn wait_for<T>(
     objects: &[Object],
     timeout: Option<u64>,
@@ -75,7 +75,7 @@ pub fn wait_for<T>(
     }
 }
 
-/// Implements `poll`, whose flags have the values of the `EPOLL*` ones.
+/// Implements `poll`. The `POLL*` flags have the same values as the `EPOLL*` flags, so they need no conversion.
 fn wait_for_entries(entries: &mut [libc::pollfd], timeout: Option<u64>) -> Result<c_int, Errno> {
     let objects = entries.iter().map(|entry| object(entry.fd)).collect::<Result<Vec<_>, _>>()?;
     let ready = wait_for(&objects, timeout, |kernel| {
@@ -110,7 +110,8 @@ unsafe fn wait_for_events(fd: c_int, events: *mut epoll_event, limit: c_int, tim
 }
 
 fn control(fd: c_int, command: c_int, argument: c_int) -> Result<c_int, Errno> {
-    // F_GETFD takes no simulated time: `std` uses it to check a descriptor before closing it, but only in debug builds.
+    // `std` calls F_GETFD before closing a descriptor, but only in debug builds. The call takes no simulated time, so that a run
+    // does not depend on the build profile.
     if command == libc::F_GETFD {
         return object(fd).map(|_| libc::FD_CLOEXEC);
     }

@@ -66,7 +66,7 @@ fn inode_of(fd: c_int) -> Result<Inode, Errno> {
     with(|kernel| Ok(kernel.process().file(fd)?.inode))
 }
 
-/// Reads at `position`, or at the file's offset.
+/// Reads at `position` if given, and otherwise at the file's current offset.
 pub fn read(fd: c_int, buffer: &mut [u8], position: Option<usize>) -> Result<usize, Errno> {
     call(|kernel| {
         let OpenFile { inode, offset, .. } = *kernel.process().file(fd)?;
@@ -76,7 +76,7 @@ pub fn read(fd: c_int, buffer: &mut [u8], position: Option<usize>) -> Result<usi
     })
 }
 
-/// Writes at `position`, or at the file's offset.
+/// Writes at `position` if given, and otherwise at the file's current offset.
 pub fn write(fd: c_int, bytes: &[u8], position: Option<usize>) -> Result<usize, Errno> {
     spend(3 * CALL + with(|kernel| disk(kernel).write_time()));
     call(|kernel| {

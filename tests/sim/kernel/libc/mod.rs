@@ -1,17 +1,18 @@
 //! The C library's functions, as simulated threads see them.
 //!
-//! The linker prefers these definitions to the library's. Variadic functions are declared with fixed arguments, which are passed in
-//! the same registers on x86-64 and AArch64. Pointer arguments are valid by each function's C contract.
+//! The linker prefers these definitions to the library's. Variadic functions are declared with fixed arguments, which are passed
+//! in the same registers on x86-64 and AArch64. Each function's C contract guarantees that its pointer arguments are valid.
 
 use super::{Errno, Kernel, US, spend, with};
 use libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-/// The typical cost of a system call.
+/// The typical simulated duration of a system call.
 const CALL: u64 = US;
 
-/// Defines C functions. On a simulated thread the body runs, and returns a `Result` whose error becomes `errno`.
+/// Defines replacements for C functions. A simulated thread runs the given body, which returns a `Result` whose error becomes
+/// `errno`. Any other thread calls the real function.
 macro_rules! replace {
     ($(fn $name:ident($($argument:ident: $type:ty),*) -> $returned:ty $body:block)*) => {$(
         #[unsafe(no_mangle)]
@@ -33,7 +34,7 @@ macro_rules! replace {
     )*};
 }
 
-/// Returns the C library's own function. The caller states its signature, so this needs `unsafe`.
+/// Returns a pointer to the C library's real function. Needs an `unsafe` block, because the given signature is not checked.
 macro_rules! real {
     ($name:ident($($type:ty),*) -> $returned:ty) => {{
         static ADDRESS: std::sync::atomic::AtomicPtr<libc::c_void> = std::sync::atomic::AtomicPtr::new(std::ptr::null_mut());
@@ -49,7 +50,7 @@ mod system;
 
 fn look_up(cache: &AtomicPtr<c_void>, name: &str) -> *mut c_void {
     if cache.load(Ordering::Relaxed).is_null() {
-        // SAFETY: `real!` appends the terminator.
+        // SAFETY: `real!` appends a NUL terminator to `name`.
         cache.store(unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr().cast()) }, Ordering::Relaxed);
     }
     cache.load(Ordering::Relaxed)
@@ -94,7 +95,7 @@ fn call<T>(work: impl FnOnce(&mut Kernel) -> Result<T, Errno>) -> Result<T, Errn
 }
 
 /// # Safety
-/// `pointer` must be valid for `length` bytes, unless that is 0.
+/// `pointer` must be valid for `length` bytes, unless `length` is 0.
 unsafe fn bytes<'a>(pointer: *const u8, length: usize) -> &'a [u8] {
     // SAFETY: the caller guarantees that `pointer` is valid for `length` bytes.
     if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(pointer, length) } }

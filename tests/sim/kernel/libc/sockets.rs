@@ -15,7 +15,7 @@ fn on_socket<T>(fd: c_int, work: impl FnOnce(&mut Kernel, SocketId) -> Result<T,
     call(|kernel| socket_of(kernel, fd).and_then(|socket| work(kernel, socket)))
 }
 
-/// Like [`on_socket`], but waits while `work` fails with `EAGAIN`, if the socket is blocking.
+/// Like [`on_socket`], but on a blocking socket it waits and retries while `work` fails with `EAGAIN`.
 fn blocking<T>(
     fd: c_int,
     flags: c_int,
@@ -152,7 +152,7 @@ replace! {
         let count = receive(fd, &mut buffer, flags)?;
         let mut rest = &buffer[..count];
         for vector in vectors {
-            let part = rest.split_off(..vector.iov_len.min(rest.len())).expect("it is within bounds");
+            let part = rest.split_off(..vector.iov_len.min(rest.len())).expect("the split is within bounds");
             bytes_mut(vector.iov_base.cast(), part.len()).copy_from_slice(part);
         }
         Ok(count as isize)

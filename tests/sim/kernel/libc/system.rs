@@ -146,7 +146,8 @@ replace! {
         kernel::exit(status)
     }
 
-    // Treat `pause` as an exit: `std::process::exit` calls `exit` only once per real process, and `pause` for every later caller.
+    // Treat `pause` as an exit. `std::process::exit` lets only its first caller in the real process call `exit`, and makes every
+    // later caller wait in `pause`.
     fn pause() -> c_int {
         kernel::exit(1)
     }
@@ -170,7 +171,7 @@ replace! {
         Ok(0)
     }
 
-    // Never changes a limit: the soft limits already equal the hard ones, and the process is not privileged to raise those.
+    // Never changes a limit: the soft limits already equal the hard limits, which an unprivileged process cannot raise.
     fn setrlimit64(resource: u32, new: *const rlimit64) -> c_int {
         if (*new).rlim_max > limit(resource).rlim_max { Err(EPERM) } else { Ok(0) }
     }

@@ -6,7 +6,7 @@ use crate::nodes::grammar::Args;
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
 
-/// Longer than a simulation, including its clock jumps.
+/// A TTL, in seconds, that outlasts any simulation, including its clock jumps.
 const TTL: u64 = 1_000_000;
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {

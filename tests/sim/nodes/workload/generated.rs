@@ -1,7 +1,7 @@
 //! Commands of every type, generated from `COMMAND DOCS`, in pipelines, transactions and scripts.
 //!
-//! Their replies are not checked here, but by the differential tests. The checkpoint compares the data that they leave on the
-//! primary, on its replicas and in the files.
+//! The replies are not checked here, because the differential tests cover them. The checkpoint verifies that the resulting data
+//! is the same on the primary, on its replicas and in the files.
 
 use super::script::{self, Style};
 use super::{Session, transaction};
@@ -26,7 +26,8 @@ const GROUPS: [&str; 12] = [
     "generic",
 ];
 
-/// Calls that a script only sometimes makes, so that it first looks confined to its keys. `ARGV[1]` is a key of another slot.
+/// Lua calls that go beyond a script's declared keys. A script makes one of these calls only on its second run, so at first it
+/// appears to be confined to its keys. `ARGV[1]` is a key that may be in another slot.
 const DETOURS: [&str; 5] = [
     "redis.pcall('dbsize')",
     "redis.call('cluster','keyslot','a')",
@@ -116,8 +117,8 @@ fn detour(session: &mut Session<'_>, tag: usize) -> [Args; 2] {
     let text = format!(
         "{header}redis.call('incr',KEYS[1]) {work}if ARGV[2]=='1' then {detour} end return redis.call('incr',KEYS[1])+{nonce}"
     );
-    [0, 1].map(|leaves| {
-        let arguments = args(&format!("1 {{{}}}counter {{{}}}counter {leaves}", TAGS[tag], TAGS[other]));
+    [0, 1].map(|takes_detour| {
+        let arguments = args(&format!("1 {{{}}}counter {{{}}}counter {takes_detour}", TAGS[tag], TAGS[other]));
         [vec!["EVAL".into(), text.clone()], arguments].concat()
     })
 }

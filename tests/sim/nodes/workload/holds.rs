@@ -7,8 +7,9 @@ use crate::nodes::client::{Fields, Lost, args};
 use crate::nodes::faults::Fault;
 use crate::nodes::round::TAGS;
 
-/// The delay after which INFO must show a hold for a waiting command. Some holds appear only on the first tick after a second.
-const NOTABLE_DELAY: u64 = 1500 * MS;
+/// The delay after which INFO must show a hold for a waiting command. Some holds are reported only once they have lasted a
+/// second, and then only on the next tick.
+const HOLD_REPORT_DELAY: u64 = 1500 * MS;
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     // Skip the check under these faults, because they delay commands in ways that the node cannot detect.
@@ -24,7 +25,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             continue;
         }
         session.client.send(&[args(&command)])?;
-        match session.reply_within(NOTABLE_DELAY) {
+        match session.reply_within(HOLD_REPORT_DELAY) {
             Err(Lost::Timeout) => {}
             reply => {
                 reply?;
@@ -41,7 +42,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
                 info.get("active_holds"),
                 "0",
                 "{command} has waited for over {} s without a hold",
-                NOTABLE_DELAY / SECOND
+                HOLD_REPORT_DELAY / SECOND
             );
             assert!(is_write || !has_only_backpressure(&info), "backpressure delays {command}");
         }

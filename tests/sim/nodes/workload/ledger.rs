@@ -1,5 +1,5 @@
-//! Appends unique IDs to shared keys and reads them, alone, in pipelines, transactions and scripts. The replies go into the
-//! [`History`](crate::nodes::history::History).
+//! The ledger workload: appends unique IDs to shared keys and reads those keys, using single commands, pipelines, transactions
+//! and scripts. The replies are recorded in the [`History`](crate::nodes::history::History).
 
 use super::script::{self, Style};
 use super::{Session, is_rejection, transaction};
@@ -20,10 +20,10 @@ const LIST: usize = 2;
 const KEYS_PER_TAG: usize = 3;
 const ID_WIDTH: usize = 6;
 
-/// A read, or the append of an ID.
+/// A key and the ID to append to it. If the ID is `None`, the access is a read.
 type Access = (Key, Option<Id>);
 
-/// One command. Unless it `is_plain`, its reply is an array with a result for each access.
+/// One command. If `is_plain` is false, its reply is an array with a result for each access.
 #[derive(Clone)]
 struct Step {
     command: Args,
@@ -31,7 +31,7 @@ struct Step {
     is_plain: bool,
 }
 
-/// One step, or several in `MULTI`.
+/// An atomic unit: a single step, or several steps in a `MULTI` block.
 #[derive(Clone)]
 struct Unit {
     steps: Vec<Step>,
@@ -108,8 +108,8 @@ fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_
         let round = session.round.number;
         let form = if is_plain { session.chance.pick(&[0, 0, 0, 1]) } else { session.chance.pick(&[0, 1, 2, 2]) };
         let style = session.chance.pick(&[Style::Declared, Style::Flagged, Style::Undeclared]);
-        // Fall back to `Declared` where the style cannot work: a `#!lua` script counts as a write, and all keys must be declared
-        // when using a proxy or while keys are being migrated.
+        // Fall back to `Declared` if the chosen style cannot work. Read-only clients cannot use `Flagged`, because a `#!lua`
+        // script is treated as a write. `Undeclared` cannot be used through a proxy or while keys are being migrated.
         let moves_keys = session.round.has_operation(Operation::MoveKeys);
         let is_unsuited = if style == Style::Flagged { is_read_only } else { session.is_proxied || moves_keys };
         let style = if is_unsuited { Style::Declared } else { style };
@@ -136,7 +136,8 @@ fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_
     Unit { steps: (0..count).map(|_| step(session)).collect(), is_multi }
 }
 
-/// Sends a pipeline and records it. Returns the units that were redirected with `ASK`, with new IDs and their target.
+/// Sends a pipeline and records its results in the history. For each unit that was redirected with `ASK`, returns a follow-up
+/// unit and the node to send it to.
 fn execute(
     session: &mut Session<'_>,
     units: &[Unit],
@@ -151,7 +152,7 @@ fn execute(
     };
     let (invoked, mut redirected) = (kernel::now(), Vec::new());
     let mut result = session.client.send(&units.iter().flat_map(commands).collect::<Vec<_>>());
-    // Some clients leave without reading their replies.
+    // Some clients disconnect without reading their replies.
     if session.chance.once_in(100) {
         result = Err(Lost::Closed);
     }
@@ -167,8 +168,9 @@ fn execute(
         let transaction = Transaction {
             ops,
             session: if session.is_proxied { session.id ^ tag } else { session.id },
-            // Omit the server, and with it the per-server order check, behind a proxy or after an ASK that may be from a replica:
-            // a lagging replica can send ASK for a key that its primary still has, so the target's reply may be stale.
+            // Omitting the server disables the per-server order check. Omit it behind a proxy, and after an ASK that may have
+            // come from a replica. A lagging replica can send ASK for a key that its primary still has, so the migration target's
+            // reply may be stale.
             server: (!(session.is_proxied || is_asking && may_be_stale)).then_some(session.server),
             may_be_stale,
             invoked,
@@ -176,16 +178,16 @@ fn execute(
             protection,
         };
         session.round.history().record(transaction);
-        // Look for ASK in each step's own reply, skipping that of MULTI: in a transaction, each step is redirected separately.
+        // In a transaction, each step is redirected separately. Skip the reply to MULTI, and look for ASK in each step's reply.
         let mut answers = unit.steps.iter().zip(replies.iter().skip(usize::from(unit.is_multi)));
         let ask = answers.find_map(|(step, reply)| Some((step, session.redirect(reply, "ASK")?.1)));
-        redirected.extend(ask.filter(|_| !is_asking).map(|(step, node)| (renew(step, session), node)));
+        redirected.extend(ask.filter(|_| !is_asking).map(|(step, node)| (follow_up(step, session), node)));
     }
     result.map(|()| redirected)
 }
 
-/// Returns the first access of a step as a new plain command.
-fn renew(step: &Step, session: &Session<'_>) -> Unit {
+/// Returns a unit that repeats the first access of `step` as a plain command. An append gets a new ID.
+fn follow_up(step: &Step, session: &Session<'_>) -> Unit {
     let (key, id) = step.accesses[0];
     let access = (key, id.map(|_| session.round.history().new_id()));
     let step = Step { command: command(session.round.number, access), accesses: vec![access], is_plain: true };

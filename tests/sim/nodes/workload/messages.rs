@@ -40,7 +40,7 @@ pub fn publish(session: &mut Session<'_>) -> Result<(), Lost> {
 
 pub fn subscribe(session: &mut Session<'_>) -> Result<(), Lost> {
     session.client.send(&[args("SUBSCRIBE news"), args("PSUBSCRIBE __keyspace@0__:*event:*")])?;
-    // The last number from each publishing connection.
+    // The highest sequence number received from each publishing connection.
     let mut last: BTreeMap<String, u64> = BTreeMap::new();
     while !session.round.is_stopping() {
         let message = match session.reply_within(200 * MS) {

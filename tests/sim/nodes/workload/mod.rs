@@ -36,7 +36,7 @@ const REJECTIONS: [&str; 13] = [
     "ERR max number of clients",
 ];
 
-/// Errors that no client of a simulation may get.
+/// Error texts that fail the simulation if any client receives them.
 const FORBIDDEN: [&str; 3] = ["another script is using", "Protocol error", "script is broken"];
 
 /// A function that sends requests on one connection, until the connection is lost or the client decides to reconnect.
@@ -69,9 +69,9 @@ const WORKLOADS: [(&str, Workload, Target, u64); 11] = [
 
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
     let mut clients = Vec::new();
-    for (index, (name, workload, target, most)) in WORKLOADS.into_iter().enumerate() {
-        let least = u64::from(index == WORKLOADS.len() - 1);
-        for _ in 0..chance.within(least..=most) {
+    for (index, (name, workload, target, max_clients)) in WORKLOADS.into_iter().enumerate() {
+        let min_clients = u64::from(index == WORKLOADS.len() - 1);
+        for _ in 0..chance.within(min_clients..=max_clients) {
             let (round, mut chance) = (round.clone(), chance.split());
             clients.push(round::spawn(format!("{name}{}", clients.len()), move || {
                 while !round.is_stopping() {
@@ -91,10 +91,10 @@ pub struct Session<'a> {
     chance: Chance,
     client: Client,
     node: Node,
-    /// The process at the other end.
+    /// The server process that the client is connected to.
     server: Pid,
     is_proxied: bool,
-    /// Unique among the sessions of a simulation.
+    /// An ID that is unique among the sessions of a simulation.
     id: u64,
     requests_left: u64,
 }
@@ -108,9 +108,9 @@ impl<'a> Session<'a> {
             node =
                 (0..TAGS.len()).map(|tag| round.route(tag)).find(|it| it % shards == victim % shards).unwrap_or(node);
         }
-        // Sometimes connect to any node of the shard, as a client does that cannot reach its primary.
-        let is_lost = round.fleet.plan.is_cluster && chance.once_in(6);
-        if is_proxied || is_lost || target == Target::AnyNode {
+        // Sometimes connect to a random node of the shard, to simulate a client that cannot reach its primary.
+        let ignores_route = round.fleet.plan.is_cluster && chance.once_in(6);
+        if is_proxied || ignores_route || target == Target::AnyNode {
             node = chance.pick(&[round.fleet.siblings(node), vec![node]].concat());
         }
         let mut session = Session::connect(round, node, is_proxied, chance)?;
@@ -138,7 +138,7 @@ impl<'a> Session<'a> {
         self.requests_left > 0 && !self.round.is_stopping()
     }
 
-    /// Returns a tag that this node's shard probably has.
+    /// Returns a random hash tag that the connected node's shard probably owns. Through a proxy, any tag may be returned.
     fn tag(&mut self) -> usize {
         let shards = self.round.fleet.plan.shards;
         let is_local = |tag: &usize| self.is_proxied || self.round.route(*tag) % shards == self.node % shards;
@@ -146,7 +146,7 @@ impl<'a> Session<'a> {
         if local.is_empty() { self.chance.below(TAGS.len() as u64) as usize } else { self.chance.pick(&local) }
     }
 
-    /// Returns a tag whose keys can be used together with those of `tag`.
+    /// Returns a hash tag that can be combined with `tag` in one command. In a cluster, that is only `tag` itself.
     fn tag_with(&mut self, tag: usize) -> usize {
         if self.round.fleet.plan.is_cluster { tag } else { self.tag() }
     }
@@ -181,7 +181,8 @@ impl<'a> Session<'a> {
     fn redirect(&self, reply: &Value, kind: &str) -> Option<(u16, Node)> {
         let (slot, address) =
             reply.text().strip_prefix(kind).filter(|_| reply.is_error())?.strip_prefix(' ')?.split_once(' ')?;
-        let node = self.round.fleet.node_at(address).unwrap_or_else(|| panic!("redirected to nowhere: {reply:?}"));
+        let node =
+            self.round.fleet.node_at(address).unwrap_or_else(|| panic!("redirected to an unknown node: {reply:?}"));
         Some((slot.parse().expect("a slot"), node))
     }
 

@@ -7,7 +7,7 @@ use crate::nodes::grammar::Args;
 use crate::nodes::round::TAGS;
 use std::collections::BTreeMap;
 
-/// After the faults, a consumer may stay blocked on a queue with jobs for this long.
+/// The maximum time that a consumer may stay blocked on a non-empty queue once the faults have been removed.
 const WAKE_TIMEOUT: u64 = 30 * SECOND;
 
 fn queue(session: &mut Session<'_>, tag: usize) -> String {
@@ -32,7 +32,7 @@ pub fn produce(session: &mut Session<'_>) -> Result<(), Lost> {
 }
 
 pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
-    // The last job of each producer in each queue.
+    // The number of the last job received, for each queue and producer.
     let mut last: BTreeMap<(String, String), u64> = BTreeMap::new();
     while session.next_request() {
         let tag = session.tag();
@@ -46,7 +46,7 @@ pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
         session.client.send(&[args(&command)])?;
         let reply = loop {
             match session.reply_within(200 * MS) {
-                Err(Lost::Timeout) if session.round.is_stopping() => break leave(session, &queues)?,
+                Err(Lost::Timeout) if session.round.is_stopping() => break disconnect_when_drained(session, &queues)?,
                 Err(Lost::Timeout) => {}
                 reply => break reply?,
             }
@@ -56,7 +56,8 @@ pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
         if let Some((producer, number)) = job.text().split_once(':').filter(|_| job.kind() == '$') {
             let number = number.parse().expect("a job number");
             let previous = last.insert((queue.to_owned(), producer.to_owned()), number);
-            // Jobs may repeat after data loss, which can undo a pop. A proxied client stays connected across such a failover.
+            // Jobs may repeat after data loss, which can undo a pop. A proxied client can also see repeats, because it stays
+            // connected across a failover that loses data.
             let may_repeat = session.is_proxied || !session.round.risks().is_lossless();
             assert!(may_repeat || previous < Some(number), "{queue} delivered job {number} after {previous:?}");
         }
@@ -65,7 +66,7 @@ pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
 }
 
 /// Disconnects a blocked consumer once its queues are empty, unless it gets a job first.
-fn leave(session: &mut Session<'_>, queues: &str) -> Result<crate::nodes::value::Value, Lost> {
+fn disconnect_when_drained(session: &mut Session<'_>, queues: &str) -> Result<crate::nodes::value::Value, Lost> {
     let deadline = kernel::now() + WAKE_TIMEOUT;
     while session.round.fleet.run(session.node, &format!("EXISTS {queues}")).is_ok_and(|count| count.text() != "0") {
         match session.reply_within(SECOND) {

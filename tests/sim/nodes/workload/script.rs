@@ -1,4 +1,4 @@
-//! Turns a list of commands into a Lua script, in the styles that decide how a node locks its shards.
+//! Turns a list of commands into a Lua script. The script's `Style` determines how a node locks its shards.
 
 use crate::chance::Chance;
 use crate::nodes::grammar::Args;
@@ -14,8 +14,8 @@ pub enum Style {
     Undeclared,
 }
 
-/// Returns an `EVAL` of `commands`, which replies with an array of their results. `is_key` identifies the key arguments. The
-/// script computes between the calls, long enough to be suspended. `call` is `call` or `pcall`.
+/// Returns an `EVAL` of `commands`, which replies with an array of their results. `is_key` identifies the key arguments. Between
+/// commands, the script may loop for long enough to be suspended. `call` names the Lua function to use: `"call"` or `"pcall"`.
 pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call: &str, chance: &mut Chance) -> Args {
     let (mut keys, mut values) = (Args::new(), Args::new());
     let mut text = format!("{}local r={{}} ", if style == Style::Flagged { "#!lua\n" } else { "" });
@@ -32,7 +32,8 @@ pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call
     [vec!["EVAL".into(), text + "return r", keys.len().to_string()], keys, values].concat()
 }
 
-/// Returns an empty string, or a Lua loop during which the node checks a few times whether the script's time slice has expired.
+/// Randomly returns either an empty string or a Lua busy loop. The loop runs long enough for the node to check at least once
+/// whether the script's time slice has expired.
 pub fn work(chance: &mut Chance) -> String {
     match chance.pick(&[0, 0, 1, 3, 8]) * Threshold::ScriptInstructions.get() {
         0 => String::new(),

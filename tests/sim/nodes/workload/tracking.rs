@@ -1,4 +1,4 @@
-//! A client that caches ledger keys. Whenever one changes, it must get an invalidation.
+//! A client that caches ledger keys. Whenever a cached key changes, the client must receive an invalidation.
 
 use super::{Session, ledger};
 use crate::nodes::client::{Lost, args};
